@@ -41,6 +41,12 @@ quorate_machine::bugs! {
     capture_ignores_concurrent_changes in replication: "a directory's capture is published although its files changed while they were read"
     overflow_is_not_rescanned in replication: "a directory is not scanned after its change notifications were lost"
     corrupt_migration_is_adopted in replication: "a file that was migrated offline replaces the other replicas although it has a corrupt page"
+    damage_is_adopted_at_switchover in replication: "a page that went bad under a running program is replicated as a new change when the program stops"
+    manual_write_hides_later_damage in replication: "after one manual write, any file counts as the program's after a crash"
+    damaged_log_is_never_rebuilt in replication: "a replica whose log is damaged fails again at each attempt to open it"
+    older_log_is_trusted in replication: "a replica does not notice that its log is an older copy"
+    pages_are_never_scrubbed in replication: "a corrupt page stays until the replica is reopened"
+    changes_are_queued_twice in replication: "a change that is not acknowledged in time is sent again, although it may still be on its way"
 }
 
 quorate_machine::retired_bugs! {

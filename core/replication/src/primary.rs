@@ -7,17 +7,48 @@ use quorate_machine::sorted::SortedSet;
 use quorate_machine::{NodeId, Time};
 
 use crate::replica::{Replication, StepContext};
-use crate::role::{Peer, Primary, Role};
-use crate::takeover::RETRY_US;
+use crate::role::{Flow, Peer, Primary, Role};
+use crate::takeover::{MAX_ROUND_TRIP_US, RETRY_US};
 use crate::{ChangeId, Event, InSync, Message};
 
-/// Interval after which an unanswered message to a peer is retransmitted, in microseconds.
+/// Minimum time after which a peer that has not answered is asked for its position, in
+/// microseconds.
 const RETRANSMIT_US: u64 = 200_000;
+/// No message is sent to a peer while this many bytes of changes are unacknowledged.
+const MAX_IN_FLIGHT_BYTES: u64 = 4 << 20;
 /// Minimum interval between instructions to compare pages, in microseconds. A replica that is not
 /// ready for one answers with its position again at once.
 const REFETCH_US: u64 = 50_000;
 
 impl Peer {
+    /// Returns when an answer to a message that is sent now is overdue.
+    fn overdue_at(&self, now: Time) -> Time {
+        now.after_us(RETRANSMIT_US.max(2 * self.round_trip_us))
+    }
+
+    /// Handles a report that the peer has all changes up to `txid`.
+    ///
+    /// A connection delivers in order, so only an answer to a probe that shows no progress proves
+    /// a loss. A timeout does not: the changes may still be queued on a slow link.
+    fn on_acknowledged(&mut self, txid: u64, now: Time) {
+        let grown = self.acked.is_none_or(|before| before < txid);
+        let acked = self.acked.map_or(txid, |before| before.max(txid));
+        self.acked = Some(acked);
+        if let Some((_, sent_at)) = self.timed.take_if(|(timed, _)| *timed <= acked) {
+            // The estimate rises slowly and falls at once, so that one stall changes little.
+            let sample_us = now.since_us(sent_at).min(MAX_ROUND_TRIP_US);
+            self.round_trip_us = sample_us.min((3 * self.round_trip_us + sample_us) / 4);
+        }
+        if self.sent <= acked {
+            (self.sent, self.flow, self.retransmit_at) = (acked, Flow::Open, None);
+        } else if grown {
+            (self.flow, self.retransmit_at) = (Flow::Open, Some(self.overdue_at(now)));
+        } else if self.flow == Flow::Probing {
+            (self.sent, self.flow, self.retransmit_at) = (acked, Flow::Resending, None);
+            self.timed = None;
+        }
+    }
+
     /// Instructs this peer, whose last change has the number `txid`, to compare pages.
     fn order_fetch(&mut self, step: &mut StepContext<'_>, to: NodeId, token: u64, txid: u64) {
         let now = step.cx.now;
@@ -43,7 +74,7 @@ impl Replication {
         };
         let Some(peer) = self.peers.get_mut(&to) else { return };
         if let Role::Primary(_) = &self.role {
-            peer.retransmit_at = Some(step.cx.now.after_us(RETRANSMIT_US));
+            peer.retransmit_at = Some(peer.overdue_at(step.cx.now));
         }
         // The peer will reject the old primary from then on, so this node's own promise must be
         // durable first.
@@ -70,7 +101,7 @@ impl Replication {
         bug!(compares_for_ever => let compares = compares || peer.compares);
         peer.compares = compares;
         if !in_history {
-            (peer.acked, peer.hold_down_until) = (None, None);
+            (peer.acked, peer.hold_down_until, peer.timed) = (None, None, None);
             return peer.order_fetch(step, from, *token, txid);
         }
         if peer.acked.is_none() && !members.contains(&from) {
@@ -80,45 +111,38 @@ impl Replication {
             let settle_us = if enough { self.config.settle_us } else { 0 };
             peer.hold_down_until = Some(step.cx.now.after_us(settle_us.max(1)));
         }
-        let grown = peer.acked.is_none_or(|before| before < txid);
-        let acked = peer.acked.map_or(txid, |before| before.max(txid));
-        peer.acked = Some(acked);
-        if peer.sent <= acked {
-            (peer.sent, peer.retransmit_at) = (acked, None);
-            self.send(step, from);
-        } else if grown {
-            peer.retransmit_at = Some(step.cx.now.after_us(RETRANSMIT_US));
-        }
+        peer.on_acknowledged(txid, step.cx.now);
+        self.send(step, from);
         self.advance(step);
     }
 
-    /// Sends a peer the changes after the last one sent, or instructs it to compare pages.
+    /// Sends a peer as many of the changes after the last one sent as may be in flight, or instructs
+    /// it to compare pages.
     fn send(&mut self, step: &mut StepContext<'_>, to: NodeId) {
-        let last = self.stand().position.txid;
+        let (last, now) = (self.stand().position.txid, step.cx.now);
         let Role::Primary(Primary { token, .. }) = &self.role else { return };
         let Some(peer) = self.peers.get_mut(&to) else { return };
-        if peer.acked.is_none() || peer.sent >= last {
-            return;
-        }
-        let message = match self.window.after(peer.sent) {
-            Some((after, changes)) => {
-                peer.sent = changes.last().map_or(peer.sent, |change| change.stand.position.txid);
-                let again = step.cx.now.after_us(RETRANSMIT_US);
-                // Do not postpone a running timer, or a steady stream of changes would prevent
-                // retransmission.
-                if peer.retransmit_at.is_none() {
-                    peer.retransmit_at = Some(again);
-                }
-                Message::Append { token: *token, after, changes }
-            }
-            None => {
+        let Some(acked) = peer.acked else { return };
+        while peer.sent < last {
+            let Some((after, changes)) = self.window.after(peer.sent) else {
                 peer.compares = true;
                 return peer.order_fetch(step, to, *token, peer.sent);
+            };
+            let has_room = peer.flow == Flow::Open
+                && self.window.bytes_between(acked, peer.sent) < MAX_IN_FLIGHT_BYTES;
+            if peer.sent > acked && !has_room {
+                return;
             }
-        };
-        // Send before the local fsync. A change that survives only on a replica is harmless,
-        // because it was never acknowledged.
-        step.fx.send_now(to, message);
+            peer.sent = changes.last().expect("a change follows").stand.position.txid;
+            if peer.flow == Flow::Open {
+                peer.timed.get_or_insert((peer.sent, now));
+            }
+            // Do not postpone a running timer, or a steady stream of changes would hide a loss.
+            peer.retransmit_at = peer.retransmit_at.or(Some(peer.overdue_at(now)));
+            // Send before the local fsync. A change that survives only on a replica is harmless,
+            // because it was never acknowledged.
+            step.fx.send_now(to, Message::Append { token: *token, after, changes });
+        }
     }
 
     /// Sends a new change at once to every peer that has been sent all earlier ones.
@@ -154,6 +178,9 @@ impl Replication {
         let everywhere = slowest.copied().unwrap_or(last);
         let have = primary.members.len();
         let enough = self.is_enough(have);
+        let round_trips = primary.members.iter().filter_map(|id| self.peers.get(id));
+        let patience_us =
+            round_trips.map(|peer| 2 * peer.round_trip_us).fold(self.config.patience_us, u64::max);
         let Role::Primary(primary) = &mut self.role else { return };
         if enough && everywhere > primary.durable {
             (primary.durable, primary.commit_deadline) = (everywhere, None);
@@ -163,7 +190,7 @@ impl Replication {
         if !waits {
             primary.commit_deadline = None;
         } else if primary.commit_deadline.is_none() {
-            primary.commit_deadline = Some(step.cx.now.after_us(self.config.patience_us));
+            primary.commit_deadline = Some(step.cx.now.after_us(patience_us));
         }
         let short = waits && !enough;
         if core::mem::replace(&mut primary.short, short) != short && short {
@@ -231,12 +258,15 @@ impl Replication {
             }
         }
         for id in again {
-            match self.peers.get_mut(&id) {
-                Some(peer) if peer.acked.is_some() => {
-                    peer.sent = peer.acked.unwrap_or(0);
-                    self.send(step, id);
+            let Some(peer) = self.peers.get_mut(&id) else { continue };
+            bug!(changes_are_queued_twice => peer.sent = peer.acked.unwrap_or(peer.sent));
+            match peer.acked {
+                Some(acked) if acked == peer.sent => self.send(step, id),
+                Some(_) => {
+                    peer.flow = Flow::Probing;
+                    self.fence_peer(step, id);
                 }
-                _ => self.fence_peer(step, id),
+                None => self.fence_peer(step, id),
             }
         }
         let Role::Primary(primary) = &mut self.role else { return };
@@ -291,58 +321,4 @@ impl Replication {
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use quorate_machine::{Cx, Effect, Input, Machine, WallTime, discard};
-
-    use super::*;
-    use crate::replica::Config;
-    use crate::{Command, Position, Registered};
-
-    #[test]
-    fn lost_changes_are_retransmitted_despite_continuous_commits() {
-        let (me, other) = (NodeId([1; 32]), NodeId([2; 32]));
-        let mut primary = Replication::new(Config::default());
-        primary.role = Role::Primary(Primary::new(1, BTreeSet::from([me, other]), 0));
-        primary.peers.insert(other, Peer { acked: Some(0), ..Peer::default() });
-        let in_sync = InSync { token: 1, primary: me, members: BTreeSet::from([me, other]) };
-        primary.registered = Registered { revision: 1, in_sync: Some(in_sync) };
-        let mut out: Vec<Effect<Replication>> = Vec::new();
-        for txid in 1..=20 {
-            let now = Time::ZERO.after_us(txid * RETRANSMIT_US / 4);
-            let cx = Cx { me, now, wall: WallTime::ZERO, entropy: txid };
-            if primary.deadline().is_some_and(|due| due <= now) {
-                primary.handle(cx, Input::Tick, &mut out);
-            }
-            let position = Position { txid, checksum: txid };
-            let changed = Command::Changed { position, body: Bytes::from_static(b"a page") };
-            primary.handle(cx, Input::Command(changed), &mut out);
-        }
-        let appends_from_start = out.iter().filter(|effect| match effect {
-            Effect::Send { message: Message::Append { after, .. }, waits: false, .. } => {
-                after.position.txid == 0
-            }
-            _ => false,
-        });
-        assert!(appends_from_start.count() > 2, "{out:?}");
-    }
-
-    #[test]
-    fn a_replica_is_not_ready_while_it_fetches_a_full_state() {
-        let (me, other) = (NodeId([1; 32]), NodeId([2; 32]));
-        let mut primary = Replication::new(Config::default());
-        primary.role = Role::Primary(Primary::new(1, BTreeSet::from([me, other]), 0));
-        primary.peers.insert(other, Peer { acked: Some(0), ..Peer::default() });
-        primary.state.promised = 1;
-        assert_eq!(primary.ready_copies(), 2);
-        let cx = Cx { me, now: Time::ZERO, wall: WallTime::ZERO, entropy: 0 };
-        let position = Position { txid: 1, checksum: 7 };
-        // The host gives no body for a change that is too large for a message.
-        let changed = Command::Changed { position, body: Bytes::new() };
-        primary.handle(cx, Input::Command(changed), &mut discard());
-        assert_eq!(primary.ready_copies(), 1);
-        let message = Message::Stands { token: 1, stand: ChangeId { token: 1, position } };
-        primary.handle(cx, Input::Message { from: other, message }, &mut discard());
-        assert_eq!(primary.ready_copies(), 2);
-    }
-}
+mod tests;

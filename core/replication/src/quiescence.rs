@@ -17,6 +17,7 @@ impl Replication {
             config: _,
             state: _,
             lost: _,
+            has_damaged_file: _,
             registered: _,
             last_fetch_id: _,
             last_primary_contact: _,
@@ -26,8 +27,9 @@ impl Replication {
         } = self;
         let last = self.stand().position.txid;
         let has_all = |peer: &Peer| {
-            let last_fetch = peer.last_fetch;
-            *peer == Peer { acked: Some(last), sent: last, last_fetch, ..Peer::default() }
+            let Peer { last_fetch, round_trip_us, .. } = *peer;
+            let idle = Peer { last_fetch, round_trip_us, ..Peer::default() };
+            *peer == Peer { acked: Some(last), sent: last, ..idle }
         };
         match role {
             _ if fetching.is_some() => Some("pages"),

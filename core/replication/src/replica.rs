@@ -29,7 +29,7 @@ pub struct Config {
     /// Whether commits may continue with fewer replicas when the others do not respond.
     pub alone: bool,
     /// How long a commit waits for an unresponsive member before the in-sync set shrinks, in
-    /// microseconds.
+    /// microseconds. It waits for twice the measured round trip if that is longer.
     pub patience_us: u64,
     /// The hold-down time in microseconds before a replica joins an in-sync set that is already
     /// large enough.
@@ -51,6 +51,8 @@ pub struct Replication {
     /// Whether the replica's data is or may be lost. It does not count until it has the entire
     /// state of another replica.
     pub(crate) lost: bool,
+    /// Whether the replica, if it is lost, has a file that is known to be damaged.
+    pub(crate) has_damaged_file: bool,
     /// The number of records since the last snapshot, including those from before a restart.
     pub(crate) records: u32,
     pub(crate) window: Window,
@@ -78,6 +80,7 @@ impl Replication {
             config,
             state: ReplicaState::default(),
             lost: false,
+            has_damaged_file: false,
             records: 0,
             window: Window::default(),
             registered: Registered::default(),
@@ -153,6 +156,26 @@ impl Replication {
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.lost
+    }
+
+    /// Returns whether the replica is lost, and must not be used even if there is no other.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.lost && self.has_damaged_file
+    }
+
+    /// Returns whether this is the primary, and the change `txid` may be on no other replica.
+    pub(crate) fn has_only_copy_of(&self, txid: u64) -> bool {
+        let Role::Primary(primary) = &self.role else { return false };
+        primary.members.len() == 1 || primary.durable < txid
+    }
+
+    /// Returns whether this is the primary, a commit is waiting, and none of the other members is
+    /// connected.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        let Role::Primary(Primary { members, durable, .. }) = &self.role else { return false };
+        let is_connected = members.iter().any(|member| self.peers.contains_key(member));
+        members.len() > 1 && !is_connected && *durable < self.stand().position.txid
     }
 
     /// Returns whether this node can become the primary. It must be in the in-sync set, unless none

@@ -22,6 +22,7 @@ pub(crate) enum Role {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Takeover {
     pub(crate) token: u64,
+    pub(crate) started_at: Time,
     /// The positions of the members that have answered, or `None` until the token is in the
     /// registry.
     pub(crate) member_positions: Option<SortedMap<NodeId, ChangeId>>,
@@ -34,6 +35,18 @@ pub(crate) struct Takeover {
     pub(crate) until: Option<Time>,
 }
 
+/// Whether changes are getting through to a replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Flow {
+    /// Changes are sent without waiting for earlier ones.
+    #[default]
+    Open,
+    /// An acknowledgement is overdue, and the replica was asked for its position.
+    Probing,
+    /// Changes were lost. One message is sent at a time until one is acknowledged.
+    Resending,
+}
+
 /// A primary's state for one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Peer {
@@ -42,7 +55,12 @@ pub(crate) struct Peer {
     pub(crate) acked: Option<u64>,
     /// The last change sent to the replica.
     pub(crate) sent: u64,
-    /// When to retransmit an unanswered message.
+    pub(crate) flow: Flow,
+    /// The change whose round trip is being measured, and when it was sent.
+    pub(crate) timed: Option<(u64, Time)>,
+    /// The estimated time from sending a change to its acknowledgement, in microseconds.
+    pub(crate) round_trip_us: u64,
+    /// When to follow up on an unanswered message.
     pub(crate) retransmit_at: Option<Time>,
     /// The end of the hold-down time, after which the replica may join the in-sync set.
     pub(crate) hold_down_until: Option<Time>,

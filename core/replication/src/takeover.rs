@@ -11,6 +11,8 @@ use crate::{Change, ChangeId, Event, History, InSync, Message, Why};
 
 /// Interval after which a registry write or a fetch request is retried, in microseconds.
 pub(crate) const RETRY_US: u64 = 1_000_000;
+/// Longer round trips count as this, in microseconds, so that timeouts stay bounded.
+pub(crate) const MAX_ROUND_TRIP_US: u64 = 1_000_000;
 /// The timeout for a [silent](Takeover::silent) old primary is the normal timeout divided by this
 /// number.
 const SILENT_PRIMARY_DIVISOR: u64 = 8;
@@ -28,6 +30,7 @@ impl Replication {
         self.peers.values_mut().for_each(|peer| *peer = Peer::default());
         self.role = Role::Leading(Takeover {
             token,
+            started_at: step.cx.now,
             member_positions: None,
             silent: None,
             fetch_target: None,
@@ -76,7 +79,9 @@ impl Replication {
     fn fence_members(&mut self, step: &mut StepContext<'_>) {
         let Role::Leading(leading) = &mut self.role else { return };
         leading.member_positions = Some(SortedMap::new());
-        leading.until = Some(step.cx.now.after_us(self.config.patience_us));
+        // The registry write is the only measure so far of how slow the network is.
+        let round_trip_us = step.cx.now.since_us(leading.started_at).min(MAX_ROUND_TRIP_US);
+        leading.until = Some(step.cx.now.after_us(self.config.patience_us.max(2 * round_trip_us)));
         let token = leading.token;
         self.peers.keys().for_each(|peer| step.fx.send(*peer, Message::Seal { token }));
         self.check_member_answers(step);
@@ -152,7 +157,7 @@ impl Replication {
             // contains that member's state.
             let is_compared = positions.values().any(|id| *id != ChangeId::default());
             bug!(lost_copies_lead_uncompared => let is_compared = true);
-            if members.len() > 1 && !is_compared {
+            if (members.len() > 1 || self.has_damaged_file) && !is_compared {
                 return self.give_up(step, token, Why::NotInSync);
             }
             self.lost = false;

@@ -121,6 +121,15 @@ impl Timeline {
         self.intervals.push(Interval { from_ms, to_ms, first: state, last: state, position });
     }
 
+    /// Forgets the time after `state` was recorded, because the later states are lost.
+    pub fn truncate(&mut self, (state, at_ms): State) {
+        self.legacy = self.legacy.min(state);
+        self.intervals.retain(|it| it.first <= state);
+        if let Some(last) = self.intervals.last_mut().filter(|it| it.last > state) {
+            (last.to_ms, last.last, last.position) = (at_ms.max(last.from_ms), state, (0, 0));
+        }
+    }
+
     /// Returns the state at `at_ms`, from `states` sorted by number. Returns `None` if this node
     /// cannot know it, or if its clock showed that time twice with different states.
     #[must_use]

@@ -20,6 +20,8 @@ pub const CHANGE_BYTES: usize = 4 << 20;
 pub(crate) struct Window {
     before: ChangeId,
     changes: VecDeque<Change>,
+    /// For each change, the total size of the changes up to it since the window began.
+    ends: VecDeque<u64>,
     bytes: usize,
 }
 
@@ -35,8 +37,10 @@ impl Window {
         }
         self.bytes += change.body.len();
         self.changes.push_back(change.clone());
+        self.ends.push_back(self.ends.back().unwrap_or(&0) + change.body.len() as u64);
         while self.bytes > WINDOW_BYTES || self.changes.len() > WINDOW_CHANGES {
             let Some(oldest) = self.changes.pop_front() else { break };
+            self.ends.pop_front();
             self.bytes -= oldest.body.len();
             self.before = oldest.stand;
         }
@@ -62,6 +66,16 @@ impl Window {
             first || bytes <= MESSAGE_BYTES
         };
         Some((before, self.changes.iter().skip(skip).take_while(fits).cloned().collect()))
+    }
+
+    /// Returns the size of the retained changes after `from`, up to and including `to`.
+    pub(crate) fn bytes_between(&self, from: u64, to: u64) -> u64 {
+        let start = self.ends.back().map_or(0, |end| end - self.bytes as u64);
+        let end_of = |txid: u64| {
+            let count = txid.saturating_sub(self.before.position.txid).min(self.ends.len() as u64);
+            count.checked_sub(1).map_or(start, |index| self.ends[index as usize])
+        };
+        end_of(to).saturating_sub(end_of(from))
     }
 
     pub(crate) fn check(&self) {

@@ -4,7 +4,12 @@
 //! data in a power failure. So the archive wins unless the directory is known to continue it, and a
 //! local file is deleted only if the archive once had it.
 
-use super::Contents;
+use super::{Contents, Entry, Tree};
+
+/// Maximum size of the directories whose files are all read before a start, in bytes.
+const MAX_REREAD_BYTES: u64 = 256 << 20;
+/// Opening a file takes about as long as reading this many bytes.
+const OPEN_BYTES: u64 = 16 << 10;
 
 /// What a node knows about one replicated directory.
 #[derive(Clone, Copy, Debug)]
@@ -71,4 +76,19 @@ pub fn dispose(
     } else {
         Disposal::Quarantine
     }
+}
+
+/// Returns whether a local file was damaged since it was archived: its contents differ, although
+/// nothing shows that it was written to or replaced.
+#[must_use]
+pub fn is_damaged(local: &Entry, archived: &Entry) -> bool {
+    let version = |it: &Entry| (it.stamp.file, it.modified_ns);
+    version(local) == version(archived) && local.chunks() != archived.chunks()
+}
+
+/// Returns whether a start reads even the files whose stamps are unchanged, to find damage that the
+/// file system has not noticed. Larger directories would delay a failover too much.
+#[must_use]
+pub fn rereads_all(remembered: &Tree) -> bool {
+    remembered.values().map(|it| it.stamp.length + OPEN_BYTES).sum::<u64>() <= MAX_REREAD_BYTES
 }

@@ -78,7 +78,7 @@ pub enum StateFile {
 pub enum State {
     /// How far the file is current. Absent if a program wrote last.
     Applied(AppliedMark),
-    /// The program that has the file does not fsync each commit.
+    /// The program's commits bypass the commit gate, and other replicas do not receive them.
     Unsynced,
     /// The log must be discarded. Contains the lowest fencing token to accept afterwards.
     Reset(u64),
@@ -133,7 +133,7 @@ pub enum FileErrorKind {
     Io,
     /// The file is not a database.
     NotADatabase,
-    /// The database or its WAL is corrupt.
+    /// The database or its WAL is corrupt or unreadable.
     Damaged,
     /// A page differs from what was last written to it.
     Changed,
@@ -176,7 +176,8 @@ pub trait Disk {
     /// The name of another database file: a quarantined one, or one prepared for a restore.
     type Name;
 
-    /// Reads a state file. Returns `None` if it is missing.
+    /// Reads a state file. Returns `None` if it is missing. A damaged one counts as missing, or as
+    /// the token zero.
     fn read(&self, file: StateFile) -> Result<Option<State>, String>;
     /// Returns whether a state file exists.
     fn has(&self, file: StateFile) -> bool;
@@ -242,6 +243,16 @@ pub trait Disk {
     fn verify(&mut self) -> Result<(), FileError>;
     /// Reads the whole replica, and describes the first defect in its structure, if it has one.
     fn find_corruption(&self) -> Option<String>;
+    /// Compares a bounded part of the open or followed file, from the page with this index on, with
+    /// its checksums. Returns the number of bytes read, and the index at which to continue.
+    fn scrub(&mut self, _index: u64) -> Result<(u64, Option<u64>), FileError> {
+        Ok((0, None))
+    }
+    /// Returns whether [`open`](Self::open) or [`apply_fetched`](Self::apply_fetched) has failed
+    /// because a file is damaged or unreadable, so that a retry would fail too.
+    fn has_found_damage(&self) -> bool {
+        false
+    }
     /// Writes a change's pages to the replica, without an fsync.
     fn apply(&mut self, body: &[u8]) -> Result<(), String>;
     /// Fsyncs the replica.

@@ -4,10 +4,11 @@
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use quorate_machine::{NodeId, Time};
 
-use super::disk::{AppliedMark, Disk, FileErrorKind, State, StateFile, check_untouched, touched};
+use super::disk::{AppliedMark, Disk, State, StateFile, check_untouched, touched};
 use super::log::ReplicaLog;
 use super::machine::{ReplicaCommand, ReplicaMachine};
 use super::offline;
@@ -17,6 +18,7 @@ use crate::{ChangeId, Position, Record};
 
 mod origin;
 mod program;
+mod scrub;
 mod transfer;
 
 /// Interval at which a program's WAL is polled between its fsyncs, so that SQLite can restart the
@@ -68,6 +70,9 @@ pub trait Host {
 
     /// Handles a notification.
     fn notify(&mut self, notice: Notice<<Self::Disk as Disk>::Name>);
+
+    /// Reports that the database is damaged or missing. Its repair has begun.
+    fn on_damage(&mut self, _what: &str) {}
 }
 
 /// Who has the database file.
@@ -104,6 +109,8 @@ pub struct ReplicaFile {
     wrote_last: bool,
     /// Whether [`Notice::UnsyncedCommits`] has been sent.
     warned: bool,
+    /// The last transaction when commits were last seen to bypass the commit gate, or zero.
+    unsynced_txid: u64,
     trimmed_at: Time,
 }
 
@@ -161,6 +168,7 @@ impl ReplicaFile {
             damaged: false,
             wrote_last: false,
             warned: false,
+            unsynced_txid: 0,
             trimmed_at: Time::ZERO,
         }
     }
@@ -212,7 +220,12 @@ impl ReplicaFile {
         redo: impl Iterator<Item = (u64, Record)>,
     ) -> FileResult {
         if let Some(mark) = mark {
-            self.open_replica(host, mark, redo)?;
+            match self.open_replica(host, mark, redo) {
+                Err(why) if host.disk().has_found_damage() => {
+                    return Err(format!("{} ({why})", origin::mark_lost(host)?));
+                }
+                opened => opened?,
+            }
         } else {
             self.open_left_by_program(host, redo.last())?;
         }
@@ -233,22 +246,29 @@ impl ReplicaFile {
         host.disk().open(mark.page_size)?;
         self.applied = mark.applied;
         let mut expected = mark.checksum;
+        let mut fetched = Vec::new();
         for (position, record) in redo {
             // If the file differs from its expected state, it was already quarantined before the
             // restart.
             let intact = expected == host.disk().checksum();
             expected = apply(host, &record, intact)?;
             (self.applied, self.dirty) = (position + 1, true);
+            fetched.extend(matches!(record, Record::Replaced { .. }).then_some(expected));
         }
         if expected != 0 && expected != host.disk().checksum() {
             return Err(origin::mark_lost(host)?);
         }
         if expected != 0 {
             origin::finish_interrupted_reset(host)?;
+            origin::check_log(host, self.applied)?;
         }
         self.mode = FileMode::Copy;
         self.set_exists(host);
         self.fsync(host)?;
+        for checksum in fetched {
+            // A leftover file does no harm.
+            let _ = host.disk().remove_fetched(checksum);
+        }
         self.resolve_if_unchanged(host)
     }
 
@@ -324,10 +344,8 @@ impl ReplicaFile {
         }
         // The open file may be intact, but no longer at the database's path.
         check_untouched(host.disk())?;
-        match host.disk().verify() {
-            Err(error) if error.kind == FileErrorKind::Changed => Err(origin::mark_lost(host)?),
-            verified => Ok(verified?),
-        }
+        let verified = host.disk().verify();
+        origin::lose_if_damaged(host, verified)
     }
 
     fn has_all(&mut self, host: &mut impl Host, change_id: ChangeId) -> FileResult {
@@ -371,8 +389,13 @@ impl ReplicaFile {
         match self.mode {
             FileMode::Program => {
                 self.read_unsynced(host)?;
+                if core::mem::take(&mut self.damaged) {
+                    // The page may only have changed while it was read.
+                    self.scrub_all(host)?;
+                }
                 if now.since_us(self.trimmed_at) >= FSYNC_INTERVAL_US {
                     self.trimmed_at = now;
+                    self.track_unsynced(host)?;
                     // The program's file is authoritative, so no record needs to be replayed into
                     // it.
                     host.notify(Notice::Applied(u64::MAX));

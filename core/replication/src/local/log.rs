@@ -17,6 +17,8 @@ pub struct ReplicaLog {
     logged: VecDeque<u64>,
     /// The position of the latest record that supersedes all earlier ones.
     snapshot_at: u64,
+    /// The position of the last change.
+    last_change: Option<u64>,
     /// The position of the next record.
     pub(super) next: u64,
     /// The database's checksums after the latest changes. A power failure may undo a program's
@@ -27,7 +29,8 @@ pub struct ReplicaLog {
 impl ReplicaLog {
     pub(super) fn new(applied: u64, start: Position) -> ReplicaLog {
         let (logged, known) = (VecDeque::new(), VecDeque::new());
-        let mut log = ReplicaLog { applied, logged, snapshot_at: 0, next: 0, known };
+        let mut log =
+            ReplicaLog { applied, logged, snapshot_at: 0, last_change: None, next: 0, known };
         log.record_checksum(start);
         log
     }
@@ -55,9 +58,17 @@ impl ReplicaLog {
             Record::Promised(_) | Record::Lost => false,
             Record::Change(change) | Record::Replaced { change, .. } => {
                 self.record_checksum(change.stand.position);
+                self.last_change = Some(position);
                 position >= self.applied
             }
         }
+    }
+
+    /// Returns whether a file with this checksum can be the result of all records before `applied`.
+    /// It cannot if the log or the file is an older copy.
+    pub(super) fn leads_to(&self, applied: u64, checksum: u64) -> bool {
+        let has_more = self.last_change >= Some(applied);
+        applied <= self.next && (has_more || self.known.back().is_none_or(|it| *it == checksum))
     }
 
     /// Returns the positions of the records to delete, given that all records before `applied` are

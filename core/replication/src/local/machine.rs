@@ -75,11 +75,12 @@ impl ReplicaMachine {
     }
 
     /// Returns whether the file can be trusted. A lost replica's file is trusted only if the
-    /// in-sync set has no other member to compare it with.
+    /// in-sync set has no other member to compare it with, and it is not known to be damaged.
     #[must_use]
     pub fn is_trusted(&self, me: NodeId) -> bool {
         let entry = self.copy.registered().in_sync.as_ref();
-        !self.copy.is_lost() || entry.is_some_and(|entry| entry.members.iter().eq([&me]))
+        let is_alone = entry.is_some_and(|entry| entry.members.iter().eq([&me]));
+        !self.copy.is_lost() || is_alone && !self.copy.is_damaged()
     }
 
     /// Returns an empty change under the primary's token if the last change has no token, because

@@ -36,5 +36,5 @@ pub use offline::{inspect, note_still_in_use, record_closed};
 pub use operation::{FileJob, Operation, Query, Step, Wait};
 pub use progress::{LeadOutcome, ReplicaProgress};
 pub use standby::{StandbyDisk, StandbyFile};
-pub use state::{Loaded, distrust_if_new, install, load};
+pub use state::{Loaded, discard_damaged_log, distrust_if_new, install, load};
 pub use status::{FileStatus, ReportFlags, Status};

@@ -81,7 +81,7 @@ pub fn inspect(disk: &mut impl Disk) -> Result<(), String> {
     let Some(State::Closed(closed)) = disk.read(StateFile::Closed)? else { return Ok(()) };
     let was_opened = !disk.has_sentinel();
     let now = match disk.fingerprint() {
-        Err(error) if error.kind == FileErrorKind::Missing => None,
+        Err(error) if matches!(error.kind, FileErrorKind::Missing | FileErrorKind::Damaged) => None,
         now => Some(now?),
     };
     bug!(offline_edit_is_discarded => let now = None);

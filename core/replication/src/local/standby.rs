@@ -27,6 +27,8 @@ pub struct StandbyFile {
     changes: u64,
     /// Whether the last writer was a program of this zone or an operator.
     is_own: bool,
+    /// Whether a page has failed its checksum.
+    is_damaged: bool,
 }
 
 impl StandbyFile {
@@ -40,23 +42,27 @@ impl StandbyFile {
         disk.mark_standby()?;
         // Its log will no longer describe the file.
         disk.discard_own_replica()?;
-        let Some(mark) = AppliedMark::read(disk)?.filter(|_| disk.exists()) else {
+        let mark = AppliedMark::read(disk)?.filter(|_| disk.exists());
+        let is_open = mark.map_or(Ok(false), |mark| open_or_quarantine(disk, mark.page_size))?;
+        let Some(mark) = mark.filter(|_| is_open) else {
             let is_own = take_or_quarantine(disk)?;
             if !is_own {
                 disk.open(0)?;
             }
-            return Ok(StandbyFile { changes: 0, is_own });
+            return Ok(StandbyFile { changes: 0, is_own, is_damaged: false });
         };
-        disk.open(mark.page_size)?;
-        let mut file = StandbyFile { changes: mark.applied, is_own: false };
+        let mut file = StandbyFile { changes: mark.applied, is_own: false, is_damaged: false };
         bug!(standby_change_is_not_redone => return Ok(file));
         let mut expected = mark.checksum;
         // Pages that were never applied may be left from an abandoned transfer, and be outdated.
         if disk.checksum() != expected
             && let Some(pending) = disk.fetched()?
         {
-            file.put(disk, pending)?;
-            expected = pending;
+            match file.put(disk, pending) {
+                // The next round fetches the pages again.
+                Err(_) if disk.has_found_damage() => disk.remove_fetched(pending)?,
+                applied => expected = applied.map(|()| pending)?,
+            }
         }
         file.is_own = disk.checksum() != expected;
         Ok(file)
@@ -95,6 +101,9 @@ impl StandbyFile {
     /// Fails if the file has changed, or cannot be read.
     pub fn inspect(&self, disk: &mut impl Disk, reads_pages: bool) -> Result<(), String> {
         check_untouched(disk)?;
+        if self.is_damaged {
+            return Err(format!("{} is damaged, so it will be read again", disk.path()));
+        }
         if reads_pages && self.changes().is_some() {
             disk.verify()?;
         }
@@ -103,6 +112,22 @@ impl StandbyFile {
             disk.remove_fetched(abandoned)?;
         }
         Ok(())
+    }
+
+    /// Verifies a bounded part of the file. See [`Disk::scrub`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is damaged or unreadable. It stays open until the next
+    /// [`inspect`](Self::inspect) fails, and is then repaired from the primary zone.
+    pub fn scrub(
+        &mut self,
+        disk: &mut impl Disk,
+        index: u64,
+    ) -> Result<(u64, Option<u64>), String> {
+        let scrubbed = disk.scrub(index);
+        self.is_damaged |= scrubbed.is_err();
+        Ok(scrubbed?)
     }
 
     /// Applies the fetched pages that lead to position `to`. If the primary zone may lack some of the
@@ -143,6 +168,14 @@ impl StandbyFile {
         let page_size = disk.page_size();
         disk.write(State::Applied(AppliedMark { applied, page_size, checksum }))?;
         disk.remove_fetched(checksum)
+    }
+}
+
+/// Opens a replica. Returns `false` if it was unreadable, and is quarantined.
+fn open_or_quarantine(disk: &mut impl Disk, page_size: u32) -> Result<bool, String> {
+    match disk.open(page_size) {
+        Err(_) if disk.has_found_damage() => disk.quarantine_existing().map(|_| false),
+        opened => opened.map(|()| true),
     }
 }
 

@@ -3,7 +3,7 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 
-use super::disk::{AppliedMark, Disk, State, StateFile};
+use super::disk::{AppliedMark, Disk, OfflineChange, State, StateFile};
 use super::log::ReplicaLog;
 use super::machine::ReplicaMachine;
 use super::offline;
@@ -11,12 +11,13 @@ use crate::{Config, History, Record, ReplicaState, Replication};
 use quorate_machine::Machine;
 
 /// The state files that survive a reset of the replica.
-const SURVIVE_RESET: [StateFile; 5] = [
+const SURVIVE_RESET: [StateFile; 6] = [
     StateFile::Reset,
     StateFile::Promised,
     StateFile::BeforeLoss,
     StateFile::Recovered,
     StateFile::Offline,
+    StateFile::Lent,
 ];
 
 /// The state in which a replica starts after its log has been discarded.
@@ -72,6 +73,36 @@ pub fn distrust_if_new(disk: &mut impl Disk) -> Result<(), String> {
     reset(disk, promised, Reset::Lost(None))
 }
 
+/// Marks a replica whose log is damaged as lost, so that it is rebuilt from another one. Must be
+/// called before [`load`].
+///
+/// # Errors
+///
+/// Fails if a state file cannot be read or written.
+pub fn discard_damaged_log(disk: &mut impl Disk) -> Result<(), String> {
+    bug!(damaged_log_is_never_rebuilt => return Err("the log is damaged".into()));
+    if disk.has(StateFile::Reset) {
+        return Ok(());
+    }
+    let promised = finish_reset(disk)?.unwrap_or(0);
+    reset(disk, promised, Reset::Lost(None))
+}
+
+/// Returns whether a lost replica still has the very file that its program had. Nobody has put
+/// that there, so it is damaged, and is not used even if there is no other.
+fn is_damaged(disk: &impl Disk) -> Result<bool, String> {
+    let Some(State::Lent(lent)) = disk.read(StateFile::Lent)? else { return Ok(false) };
+    Ok(disk.has(StateFile::BeforeLoss)
+        && disk.read(StateFile::Offline)? != Some(State::Offline(OfflineChange::Replaced))
+        && disk.fingerprint().is_ok_and(|now| now.identity == lent.identity))
+}
+
+/// Records that the file differs from the log for another reason than damage.
+pub(super) fn clear_damage(disk: &mut impl Disk) -> Result<(), String> {
+    disk.remove(StateFile::Lent)?;
+    disk.sync_directory()
+}
+
 /// A replica before its log is replayed into `machine` and `log`.
 #[derive(Clone, Debug)]
 pub struct Loaded {
@@ -111,6 +142,7 @@ pub fn load(
         disk.create_directories()?;
     }
     offline::inspect(disk)?;
+    copy.has_damaged_file = is_damaged(disk)?;
     let mark = AppliedMark::read(disk)?;
     let log = ReplicaLog::new(mark.map_or(0, |mark| mark.applied), copy.stand().position);
     Ok(Loaded { machine: ReplicaMachine::new(copy, mark.is_none()), log, mark })

@@ -16,7 +16,9 @@ use alloc::string::String;
 use bytes::Bytes;
 
 use super::{FileMode, FileResult, Host, ReplicaFile, report_quarantined};
-use crate::local::disk::{AppliedMark, Disk, FileErrorKind, OfflineChange, State, StateFile};
+use crate::local::disk::{
+    AppliedMark, Disk, FileError, FileErrorKind, OfflineChange, State, StateFile,
+};
 use crate::local::machine::ReplicaCommand;
 use crate::local::offline;
 use crate::local::state::{self, Reset};
@@ -31,12 +33,53 @@ use crate::{ChangeId, Command, History, Position, Record};
 pub(super) fn mark_lost(host: &mut impl Host) -> FileResult<String> {
     reset(host, Reset::Lost)?;
     let path = host.disk().path();
-    Ok(match host.disk().exists() {
+    let message = match host.disk().exists() {
         true => format!(
             "{path} was changed from outside or is damaged, and is compared with the other replicas"
         ),
         false => format!("{path} does not exist"),
-    })
+    };
+    host.on_damage(&message);
+    Ok(message)
+}
+
+/// Passes the result of reading the file on, and marks the replica as lost if that found damage.
+pub(super) fn lose_if_damaged<T>(
+    host: &mut impl Host,
+    result: Result<T, FileError>,
+) -> FileResult<T> {
+    match result {
+        Err(FileError { kind: FileErrorKind::Changed | FileErrorKind::Damaged, .. }) => {
+            Err(mark_lost(host)?)
+        }
+        other => Ok(other?),
+    }
+}
+
+/// Marks the replica as lost unless the records before `applied` lead to the open file.
+pub(super) fn check_log(host: &mut impl Host, applied: u64) -> FileResult {
+    bug!(older_log_is_trusted => return Ok(()));
+    let checksum = host.disk().checksum();
+    match host.query(move |_, log| log.leads_to(applied, checksum))? {
+        true => Ok(()),
+        false => Err(mark_lost(host)?),
+    }
+}
+
+/// Reopens a lost replica as not damaged if its file has passed through the last known state. It
+/// then has every commit, and one that was never captured.
+fn check_if_complete(host: &mut impl Host) -> FileResult {
+    let is_damaged = host.query(|it, _| it.copy.is_damaged())?;
+    let disk = host.disk();
+    let Some(history) = state::history_before_loss(disk)?.filter(|_| is_damaged) else {
+        return Ok(());
+    };
+    let last = history.stand().position.checksum;
+    if goes_on_from(disk, &[last])?.is_none_or(|to| to == last) {
+        return Ok(());
+    }
+    state::clear_damage(disk)?;
+    Err(format!("{} has every commit, and will be reopened", disk.path()))
 }
 
 /// Completes a [`reset`] that crashed after it had discarded the history, and returns an error in
@@ -114,6 +157,7 @@ impl ReplicaFile {
         last: Option<(u64, Record)>,
     ) -> FileResult {
         if self.was_left_by_program(host)? {
+            check_if_complete(host)?;
             return self.adopt_file(host);
         }
         if let Some((position, record)) = last
@@ -142,13 +186,15 @@ impl ReplicaFile {
             return Ok(false);
         };
         let disk = host.disk();
-        if change.body.is_empty() || goes_on_from(disk, &[before])?.is_none() {
+        if goes_on_from(disk, &[before])?.is_none() {
             return Ok(false);
         }
-        bug!(previous_state_is_trusted => return self.adopt_file(host).map(|()| true));
-        if !disk.take()? || disk.checksum() != before {
+        let has_body = !change.body.is_empty();
+        bug!(previous_state_is_trusted => if has_body { return self.adopt_file(host).map(|()| true) });
+        if !has_body || !disk.take()? || disk.checksum() != before {
             disk.release();
-            return Ok(false);
+            // The last commit may have failed, and been overwritten by the program's next attempt.
+            return state::clear_damage(disk).map(|()| false);
         }
         // From here on, a crash leaves an ordinary replica.
         AppliedMark::write(disk, position)?;
@@ -172,8 +218,8 @@ impl ReplicaFile {
         {
             return Ok(true);
         }
-        // A program that does not fsync its commits may have made any number of unknown ones, but
-        // only to the file that it was given.
+        // A program whose commits wait for nothing may have made any number of unknown ones, but
+        // only to the file that it was given. They are worth the risk only if no replica kept up.
         let knows = is_another || !disk.has(StateFile::Unsynced);
         bug!(single_copy_trusts_any_file => let knows = knows && self.copies > 1);
         match last {
@@ -212,10 +258,18 @@ impl ReplicaFile {
     }
 
     /// Takes the file over from its last writer. Any contents that the replica did not know about
-    /// become a new change.
+    /// become a new change, so the caller must know their cause.
     pub(super) fn adopt_file(&mut self, host: &mut impl Host) -> FileResult {
         let (change_id, lost) = host.query(|it, _| (it.copy.stand(), it.copy.is_lost()))?;
-        self.adopt(host, change_id, lost)
+        self.adopt(host, change_id, lost, None)
+    }
+
+    /// Takes the file over from a program whose commits have all been captured. Any other contents
+    /// than those with the checksum `captured` are damage.
+    pub(super) fn adopt_captured(&mut self, host: &mut impl Host, captured: u64) -> FileResult {
+        bug!(damage_is_adopted_at_switchover => return self.adopt_file(host));
+        let (change_id, lost) = host.query(|it, _| (it.copy.stand(), it.copy.is_lost()))?;
+        self.adopt(host, change_id, lost, Some(captured))
     }
 
     /// Adopts a file that has been created since the replica was opened without one.
@@ -223,11 +277,35 @@ impl ReplicaFile {
         let (change_id, lost) = host.query(|it, _| (it.copy.stand(), it.copy.is_lost()))?;
         // Otherwise another replica's state has arrived, and its record is queued for the file.
         let is_empty = change_id == ChangeId::default();
-        if is_empty { self.adopt(host, change_id, lost) } else { Ok(()) }
+        if is_empty { self.adopt(host, change_id, lost, None) } else { Ok(()) }
     }
 
-    fn adopt(&mut self, host: &mut impl Host, change_id: ChangeId, lost: bool) -> FileResult {
+    /// Ends the wait for an operator's choice if a file that seems to have been replaced is corrupt.
+    /// Returns an error in that case, so that the replica is reopened as damaged.
+    fn dismiss_if_corrupt(&mut self, host: &mut impl Host) -> FileResult {
+        let disk = host.disk();
+        if self.status.edited
+            && disk.read(StateFile::Offline)? == Some(State::Offline(OfflineChange::Replaced))
+            && let Some(defect) = disk.find_corruption()
+        {
+            self.resolve_edit(host)?;
+            return Err(format!("{} is damaged ({defect})", host.disk().path()));
+        }
+        Ok(())
+    }
+
+    fn adopt(
+        &mut self,
+        host: &mut impl Host,
+        change_id: ChangeId,
+        lost: bool,
+        expected: Option<u64>,
+    ) -> FileResult {
+        let is_lasting = |kind| !matches!(kind, FileErrorKind::Locked | FileErrorKind::Io);
         let (is_taken, why) = match host.disk().take() {
+            Err(error) if !lost && is_lasting(error.kind) => {
+                return Err(format!("{} ({})", mark_lost(host)?, error.message));
+            }
             Err(error) if !lost || error.kind == FileErrorKind::Locked => return Err(error.message),
             // The file will be replaced from another replica, if there is one.
             Err(error) => {
@@ -247,6 +325,9 @@ impl ReplicaFile {
             let checksum = host.disk().checksum();
             if lost {
                 self.recover_if_back(host, checksum)?;
+                self.dismiss_if_corrupt(host)?;
+            } else if expected.is_some_and(|expected| expected != checksum) {
+                return Err(mark_lost(host)?);
             }
             if checksum != change_id.position.checksum {
                 if self.status.edited && !lost {

@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::origin::mark_lost;
+use super::origin::{lose_if_damaged, mark_lost};
 use super::{FileMode, FileResult, Host, Notice, ReplicaFile};
 use crate::local::disk::{AppliedMark, Disk, FileError, FileErrorKind, Reach, State, StateFile};
 use crate::local::machine::ReplicaCommand;
@@ -17,13 +17,13 @@ impl ReplicaFile {
             // The program is being restarted and the file is still attached. Its predecessor may have
             // left a commit without an fsync, and only one commit can be redone after a crash.
             self.read_unsynced(host)?;
+            // Damage may be the reason for the restart.
+            self.scrub_all(host)?;
             return host.disk().fsync_wal();
         }
         self.mode = FileMode::Nothing;
-        match host.disk().follow(change_id.position.txid) {
-            Err(error) if error.kind == FileErrorKind::Changed => return Err(mark_lost(host)?),
-            followed => followed?,
-        }
+        let followed = host.disk().follow(change_id.position.txid);
+        lose_if_damaged(host, followed)?;
         let disk = host.disk();
         disk.write(State::Lent(disk.fingerprint()?))?;
         // Remove the mark only now: a file that was changed externally must not be mistaken for a
@@ -83,14 +83,28 @@ impl ReplicaFile {
         let after = self.capture_commits(host, Reach::Committed)?;
         if after > before && !self.status.unsynced_commits {
             self.update(host, |status| status.unsynced_commits = true);
-            if !host.disk().has(StateFile::Unsynced) {
-                host.disk().write(State::Unsynced)?;
-            }
+            self.unsynced_txid = 0;
+            self.track_unsynced(host)?;
             if !core::mem::replace(&mut self.warned, true) {
                 host.notify(Notice::UnsyncedCommits);
             }
         }
         Ok(after)
+    }
+
+    /// Keeps [`StateFile::Unsynced`] for exactly as long as commits bypass the commit gate and no
+    /// other replica keeps up with them. While it exists, damage in a crash goes unnoticed.
+    pub(super) fn track_unsynced(&mut self, host: &mut impl Host) -> FileResult {
+        let earlier = core::mem::replace(&mut self.unsynced_txid, host.disk().captured().txid);
+        let is_needed = self.status.unsynced_commits
+            && host.query(move |it, _| it.copy.has_only_copy_of(earlier))?;
+        bug!(manual_write_hides_later_damage => let is_needed = self.warned || self.status.unsynced_commits);
+        let disk = host.disk();
+        match (is_needed, disk.has(StateFile::Unsynced)) {
+            (true, false) => disk.write(State::Unsynced),
+            (false, true) => disk.remove(StateFile::Unsynced).and_then(|()| disk.sync_directory()),
+            _ => Ok(()),
+        }
     }
 
     /// Takes the file back after the program has exited, and resigns as the primary.
@@ -107,17 +121,26 @@ impl ReplicaFile {
     /// Takes the file back from a program that has exited.
     pub(super) fn back_to_replica(&mut self, host: &mut impl Host) -> FileResult {
         self.capture_commits(host, Reach::Committed)?;
+        // Recovery also applies a commit that the program did not live to publish.
+        self.capture_commits(host, Reach::Written)?;
+        let captured = host.disk().captured().checksum;
         self.mode = FileMode::Nothing;
         host.disk().release();
-        self.adopt_file(host)
+        self.adopt_captured(host, captured)
     }
 }
 
-/// Returns the message for a failed capture. A file whose WAL was deleted or damaged may be missing
-/// acknowledged commits, so it must be compared with the other replicas.
+/// Returns the message for a failed capture. A file that is damaged, or whose WAL was deleted, may
+/// be missing acknowledged commits, so it must be compared with the other replicas.
 fn on_capture_error(host: &mut impl Host, FileError { kind, message }: FileError) -> String {
-    let has_lost_wal = matches!(kind, FileErrorKind::WalReplaced | FileErrorKind::Damaged);
-    if has_lost_wal && let Err(failure) = mark_lost(host) {
+    let is_damaged = matches!(
+        kind,
+        FileErrorKind::WalReplaced
+            | FileErrorKind::Damaged
+            | FileErrorKind::Changed
+            | FileErrorKind::NotADatabase
+    );
+    if is_damaged && let Err(failure) = mark_lost(host) {
         return format!("{message}; {failure}");
     }
     message

@@ -80,7 +80,10 @@ impl ReplicaFile {
     }
 
     fn note_damage<T>(&mut self, filled: Result<T, FileError>) -> FileResult<T> {
-        self.damaged |= matches!(&filled, Err(error) if error.kind == FileErrorKind::Changed);
+        self.damaged |= matches!(
+            filled,
+            Err(FileError { kind: FileErrorKind::Changed | FileErrorKind::Damaged, .. })
+        );
         Ok(filled?)
     }
 }
