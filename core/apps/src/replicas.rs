@@ -9,6 +9,10 @@ use crate::placement::explain;
 use crate::record::{CopyReport, Synced, View};
 use crate::words::{Id, Name};
 
+/// The problem that a replica reports while its disk completes no writes.
+pub const STALLED: &str = "its disk has completed no write for ten seconds. Check the disk; the \
+                           replica rejoins once that responds";
+
 /// The replicas of one database, according to a node's view.
 #[derive(Clone, Copy, Debug)]
 pub struct Replicas<'a> {

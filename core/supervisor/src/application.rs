@@ -307,6 +307,10 @@ impl Application {
             let needs_none = app.is_none_or(|app| app.definition.database.is_empty());
             let conditions = Conditions {
                 is_promotable: self.databases.as_ref().map_or(needs_none, Databases::is_promotable),
+                must_yield: self
+                    .databases
+                    .as_ref()
+                    .is_some_and(|it| it.must_yield(io, shared.view)),
                 is_zone_confirmed: self.zones.is_confirmed(),
                 zone_lease: self.zones.lease(),
             };

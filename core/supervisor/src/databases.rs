@@ -3,10 +3,11 @@
 
 use alloc::string::String;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use quorate_apps::definition::Definition;
-use quorate_apps::record::{Key, Synced, View, encode};
-use quorate_apps::replicas::Replicas;
+use quorate_apps::record::{CopyReport, Key, Synced, View, encode};
+use quorate_apps::replicas::{Replicas, STALLED};
 use quorate_apps::words::{Id, Name};
 use quorate_cluster::registry::{Command, Fence, Item};
 use quorate_machine::sorted::SortedMap;
@@ -16,6 +17,7 @@ use quorate_replication::{InSync, Registered};
 
 use crate::io::{Io, Shared};
 use crate::message::{Event, Notice, ReplicaContext};
+use crate::probe::Probe;
 use crate::registry::Get;
 
 /// Interval between attempts to replace a leftover in-sync set, in milliseconds.
@@ -71,6 +73,9 @@ struct Replica {
     last_write: Option<(u64, u64)>,
     write: Option<SetWrite>,
     start_over: StartOver,
+    probe: Probe,
+    /// The host's last report about the replica.
+    report: Option<Vec<u8>>,
 }
 
 /// A compare-and-swap of the in-sync set, followed by a read of whatever is there afterwards.
@@ -125,6 +130,32 @@ impl Databases {
         self.replicas.values().all(|replica| replica.is_promotable)
     }
 
+    /// Records the host's report about a replica, and returns the one to publish.
+    pub(crate) fn on_report(
+        &mut self,
+        database: &Name,
+        report: Option<Vec<u8>>,
+    ) -> Option<Vec<u8>> {
+        let Some(replica) = self.replicas.get_mut(database) else { return report };
+        replica.report = report;
+        replica.published_report()
+    }
+
+    /// Returns whether commits have stopped because of this node's disk, or because of its links
+    /// while enough other replicas are standing by.
+    pub(crate) fn must_yield(&self, io: &Io<'_>, view: &View) -> bool {
+        self.replicas.iter().any(|(name, replica)| {
+            let is_queued = |node: &NodeId| {
+                *node != io.me()
+                    && view.report(io.app, *node).is_some_and(|it| it.priority.is_some())
+            };
+            let standbys = || Replicas::of(view, io.app, name).in_sync().filter(is_queued).count();
+            replica.probe.is_stalled()
+                || replica.probe.is_isolated()
+                    && standbys() >= self.definition.database[name].copies as usize
+        })
+    }
+
     /// Checks that a program's commits can still be acknowledged. The error is the reason why not.
     pub(crate) fn check_attached(&self) -> Result<(), String> {
         self.replicas.values().try_for_each(|replica| match &replica.status {
@@ -140,7 +171,7 @@ impl Databases {
     pub(crate) fn poll(
         &mut self,
         io: &mut Io<'_>,
-        shared: &Shared<'_>,
+        shared: &mut Shared<'_>,
         sets: Option<&SortedMap<Name, Registered>>,
     ) {
         let (app, me, view) = (io.app, io.me(), shared.view);
@@ -160,7 +191,9 @@ impl Databases {
                 io.events.push(Event::Context(app.clone(), name.clone(), context.clone()));
                 replica.context = Some(context);
             }
+            replica.poll_probe(io, shared, name);
             replica.is_promotable = (replica.status.as_ref())
+                .filter(|_| !replica.probe.is_stalled())
                 .is_some_and(|status| is_promotable(status, &others, me, self.has_run));
             replica.poll_write(io, name, lowest_token);
             replica.poll_start_over(io, name, &others);
@@ -201,6 +234,30 @@ fn put(key: &Key, synced: &Synced, previous: u64, fence: Option<Fence>) -> Comma
 }
 
 impl Replica {
+    /// A host whose disk hangs may be unable to update its report, so this one overrides it.
+    fn published_report(&self) -> Option<Vec<u8>> {
+        if !self.probe.is_stalled() {
+            return self.report.clone();
+        }
+        let last = self.report.as_ref().and_then(|it| serde_json::from_slice(it).ok());
+        let edited = last.is_some_and(|it: CopyReport| it.edited);
+        let why = STALLED.into();
+        Some(encode(&CopyReport { why, failed: true, edited, ..CopyReport::default() }))
+    }
+
+    fn poll_probe(&mut self, io: &mut Io<'_>, shared: &mut Shared<'_>, name: &Name) {
+        let was_stalled = self.probe.is_stalled();
+        self.probe.poll(io, name);
+        if self.probe.is_stalled() == was_stalled {
+            return;
+        }
+        let key = Key::Copy(io.app.clone(), name.clone(), io.me());
+        shared.presence.set(key.text(), self.published_report());
+        if !was_stalled {
+            io.notice(Notice::Failed(alloc::format!("database {name}: {STALLED}")));
+        }
+    }
+
     /// Passes an in-sync set from the registry to the replication machine.
     fn register(&mut self, io: &mut Io<'_>, name: &Name, set: Registered) {
         self.token = self.token.max(set.in_sync.as_ref().map_or(0, |set| set.token));
@@ -289,8 +346,6 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
-    use alloc::vec::Vec;
-
     use quorate_cluster::client::Port;
 
     use super::*;

@@ -33,6 +33,8 @@ const MAX_DEPARTURES: usize = 8;
 pub(crate) struct Conditions {
     /// Whether every database is open on this node and may become the primary.
     pub(crate) is_promotable: bool,
+    /// Whether commits cannot make progress on this node.
+    pub(crate) must_yield: bool,
     /// Whether this node has confirmed which zone is the primary since it was last down.
     pub(crate) is_zone_confirmed: bool,
     /// The end of the lease from the zone witness, if one is needed.
@@ -44,6 +46,9 @@ pub(crate) struct Election {
     campaign: Campaign,
     candidate: Option<Candidate>,
     phase: Phase,
+    /// Whether the lease is left to expire. The lock is released only once the program has exited,
+    /// and one that waits for a hung disk cannot even be killed.
+    is_yielding: bool,
     /// The last status that the agent was given.
     reported: Option<Office>,
     /// The time until which the program may run.
@@ -74,7 +79,14 @@ enum Phase {
 impl Election {
     pub(crate) fn new(campaign: Campaign) -> Election {
         let phase = Phase::Campaigning(Time::ZERO);
-        Election { campaign, candidate: None, phase, reported: None, deadline: None }
+        Election {
+            campaign,
+            candidate: None,
+            phase,
+            is_yielding: false,
+            reported: None,
+            deadline: None,
+        }
     }
 
     /// Returns the lease under which the lock is held.
@@ -98,7 +110,13 @@ impl Election {
         conditions: Conditions,
         departures: &mut Departures,
     ) -> Option<Office> {
-        if let Some(candidate) = &mut self.candidate {
+        let must_yield = conditions.must_yield && self.deadline.is_some();
+        bug!(stalled_primary_keeps_its_lock => let must_yield = false);
+        if must_yield && !core::mem::replace(&mut self.is_yielding, true) {
+            let why = "commits make no progress on this node: leaving the application to another";
+            io.notice(Notice::Failed(why.into()));
+        }
+        if let Some(candidate) = self.candidate.as_mut().filter(|_| !self.is_yielding) {
             candidate.poll(io.port);
         }
         let news = match self.phase {
@@ -217,7 +235,8 @@ impl Election {
         let deadline = zone_lease.map_or(until, |zone| zone.min(until));
         self.deadline = Some(deadline);
         let is_zone_ending = zone_lease.is_some_and(|zone| io.reached(before(zone, ZONE_GRACE_MS)));
-        if loss.is_none() && !is_zone_ending && !io.reached(before(until, parting_ms)) {
+        let is_ending = loss.is_some() || is_zone_ending || self.is_yielding;
+        if !is_ending && !io.reached(before(until, parting_ms)) {
             return None;
         }
         if is_zone_ending {

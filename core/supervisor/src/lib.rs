@@ -8,8 +8,8 @@
 //! the same code.
 //!
 //! - `mirror` feeds the registry's contents to the agent, and `placer` writes its placement.
-//! - `application` holds the state of one application: its `election`, its `databases`, and its
-//!   [`zones`].
+//! - `application` holds the state of one application: its `election`, its `databases` with a
+//!   `probe` of each, and its [`zones`].
 //! - [`Promotion`] is the separate machine behind `quorate zone promote`, which needs no supervisor.
 //!
 //! **Procedures.** Most parts are sequences of requests. Each is a value with a `poll` method, like
@@ -37,6 +37,7 @@ mod message;
 mod mirror;
 mod placer;
 pub mod planted;
+mod probe;
 pub mod protocol;
 pub mod registry;
 pub mod ring;

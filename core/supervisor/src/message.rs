@@ -166,6 +166,9 @@ pub enum Task {
     },
     /// Turns the standby replicas into this zone's own database files.
     ReleaseStandby(Arc<Definition>),
+    /// Waits for a write to the disks of this database's replica: [`Output::Isolated`] or
+    /// [`Output::Done`]. It must not time out.
+    Probe(Name),
 }
 
 /// The output of a [`Task`].
@@ -183,6 +186,8 @@ pub enum Output {
     Files(Files, Option<String>),
     /// The position that the fetched pages lead to.
     Fetched(Position),
+    /// The replica [is isolated](quorate_replication::Replication::is_isolated).
+    Isolated,
 }
 
 /// The answer to another zone's request.

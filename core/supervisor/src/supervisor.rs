@@ -197,6 +197,16 @@ impl Supervisor {
         step.events.extend(self.port.take_calls().into_iter().map(Event::Call));
     }
 
+    fn publish(&mut self, key: String, mut value: Option<Vec<u8>>) {
+        if let Some(Key::Copy(app, database, _)) = Key::read(key.as_bytes())
+            && let Some((_, application)) = self.applications.get_mut(&app)
+            && let Some(databases) = &mut application.databases
+        {
+            value = databases.on_report(&database, value);
+        }
+        self.presence.set(key, value);
+    }
+
     fn on_command(&mut self, step: &mut Step, command: Command) {
         let owner = |ticket: u64| self.ranges.get(&(ticket >> TICKET_BITS)).cloned();
         let (name, arrival) = match command {
@@ -221,7 +231,7 @@ impl Supervisor {
                 }
                 (Some(app), Arrival::default())
             }
-            Command::Publish(key, value) => return self.presence.set(key, value),
+            Command::Publish(key, value) => return self.publish(key, value),
             Command::AwaitPublished { id, keys } => {
                 let until = step.cx.now.after_ms(PUBLISH_TIMEOUT_MS);
                 return self.publications.push((id, keys, until));

@@ -16,7 +16,7 @@ use crate::activation::{self, Activation, Step};
 use crate::checks::Monitor;
 use crate::definition::{Database, Definition};
 use crate::duty::{Duty, Now, duty, has_failed, is_proven, waits_for};
-use crate::health::Health;
+use crate::health::{Health, STEADY_MS};
 use crate::hooks::{HookRunner, Observation};
 use crate::placement::explain;
 use crate::record::{App, Key, Report, State, View};
@@ -53,6 +53,8 @@ pub(crate) struct Instance {
     failure: Option<String>,
     /// The reason for the most recent failure.
     last_failure: String,
+    /// Until when a standby reports that failure.
+    failure_expires: Option<Time>,
     /// Why the last health check of the current program failed, if it did.
     check_error: Option<String>,
     /// When the ready program will count as stable.
@@ -122,6 +124,7 @@ impl Instance {
             address_run: 0,
             failure: None,
             last_failure: String::new(),
+            failure_expires: None,
             check_error: None,
             probation: None,
             suspect: None,
@@ -144,6 +147,8 @@ impl Instance {
     pub(crate) fn deadline(&self) -> Option<Time> {
         let first =
             earliest(self.activation.deadline(), earliest(self.health.until(), self.defers_until));
+        let is_standby = self.report.as_ref().is_some_and(|it| it.state == State::StandingBy);
+        let first = earliest(first, self.failure_expires.filter(|_| is_standby));
         earliest(
             earliest(first, self.probation),
             earliest(self.ring.deadline(), self.hooks.deadline()),
@@ -155,6 +160,7 @@ impl Instance {
         let now = here.cx.now;
         self.health.look(now);
         self.probation.take_if(|until| *until <= now);
+        self.failure_expires.take_if(|at| *at <= now);
         let latest = here.view.app(here.name).map(|app| app.build);
         self.defers_until.take_if(|until| {
             let is_retaken = here
@@ -558,6 +564,7 @@ impl Instance {
                     (self.program_run, self.address_run) = (0, 0);
                     if let Some(why) = self.failure.take() {
                         self.last_failure = why;
+                        self.failure_expires = Some(here.cx.now.after_ms(STEADY_MS));
                         self.health.failed(here.cx.now);
                     } else {
                         self.health.ended(here.cx.now);

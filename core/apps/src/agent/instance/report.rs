@@ -105,6 +105,10 @@ impl Instance {
             State::StandingBy
         } else if let LockState::Candidate { priority: lock_priority, queued: true } = self.lock {
             priority = Some(lock_priority);
+            // The program may never run here again, which would clear the failure.
+            if self.failure_expires.is_none() {
+                why.clear();
+            }
             State::StandingBy
         } else if let Some(other) =
             here.view.app(here.name).and_then(|app| waits_for(here.view, app))

@@ -1,0 +1,56 @@
+//! Notices that a replica's disk or links have stopped making progress.
+//!
+//! Lease renewals need neither, so such a primary would keep its lock while no commit completes.
+//! A commit that hangs in the kernel never reaches the node, which is why the disk is probed.
+
+use quorate_apps::words::Name;
+use quorate_machine::Time;
+
+use crate::io::Io;
+use crate::message::{Output, Task};
+
+/// Pause between two probes, in milliseconds.
+const INTERVAL_MS: u64 = 3_000;
+/// A disk is stalled once a probe has taken this many seconds.
+const STALLED_SECONDS: u32 = 10;
+/// A primary is isolated once this many consecutive probes have found it so.
+const ISOLATED_PROBES: u32 = 4;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Probe {
+    /// The running probe.
+    ticket: Option<u64>,
+    /// When the next probe starts, or the running one has taken another second.
+    due: Option<Time>,
+    /// Counted one at a time, so that a pause of the whole process counts as one.
+    seconds: u32,
+    isolated_probes: u32,
+}
+
+impl Probe {
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.seconds >= STALLED_SECONDS
+    }
+
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.isolated_probes >= ISOLATED_PROBES
+    }
+
+    pub(crate) fn poll(&mut self, io: &mut Io<'_>, database: &Name) {
+        if let Some(result) = self.ticket.and_then(|ticket| io.result(ticket)) {
+            // An error is progress too, and the replica reports its own.
+            let is_isolated = result == Ok(Output::Isolated);
+            let isolated_probes = if is_isolated { self.isolated_probes + 1 } else { 0 };
+            *self = Probe { isolated_probes, ..Probe::default() };
+        }
+        let due = *self.due.get_or_insert_with(|| io.after_ms(INTERVAL_MS));
+        if self.is_stalled() || !io.reached(due) {
+            return;
+        }
+        match self.ticket {
+            None => self.ticket = Some(io.start(Task::Probe(database.clone()))),
+            Some(_) => self.seconds += 1,
+        }
+        self.due = Some(io.after_ms(1_000));
+    }
+}
