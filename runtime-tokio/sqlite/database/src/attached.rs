@@ -26,7 +26,7 @@ use crate::index;
 use crate::locks::{self, LockOp, lock};
 use crate::log::{self, Evidence, Pending, Source, WalPosition};
 use crate::opened::{Opened, sidecar, with_suffix};
-use crate::sums::{Sums, page_sum};
+use crate::sums::{Sums, is_blank, page_sum};
 
 /// Number of attempts to take a lock that programs hold only briefly.
 const TRIES: u32 = 100;
@@ -223,6 +223,15 @@ impl Attached {
         Ok(before.is_some_and(|before| before != modified))
     }
 
+    /// Returns whether the database file may contain more than the first `frames` frames of the WAL
+    /// `log`.
+    pub(crate) fn may_have_checkpointed(&self, log: u64, frames: u32) -> io::Result<bool> {
+        match &self.index {
+            Some(index) if self.is_joined => index::is_copied_beyond(&index.file, log, frames),
+            _ => self.index_path.try_exists(),
+        }
+    }
+
     /// Returns whether another process holds the checkpoint lock.
     pub(crate) fn is_checkpointing(&self) -> io::Result<bool> {
         self.index
@@ -371,8 +380,11 @@ impl Attached {
         if page_sum(number, data) == sums.get(number) {
             return Ok(());
         }
-        Err(io::Error::other(format!(
-            "page {number} of the database changed while it was being read"
-        )))
+        if is_blank(number, sums.get(number), self.page_size) {
+            data.fill(0);
+            return Ok(());
+        }
+        let what = format!("page {number} of the database changed while it was being read");
+        Err(io::Error::new(io::ErrorKind::InvalidData, what))
     }
 }

@@ -12,6 +12,7 @@ use crate::header::DatabaseHeader;
 use crate::integrity::find_corruption;
 use crate::locks;
 use crate::opened::with_suffix;
+use crate::pace;
 
 /// Offset of the two header bytes that give the journal mode. Both are 2 in WAL mode, and 1
 /// otherwise.
@@ -94,13 +95,10 @@ fn file_versions(path: &Path) -> [Option<(u64, SystemTime)>; 2] {
     })
 }
 
-fn put(mut from: &File, to: &Path) -> io::Result<File> {
+fn put(from: &File, to: &Path) -> io::Result<File> {
     // Remove any existing file first, so that a symbolic link is not followed.
     let _ = fs::remove_file(to);
     let mut options = OpenOptions::new();
     options.read(true).write(true).create_new(true).mode(0o600);
-    let mut copy = options.open(to)?;
-    io::copy(&mut from, &mut copy)?;
-    copy.sync_all()?;
-    Ok(copy)
+    pace::copy(from, options.open(to)?)
 }

@@ -8,7 +8,7 @@
 //!
 //! Whenever commits were missed, all pages are read and compared with their checksums. So after
 //! writes that no capture observed, or after the file was replaced, the change contains only the
-//! pages that differ.
+//! pages that differ. The exception is a file that a replica has lent: see `verify`.
 //!
 //! `attached` describes the locks, and `log` describes commits without checksums.
 
@@ -30,6 +30,8 @@ use crate::log::{self, Batch, Evidence, Pending, Source, WalPosition};
 use crate::replica::Replica;
 use crate::sums::{Pages, Sums, lock_page, page_sum};
 use crate::{recovery, survey};
+
+mod verify;
 
 /// Number of frames from which the capture tries to let the WAL restart. It is SQLite's default
 /// threshold for a WAL checkpoint.
@@ -67,6 +69,10 @@ pub struct Capture {
     wal_position: Option<WalPosition>,
     /// The end of the committed frames, if `wal_position` is beyond what the index reports as committed.
     ahead: Option<WalPosition>,
+    /// The last frame of each page in the WAL, up to `wal_position`.
+    logged: BTreeMap<u32, u32>,
+    /// The position up to which the current pass has verified the WAL.
+    verified: Option<WalPosition>,
     /// Whether the WAL may have blank frames that were never read, and so have no mark.
     needs_sweep: bool,
     /// Whether blank frames were read since the index was last fsynced.
@@ -146,25 +152,7 @@ impl Capture {
 
     /// Updates the pages gathered for another replica to the state that was last captured.
     pub fn complete(&self, gathered: &mut Gathered) -> io::Result<()> {
-        let mut logged = BTreeMap::new();
-        if let (Some(log), Some(position)) = (&self.files.log, &self.wal_position)
-            && let Some(start) = log::start(&log.file)?.filter(|start| start.log == position.log)
-        {
-            let mut batch = Batch::new(start);
-            log::gather(
-                &log.file,
-                &mut batch,
-                Some(position.frame),
-                Evidence::up_to(position.frame),
-            )?;
-            logged = batch.pages;
-        }
-        let page = |number: u32, data: &mut Vec<u8>| {
-            let source = logged.get(&number).map_or(&Source::File, |(_, source)| source);
-            // If the WAL has restarted meanwhile, the page is in the file.
-            let read = self.files.page(&self.sums, number, source, data);
-            read.or_else(|_| self.files.page(&self.sums, number, &Source::File, data))
-        };
+        let page = |number: u32, data: &mut Vec<u8>| self.read_page(number, 0, data);
         gathered.complete((self.files.page_size, &self.sums), self.txid, page)
     }
 
@@ -174,6 +162,8 @@ impl Capture {
             files: Attached::to(path)?,
             wal_position: None,
             ahead: None,
+            logged: BTreeMap::new(),
+            verified: None,
             needs_sweep: false,
             needs_index_sync: false,
             tail: Tail::default(),
@@ -228,9 +218,16 @@ impl Capture {
                 PollResult::Batch(batch) => return Ok(self.apply_batch(batch)),
                 PollResult::Replaced if self.files.is_lent => return Err(Error::Replaced(path)),
                 PollResult::Replaced => self.reopen()?,
-                PollResult::Unsure => {
+                PollResult::Damaged => return Err(Error::Changed(path)),
+                cause @ (PollResult::Unsure | PollResult::Written) => {
                     self.counts.compared += 1;
                     let survey = survey::survey(&mut self.files)?;
+                    let is_written = matches!(cause, PollResult::Written);
+                    if self.files.is_lent
+                        && !self.explains(&survey, is_written).doing("read the WAL of", &path)?
+                    {
+                        return Err(Error::Changed(path));
+                    }
                     self.adopt(survey, true)?
                 }
                 PollResult::Later => None,
@@ -269,7 +266,7 @@ impl Capture {
             Index::Valid(state, evidence) => (Some(state), evidence),
         };
         if self.files.missed_checkpoint().doing("read", path)? {
-            return Ok(PollResult::Unsure);
+            return Ok(PollResult::Written);
         }
         if self.files.log.is_none()
             && evidence.pending.is_some_and(|pending| pending != Pending::Nothing)
@@ -353,15 +350,24 @@ impl Capture {
         if end < seen.frames || !self.tail.read(&seen, batch.commits) {
             return Ok(PollResult::Unsure);
         }
+        if self.wal_position.is_some_and(|position| position.log != start.log) {
+            self.logged.clear();
+        }
+        if self.builds_on_damage(&batch, seen, read.frame)? {
+            return Ok(PollResult::Damaged);
+        }
         self.counts.restarts += u64::from(is_new_wal && self.tail.is_of(start.log));
-        self.ahead = (end > seen.frames).then_some(batch.published);
+        let ahead = (end > seen.frames).then_some(batch.published);
+        let before = std::mem::replace(&mut self.ahead, ahead);
         if !self.secure_blank_frames(&mut batch, evidence.committed)? {
+            self.ahead = before;
             return Ok(PollResult::Unsure);
         }
         if state.is_some() && reach == Reach::Committed {
             self.allow_long_wal_restart(&mut batch, seen)?;
         }
         self.wal_position = Some(batch.end);
+        self.logged.extend(&batch.frames);
         Ok(PollResult::Batch(batch))
     }
 
@@ -483,7 +489,7 @@ impl Capture {
         survey: survey::Survey,
         has_sums: bool,
     ) -> Result<Option<ChangedPages>, Error> {
-        let survey::Survey { sums, mut pages, tail, place } = survey;
+        let survey::Survey { sums, mut pages, frames, tail, place, .. } = survey;
         let differs = |number: &u32| !has_sums || self.sums.get(*number) != sums.get(*number);
         let mut changed: Vec<(u32, Source)> = (1..=sums.len())
             .filter(|number| *number != lock_page(self.files.page_size) && differs(number))
@@ -493,7 +499,7 @@ impl Capture {
             .collect();
         let resized = self.sums.len() != sums.len();
         (self.sums, self.tail, self.wal_position, self.ahead) = (sums, tail, place, None);
-        (self.needs_sweep, self.before) = (true, None);
+        (self.needs_sweep, self.before, self.logged) = (true, None, frames);
         if changed.len() * self.files.page_size as usize <= log::MAX_BUFFERED_BYTES {
             self.load_pages(&mut changed).doing("read", self.files.path())?;
         }
@@ -541,6 +547,10 @@ enum PollResult {
     Batch(Batch),
     /// Commits may have been missed.
     Unsure,
+    /// The database file was written while the WAL was free to restart.
+    Written,
+    /// A commit replaces a damaged page.
+    Damaged,
     /// A program is changing the index.
     Later,
     /// The database file was replaced.

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use nix::errno::Errno;
+
 /// An error in capturing, storing or restoring a database.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the fields")]
@@ -51,6 +53,16 @@ pub enum Error {
     /// An I/O operation failed.
     #[error("cannot {doing} {}: {error}", path.display())]
     Io { doing: &'static str, path: PathBuf, error: io::Error },
+}
+
+/// Returns whether an I/O error means that stored data cannot be read back: a bad sector, a checksum
+/// error of the file system, or a directory in a file's place.
+#[must_use]
+pub fn is_unreadable(error: &io::Error) -> bool {
+    /// `EUCLEAN`, with which Linux file systems report corrupt metadata.
+    const CORRUPT_METADATA: i32 = 117;
+    let codes = [Errno::EIO as i32, Errno::EBADMSG as i32, Errno::EISDIR as i32, CORRUPT_METADATA];
+    error.raw_os_error().is_some_and(|code| codes.contains(&code))
 }
 
 fn earliest(from: &Option<u64>) -> String {

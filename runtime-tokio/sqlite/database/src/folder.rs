@@ -22,6 +22,7 @@ use crate::error::{Error, IoContext};
 use crate::image::Image;
 use crate::ltx::Header;
 use crate::opened::with_suffix;
+use crate::pace::PacedFile;
 pub use crate::plan::To;
 use crate::plan::{self, ChangeFile, SNAPSHOTS};
 
@@ -98,7 +99,7 @@ impl Folder {
         &self,
         level: u8,
         header: &Header,
-        fill: impl FnOnce(BufWriter<File>) -> io::Result<BufWriter<File>>,
+        fill: impl FnOnce(BufWriter<PacedFile>) -> io::Result<BufWriter<PacedFile>>,
     ) -> Result<PathBuf, Error> {
         let directory = plan::level(&self.path, level);
         let path = directory.join(plan::name(header.first, header.last));
@@ -110,10 +111,11 @@ impl Folder {
                 .truncate(true)
                 .mode(0o600)
                 .open(&temp_path)?;
-            let file = fill(BufWriter::with_capacity(1 << 16, file))?.into_inner()?;
+            let file =
+                fill(BufWriter::with_capacity(1 << 16, PacedFile::new(file)))?.into_inner()?;
             // Litestream takes the capture time from the file's modification time.
-            file.set_modified(UNIX_EPOCH + Duration::from_millis(header.at_ms))?;
-            file.sync_all()?;
+            file.file().set_modified(UNIX_EPOCH + Duration::from_millis(header.at_ms))?;
+            file.finish()?;
             fs::rename(&temp_path, &path)?;
             File::open(&directory)?.sync_all()
         };

@@ -18,6 +18,7 @@ use crate::header::DatabaseHeader;
 use crate::image::file_page;
 use crate::ltx::{self, Encoder, Packing};
 use crate::opened::Opened;
+use crate::pace::Pacer;
 use crate::sums::{Pages, Sums, lock_page, page_sum};
 
 /// The location of a compressed page in the temporary file, and the page's checksum.
@@ -35,6 +36,7 @@ pub struct Gathered {
     page_size: u32,
     /// The temporary file that holds the compressed pages consecutively.
     scratch: File,
+    pacer: Pacer,
     end: u64,
     slots: BTreeMap<u32, PageSlot>,
     packed: Vec<u8>,
@@ -63,6 +65,7 @@ impl Gathered {
             theirs,
             page_size: 0,
             scratch,
+            pacer: Pacer::default(),
             end: 0,
             slots,
             packed,
@@ -101,7 +104,7 @@ impl Gathered {
         self.scratch.write_all_at(&self.packed[..size], self.end)?;
         self.slots.insert(number, PageSlot { at: self.end, size: size as u32, sum });
         self.end += size as u64;
-        Ok(())
+        self.pacer.wrote(&self.scratch, size)
     }
 
     /// Updates the pages to the state after change `txid`, which has the checksums `sums`. `page`

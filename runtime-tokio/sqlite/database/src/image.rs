@@ -10,6 +10,7 @@ use quorate_replication::Position;
 
 use crate::error::{Error, IoContext};
 use crate::ltx::{Decoder, Header};
+use crate::pace::Pacer;
 use crate::sums::{Sums, lock_page, page_sum};
 
 /// A database's page checksums, and optionally the pages themselves.
@@ -20,6 +21,7 @@ pub(crate) struct Image {
     pub(crate) sums: Sums,
     /// The last change that was applied.
     pub(crate) txid: u64,
+    pub(crate) pacer: Pacer,
 }
 
 impl Image {
@@ -65,6 +67,7 @@ impl Image {
     pub(crate) fn put(&mut self, number: u32, data: &[u8]) -> std::io::Result<()> {
         if let Some(file) = &self.file {
             file.write_all_at(data, u64::from(number - 1) * u64::from(self.page_size))?;
+            self.pacer.wrote(file, data.len())?;
         }
         self.sums.set(number, page_sum(number, data));
         Ok(())

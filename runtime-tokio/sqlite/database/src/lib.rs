@@ -19,7 +19,9 @@
 //! | `image`, `sums` | page images; a checksum over all pages |
 //! | [`copy`] | a database to which a folder's changes are applied |
 //! | [`replica`] | the same without a folder, for callers that store the changes elsewhere |
-//! | `gathered` | the pages in which another replica differs |
+//! | `gathered`, `draft` | the pages in which another replica differs; sending most of them ahead |
+//! | `folder_check` | verifying a folder's files |
+//! | `pace` | long writes without one long fsync |
 //! | `history` | a point-in-time history that is recorded periodically |
 //! | `prepare` | creating a database; switching one to WAL mode |
 //! | `origin`, `backup` | whether a file was left by a program or is a backup; preparing a backup for use |
@@ -35,8 +37,10 @@ pub mod capture;
 mod change;
 mod compaction;
 pub mod copy;
+mod draft;
 mod error;
 pub mod folder;
+mod folder_check;
 mod gathered;
 mod header;
 mod history;
@@ -48,6 +52,7 @@ mod log;
 pub mod ltx;
 mod opened;
 mod origin;
+mod pace;
 mod plan;
 mod prepare;
 mod recovery;
@@ -59,11 +64,14 @@ pub use backup::copy_backup;
 pub use capture::{Capture, Change, Reach};
 pub use compaction::Retention;
 pub use copy::Copy;
-pub use error::Error;
+pub use draft::Draft;
+pub use error::{Error, is_unreadable};
 pub use folder::{Folder, Position, To};
+pub use folder_check::FolderCheck;
 pub use gathered::Gathered;
 pub use history::Past;
 pub use integrity::find_corruption;
 pub use origin::{checksum_after, goes_on_from};
+pub use pace::PacedFile;
 pub use prepare::create_empty;
 pub use replica::{Pages, Replica};

@@ -102,6 +102,8 @@ pub(crate) struct Batch {
     pub(crate) end: WalPosition,
     /// The checksum and location of each page's latest version.
     pub(crate) pages: BTreeMap<u32, (u64, Source)>,
+    /// The frame of each page's latest version.
+    pub(crate) frames: BTreeMap<u32, u32>,
     /// The database's size in pages after the last commit; `None` if there is no commit.
     pub(crate) size: Option<u32>,
     /// The number of commits that the index has published.
@@ -119,6 +121,7 @@ impl Batch {
         Batch {
             end: from,
             pages,
+            frames: BTreeMap::new(),
             size: None,
             commits: 0,
             published: from,
@@ -188,7 +191,7 @@ pub(crate) fn reread(
 ) -> io::Result<Option<WalPosition>> {
     let mut end = from;
     walk(file, from, Some(to.frame), evidence, |frame| end = frame.end)?;
-    Ok(Some(end).filter(|end| *end == WalPosition { sums: end.sums, ..to }))
+    Ok(Some(end).filter(|end| end.has_pages_of(&to)))
 }
 
 /// Reads the frames after `position` that their checksums or `evidence` validate, stopping at the
@@ -263,10 +266,13 @@ pub(crate) fn gather(
         } else {
             Source::Frame(end.frame)
         };
-        open.insert(page, (page_sum(page, data), source));
+        open.insert(page, (end.frame, page_sum(page, data), source));
         unmarked.extend(is_unmarked.then_some(end.frame));
         if size > 0 {
-            batch.pages.extend(std::mem::take(&mut open));
+            for (page, (frame, sum, source)) in std::mem::take(&mut open) {
+                batch.pages.insert(page, (sum, source));
+                batch.frames.insert(page, frame);
+            }
             batch.unmarked.append(&mut unmarked);
             (batch.size, batch.end) = (Some(size), end);
             if end.frame <= evidence.committed {
@@ -304,6 +310,11 @@ pub(crate) fn page(file: &File, frame: u32, data: &mut [u8]) -> io::Result<()> {
 impl WalPosition {
     fn offset(&self, frame: u32) -> u64 {
         offset(frame, self.page_size)
+    }
+
+    /// Returns whether both positions follow the same pages, whatever checksums their frames have.
+    pub(crate) fn has_pages_of(&self, other: &WalPosition) -> bool {
+        *self == WalPosition { sums: self.sums, ..*other }
     }
 
     /// Returns whether SQLite's recovery would stop before this position, at a blank frame.

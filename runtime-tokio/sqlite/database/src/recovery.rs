@@ -13,6 +13,7 @@ use crate::index;
 use crate::locks::{self, LockOp, lock};
 use crate::log::{self, Batch, Evidence, Source, WalPosition};
 use crate::opened::{Opened, sidecar};
+use crate::pace::Pacer;
 
 /// A WAL that programs have left behind.
 pub(crate) struct LeftoverWal {
@@ -59,6 +60,7 @@ pub(crate) fn checkpoint_wal(file: &File, path: &Path, header: DatabaseHeader) -
         let mut batch = Batch::new(left.start);
         log::gather(&left.file, &mut batch, None, left.evidence)?;
         let mut data = vec![0; header.page_size as usize];
+        let mut pacer = Pacer::default();
         for (number, (_, source)) in &batch.pages {
             match source {
                 Source::Held(bytes) => data.copy_from_slice(bytes),
@@ -66,6 +68,7 @@ pub(crate) fn checkpoint_wal(file: &File, path: &Path, header: DatabaseHeader) -
                 Source::File => unreachable!("a batch's pages come from the WAL"),
             }
             file.write_all_at(&data, u64::from(number - 1) * page_size)?;
+            pacer.wrote(file, data.len())?;
         }
         if let Some(pages) = batch.size {
             file.set_len(u64::from(pages) * page_size)?;

@@ -20,10 +20,11 @@ use crate::image::{Image, file_page};
 use crate::locks;
 use crate::ltx::{self, Decoder};
 use crate::opened::open_exclusive;
+use crate::pace;
 use crate::prepare::header_in_wal_mode;
 use crate::recovery::{checkpoint_wal, remove_wal};
 pub use crate::sums::Pages;
-use crate::sums::{Sums, lock_page, page_sum};
+use crate::sums::{Sums, VERIFY_BYTES, is_blank, lock_page, page_sum};
 
 /// A database file to which changes are applied.
 #[derive(Debug)]
@@ -120,16 +121,49 @@ impl Replica {
     /// then need not read it again.
     pub fn verify(&mut self) -> Result<(), Error> {
         self.is_verified = false;
+        let mut next = Some(0);
+        while let Some(index) = next {
+            (_, next) = self.verify_part(index)?;
+        }
+        self.is_verified = true;
+        Ok(())
+    }
+
+    /// Compares about a megabyte of pages with their checksums, from `index` on. Returns the number
+    /// of bytes read, and the index at which to continue. A pass starts at zero.
+    pub fn verify_part(&self, index: u64) -> Result<(u64, Option<u64>), Error> {
         let Image { page_size, sums, .. } = &self.image;
-        let mut data = vec![0; *page_size as usize];
-        for number in (1..=sums.len()).filter(|number| *number != lock_page(*page_size)) {
+        if index >= u64::from(sums.len()) {
+            return Ok((0, None));
+        }
+        let (done, mut data) = (index as u32, vec![0; *page_size as usize]);
+        let end = done.saturating_add(VERIFY_BYTES / page_size).min(sums.len());
+        for number in (done + 1..=end).filter(|number| *number != lock_page(*page_size)) {
             file_page(self.file(), number, &mut data).doing("read", &self.path)?;
             if page_sum(number, &data) != sums.get(number) {
                 return Err(Error::Changed(self.path.clone()));
             }
         }
-        self.is_verified = true;
-        Ok(())
+        let bytes = u64::from(end - done) * u64::from(*page_size);
+        Ok((bytes, (end < sums.len()).then_some(u64::from(end))))
+    }
+
+    /// Zeroes the free pages that SQLite has never written, if the file differs from the `captured`
+    /// state in nothing else. They may hold contents from before the database last shrank.
+    pub fn clear_unwritten_pages(&mut self, captured: &Pages) -> Result<(), Error> {
+        let Image { page_size, sums, .. } = &self.image;
+        let differs = |(number, sum): &(u32, &u64)| sums.get(*number) != **sum;
+        let pages: Vec<(u32, &u64)> = (1..).zip(&captured.sums).filter(differs).collect();
+        if (captured.size, captured.sums.len()) != (*page_size, sums.all().len())
+            || !pages.iter().all(|(number, sum)| is_blank(*number, **sum, *page_size))
+        {
+            return Ok(());
+        }
+        let zeros = vec![0; *page_size as usize];
+        for (number, _) in pages {
+            self.image.put(number, &zeros).doing("write", &self.path)?;
+        }
+        self.settle()
     }
 
     /// Returns the checksum over all pages.
@@ -179,6 +213,7 @@ impl Replica {
     /// Fsyncs the applied changes.
     pub fn settle(&mut self) -> Result<(), Error> {
         self.file().sync_all().doing("write", &self.path)?;
+        self.image.pacer = pace::Pacer::default();
         self.stamp = Some(file_stamp(&self.file().metadata().doing("read", &self.path)?));
         Ok(())
     }
@@ -190,8 +225,9 @@ impl Replica {
         }
         let unfinished = crate::opened::with_suffix(name, ".unfinished");
         let keep = || {
-            fs::copy(&self.path, &unfinished)?;
-            File::open(&unfinished)?.sync_all()?;
+            let (from, to) = (File::open(&self.path)?, File::create(&unfinished)?);
+            to.set_permissions(from.metadata()?.permissions())?;
+            pace::copy(&from, to)?;
             fs::rename(&unfinished, name)?;
             sync_parent(name)
         };

@@ -11,6 +11,9 @@ use crc::{CRC_64_GO_ISO, Crc, Table};
 /// The range of SQLite's page sizes, in bytes.
 pub(crate) const PAGE_SIZES: RangeInclusive<u32> = 512..=65_536;
 
+/// Number of bytes that one step of a verification reads.
+pub(crate) const VERIFY_BYTES: u32 = 1 << 20;
+
 pub(crate) static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_GO_ISO);
 
 /// The highest bit is set in every checksum, so that zero can mean no checksum.
@@ -27,6 +30,12 @@ pub(crate) fn page_sum(number: u32, data: &[u8]) -> u64 {
     digest.update(&number.to_be_bytes());
     digest.update(data);
     digest.finalize() | SET
+}
+
+/// Returns whether `sum` belongs to a page of zeros. That includes a free page that SQLite has never
+/// written, for which the file may hold older contents.
+pub(crate) fn is_blank(number: u32, sum: u64, page_size: u32) -> bool {
+    sum == page_sum(number, &vec![0; page_size as usize])
 }
 
 /// The checksums of all pages. They take eight bytes each, or two megabytes per gigabyte of

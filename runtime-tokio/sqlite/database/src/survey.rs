@@ -23,12 +23,20 @@ const TRIES: u32 = 1_000;
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// The result of a full scan.
+#[derive(Default)]
 pub(crate) struct Survey {
     pub(crate) sums: Sums,
     /// The pages that are still only in the WAL.
     pub(crate) pages: BTreeMap<u32, (u64, Source)>,
+    /// The frame of each of those pages.
+    pub(crate) frames: BTreeMap<u32, u32>,
     pub(crate) tail: Tail,
     pub(crate) place: Option<WalPosition>,
+    /// The index, if a program uses it, and the number of commits in the WAL.
+    pub(crate) state: Option<WalIndexState>,
+    pub(crate) commits: u32,
+    /// Whether the file was written since the last poll, while the WAL was free to restart.
+    pub(crate) missed_checkpoint: bool,
 }
 
 /// Reads all pages, and blocks WAL checkpoints until the capture's next poll. A checkpoint that is
@@ -36,12 +44,13 @@ pub(crate) struct Survey {
 /// read from the WAL.
 pub(crate) fn survey(files: &mut Attached) -> Result<Survey, Error> {
     let path = files.path().to_owned();
+    let mut missed_checkpoint = false;
     for _ in 0..TRIES {
         files.open_sidecars()?;
         let still = files.stop_checkpoints().doing("lock", &path)?;
         let before = files.index.is_some();
         let index = files.join().doing("lock", &path)?;
-        files.missed_checkpoint().doing("read", &path)?;
+        missed_checkpoint |= files.missed_checkpoint().doing("read", &path)?;
         let found = match index {
             Index::Unused => read(files, None)?,
             Index::Changing => None,
@@ -53,7 +62,7 @@ pub(crate) fn survey(files: &mut Attached) -> Result<Survey, Error> {
         if let Some(found) = found
             && (still || is_unchanged(files, &found.tail).doing("read", &path)?)
         {
-            return Ok(found);
+            return Ok(Survey { missed_checkpoint, ..found });
         }
         files.free_checkpoints().doing("unlock", &path)?;
         std::thread::park_timeout(PAUSE);
@@ -74,8 +83,7 @@ pub(crate) fn of_verified(
     let stamp = file_stamp(&files.database.file.metadata().doing("inspect", &path)?);
     files.open_sidecars()?;
     let is_unchanged = verified == Some(stamp) && files.log.is_none() && files.index.is_none();
-    let (pages, tail) = (BTreeMap::new(), Tail::default());
-    Ok(is_unchanged.then(|| Survey { sums: sums.clone(), pages, tail, place: None }))
+    Ok(is_unchanged.then(|| Survey { sums: sums.clone(), ..Survey::default() }))
 }
 
 fn is_unchanged(files: &Attached, tail: &Tail) -> io::Result<bool> {
@@ -91,15 +99,19 @@ fn read(files: &Attached, state: Option<WalIndexState>) -> Result<Option<Survey>
     let length = file.metadata().doing("read", path)?.len();
     let logged = read_log(files, state).doing("read the WAL of", path)?;
     let Some((tail, batch)) = logged else { return Ok(None) };
-    let (position, size, pages) = match batch {
-        Some(batch) => (Some(batch.end), batch.size, batch.pages),
-        None => (None, None, BTreeMap::new()),
-    };
-    let size = size.unwrap_or_else(|| header.pages(length));
+    let size = batch.as_ref().and_then(|it| it.size).unwrap_or_else(|| header.pages(length));
+    let logged =
+        batch.map_or_else(Survey::default, |Batch { end, pages, frames, commits, .. }| Survey {
+            pages,
+            frames,
+            commits,
+            place: Some(end),
+            ..Survey::default()
+        });
     let (mut sums, mut data) = (Sums::default(), vec![0; files.page_size as usize]);
     sums.resize(size);
     for number in (1..=size).filter(|number| *number != lock_page(files.page_size)) {
-        let sum = match pages.get(&number) {
+        let sum = match logged.pages.get(&number) {
             Some((sum, _)) => *sum,
             None => {
                 file_page(file, number, &mut data).doing("read", path)?;
@@ -108,7 +120,7 @@ fn read(files: &Attached, state: Option<WalIndexState>) -> Result<Option<Survey>
         };
         sums.set(number, sum);
     }
-    Ok(Some(Survey { sums, pages, tail, place: position }))
+    Ok(Some(Survey { sums, tail, state, ..logged }))
 }
 
 /// Reads the WAL's commits, if it has any. Returns `None` while the WAL and its index disagree.

@@ -2,6 +2,7 @@
 
 mod capture;
 mod copy;
+mod damage;
 mod folder;
 mod history;
 mod prepare;
