@@ -5,7 +5,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, Instant};
 
 use quorate_replication::files::capture::{Scope, Tracker};
-use quorate_replication::files::startup::{Action, Situation};
+use quorate_replication::files::startup::{Action, Situation, rereads_all};
 use quorate_replication::files::{Path, Tree};
 
 use crate::archive::Archive;
@@ -74,10 +74,21 @@ impl Archiver {
         }
         let keys: Vec<Path> = local.roots.iter().map(|root| root.key.clone()).collect();
         let (quarantine, remembered) = (&Quarantine::next(&config.state), &memo.tree);
-        for (key, _) in keys.iter().zip(actions).filter(|(_, action)| *action == Action::Extract) {
-            Extraction { local: &mut local, archive: &archive, remembered, quarantine, progress }
-                .run(key, &mut tree)?;
+        local.rereads = rereads_all(remembered);
+        for (key, action) in keys.iter().zip(actions) {
+            let mut extraction = Extraction {
+                local: &mut local,
+                archive: &archive,
+                remembered,
+                quarantine,
+                progress,
+            };
+            match action {
+                Action::Extract => extraction.run(key, &mut tree)?,
+                _ => extraction.repair(key, &tree)?,
+            }
         }
+        local.rereads = false;
         drop(memo);
         let removed = tree.keys().filter(|path| !keys.iter().any(|key| path.starts_with(key)));
         let removed = removed.map(|path| (path.clone(), None)).collect();

@@ -10,8 +10,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, lc
 use std::time::{Duration, UNIX_EPOCH};
 
 use nix::unistd::geteuid;
-use quorate_replication::files::capture::{Scope, Tracker};
-use quorate_replication::files::startup::{Disposal, dispose};
+use quorate_replication::files::capture::{Directories, Scope, Tracker};
+use quorate_replication::files::startup::{Disposal, dispose, is_damaged};
 use quorate_replication::files::{Contents, Entry, Path, Tree, below, split};
 
 use crate::archive::{Archive, CHUNK_BYTES};
@@ -65,6 +65,28 @@ impl Extraction<'_> {
             .iter()
             .rev()
             .try_for_each(|path| self.at(path, |this, at| this.set_metadata(at, &tree[path])))
+    }
+
+    /// Quarantines the damaged files of the directory `key` and extracts them again, so that an import
+    /// does not take the damage for a manual change.
+    pub(crate) fn repair(&mut self, key: &Path, tree: &Tree) -> Result<(), String> {
+        let mut links = BTreeMap::new();
+        for (path, entry) in tree.range(below(key)).filter(|(_, it)| !it.chunks().is_empty()) {
+            let mut source = Source { local: self.local, archive: None, progress: self.progress };
+            if !source.read(path, Some(entry), false)?.is_some_and(|it| is_damaged(&it, entry)) {
+                continue;
+            }
+            let first = *links.entry(entry.stamp.file).or_insert(path);
+            self.at(path, |this, at| {
+                this.quarantine.add(at, &this.local.real(path), false)?;
+                match first == path {
+                    true => this.create(at, &entry.contents)?,
+                    false => fs::hard_link(&this.local.root(first).locate(first)?.path, &at.path)?,
+                }
+                this.set_metadata(at, entry)
+            })?;
+        }
+        Ok(())
     }
 
     fn at(

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{self, Component, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use nix::libc::{EACCES, EINVAL, ELOOP, ENOENT, ENOTDIR, ENXIO};
+use nix::libc::{EACCES, EBADMSG, EINVAL, EIO, ELOOP, ENOENT, ENOTDIR, ENXIO};
 use quorate_replication::files::capture::{Change, Directories};
 use quorate_replication::files::{Chunk, Contents, Entry, Path, below};
 
@@ -35,6 +35,8 @@ pub(crate) struct Local {
     /// `None` until the directories have been extracted.
     pub(crate) watcher: Option<Watcher>,
     pub(crate) warnings: BTreeMap<Path, &'static str>,
+    /// Whether files are read even if their stamps are unchanged.
+    pub(crate) rereads: bool,
     /// The times of the last two polls. A change whose notification was lost came after the first.
     polled_ns: [i64; 2],
 }
@@ -46,7 +48,15 @@ impl Local {
         let mut config = config.resolved();
         config.excluded.extend(roots.iter().map(|root| root.path.join("lost+found")));
         let (owners, warnings) = Default::default();
-        Ok(Local { config, roots, owners, watcher: None, warnings, polled_ns: [i64::MAX; 2] })
+        Ok(Local {
+            config,
+            roots,
+            owners,
+            watcher: None,
+            warnings,
+            rereads: false,
+            polled_ns: [i64::MAX; 2],
+        })
     }
 
     pub(crate) fn root(&self, path: &[u8]) -> &Root {
@@ -95,7 +105,8 @@ impl Source<'_> {
     ) -> io::Result<Option<Entry>> {
         let mut metadata = at.path.symlink_metadata()?;
         let is_current = |it: &&Entry| {
-            it.stamp == stamp(&metadata)
+            !self.local.rereads
+                && it.stamp == stamp(&metadata)
                 && it.stamp.changed_ns < self.local.polled_ns[0] - TIMESTAMP_NS
         };
         let contents = if metadata.is_dir() {
@@ -116,7 +127,16 @@ impl Source<'_> {
             if !metadata.is_file() {
                 return Ok(None);
             }
-            let chunks = self.chunks(&file, metadata.len())?;
+            let chunks = match self.chunks(&file, metadata.len()) {
+                // No chunk has this hash, so the file is replaced from the archive.
+                Err(error)
+                    if self.archive.is_none()
+                        && matches!(error.raw_os_error(), Some(EIO | EBADMSG)) =>
+                {
+                    vec![Chunk::default()]
+                }
+                chunks => chunks?,
+            };
             if stamp(&file.metadata()?) != stamp(&metadata) {
                 self.local.warn(path, CHANGING);
             }

@@ -123,3 +123,21 @@ fn no_commit_succeeds_after_the_directory_is_linked_elsewhere() {
     pair.start("a");
     assert_eq!(pair.sh("a", "echo *"), "one");
 }
+
+#[test]
+fn a_file_that_is_damaged_after_a_clean_stop_is_restored() {
+    let pair = Pair::new();
+    pair.run("a", "seq 90000 > big; ln big hard; seq 9 > short; echo 1 > edited");
+    pair.start("a").stop(&mut |_, _| Ok(())).unwrap();
+    pair.sh("a", "echo 22 > edited");
+    let intact = pair.listing("a");
+    let damage = "touch -r big ../time; printf x 1<> big; touch -r ../time big
+        touch -r short ../time; truncate -s 3 short; touch -r ../time short";
+    pair.sh("a", damage);
+    for node in ["a", "b"] {
+        pair.start(node);
+        assert_eq!(pair.listing(node), intact);
+    }
+    let quarantined = pair.sh("a", "echo $(find ../quarantine -type f -printf '%f\\n' | sort)");
+    assert_eq!(quarantined, "big hard short");
+}
