@@ -13,6 +13,7 @@ use serde_json::{Value as Json, json};
 use crate::cluster::three;
 use crate::process::TestNode;
 
+mod damage;
 mod defaults;
 mod lifecycle;
 

@@ -71,8 +71,10 @@ mod tokens;
 pub mod zones;
 
 pub use databases::Database;
+pub use databases::damage::Damage;
 pub use databases::ownership::apply_ownership;
 pub use databases::restore::{RestoreError, Source};
+pub use databases::scrub::Scrubbed;
 pub use databases::snapshot::SnapshotFile;
 pub use handle::{Apps, promote_zone};
 pub use quorate_database::{Pages, find_corruption};
@@ -155,8 +157,9 @@ impl Host<'_> {
         }
         let (identity, folder) = (node.tls_identity(), data.join(DIR));
         let streams = Streams::new(identity.clone(), rooms.clone());
+        let (paused, damage) = Default::default();
         let node_context =
-            NodeContext { node: node.clone(), identity, rooms, folder, paused: Default::default() };
+            NodeContext { node: node.clone(), identity, rooms, folder, paused, damage };
         let runner = Runner::new(node_context.clone(), streams.clone(), guard);
         let apps = Apps { node, streams, local: runner.local.clone(), node_context };
         let task = task::spawn(runner.serve(url, stop.clone()));

@@ -34,7 +34,7 @@ use crate::services::offers::Offers;
 use crate::services::prometheus::host_and_port;
 use crate::steps::Steps;
 use crate::tokens::Tokens;
-use crate::zones::{self, IncomingRequest, Standbys};
+use crate::zones::{self, IncomingRequest, StandbyScrubber, Standbys};
 
 /// Capacity of each of the runner's queues.
 const QUEUE: usize = 1_024;
@@ -55,6 +55,7 @@ pub(crate) struct LocalState {
     /// The end of each lease from a zone witness, by `clock`.
     pub(crate) zone_leases: watch::Sender<SortedMap<Name, Time>>,
     pub(crate) databases: watch::Receiver<SortedMap<Name, Vec<Database>>>,
+    pub(crate) standbys: watch::Receiver<SortedMap<Name, StandbyScrubber>>,
     pub(crate) tokens: Tokens,
     /// Empty if tracing is off.
     pub(crate) activations: watch::Sender<Activations>,
@@ -99,7 +100,7 @@ impl Runner {
             (mpsc::channel(QUEUE), mpsc::channel(QUEUE));
         let offers = Offers::new(node.clone(), keys_tx.clone());
         let databases = Databases::new(node_context.clone(), keys_tx, replica_tx);
-        let standbys = Standbys::new(folder.clone(), streams.clone());
+        let standbys = Standbys::new(folder.clone(), streams.clone(), node_context.damage.clone());
         let config =
             Config { replicates: !quorate_platform::is_portable(), standby: standbys.marked() };
         let partitions =
@@ -114,6 +115,7 @@ impl Runner {
                 reports: watch::Sender::default(),
                 zone_leases: watch::Sender::default(),
                 databases: databases.subscribe(),
+                standbys: standbys.subscribe(),
                 tokens: steps.tokens.clone(),
                 activations: watch::Sender::default(),
             },
@@ -305,6 +307,10 @@ impl Runner {
                         database.perform(operation).await.map(|()| Output::Done)
                     })
                 }
+                Task::Probe(name) => match self.databases.get(&app, &name) {
+                    Some(database) => Box::pin(database.probe()),
+                    None => Box::pin(async { Ok(Output::Done) }),
+                },
                 Task::Positions => {
                     let databases = self.databases.of(&app);
                     Box::pin(

@@ -157,6 +157,21 @@ impl Diagnosis<'_> {
         Some((format!("its database `{database}` {why} while the application was stopped"), choose))
     }
 
+    /// Returns sentences that name the backups which the definition provides for.
+    fn backups(&self) -> String {
+        let Some(App { definition, .. }) = self.view.app(self.name) else { return String::new() };
+        let name = self.name;
+        let snapshots = definition.snapshots.iter().map(|snapshots| {
+            let location = snapshots.to.trim_end_matches('/');
+            format!(". `quorate backup restore {location}/{name} --app {name}` restores the latest snapshot")
+        });
+        let history = definition.database.get(self.database).filter(|it| it.keep.0 > 0).map(|_| {
+            let command = self.restore.replace("--from FILE", "--at TIME");
+            format!(". {command} restores a state from a node's point-in-time history")
+        });
+        snapshots.chain(history).collect()
+    }
+
     fn without_replica(&self) -> Option<(String, String)> {
         let (database, restore) = (self.database, &self.restore);
         let usable = self.members(|report| !report.lost && !report.failed);
@@ -169,7 +184,8 @@ impl Diagnosis<'_> {
             return self.unplaced(&silent);
         }
         let accept = format!(
-            "{restore} recovers from a backup or from another node's outdated replica, but loses newer commits"
+            "{restore} recovers from a backup or from another node's outdated replica, but loses newer commits{}",
+            self.backups()
         );
         if !silent.is_empty() {
             let nodes = self.names(&silent);
@@ -188,7 +204,7 @@ impl Diagnosis<'_> {
         }
         let node = self.replicas.in_sync().next()?;
         let why = format!(
-            "its database `{database}` no longer exists on any node; on {}, {}",
+            "an intact copy of its database `{database}` no longer exists on any node; on {}, {}",
             (self.called)(node),
             self.replicas.report(node)?.why
         );

@@ -12,8 +12,10 @@ use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::host::edge::Actions;
 use quorate_runtime_tokio::host::handle::Handle;
 use quorate_runtime_tokio::net::streams::Streams;
+use quorate_runtime_tokio::task;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use super::all::Context;
@@ -24,8 +26,9 @@ use super::{DatabaseSpec, NodeContext, pages, run_job};
 
 /// Interval between checks of the other replicas' addresses.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout for transferring pages between replicas.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time without progress after which a transfer of pages is first retried. It doubles each time,
+/// because an earlier version reads its whole database before it sends anything.
+const FIRST_PATIENCE: Duration = Duration::from_secs(30);
 /// Delay before a transfer is retried when the disk is full.
 const DISK_FULL_DELAY: Duration = Duration::from_secs(30);
 
@@ -73,6 +76,7 @@ impl BackgroundTasks<'_> {
         let streams =
             Streams::new(self.node_context.identity.clone(), self.node_context.rooms.clone());
         let mut last = None;
+        let mut patience = FIRST_PATIENCE;
         loop {
             let next = progress
                 .wait_for(|progress| progress.fetch.is_some() && progress.fetch != last)
@@ -84,12 +88,25 @@ impl BackgroundTasks<'_> {
                 let address = self.address(from).await;
                 let address =
                     address.ok_or_else(|| io::Error::other("the peer has no known address"))?;
-                let stream = streams.open(&format!("{address}-pages"), from).await;
-                let stream = stream.map_err(|error| io::Error::other(error.to_string()))?;
                 let pages = run_job(self.jobs, Job::Pages).await.map_err(io::Error::other)?;
-                pages::fetch(stream, pages, (&self.spec.folder, &self.spec.path), report).await
+                let room = format!("{address}-pages");
+                let stream = timeout(patience, streams.open(&room, from)).await?;
+                let stream = stream.map_err(|error| io::Error::other(error.to_string()))?;
+                let paths = (self.spec.folder.as_path(), self.spec.path.as_path());
+                pages::fetch(stream, pages, paths, patience, report).await
             };
-            let found = timeout(FETCH_TIMEOUT, bring).await.unwrap_or_else(|late| Err(late.into()));
+            let superseded = async { drop(progress.wait_for(|it| it.fetch != last).await) };
+            let found = tokio::select! {
+                found = bring => found,
+                () = superseded => Err(io::Error::other("the pages are no longer needed")),
+            };
+            patience = match &found {
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                    (2 * patience).min(pages::MAX_PATIENCE)
+                }
+                Err(_) => patience,
+                Ok(_) => FIRST_PATIENCE,
+            };
             let is_full =
                 matches!(&found, Err(error) if error.kind() == io::ErrorKind::StorageFull);
             report(match &found {
@@ -114,21 +131,24 @@ impl BackgroundTasks<'_> {
         }
     }
 
-    /// Serves page requests from peers, one at a time.
+    /// Serves page requests from peers. A peer's request replaces its previous one.
     pub(super) async fn serve_pages(&self) {
         let streams =
             Streams::new(self.node_context.identity.clone(), self.node_context.rooms.clone());
         let mut incoming = streams.listen(&format!("{}-pages", self.room));
+        let mut transfers = SortedMap::new();
         while let Some((peer, stream)) = incoming.next().await {
             let is_peer = self.handle.with_edge(move |edge, _| edge.peers.contains(&peer)).await;
             if is_peer != Ok(true) {
                 continue;
             }
-            let scratch_path = self.spec.folder.join("sent.ltx");
-            let sent = pages::serve(stream, self.jobs, (scratch_path, &self.spec.path), None);
-            if let Ok(Err(error)) = timeout(FETCH_TIMEOUT, sent).await {
-                debug!(peer = %peer.short(), %error, "page comparison failed");
-            }
+            let (jobs, spec) = (self.jobs.clone(), self.spec.clone());
+            let serve = async move {
+                if let Err(error) = pages::serve(stream, &jobs, &spec.folder, &spec.path).await {
+                    debug!(peer = %peer.short(), %error, "page comparison failed");
+                }
+            };
+            transfers.insert(peer, AbortOnDropHandle::new(task::spawn(serve)));
         }
     }
 

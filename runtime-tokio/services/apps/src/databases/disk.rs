@@ -15,7 +15,8 @@ use quorate_core::replication::local::{
 use quorate_database::{Capture, Error, Gathered, Pages, Replica, checksum_after, find_corruption};
 use quorate_runtime_tokio::disk::storage::FILE_NAME;
 
-use super::{error_text, mark, ownership, quarantine};
+use super::damage::{DamageReporter, is_damage};
+use super::{error_text, mark, ownership, quarantine, staged};
 
 /// Maximum size of a change that is sent in a message, in bytes. For a larger one, replicas compare
 /// pages instead.
@@ -34,6 +35,11 @@ pub(crate) struct DatabaseDisk {
     written: Option<Stamp>,
     /// Whether changes were applied since the last fsync.
     is_dirty: bool,
+    /// The last captured state, from when a program's file is released until it is taken.
+    released: Option<Pages>,
+    /// What the state files should contain, after [`check_state_files`](Self::check_state_files).
+    states: Option<Vec<State>>,
+    has_found_damage: bool,
 }
 
 /// A file's inode number, size and modification time.
@@ -65,6 +71,7 @@ fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
 fn classify(error: &Error, path: &Path) -> FileError {
     let kind = match error {
         Error::Locked { .. } => FileErrorKind::Locked,
+        Error::Io { error, path, .. } if is_damage(error, path) => FileErrorKind::Damaged,
         Error::Io { .. } => FileErrorKind::Io,
         Error::NotADatabase(_) => FileErrorKind::NotADatabase,
         Error::Damaged { .. } => FileErrorKind::Damaged,
@@ -75,8 +82,9 @@ fn classify(error: &Error, path: &Path) -> FileError {
     FileError { kind, message: error.to_string() }
 }
 
-fn classify_io(error: &io::Error) -> FileError {
+fn classify_io(error: &io::Error, path: &Path) -> FileError {
     let kind = match error.kind() {
+        _ if is_damage(error, path) => FileErrorKind::Damaged,
         io::ErrorKind::NotFound => FileErrorKind::Missing,
         io::ErrorKind::InvalidData => FileErrorKind::Changed,
         _ => FileErrorKind::Io,
@@ -87,7 +95,64 @@ fn classify_io(error: &io::Error) -> FileError {
 impl DatabaseDisk {
     pub(crate) fn new(folder: &Path, path: &Path) -> DatabaseDisk {
         let (folder, path) = (folder.to_owned(), path.to_owned());
-        DatabaseDisk { folder, path, replica: None, capture: None, written: None, is_dirty: false }
+        DatabaseDisk {
+            folder,
+            path,
+            replica: None,
+            capture: None,
+            written: None,
+            is_dirty: false,
+            released: None,
+            states: None,
+            has_found_damage: false,
+        }
+    }
+
+    /// Rewrites the state files that are damaged. From the second call on, that includes those that
+    /// differ from what this disk last wrote.
+    pub(crate) fn check_state_files(&mut self, damage: &DamageReporter) -> Result<(), String> {
+        if self.states.is_none() {
+            let read = mark::STATE_FILES.into_iter().filter_map(|file| self.read(file).transpose());
+            self.states = Some(read.collect::<Result<_, _>>()?);
+        }
+        for file in mark::STATE_FILES {
+            let state = self.states.iter().flatten().find(|state| state.file() == file);
+            if mark::restore(&self.folder, file, state).map_err(error_text)? {
+                damage.rewritten(&mark::path(&self.folder, file));
+            }
+        }
+        Ok(())
+    }
+
+    fn remember(&mut self, file: StateFile, state: Option<State>) {
+        if let Some(states) = &mut self.states {
+            states.retain(|state| state.file() != file);
+            states.extend(state);
+        }
+    }
+
+    /// Returns an error's message, and notes whether a retry would fail too.
+    fn note_damage(&mut self, error: &Error) -> String {
+        self.has_found_damage |= matches!(error, Error::BadChange { .. })
+            || classify(error, &self.path).kind == FileErrorKind::Damaged;
+        error.to_string()
+    }
+
+    /// Applies the segments that were received ahead of a fetched change.
+    fn apply_staged(&mut self) -> Result<(), String> {
+        let path = staged::path(&self.folder);
+        let failed = |error| Error::Io { doing: "read", path: path.clone(), error };
+        let mut file = match File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            file => BufReader::new(file.map_err(|error| self.note_damage(&failed(error)))?),
+        };
+        let mut segment = Vec::new();
+        while staged::read_segment(&mut file, &mut segment)
+            .map_err(|error| self.note_damage(&failed(error)))?
+        {
+            self.write_pages(&segment[..])?;
+        }
+        Ok(())
     }
 
     fn replica(&self) -> &Replica {
@@ -100,7 +165,7 @@ impl DatabaseDisk {
 
     /// Applies a change to the replica, and returns the number of its last transaction.
     fn write_pages(&mut self, change: impl io::Read) -> Result<u64, String> {
-        let header = self.replica_mut().apply(change).map_err(error_text)?;
+        let header = self.replica_mut().apply(change).map_err(|error| self.note_damage(&error))?;
         (self.written, self.is_dirty) = (stamp(&self.path), true);
         Ok(header.last)
     }
@@ -121,7 +186,7 @@ impl DatabaseDisk {
             Some(capture) => capture.complete(&mut gathered),
             None => self.replica().complete(&mut gathered, txid),
         };
-        filled.map(|()| gathered).map_err(|error| classify_io(&error))
+        filled.map(|()| gathered).map_err(|error| classify_io(&error, &self.path))
     }
 }
 
@@ -137,10 +202,13 @@ impl Disk for DatabaseDisk {
     }
 
     fn write(&mut self, state: State) -> Result<(), String> {
-        mark::write(&self.folder, &state).map_err(error_text)
+        mark::write(&self.folder, &state).map_err(error_text)?;
+        self.remember(state.file(), Some(state));
+        Ok(())
     }
 
     fn remove(&mut self, file: StateFile) -> Result<(), String> {
+        self.remember(file, None);
         mark::remove(&mark::path(&self.folder, file)).map_err(error_text)
     }
 
@@ -149,10 +217,11 @@ impl Disk for DatabaseDisk {
     }
 
     fn has_log(&self) -> bool {
-        self.folder.join(FILE_NAME).exists()
+        fs::metadata(self.folder.join(FILE_NAME)).is_ok_and(|log| log.len() > 0)
     }
 
     fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), String> {
+        self.states = None;
         mark::discard_log(&self.folder, keep).map_err(error_text)
     }
 
@@ -165,7 +234,7 @@ impl Disk for DatabaseDisk {
     }
 
     fn fingerprint(&self) -> Result<Fingerprint, FileError> {
-        fingerprint(&self.path).map_err(|error| classify_io(&error))
+        fingerprint(&self.path).map_err(|error| classify_io(&error, &self.path))
     }
 
     fn goes_on_from(&self, checksums: &[u64]) -> Result<Option<u64>, FileError> {
@@ -220,17 +289,22 @@ impl Disk for DatabaseDisk {
     }
 
     fn open(&mut self, page_size: u32) -> Result<(), String> {
-        self.replica = Some(Replica::open(&self.path, page_size).map_err(error_text)?);
+        let replica = Replica::open(&self.path, page_size);
+        self.replica = Some(replica.map_err(|error| self.note_damage(&error))?);
         self.written = stamp(&self.path);
         Ok(())
     }
 
     fn take(&mut self) -> Result<bool, FileError> {
         self.replica = Replica::take(&self.path).map_err(|error| classify(&error, &self.path))?;
+        if let (Some(captured), Some(replica)) = (self.released.take(), &mut self.replica) {
+            replica.clear_unwritten_pages(&captured).map_err(|it| classify(&it, &self.path))?;
+        }
         Ok(self.replica.is_some())
     }
 
     fn release(&mut self) {
+        self.released = self.capture.as_ref().map(Capture::pages);
         (self.replica, self.capture, self.written, self.is_dirty) = (None, None, None, false);
     }
 
@@ -256,6 +330,18 @@ impl Disk for DatabaseDisk {
         find_corruption(&self.path)
     }
 
+    fn scrub(&mut self, index: u64) -> Result<(u64, Option<u64>), FileError> {
+        let verified = match &mut self.capture {
+            Some(capture) => capture.verify_part(index),
+            None => self.replica().verify_part(index),
+        };
+        verified.map_err(|error| classify(&error, &self.path))
+    }
+
+    fn has_found_damage(&self) -> bool {
+        self.has_found_damage
+    }
+
     fn apply(&mut self, body: &[u8]) -> Result<(), String> {
         self.write_pages(body).map(drop)
     }
@@ -270,12 +356,19 @@ impl Disk for DatabaseDisk {
     }
 
     fn apply_fetched(&mut self, checksum: u64) -> Result<u64, String> {
-        let file = File::open(mark::fetched(&self.folder, checksum)).map_err(error_text)?;
+        let path = mark::fetched(&self.folder, checksum);
+        let file = File::open(&path).map_err(|error| {
+            self.has_found_damage |=
+                error.kind() == io::ErrorKind::NotFound || is_damage(&error, &path);
+            format!("cannot open {}: {error}", path.display())
+        })?;
+        self.apply_staged()?;
         self.write_pages(BufReader::new(file))
     }
 
     fn remove_fetched(&mut self, checksum: u64) -> Result<(), String> {
-        fs::remove_file(mark::fetched(&self.folder, checksum)).map_err(error_text)
+        let files = [mark::fetched(&self.folder, checksum), staged::path(&self.folder)];
+        files.iter().try_for_each(|file| mark::remove(file)).map_err(error_text)
     }
 
     fn follow(&mut self, txid: u64) -> Result<(), FileError> {

@@ -17,11 +17,12 @@ use quorate_runtime_tokio::host::handle::Handle;
 use tokio::sync::watch;
 use tracing::warn;
 
+use super::damage::DamageReporter;
 use super::disk::DatabaseDisk;
 use super::host::{ReplicaEdge, body_bytes};
 use super::job::Job;
 use super::mark::UNSYNCED_WARNING;
-use super::{error_text, quarantine};
+use super::{error_text, quarantine, staged};
 
 /// The disk and the handles that the file thread uses.
 pub(super) struct FileThread {
@@ -30,6 +31,7 @@ pub(super) struct FileThread {
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) waiting: Arc<AtomicUsize>,
     pub(super) found: watch::Sender<FileReport>,
+    pub(super) damage: DamageReporter,
 }
 
 /// What other tasks know about the database file.
@@ -69,6 +71,7 @@ impl FileThread {
                 None
             }
         });
+        self.disk.check_state_files(&self.damage)?;
         file.open(&mut self, mark, redo)?;
         loop {
             let wait = Duration::from_micros(file.poll_interval_us());
@@ -114,6 +117,15 @@ impl FileThread {
                 let filled = file.snapshot(self, alone, |disk, txid| disk.fill(gathered, txid));
                 let _ = reply.send(filled);
             }
+            Job::Scrub(index, reply) => {
+                if index == 0 {
+                    self.disk.check_state_files(&self.damage)?;
+                    staged::remove_if_abandoned(&self.disk.folder).map_err(error_text)?;
+                }
+                let scrubbed = file.scrub(self, index);
+                let _ = reply.send(scrubbed.clone());
+                scrubbed?;
+            }
             Job::Record { .. } | Job::Close { .. } | Job::Abort => {
                 unreachable!("the thread's loop handles these jobs")
             }
@@ -147,6 +159,10 @@ impl Host for FileThread {
 
     fn command(&mut self, command: ReplicaCommand) -> Result<(), String> {
         self.runtime.block_on(self.handle.command(command)).map_err(error_text)
+    }
+
+    fn on_damage(&mut self, what: &str) {
+        self.damage.found(&self.disk.path, what);
     }
 
     fn notify(&mut self, notice: Notice<PathBuf>) {

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::background::BackgroundTasks;
+use super::damage::DamageReporter;
 use super::host::ReplicaEdge;
 use super::job::Job;
 use super::pages::disk_space;
@@ -45,7 +46,23 @@ const TIMELINE: &str = "timeline";
 /// recorded by an earlier version of Quorate.
 pub(super) fn timeline(folder: &Path, legacy: u64) -> Result<Timeline, String> {
     let timeline = mark::read_json(folder, TIMELINE).map_err(error_text)?;
-    Ok(timeline.unwrap_or_else(|| Timeline::new(legacy)))
+    // After damage, the periods of the earlier states are unknown.
+    let legacy = || if folder.join(TIMELINE).exists() { 0 } else { legacy };
+    Ok(timeline.unwrap_or_else(|| Timeline::new(legacy())))
+}
+
+/// Removes the files that a scrub has found damaged, and the times that depend on them.
+fn repair(path: &Path, damage: &DamageReporter) -> Result<(), String> {
+    let last_id = damage.last_id();
+    let files: Vec<_> = damage.unrepaired().into_iter().map(|damage| damage.file).collect();
+    let folder = Folder::open(path).map_err(error_text)?;
+    folder.discard(&files).map_err(error_text)?;
+    let mut timeline = timeline(path, 0)?;
+    let newest = folder.states().ok().and_then(|states| states.last().copied());
+    timeline.truncate(newest.unwrap_or_default());
+    mark::write_json(path, TIMELINE, &timeline).map_err(error_text)?;
+    damage.repaired(last_id);
+    Ok(())
 }
 
 fn open(path: &Path) -> Result<Past, String> {
@@ -62,6 +79,7 @@ impl BackgroundTasks<'_> {
         }
         let (mut past, mut recorder, mut last) = (None, Recorder::default(), String::new());
         let mut tidied = Instant::now();
+        let damage = self.spec.history_damage(self.node_context);
         loop {
             let Some(position) = self.position_if_in_sync(cluster).await else {
                 recorder.on_out_of_sync();
@@ -69,6 +87,11 @@ impl BackgroundTasks<'_> {
                 continue;
             };
             let done = async {
+                if !damage.unrepaired().is_empty() {
+                    (past, recorder) = (None, Recorder::default());
+                    let (path, damage) = (self.spec.history_dir.clone(), damage.clone());
+                    blocking(move || repair(&path, &damage)).await?;
+                }
                 if past.is_none() || recorder.needs_state(position) {
                     self.record_state(&mut past).await?;
                 }
@@ -96,11 +119,15 @@ impl BackgroundTasks<'_> {
     /// Returns the replica's position if it has every acknowledged commit. This needs a
     /// linearizable read of the registry, because a partitioned node cannot know it.
     async fn position_if_in_sync(&self, cluster: &Cluster) -> Option<Position> {
-        let me = self.node_context.node.id();
+        let (me, copies) = (self.node_context.node.id(), self.spec.copies);
         let query = move |machine: &ReplicaMachine, _: &mut ReplicaEdge| {
             let entry = machine.replication().registered().in_sync.as_ref();
             let counts = entry.is_some_and(|entry| entry.members.contains(&me));
-            (counts && !machine.replication().is_lost())
+            // The disk is needed for the first replicas, which the program is waiting for.
+            let is_seeding = machine.replication().writes_under().is_some()
+                && !machine.is_attached()
+                && machine.replication().ready_copies() < copies;
+            (counts && !is_seeding && !machine.replication().is_lost())
                 .then(|| machine.replication().stand().position)
         };
         self.handle.query(query).await.ok()?.filter(|_| self.found.borrow().status.exists)?;
@@ -128,10 +155,8 @@ impl BackgroundTasks<'_> {
         let gather = move || {
             let past = before.map_or_else(|| open(&path), Ok)?;
             let theirs = past.pages();
-            let differs = |(at, sum): &(usize, &u64)| theirs.sums.get(*at) != Some(sum);
-            let pages = now.sums.iter().enumerate().filter(differs).count() as u64;
             // The pages are written twice: to a temporary file, and to the history.
-            let size = 2 * pages * u64::from(now.size);
+            let size = 2 * theirs.lacks(&now);
             let (free, all) = disk_space(&database).unwrap_or((u64::MAX, 0));
             if free < size + all / RESERVE_DIVISOR {
                 return Err("less than a tenth of the disk would remain free".to_owned());

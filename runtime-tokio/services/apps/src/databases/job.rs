@@ -29,6 +29,8 @@ pub(super) enum Job {
     /// Bring the pages gathered for a backup up to date. `alone` is set if no other node is in the
     /// in-sync set.
     Snapshot { gathered: Gathered, alone: bool, reply: Reply<Gathered> },
+    /// Verify a part of the files. See [`Disk::scrub`](quorate_core::replication::local::Disk::scrub).
+    Scrub(u64, Reply<(u64, Option<u64>)>),
     /// Close the file cleanly and exit. `stopped` is set if the application was stopped or removed.
     Close { stopped: bool },
     /// Exit, because the replica has failed.

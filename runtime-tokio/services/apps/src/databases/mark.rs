@@ -3,7 +3,8 @@
 //! ```text
 //! applied              log position up to which the file is current; absent if a program wrote last
 //! fetched-SUM.ltx      pages received from another replica, until they are applied
-//! unsynced             a commit to the file has bypassed the commit gate
+//! staged               the first part of such pages, from which a transfer resumes (see `staged`)
+//! unsynced             commits bypass the commit gate, and no other replica receives them
 //! anew                 requests a reset of the replica; then renamed to `promised`
 //! promised             the lowest fencing token that a replica accepts after a reset
 //! before-loss          the history that a lost replica had, in case its file comes back
@@ -13,6 +14,8 @@
 //! unlogged             checksums before and after the commits that a crash kept out of the log
 //! ownership, created   owner and mode on the primary, and directories created here (see `ownership`)
 //! ```
+//!
+//! A state file has one line of text, and a second one with its checksum.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -22,6 +25,21 @@ use quorate_core::replication::local::{AppliedMark, State, StateFile};
 use quorate_runtime_tokio::disk::storage::Storage;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use super::damage::is_damage;
+
+pub(super) const STATE_FILES: [StateFile; 10] = [
+    StateFile::Applied,
+    StateFile::Unsynced,
+    StateFile::Reset,
+    StateFile::Promised,
+    StateFile::BeforeLoss,
+    StateFile::Recovered,
+    StateFile::Closed,
+    StateFile::Lent,
+    StateFile::Offline,
+    StateFile::Unlogged,
+];
 
 pub(super) const OWNERSHIP: &str = "ownership";
 pub(super) const CREATED: &str = "created";
@@ -68,36 +86,86 @@ pub(super) fn write(folder: &Path, state: &State) -> io::Result<()> {
     }
 }
 
-/// Reads a state file. Returns `None` if it is missing, or is a damaged JSON file.
+/// Reads a state file. A damaged one counts as missing, or as the token zero.
 pub(super) fn read(folder: &Path, file: StateFile) -> io::Result<Option<State>> {
-    let name = name(file);
-    let text = || match fs::read_to_string(folder.join(name)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        text => text.map(Some),
-    };
-    let token = || text()?.map(|text| text.trim().parse().map_err(io::Error::other)).transpose();
-    Ok(match file {
-        StateFile::Applied => text()?.as_deref().map(parse_mark).transpose()?.map(State::Applied),
-        StateFile::Unsynced => text()?.map(|_| State::Unsynced),
-        StateFile::Reset => token()?.map(State::Reset),
-        StateFile::Promised => token()?.map(State::Promised),
-        StateFile::BeforeLoss => read_json(folder, name)?.map(State::BeforeLoss),
-        StateFile::Recovered => read_json(folder, name)?.map(State::Recovered),
-        StateFile::Closed => read_json(folder, name)?.map(State::Closed),
-        StateFile::Lent => read_json(folder, name)?.map(State::Lent),
-        StateFile::Offline => read_json(folder, name)?.map(State::Offline),
-        StateFile::Unlogged => {
-            read_json(folder, name)?.map(|(from, to)| State::Unlogged { from, to })
-        }
+    Ok(match (read_checked(folder, file)?, file) {
+        (Stored::Intact(state), _) => Some(state),
+        (Stored::Damaged, StateFile::Reset) => Some(State::Reset(0)),
+        (Stored::Damaged, StateFile::Promised) => Some(State::Promised(0)),
+        (Stored::Damaged, StateFile::Unsynced) => Some(State::Unsynced),
+        (Stored::Damaged | Stored::Missing, _) => None,
     })
 }
 
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Stored<T> {
+    Missing,
+    Damaged,
+    Intact(T),
+}
+
+pub(super) fn read_checked(folder: &Path, file: StateFile) -> io::Result<Stored<State>> {
+    get(folder, name(file), |text| match file {
+        StateFile::Applied => parse_mark(text).map(State::Applied),
+        StateFile::Unsynced => Some(State::Unsynced),
+        StateFile::Reset => text.parse().ok().map(State::Reset),
+        StateFile::Promised => text.parse().ok().map(State::Promised),
+        StateFile::BeforeLoss => json(text).map(State::BeforeLoss),
+        StateFile::Recovered => json(text).map(State::Recovered),
+        StateFile::Closed => json(text).map(State::Closed),
+        StateFile::Lent => json(text).map(State::Lent),
+        StateFile::Offline => json(text).map(State::Offline),
+        StateFile::Unlogged => json(text).map(|(from, to)| State::Unlogged { from, to }),
+    })
+}
+
+/// Makes a state file hold `state`, or removes it. Returns whether it differed.
+pub(super) fn restore(folder: &Path, file: StateFile, state: Option<&State>) -> io::Result<bool> {
+    match (read_checked(folder, file)?, state) {
+        (Stored::Missing, None) => Ok(false),
+        (Stored::Intact(stored), Some(state)) if stored == *state => Ok(false),
+        (_, Some(state)) => write(folder, state).map(|()| true),
+        (_, None) => remove(&path(folder, file)).map(|()| true),
+    }
+}
+
+fn json<T: DeserializeOwned>(text: &str) -> Option<T> {
+    serde_json::from_str(text).ok()
+}
+
+/// Returns the line that follows `text`: the bits of its checksum as spaces and tabs, which earlier
+/// versions skip.
+fn checksum_line(text: &str) -> String {
+    let hash = blake3::hash(text.as_bytes());
+    let bits = hash.as_bytes()[..4].iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1));
+    bits.map(|bit| if bit == 0 { ' ' } else { '\t' }).chain(['\n']).collect()
+}
+
+fn get<T>(
+    folder: &Path,
+    name: &str,
+    parse: impl FnOnce(&str) -> Option<T>,
+) -> io::Result<Stored<T>> {
+    let path = folder.join(name);
+    let bytes = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Stored::Missing),
+        Err(error) if is_damage(&error, &path) => return Ok(Stored::Damaged),
+        bytes => bytes?,
+    };
+    let lines = str::from_utf8(&bytes).ok().and_then(|text| text.split_once('\n'));
+    let checked = lines.filter(|(text, rest)| rest.is_empty() || *rest == checksum_line(text));
+    Ok(checked.and_then(|(text, _)| parse(text)).map_or(Stored::Damaged, Stored::Intact))
+}
+
 fn put(folder: &Path, name: &str, text: &str) -> io::Result<()> {
-    let temp_path = folder.join(format!("{name}.tmp"));
+    let (temp_path, path) = (folder.join(format!("{name}.tmp")), folder.join(name));
     let mut file = File::create(&temp_path)?;
-    writeln!(file, "{text}")?;
+    file.write_all(format!("{text}\n{}", checksum_line(text)).as_bytes())?;
     file.sync_all()?;
-    fs::rename(temp_path, folder.join(name))?;
+    if path.is_dir() {
+        remove(&path)?;
+    }
+    fs::rename(temp_path, path)?;
     File::open(folder)?.sync_all()
 }
 
@@ -108,27 +176,23 @@ pub(super) fn write_json(folder: &Path, name: &str, value: &impl Serialize) -> i
 
 /// Reads a JSON file. Returns `None` if it is missing or damaged.
 pub(super) fn read_json<T: DeserializeOwned>(folder: &Path, name: &str) -> io::Result<Option<T>> {
-    match fs::read(folder.join(name)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        text => Ok(serde_json::from_slice(&text?).ok()),
-    }
+    let Stored::Intact(value) = get(folder, name, json)? else { return Ok(None) };
+    Ok(Some(value))
 }
 
-/// Removes a file, if it exists.
+/// Removes a file, or whatever is in its place.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::IsADirectory => fs::remove_dir_all(path),
         removed => removed,
     }
 }
 
-fn parse_mark(text: &str) -> io::Result<AppliedMark> {
+fn parse_mark(text: &str) -> Option<AppliedMark> {
     let mut numbers = text.split_whitespace().map(str::parse::<u64>);
     let mut next = || numbers.next().and_then(Result::ok);
-    let (Some(applied), Some(page_size), Some(checksum)) = (next(), next(), next()) else {
-        return Err(io::Error::other("the file `applied` is damaged"));
-    };
-    Ok(AppliedMark { applied, page_size: page_size as u32, checksum })
+    Some(AppliedMark { applied: next()?, page_size: next()? as u32, checksum: next()? })
 }
 
 /// Removes all files other than `keep` and those about ownership, and completes a reset.
@@ -137,7 +201,7 @@ pub(super) fn discard_log(folder: &Path, keep: &[StateFile]) -> io::Result<()> {
         let file = file?;
         let mut kept = keep.iter().copied().map(name).chain([OWNERSHIP, CREATED]);
         if kept.all(|name| file.file_name() != name) {
-            fs::remove_file(file.path())?;
+            remove(&file.path())?;
         }
     }
     drop(Storage::open(folder).map_err(io::Error::other)?);
@@ -161,4 +225,39 @@ pub(super) fn any_fetched(folder: &Path) -> io::Result<Option<u64>> {
         }
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_state_file_never_gives_another_state() {
+        let folder = tempfile::tempdir().unwrap();
+        let (folder, file) = (folder.path(), StateFile::Applied);
+        let state = State::Applied(AppliedMark { applied: 17, page_size: 4096, checksum: 12_345 });
+        write(folder, &state).unwrap();
+        let intact = fs::read(path(folder, file)).unwrap();
+        let flipped = (0..intact.len() * 8).map(|bit| {
+            let mut bytes = intact.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            bytes
+        });
+        for bytes in flipped.chain((0..intact.len()).map(|end| intact[..end].to_vec())) {
+            fs::write(path(folder, file), &bytes).unwrap();
+            assert!(read(folder, file).unwrap().is_none_or(|read| read == state), "{bytes:?}");
+        }
+        assert!(restore(folder, file, Some(&state)).unwrap());
+        assert!(!restore(folder, file, Some(&state)).unwrap());
+    }
+
+    #[test]
+    fn state_files_are_compatible_with_earlier_versions() {
+        let folder = tempfile::tempdir().unwrap();
+        let (folder, file) = (folder.path(), StateFile::Promised);
+        write(folder, &State::Promised(9)).unwrap();
+        assert_eq!(fs::read_to_string(path(folder, file)).unwrap().trim(), "9");
+        fs::write(path(folder, file), "7\n").unwrap();
+        assert_eq!(read(folder, file).unwrap(), Some(State::Promised(7)));
+    }
 }

@@ -12,7 +12,8 @@
 //! - `background`: the machine's requests to the registry and to other nodes; `report`: the status that
 //!   the node publishes for its replica.
 //! - `create`: a new, empty database.
-//! - `pages`: comparing pages with another node.
+//! - `pages`: comparing pages with another node; `staged`: what an unfinished transfer has received.
+//! - `scrub`, `log_check`: finding damage; `damage`: what was found; `probe`: finding a hung disk.
 //! - `quarantine`: quarantined databases, which diverged from the other replicas.
 //! - `ownership`: the owner and mode of the files.
 //! - `history`: point-in-time history; `restore` restores one of its states.
@@ -27,23 +28,27 @@
 mod all;
 mod background;
 mod create;
+pub(crate) mod damage;
 pub(crate) mod disk;
 mod file;
 mod history;
 mod host;
 mod job;
+mod log_check;
 mod mark;
 pub(crate) mod ownership;
 pub(crate) mod pages;
+mod probe;
 mod quarantine;
 mod report;
 pub(crate) mod restore;
+pub(crate) mod scrub;
 mod serve;
 pub(crate) mod snapshot;
+mod staged;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -73,15 +78,13 @@ use crate::RETRY;
 use crate::presence::EphemeralKeys;
 use all::Context;
 pub(crate) use all::Databases;
+use damage::{DamageLog, DamageReporter};
 use disk::DatabaseDisk;
 use host::ReplicaEdge;
 use job::{Job, Reply};
 use restore::PendingRestore;
 use serve::ReplicaTask;
 pub(crate) use serve::until_closed;
-
-/// Counts page requests from other zones, to give each a unique temporary file.
-static PAGE_REQUESTS: AtomicU64 = AtomicU64::new(0);
 
 /// The node's resources that databases use.
 #[derive(Clone, Debug)]
@@ -93,6 +96,7 @@ pub(crate) struct NodeContext {
     pub(crate) folder: PathBuf,
     /// The directories of the replicas that must stay closed, whichever handle has opened them.
     pub(crate) paused: watch::Sender<Vec<PathBuf>>,
+    pub(crate) damage: DamageLog,
 }
 
 /// Identifies a database, with its settings and its paths on this node.
@@ -134,6 +138,14 @@ impl DatabaseSpec {
         DatabaseDisk::new(&self.folder, &self.path)
     }
 
+    fn damage(&self, node_context: &NodeContext) -> DamageReporter {
+        node_context.damage.reporter(&self.app, &self.folder)
+    }
+
+    fn history_damage(&self, node_context: &NodeContext) -> DamageReporter {
+        node_context.damage.reporter(&self.app, &self.history_dir)
+    }
+
     /// Returns the registry key of the in-sync set.
     fn key(&self) -> String {
         Key::Database(self.app.clone(), self.name.clone()).text()
@@ -169,6 +181,7 @@ pub struct Database {
     handles: watch::Sender<()>,
     /// A pending restore, applied before the database is next given to a program.
     pending_restore: PendingRestore,
+    history_pass: scrub::HistoryPass,
 }
 
 impl PartialEq for Database {
@@ -243,6 +256,7 @@ impl Database {
             context: watch::Sender::new(context),
             handles: watch::Sender::new(()),
             pending_restore: PendingRestore::default(),
+            history_pass: Arc::default(),
         };
         let (context, handles) = (database.context.subscribe(), database.handles.subscribe());
         let (spec, registered) = (Arc::clone(&database.spec), database.registered.subscribe());
@@ -335,15 +349,7 @@ impl Database {
     /// Sends another zone the pages that differ from its own.
     pub(crate) async fn send_pages(&self, stream: Stream) -> io::Result<()> {
         let OpenReplica { jobs, .. } = self.now().map_err(io::Error::other)?;
-        // Several requests may run concurrently.
-        let number = PAGE_REQUESTS.fetch_add(1, Ordering::Relaxed);
-        let scratch_path =
-            quarantine::with_suffix(&self.spec.history_dir, &format!(".sent-{number}"));
-        if let Some(above) = scratch_path.parent() {
-            std::fs::create_dir_all(above)?;
-        }
-        let now = run_job(&jobs, Job::Sums).await.map_err(io::Error::other)?;
-        pages::serve(stream, &jobs, (scratch_path, self.path()), Some(now)).await
+        pages::serve(stream, &jobs, &self.spec.folder, self.path()).await
     }
 
     /// Executes an operation on the replica. Dropping the future cancels its remaining steps.

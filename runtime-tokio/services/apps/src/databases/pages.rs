@@ -1,25 +1,31 @@
 //! Page comparison between nodes: one node sends the checksums of its pages, and the other replies
 //! with the differing pages as a single change. Each transfer uses its own stream and gathers the
 //! pages outside the file thread, so that it delays no commit.
+//!
+//! Most of a large difference is sent ahead as a [`Draft`], if the request ends with
+//! [`ACCEPTS_DRAFTS`]. Earlier versions take that for the checksum of one more page.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use nix::sys::statvfs::statvfs;
 use quorate_core::replication::{Change, History};
-use quorate_database::{Gathered, Pages, ltx, replica};
+use quorate_database::{Draft, Gathered, PacedFile, Pages, ltx, replica};
 use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::net::frame::{decode, encode};
 use quorate_runtime_tokio::net::streams::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use super::job::Job;
-use super::mark::fetched;
-use super::run_job;
+use super::staged::{self, MAX_SEGMENT_BYTES, Staged};
+use super::{mark, run_job};
 
 /// Maximum number of pages in a database. At 16 TiB with the usual page size, the checksums alone
 /// would not fit in memory.
@@ -32,6 +38,19 @@ const CHUNK_BYTES: usize = 256 << 10;
 const MB: u64 = 1_000_000;
 /// Number of chunks that are prepared ahead of sending.
 const QUEUED_CHUNKS: usize = 4;
+/// No page has this checksum, because its highest bit is clear.
+const ACCEPTS_DRAFTS: u64 = 0x6472_6166_7473;
+/// Precedes each segment of a draft, in place of the history's length.
+const SEGMENT: u32 = u32::MAX;
+/// A difference of up to this many bytes needs no draft.
+const MAX_UNDRAFTED_BYTES: u64 = 4 << 20;
+/// Maximum number of drafts in a transfer. Each has the pages that changed during the one before.
+const MAX_DRAFTS: usize = 4;
+/// Maximum time without progress, after which a transfer fails.
+pub(crate) const MAX_PATIENCE: Duration = Duration::from_secs(600);
+
+/// Counts page requests, to give each a unique temporary file.
+static REQUESTS: AtomicU64 = AtomicU64::new(0);
 
 /// Returns the free and total bytes of the file system that contains, or will contain, `path`.
 pub(super) fn disk_space(path: &Path) -> Option<(u64, u64)> {
@@ -58,68 +77,172 @@ fn check_free_space(path: &Path, size: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::StorageFull, what))
 }
 
+/// A stream on which no read or write may take longer than `patience`.
+struct Transfer {
+    stream: Stream,
+    patience: Duration,
+}
+
+impl Transfer {
+    async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        for chunk in bytes.chunks(CHUNK_BYTES) {
+            timeout(self.patience, self.stream.write_all(chunk)).await??;
+        }
+        Ok(())
+    }
+
+    /// Reads `length` bytes, or fewer if the stream ends.
+    async fn read_up_to(&mut self, length: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; length];
+        let mut filled = 0;
+        while filled < length {
+            match timeout(self.patience, self.stream.read(&mut bytes[filled..])).await?? {
+                0 => break,
+                read => filled += read,
+            }
+        }
+        bytes.truncate(filled);
+        Ok(bytes)
+    }
+
+    async fn read(&mut self, length: usize) -> io::Result<Vec<u8>> {
+        let bytes = Some(self.read_up_to(length).await?).filter(|bytes| bytes.len() == length);
+        bytes.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    }
+
+    async fn read_u32(&mut self) -> io::Result<u32> {
+        timeout(self.patience, self.stream.read_u32_le()).await?
+    }
+
+    /// Sends what `produce` writes on another thread, a few chunks ahead.
+    async fn send<T: Send + 'static>(
+        &mut self,
+        produce: impl FnOnce(ChunkWriter) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (chunks, mut ready) = mpsc::channel(QUEUED_CHUNKS);
+        let produced = spawn_blocking(move || produce(ChunkWriter(chunks)));
+        while let Some(chunk) = ready.recv().await {
+            self.write(&chunk).await?;
+        }
+        produced.await?
+    }
+}
+
+/// Returns the size of the database that `change` leads to, unless the one at `path` cannot grow
+/// to it.
+fn admit(change: &[u8], path: &Path) -> io::Result<u64> {
+    let header = ltx::Decoder::new(change)?.header();
+    let size = u64::from(header.pages) * u64::from(header.page_size);
+    check_free_space(path, size).map(|()| size)
+}
+
+fn progress(received: u64, size: u64) -> String {
+    let (received, size) = (received / MB, size.div_ceil(MB));
+    format!("copying: received {received} MB (compressed) of a {size} MB database")
+}
+
 /// Fetches the pages in which a peer's database differs from the one at `path`, whose checksums are
-/// given. Reports progress to `report`.
+/// given. Reports progress to `report`, and fails if there is none for `patience`.
 pub(crate) async fn fetch(
     stream: Stream,
-    Pages { size, sums }: Pages,
+    pages: Pages,
     (folder, path): (&Path, &Path),
+    patience: Duration,
     report: impl Fn(String),
 ) -> io::Result<(Change, History)> {
-    let mut stream = stream.in_bulk();
-    let mut request = Vec::with_capacity(8 + 8 * sums.len());
+    let mut transfer = Transfer { stream: stream.in_bulk(), patience };
+    let fetched = async {
+        let (history, received) =
+            receive_drafts(&mut transfer, pages, (folder, path), &report).await?;
+        let stand = history.stand();
+        let file = mark::fetched(folder, stand.position.checksum);
+        let temp_path = folder.join("fetched.tmp");
+        receive_change(&mut transfer, (&temp_path, path), received, &report).await?;
+        let folder = folder.to_owned();
+        let keep = move || {
+            let header = replica::check(BufReader::new(File::open(&temp_path)?))?;
+            if header.checksum != stand.position.checksum {
+                let what = "the pages that the peer sent do not match its announced checksum";
+                return Err(io::Error::other(what));
+            }
+            fs::rename(&temp_path, &file)?;
+            File::open(folder)?.sync_all()
+        };
+        spawn_blocking(keep).await??;
+        Ok((Change { stand, body: Bytes::new() }, history))
+    };
+    let fetched: io::Result<_> = fetched.await;
+    if fetched.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
+        let files = [staged::path(folder), folder.join("fetched.tmp")];
+        spawn_blocking(move || files.iter().try_for_each(|file| mark::remove(file))).await??;
+    }
+    fetched
+}
+
+/// Sends the request, and stores the segments that precede the history. Returns the history, and
+/// the size of all stored segments.
+async fn receive_drafts(
+    transfer: &mut Transfer,
+    mut pages: Pages,
+    (folder, path): (&Path, &Path),
+    report: &impl Fn(String),
+) -> io::Result<(History, u64)> {
+    let folder = folder.to_owned();
+    let resume = move || Staged::resume(&folder, &mut pages).map(|staged| (staged, pages));
+    let (staged, Pages { size, sums }) = spawn_blocking(resume).await??;
+    let mut request = Vec::with_capacity(16 + 8 * sums.len());
     request.extend(size.to_le_bytes());
-    request.extend((sums.len() as u32).to_le_bytes());
-    sums.iter().for_each(|sum| request.extend(sum.to_le_bytes()));
-    stream.write_all(&request).await?;
-    let length = stream.read_u32_le().await?;
+    request.extend((sums.len() as u32 + 1).to_le_bytes());
+    sums.iter().chain([&ACCEPTS_DRAFTS]).for_each(|sum| request.extend(sum.to_le_bytes()));
+    transfer.write(&request).await?;
+    // One segment is written while the next arrives.
+    let mut writing = spawn_blocking(move || Ok::<_, io::Error>(staged));
+    let length = loop {
+        let length = match transfer.read_u32().await? {
+            SEGMENT => transfer.read_u32().await?,
+            length => break length,
+        };
+        if length > MAX_SEGMENT_BYTES {
+            return Err(io::Error::other("the peer's segment is too long"));
+        }
+        let segment = transfer.read(length as usize).await?;
+        let staged = writing.await??;
+        report(progress(staged.bytes + u64::from(length), admit(&segment, path)?));
+        writing = spawn_blocking(move || staged.append(&segment));
+    };
     if length > MAX_HISTORY {
         return Err(io::Error::other("the peer's history is too long"));
     }
-    let mut history = vec![0; length as usize];
-    stream.read_exact(&mut history).await?;
-    let history: History = decode(&history).map_err(io::Error::other)?;
-    let mut begin = vec![0; ltx::HEADER];
-    stream.read_exact(&mut begin).await?;
-    let header = ltx::Decoder::new(&begin[..])?.header();
-    let size = u64::from(header.pages) * u64::from(header.page_size);
-    check_free_space(path, size)?;
-    let path = fetched(folder, history.stand().position.checksum);
-    let temp_path = path.with_extension("tmp");
-    let mut file = File::create(&temp_path)?;
-    file.write_all(&begin)?;
-    let (mut part, mut come) = (vec![0; CHUNK_BYTES], 0);
-    loop {
-        let length = stream.read(&mut part).await?;
-        if length == 0 {
-            break;
+    let history = decode(&transfer.read(length as usize).await?).map_err(io::Error::other)?;
+    let staged = writing.await??;
+    let received = staged.bytes;
+    spawn_blocking(move || staged.finish()).await??;
+    Ok((history, received))
+}
+
+/// Stores the rest of the stream durably in the file `to`.
+async fn receive_change(
+    transfer: &mut Transfer,
+    (to, path): (&Path, &Path),
+    mut received: u64,
+    report: &impl Fn(String),
+) -> io::Result<()> {
+    let mut chunk = transfer.read(ltx::HEADER).await?;
+    let (size, to) = (admit(&chunk, path)?, to.to_owned());
+    // A cancelled transfer may still write to its own file.
+    let create = move || mark::remove(&to).and_then(|()| File::create_new(&to));
+    let mut file = PacedFile::new(spawn_blocking(create).await??);
+    while !chunk.is_empty() {
+        let before = received / MB;
+        received += chunk.len() as u64;
+        if received / MB > before {
+            report(progress(received, size));
         }
-        let before = come / MB;
-        come += length as u64;
-        if come / MB > before {
-            let (come, size) = (come / MB, size.div_ceil(MB));
-            report(format!("copying: received {come} MB (compressed) of a {size} MB database"));
-        }
-        (file, part) = spawn_blocking(move || {
-            file.write_all(&part[..length])?;
-            Ok::<_, io::Error>((file, part))
-        })
-        .await??;
+        let writing = spawn_blocking(move || file.write_all(&chunk).map(|()| file));
+        chunk = transfer.read_up_to(CHUNK_BYTES).await?;
+        file = writing.await??;
     }
-    let (change_id, folder) = (history.stand(), folder.to_owned());
-    let keep = move || {
-        file.sync_all()?;
-        let header = replica::check(BufReader::new(File::open(&temp_path)?))?;
-        if header.checksum != change_id.position.checksum {
-            return Err(io::Error::other(
-                "the pages that the peer sent do not match its announced checksum",
-            ));
-        }
-        fs::rename(&temp_path, &path)?;
-        File::open(folder)?.sync_all()
-    };
-    spawn_blocking(keep).await??;
-    Ok((Change { stand: change_id, body: Bytes::new() }, history))
+    spawn_blocking(move || file.finish().map(drop)).await?
 }
 
 /// A writer that passes each chunk to the sending task.
@@ -139,46 +262,64 @@ impl Write for ChunkWriter {
     }
 }
 
-/// Sends a peer the pages that differ from its own, gathering them in the temporary file `scratch_path`. If
-/// the current checksums are given in `now`, only the differing pages are read.
-pub(super) async fn serve(
-    stream: Stream,
-    jobs: &Sender<Job>,
-    (scratch_path, path): (PathBuf, &Path),
-    now: Option<Pages>,
-) -> io::Result<()> {
-    let mut stream = stream.in_bulk();
-    let (size, count) = (stream.read_u32_le().await?, stream.read_u32_le().await?);
+/// Reads the checksums of a peer's pages, and whether it accepts drafts.
+async fn read_request(transfer: &mut Transfer) -> io::Result<(Pages, bool)> {
+    let (size, count) = (transfer.read_u32().await?, transfer.read_u32().await?);
     if count > MAX_PAGES {
         return Err(io::Error::other("the peer's database has too many pages"));
     }
     let mut sums = Vec::new();
-    for _ in 0..count {
-        sums.push(stream.read_u64_le().await?);
+    while sums.len() < count as usize {
+        let bytes = transfer.read(CHUNK_BYTES.min(8 * (count as usize - sums.len()))).await?;
+        sums.extend(bytes.as_chunks::<8>().0.iter().map(|sum| u64::from_le_bytes(*sum)));
     }
-    let theirs = Pages { size, sums };
+    let accepts_drafts = sums.pop_if(|last| *last == ACCEPTS_DRAFTS).is_some();
+    Ok((Pages { size, sums }, accepts_drafts))
+}
+
+/// Sends a peer the pages of the database at `path` that differ from its own. The last of them are
+/// gathered in a temporary file in `folder`.
+pub(super) async fn serve(
+    stream: Stream,
+    jobs: &Sender<Job>,
+    folder: &Path,
+    path: &Path,
+) -> io::Result<()> {
+    let mut transfer = Transfer { stream: stream.in_bulk(), patience: MAX_PATIENCE };
+    let (mut theirs, accepts_drafts) = read_request(&mut transfer).await?;
+    let mut now = run_job(jobs, Job::Sums).await.map_err(io::Error::other)?;
+    for _ in 0..MAX_DRAFTS {
+        if !accepts_drafts || theirs.lacks(&now) <= MAX_UNDRAFTED_BYTES {
+            break;
+        }
+        let path = path.to_owned();
+        let draft = move |mut out: ChunkWriter| {
+            let mut draft = Draft::new(&path, theirs, now)?;
+            while let Some(segment) = draft.segment()? {
+                let length = (segment.len() as u32).to_le_bytes();
+                out.write_all(&[&SEGMENT.to_le_bytes()[..], &length, &segment].concat())?;
+            }
+            Ok(draft.into_theirs())
+        };
+        theirs = transfer.send(draft).await?;
+        now = run_job(jobs, Job::Sums).await.map_err(io::Error::other)?;
+    }
+    let scratch_path = folder.join(format!("sent-{}", REQUESTS.fetch_add(1, Ordering::Relaxed)));
     let path = path.to_owned();
     let gather = move || {
         let mut options = File::options();
         let file =
             options.read(true).write(true).create(true).truncate(true).open(&scratch_path)?;
         fs::remove_file(&scratch_path)?;
-        Gathered::among(&path, theirs, now.as_ref(), file)
+        Gathered::among(&path, theirs, Some(&now), file)
     };
     let gathered = spawn_blocking(gather).await??;
     let complete = run_job(jobs, |reply| Job::Complete(gathered, reply)).await;
     let (gathered, history) = complete.map_err(io::Error::other)?;
     let mut encoded = Vec::new();
     encode(&history, &mut encoded);
-    stream.write_u32_le(encoded.len() as u32).await?;
-    stream.write_all(&encoded).await?;
-    let (parts, mut ready) = mpsc::channel(QUEUED_CHUNKS);
-    let write =
-        move || gathered.write(BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(parts)))?.flush();
-    let written = spawn_blocking(write);
-    while let Some(part) = ready.recv().await {
-        stream.write_all(&part).await?;
-    }
-    written.await??;
-    stream.shutdown().await
+    transfer.write(&[&(encoded.len() as u32).to_le_bytes()[..], &encoded].concat()).await?;
+    let write = move |out| gathered.write(BufWriter::with_capacity(CHUNK_BYTES, out))?.flush();
+    transfer.send(write).await?;
+    transfer.stream.shutdown().await
 }

@@ -32,7 +32,9 @@ pub(crate) fn quarantine_existing(path: &Path) -> io::Result<Option<PathBuf>> {
     let quarantined = name(path, quorate_runtime_tokio::host::wall().0);
     fs::rename(path, &quarantined)?;
     // The file may have come with a WAL.
-    let _ = fs::rename(with_suffix(path, "-wal"), with_suffix(&quarantined, "-wal"));
+    for end in ["-wal", "-shm"] {
+        let _ = fs::rename(with_suffix(path, end), with_suffix(&quarantined, end));
+    }
     Ok(Some(quarantined))
 }
 

@@ -30,6 +30,7 @@ struct ReplicaStatus {
     is_primary: bool,
     is_attached: bool,
     is_trusted: bool,
+    is_lost: bool,
     txid: u64,
     /// The last change that each other replica has acknowledged.
     acknowledged: Vec<(NodeId, u64)>,
@@ -52,7 +53,9 @@ impl BackgroundTasks<'_> {
         }
         // Measure lag against an earlier sample, so that changes in flight do not count.
         let (mut earlier, mut sampled, mut warned) = (0, Instant::now(), false);
+        let damage = self.spec.damage(self.node_context);
         loop {
+            let last_damage = damage.last_id();
             let query = move |machine: &ReplicaMachine, edge: &mut ReplicaEdge| {
                 let (copy, ready) = (machine.replication(), machine.replication().ready_copies());
                 let short = match machine.is_attached() {
@@ -63,6 +66,7 @@ impl BackgroundTasks<'_> {
                     is_primary: copy.writes_under().is_some(),
                     is_attached: machine.is_attached(),
                     is_trusted: machine.is_trusted(me),
+                    is_lost: copy.is_lost(),
                     txid: copy.stand().position.txid,
                     acknowledged: copy.copies(),
                     short: short.filter(|_| copy.writes_under().is_some()),
@@ -70,6 +74,9 @@ impl BackgroundTasks<'_> {
             };
             let (found, entry) = (file.borrow().clone(), in_sync_rx.borrow_and_update().clone());
             let Ok(status) = self.handle.query(query).await else { return };
+            if found.status.read && found.status.exists && !status.is_lost {
+                damage.repaired(last_damage);
+            }
             let reported = (found.status.read, found.status.exists, found.status.edited);
             let report = self.compose(&status, found, entry.as_ref().map(Option::as_ref), earlier);
             let waits = status.is_attached && status.short.is_some();

@@ -15,10 +15,11 @@ use quorate_core::replication::local::{
 };
 use quorate_core::replication::{Config, Registered};
 use quorate_platform::sys::{channel, spawn_thread};
-use quorate_runtime_tokio::disk::storage::{Storage, StorageError};
+use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage, StorageError};
 use quorate_runtime_tokio::host::{Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
 use tokio::sync::{oneshot, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
@@ -27,7 +28,7 @@ use super::background::BackgroundTasks;
 use super::file::{FileReport, FileThread};
 use super::host::{ReplicaCodec, ReplicaEdge};
 use super::job::Job;
-use super::{DatabaseSpec, NodeContext, OpenReplica, error_text};
+use super::{DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, log_check};
 use crate::RETRY;
 use crate::presence::EphemeralKeys;
 
@@ -70,11 +71,16 @@ pub(super) async fn lock(folder: &Path) -> io::Result<File> {
 }
 
 /// Opens a replica's log, once its previous host has stopped.
-async fn storage(folder: &Path) -> Result<Storage, StorageError> {
+async fn open_log<T: Send + 'static>(
+    folder: &Path,
+    open: fn(&Path) -> Result<T, StorageError>,
+) -> Result<T, String> {
     loop {
-        match Storage::open(folder) {
-            Err(StorageError::Locked { .. }) => sleep(RETRY).await,
-            opened => return opened,
+        let folder = folder.to_owned();
+        // A disk that hangs must not block the runtime's threads.
+        match spawn_blocking(move || open(&folder)).await {
+            Ok(Err(StorageError::Locked { .. })) => sleep(RETRY).await,
+            opened => return opened.map_err(error_text)?.map_err(error_text),
         }
     }
 }
@@ -83,7 +89,8 @@ async fn storage(folder: &Path) -> Result<Storage, StorageError> {
 pub(crate) async fn until_closed(folder: &Path) -> Result<(), String> {
     if folder.is_dir() {
         let _lock = lock(folder).await.map_err(error_text)?;
-        drop(storage(folder).await.map_err(error_text)?);
+        // A damaged log is closed too.
+        open_log(folder, log_check::find_damage).await?;
     }
     Ok(())
 }
@@ -166,11 +173,27 @@ impl ReplicaTask {
             let path = path.display();
             return Err(format!("{path} is a symbolic link: set `path` to the file itself"));
         }
-        local::distrust_if_new(&mut self.spec.disk())?;
-        // The previous host may still be stopping.
-        drop(storage(folder).await.map_err(error_text)?);
+        let (mut disk, damage) = (self.spec.disk(), self.spec.damage(&self.node_context));
+        let distrust = move || {
+            let was_used = disk.has(StateFile::Applied) || disk.has(StateFile::Lent);
+            let is_missing = was_used && !disk.has_log() && !disk.has(StateFile::Reset);
+            local::distrust_if_new(&mut disk).map(|()| (disk, is_missing))
+        };
+        let (mut disk, is_missing) = blocking(distrust).await?;
+        let found = open_log(folder, log_check::find_damage).await?;
+        if let Some(what) = found.as_deref().or(is_missing.then_some("it is missing or empty")) {
+            damage.found(&folder.join(FILE_NAME), what);
+        }
         let config = Config { copies: *copies, ..Config::default() };
-        local::load(&mut self.spec.disk(), config, path.starts_with(&self.node_context.folder))
+        let is_in_data_directory = path.starts_with(&self.node_context.folder);
+        blocking(move || {
+            disk.check_state_files(&damage)?;
+            if found.is_some() {
+                local::discard_damaged_log(&mut disk)?;
+            }
+            local::load(&mut disk, config, is_in_data_directory)
+        })
+        .await
     }
 
     /// Keeps the replica open until it fails or is closed on request. `failed` is the previous
@@ -190,7 +213,7 @@ impl ReplicaTask {
             rooms: node_context.rooms.clone(),
             codec: ReplicaCodec,
             identity: node_context.identity.clone(),
-            storage: storage(&spec.folder).await.map_err(error_text)?,
+            storage: open_log(&spec.folder, Storage::open).await?,
             journal: None,
             settings: Settings { room: Some(room.clone()), ..Settings::default() },
         };
@@ -199,15 +222,15 @@ impl ReplicaTask {
         let disk = spec.disk();
         let file = ReplicaFile::new(node_context.node.id(), spec.copies, &disk);
         let status = file.status().clone();
-        let found = watch::Sender::new(FileReport { status, ..FileReport::default() });
+        let found = watch::Sender::new(FileReport { status: status.clone(), ..Default::default() });
         let file_thread = FileThread {
             disk,
             handle: handle.clone(),
             runtime: tokio::runtime::Handle::current(),
             waiting,
             found: found.clone(),
+            damage: spec.damage(node_context),
         };
-        let status = file.status().clone();
         handle.tell_edge(|edge, _| edge.set_file_status(status)).await.map_err(error_text)?;
         let mut ended = spawn_locked(lock, move || file_thread.run(file, mark, &todo))?;
         let open =

@@ -58,14 +58,31 @@ pub(super) fn create(folder: &Path, limits: Limits) -> Result<Option<PathBuf>, S
     Ok(Some(group))
 }
 
-fn create_in(parent: &Path, folder: &Path) -> Option<PathBuf> {
+/// Returns the name of the cgroup for the application in `folder`, and the one that earlier versions
+/// gave it.
+fn names(folder: &Path) -> Option<[String; 2]> {
     use std::os::unix::fs::MetadataExt;
 
     let folder = folder.canonicalize().ok()?;
-    // Several nodes on one machine may run applications with the same name.
-    let number = fs::metadata(&folder).ok()?.ino();
-    let name = folder.file_name()?.to_str()?;
-    let group = parent.join(format!("quorate-{name}-{number}"));
+    // Several nodes on one machine may run applications with the same name, and on separate file
+    // systems their directories may have the same inode number.
+    let metadata = fs::metadata(&folder).ok()?;
+    let earlier = format!("quorate-{}-{}", folder.file_name()?.to_str()?, metadata.ino());
+    Some([format!("{earlier}-{}", metadata.dev()), earlier])
+}
+
+/// Returns the application's cgroup. A path that is damaged, or was copied from another node's
+/// directory, is not used.
+fn find(folder: &Path) -> Option<PathBuf> {
+    let names = names(folder)?;
+    let is_ours = |group: &PathBuf| group.is_dir() && names.iter().any(|it| group.ends_with(it));
+    let noted = fs::read_to_string(folder.join(PATH_FILE)).ok().map(PathBuf::from);
+    noted.filter(is_ours).or_else(|| Some(own()?.join(&names[0])))
+}
+
+fn create_in(parent: &Path, folder: &Path) -> Option<PathBuf> {
+    let [name, _] = names(folder)?;
+    let group = parent.join(name);
     match fs::create_dir(&group) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return None,
         _ => {}
@@ -83,8 +100,7 @@ pub(super) fn add(group: &Path, process: Pid) -> io::Result<()> {
 /// cgroup.
 pub(crate) async fn kill_all(folder: &Path) {
     let note = folder.join(PATH_FILE);
-    let Ok(group) = fs::read_to_string(&note) else { return };
-    let group = Path::new(&group);
+    let Some(group) = find(folder) else { return };
     let is_there = || fs::read_to_string(group.join("cgroup.events"));
     while is_there().is_ok_and(|events| events.contains("populated 1")) {
         // Since Linux 5.14, `cgroup.kill` kills all processes at once, including those in child

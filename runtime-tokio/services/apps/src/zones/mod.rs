@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use quorate_core::machine::NodeId;
 pub use quorate_core::supervisor::protocol::{Met, STOPPED_THERE, VOID_TICKET};
 use quorate_runtime_tokio::Node;
-pub(crate) use standby::Standbys;
+pub(crate) use standby::{StandbyScrubber, Standbys};
 pub use ticket::ZoneTicket;
 pub(crate) use transport::{IncomingRequest, listen, open_tunnel, send};
 

@@ -17,12 +17,12 @@ use quorate_core::supervisor::protocol::{Ownership, RequestKind, ZoneRequest, Zo
 use quorate_core::supervisor::{Output, Task};
 use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::task;
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::sync::{mpsc, oneshot, watch};
 use tracing::warn;
 
 use super::file::{OpenStandby, own_folder, remove_folder};
 use super::transport::{PAGES_TIMEOUT, exchange};
+use crate::databases::damage::{DamageLog, DamageReporter};
 use crate::databases::disk::DatabaseDisk;
 use crate::databases::ownership::apply_ownership;
 use crate::databases::{blocking, error_text, pages, path_of, until_closed};
@@ -33,11 +33,36 @@ const DIR: &str = "zone";
 /// never newer.
 const SAVED: &str = "followed.json";
 
+/// The bits of a scrub's index that count within one database. The others select the database.
+const INDEX_BITS: u32 = 40;
+
+#[derive(Debug)]
 enum Request {
     Task(Task, oneshot::Sender<Result<Output, String>>),
     Save(Followed),
     Chown(Ownership),
+    Scrub(u64, oneshot::Sender<Result<(u64, Option<u64>), String>>),
     Close,
+}
+
+/// Verifies the standby replicas of one application.
+#[derive(Clone, Debug)]
+pub(crate) struct StandbyScrubber {
+    /// Weak, so that the worker ends with the node's applications.
+    worker: mpsc::WeakUnboundedSender<Request>,
+    pub(crate) damage: DamageReporter,
+}
+
+impl StandbyScrubber {
+    /// Returns the number of bytes read, and the index at which to continue.
+    pub(crate) async fn scrub(&self, index: u64) -> Result<(u64, Option<u64>), String> {
+        let (reply, result) = oneshot::channel();
+        if let Some(worker) = self.worker.upgrade() {
+            // A request that is dropped closes `result`.
+            let _ = worker.send(Request::Scrub(index, reply));
+        }
+        result.await.map_err(error_text)?
+    }
 }
 
 /// The tasks of all applications that have had standby replicas.
@@ -47,11 +72,18 @@ pub(crate) struct Standbys {
     streams: Streams,
     /// The queues stay short, because the supervisor waits for a task in each round.
     workers: SortedMap<Name, mpsc::UnboundedSender<Request>>,
+    scrubbers: watch::Sender<SortedMap<Name, StandbyScrubber>>,
+    damage: DamageLog,
 }
 
 impl Standbys {
-    pub(crate) fn new(folder: PathBuf, streams: Streams) -> Standbys {
-        Standbys { folder, streams, workers: SortedMap::new() }
+    pub(crate) fn new(folder: PathBuf, streams: Streams, damage: DamageLog) -> Standbys {
+        let (workers, scrubbers) = Default::default();
+        Standbys { folder, streams, workers, scrubbers, damage }
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<SortedMap<Name, StandbyScrubber>> {
+        self.scrubbers.subscribe()
     }
 
     /// Returns the applications whose databases are marked as standby replicas.
@@ -87,7 +119,11 @@ impl Standbys {
     fn send(&mut self, app: &Name, request: Request) {
         let worker = self.workers.entry(app.clone()).or_insert_with(|| {
             let (sender, requests) = mpsc::unbounded_channel();
+            let damage = self.damage.reporter(app, &self.folder.join(app.as_str()).join(DIR));
+            let scrubber = StandbyScrubber { worker: sender.downgrade(), damage: damage.clone() };
+            self.scrubbers.send_modify(|all| drop(all.insert(app.clone(), scrubber)));
             let worker = Worker {
+                damage,
                 apps: self.folder.clone(),
                 app: app.clone(),
                 streams: self.streams.clone(),
@@ -107,6 +143,7 @@ struct Worker {
     app: Name,
     streams: Streams,
     files: SortedMap<Name, OpenStandby>,
+    damage: DamageReporter,
     /// The ownership that was last applied to the files.
     ownership: Ownership,
 }
@@ -131,8 +168,35 @@ impl Worker {
                         fs::write(&draft, encode(&report)).and_then(|()| fs::rename(&draft, &file));
                 }
                 Request::Chown(ownership) => self.chown(ownership),
+                Request::Scrub(index, reply) => drop(reply.send(self.scrub(index).await)),
                 Request::Close => self.files.clear(),
             }
+        }
+    }
+
+    async fn scrub(&mut self, index: u64) -> Result<(u64, Option<u64>), String> {
+        let (ordinal, page) = (index >> INDEX_BITS, index & ((1 << INDEX_BITS) - 1));
+        let Some(name) = self.files.keys().nth(ordinal as usize).cloned() else {
+            return Ok((0, None));
+        };
+        let mut open = self.files.remove(&name).expect("the name is a key");
+        let damage = self.damage.clone();
+        let scrub = move || {
+            let checked = if page == 0 { open.disk.check_state_files(&damage) } else { Ok(()) };
+            let scrubbed = open.file.scrub(&mut open.disk, page);
+            let scrubbed = scrubbed.inspect_err(|what| damage.found(&open.disk.path, what));
+            Ok((checked.map(|()| scrubbed.unwrap_or_default()), open))
+        };
+        let (scrubbed, open) = blocking(scrub).await?;
+        self.files.insert(name, open);
+        let (bytes, next) = scrubbed?;
+        Ok((bytes, Some(next.map_or((ordinal + 1) << INDEX_BITS, |next| index - page + next))))
+    }
+
+    /// Marks the damage as repaired once every file is a replica of the primary zone's again.
+    fn note_repairs(&self) {
+        if self.files.values().all(|open| open.file.changes().is_some()) {
+            self.damage.repaired(u64::MAX);
         }
     }
 
@@ -161,6 +225,7 @@ impl Worker {
                     Ok(files)
                 };
                 self.files = blocking(inspect).await?;
+                self.note_repairs();
                 Ok(Output::Files(self.states(), None))
             }
             Task::Apply { database, to, is_lost } => {
@@ -195,7 +260,11 @@ impl Worker {
         for (name, database) in &definition.database {
             let mut disk = self.disk(name, database);
             until_closed(&own_folder(&disk)).await?;
-            let open = move || Ok(OpenStandby { file: StandbyFile::open(&mut disk)?, disk });
+            let damage = self.damage.clone();
+            let open = move || {
+                disk.check_state_files(&damage)?;
+                Ok(OpenStandby { file: StandbyFile::open(&mut disk)?, disk })
+            };
             files.insert(name.clone(), blocking(open).await?);
         }
         self.files = files;
@@ -229,8 +298,9 @@ impl Worker {
         let (ZoneResponse::Pages, _, stream) = exchange(&self.streams, gate, request).await? else {
             return Err(io::Error::other("the primary zone did not send the database"));
         };
-        let fetched = pages::fetch(stream, disk.pages(), (&disk.folder, &disk.path), |_| {});
-        Ok(timeout(PAGES_TIMEOUT, fetched).await??.0.stand.position)
+        let paths = (disk.folder.as_path(), disk.path.as_path());
+        let (change, _) = pages::fetch(stream, disk.pages(), paths, PAGES_TIMEOUT, |_| {}).await?;
+        Ok(change.stand.position)
     }
 
     /// Gives the files the owner and mode that they have on the primary, so that a program which

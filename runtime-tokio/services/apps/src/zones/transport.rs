@@ -37,7 +37,7 @@ const MAX_STREAMS: usize = 64;
 /// that they cannot crowd out lease renewals.
 const MAX_TUNNELS: usize = 1_024;
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(REQUEST_TIMEOUT_MS);
-/// Timeout for transferring a database's pages between zones.
+/// Time without progress after which a transfer of pages from another zone fails.
 pub(super) const PAGES_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The stream of a request that waits for its answer.
@@ -130,7 +130,7 @@ impl IncomingRequest {
         spawn_logged(async move {
             let IncomingRequest { mut stream, permit: _permit } = self;
             write_messages(&mut stream, &[ZoneResponse::Pages]).await?;
-            timeout(PAGES_TIMEOUT, database.send_pages(stream)).await?
+            database.send_pages(stream).await
         });
     }
 }

@@ -1,0 +1,105 @@
+//! Damage to an application's files is repaired from another node, and never spreads.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value as Json;
+use tempfile::TempDir;
+
+use super::{ROWS, TABLE, WAL, all_replicas_in_sync, definition, python, read, until};
+use crate::cluster::three;
+use crate::process::TestNode;
+
+/// A row that the program never touches.
+const NEEDLE: &str = "import sqlite3, sys
+sqlite3.connect(sys.argv[1]).execute('CREATE TABLE other AS SELECT \\'a \\' || \\'needle\\'')";
+
+fn database(node: &TestNode) -> PathBuf {
+    node.data.join("apps/shop/files/main.db")
+}
+
+/// Changes bytes as a disk would, without changing the modification time.
+fn rot(path: &Path, at: usize, bytes: &[u8]) {
+    let file = File::options().write(true).open(path).unwrap();
+    let modified = file.metadata().unwrap().modified().unwrap();
+    file.write_all_at(bytes, at as u64).unwrap();
+    file.set_modified(modified).unwrap();
+}
+
+fn find_needle(node: &TestNode) -> Option<usize> {
+    fs::read(database(node)).ok()?.windows(8).position(|it| it == b"a needle")
+}
+
+/// Starts the program on the first node, and returns the directory with its notes.
+async fn deploy(nodes: &[TestNode], copies: u32) -> TempDir {
+    let home = tempfile::tempdir().unwrap();
+    fs::create_dir_all(database(&nodes[0]).parent().unwrap()).unwrap();
+    for script in [TABLE, NEEDLE, ROWS, WAL] {
+        python(script, &database(&nodes[0]));
+    }
+    // A long TTL prevents a failover on a busy machine.
+    let file = definition(home.path(), copies);
+    let patient = fs::read_to_string(&file).unwrap().replace("ttl = \"2s\"", "ttl = \"30s\"");
+    fs::write(&file, patient).unwrap();
+    nodes[0].run(&["app", "apply", &file]).ok();
+    until(&home.path().join("notes"), nodes, "it commits", |it| it.acknowledged.len() > 30).await;
+    home
+}
+
+#[tokio::test]
+#[ignore = "slow: runs in the nightly tier"]
+async fn a_flipped_bit_on_the_primary_is_repaired_at_a_switchover() {
+    let nodes = three();
+    let home = deploy(&nodes, 2).await;
+    nodes[0].until_shop("all replicas are in sync", all_replicas_in_sync).await;
+    rot(&database(&nodes[0]), find_needle(&nodes[0]).unwrap(), b"c");
+    nodes[0].run(&["app", "move", "shop", &nodes[1].id]).ok();
+    let is_moved = |notes: &super::Notes| notes.begun.last() == Some(&nodes[1].id);
+    until(&home.path().join("notes"), &nodes, "it moves", is_moved).await;
+    let is_repaired = |shop: &Json| {
+        all_replicas_in_sync(shop) && nodes.iter().all(|node| find_needle(node).is_some())
+    };
+    nodes[1].until_shop("every replica has the intact row", is_repaired).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: runs in the nightly tier"]
+async fn a_damaged_log_and_damaged_state_files_are_rebuilt() {
+    let mut nodes = three();
+    let home = deploy(&nodes, 2).await;
+    let folder = nodes[2].data.join("apps/shop/database/main");
+    for name in ["log.redb", "applied", "promised"] {
+        nodes[0].until_shop("all replicas are in sync", all_replicas_in_sync).await;
+        nodes[0].until_shop("the file exists", |_| folder.join(name).exists()).await;
+        nodes[2].kill();
+        nodes[0].until_shop("the replica is behind", |shop| !all_replicas_in_sync(shop)).await;
+        rot(&folder.join(name), 0, &[0xff; 64]);
+        nodes[2].start();
+        let is_reported = |line: &str| line.contains("found a damaged file") && line.contains(name);
+        nodes[0].until_shop("it is reported", |_| nodes[2].log().lines().any(is_reported)).await;
+    }
+    nodes[0].until_shop("all replicas are in sync", all_replicas_in_sync).await;
+    nodes[0].run(&["app", "move", "shop", &nodes[2].id]).ok();
+    let is_moved = |notes: &super::Notes| notes.begun.last() == Some(&nodes[2].id);
+    until(&home.path().join("notes"), &nodes, "it moves", is_moved).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: runs in the nightly tier"]
+async fn the_only_copy_is_not_used_once_it_is_damaged() {
+    let mut nodes = [TestNode::up()];
+    nodes[0].run(&["cluster", "init"]).ok();
+    let home = deploy(&nodes, 1).await;
+    nodes[0].run(&["app", "stop", "shop"]).ok();
+    nodes[0].until_shop("it has stopped", |shop| shop["state"] == "stopped").await;
+    nodes[0].kill();
+    let at = find_needle(&nodes[0]).unwrap();
+    rot(&database(&nodes[0]), at, b"c");
+    nodes[0].start();
+    nodes[0].until_shop("the node is back", |shop| shop["state"] == "stopped").await;
+    nodes[0].run(&["app", "start", "shop"]);
+    let names_backup = |shop: &Json| shop.to_string().contains("app restore shop --at TIME");
+    nodes[0].until_shop("the status names a backup", names_backup).await;
+    assert_eq!(read(&home.path().join("notes")).begun.len(), 1);
+}

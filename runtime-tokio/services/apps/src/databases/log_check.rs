@@ -1,0 +1,44 @@
+//! Verifies a replica's log before it is replayed.
+
+use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+
+use quorate_core::replication::Record;
+use quorate_runtime_tokio::disk::storage::{Storage, StorageError};
+use quorate_runtime_tokio::net::frame::decode;
+
+use super::damage::is_damage;
+
+/// Reads the whole log in `folder`, and describes its damage, if it has any. The error is a failure
+/// that a new log would not cure.
+pub(super) fn find_damage(folder: &Path) -> Result<Option<String>, StorageError> {
+    let read = || -> Result<Option<String>, StorageError> {
+        let storage = Storage::open(folder)?;
+        for record in storage.records()? {
+            let (position, bytes) = record?;
+            if !bytes.is_ok_and(|bytes| decode::<Record>(&bytes).is_ok()) {
+                return Ok(Some(format!("record {position} is corrupt")));
+            }
+        }
+        Ok(None)
+    };
+    // redb panics on some kinds of corruption.
+    let Ok(read) = catch_unwind(AssertUnwindSafe(read)) else {
+        return Ok(Some("its pages are inconsistent".to_owned()));
+    };
+    match read {
+        Err(StorageError::Io(error)) => {
+            let mut files = fs::read_dir(folder).into_iter().flatten().flatten();
+            match files.any(|file| is_damage(&error, &file.path())) {
+                true => Ok(Some(format!("it cannot be read: {error}"))),
+                false => Err(StorageError::Io(error)),
+            }
+        }
+        Err(error @ (StorageError::Locked { .. } | StorageError::DiskFull(_))) => Err(error),
+        Err(StorageError::Damaged(what)) => Ok(Some(what)),
+        // The other messages advise on a node's own log.
+        Err(_) => Ok(Some("it is corrupt".to_owned())),
+        Ok(found) => Ok(found),
+    }
+}
