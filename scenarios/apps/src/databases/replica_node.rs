@@ -1,7 +1,10 @@
 //! Wraps a database replica in a node that periodically campaigns for the lock, as an application's
 //! host does.
 
-use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, Time, earliest, on_effect};
+use quorate_core::machine::sorted::SortedMap;
+use quorate_core::machine::{
+    Cx, Effect, Effects, Input, Machine, NodeId, Time, earliest, on_effect,
+};
 use quorate_core::replication::{Command, Config, Event, Message, Record, Replication};
 
 /// A node with a database replica.
@@ -10,6 +13,8 @@ pub struct ReplicaNode {
     /// The replication state machine under test.
     pub copy: Replication,
     campaign: Option<Time>,
+    /// The token and the number of the last change that was sent to each peer.
+    sent: SortedMap<NodeId, (u64, u64)>,
 }
 
 /// An event that a [`ReplicaNode`] emits to its host.
@@ -25,7 +30,7 @@ pub enum ReplicaNodeEvent {
 
 impl ReplicaNode {
     pub(crate) fn new(config: Config) -> ReplicaNode {
-        ReplicaNode { copy: Replication::new(config), campaign: None }
+        ReplicaNode { copy: Replication::new(config), campaign: None, sent: SortedMap::new() }
     }
 }
 
@@ -79,8 +84,19 @@ impl Machine for ReplicaNode {
             Input::Tick if !due(self.copy.deadline()) => return,
             _ => {}
         }
+        let is_tick = matches!(input, Input::Tick);
         let forward = |effect: Effect<Replication>| {
             check_urgency(&effect);
+            if let Effect::Send { to, message: Message::Append { token, after, changes }, .. } =
+                &effect
+            {
+                let last = changes.last().map_or(after, |change| &change.stand).position.txid;
+                let earlier = self.sent.insert(*to, (*token, last));
+                assert!(
+                    !is_tick || earlier <= Some((*token, after.position.txid)),
+                    "a timeout must not queue a change twice: it may still be on a slow link"
+                );
+            }
             effect.apply_with(fx, ReplicaNodeEvent::Copy);
         };
         self.copy.handle(cx, input.cast(), &mut on_effect(forward));

@@ -5,7 +5,7 @@
 //! any subset of those.
 
 use quorate_core::replication::Record;
-use quorate_core::replication::local::{FileError, FileErrorKind};
+use quorate_core::replication::local::{FileError, FileErrorKind, State, StateFile};
 use quorate_sim::Rng;
 
 pub(crate) mod pages;
@@ -29,6 +29,13 @@ pub(crate) enum FileFault {
     UndoCommit,
     /// Commits this row to a cleanly closed file, as `sqlite3` does.
     Migrate(u32),
+    /// Commits this row to a program's file, without passing the commit gate.
+    WriteByHand(u32),
+    DamageLog,
+    /// Replaces the log with a copy from before the replica's last fsync.
+    RevertLog,
+    /// Damages one of the state files, which then counts as missing or as the token zero.
+    DamageState(usize),
     Delete,
     /// Corrupts the page with this index, without changing the file's metadata.
     Corrupt(usize),
@@ -49,6 +56,8 @@ struct Handle {
     stamp: Option<(u64, u64)>,
     /// The last captured transaction, while the file is followed.
     followed: Option<u64>,
+    /// Whether the WAL has a commit that is visible, although it has not been captured.
+    has_manual_write: bool,
     /// The open file, once it is no longer at the database's path.
     unlinked: Option<File>,
 }
@@ -114,6 +123,14 @@ impl SimulatedDisk {
         handle.stamp == Some(file.stamp())
             && !file.pages.is_corrupt()
             && file.pages.sums() != handle.sums
+    }
+
+    pub(crate) fn has_uncaptured_manual_write(&self) -> bool {
+        self.handle.as_ref().is_some_and(|handle| handle.has_manual_write)
+    }
+
+    pub(crate) fn is_log_damaged(&self) -> bool {
+        self.directory().is_log_damaged
     }
 
     fn directory(&self) -> &Directory {
@@ -255,8 +272,36 @@ impl SimulatedDisk {
         self.program = None;
     }
 
+    fn write_by_hand(&mut self, row: u32) {
+        let (Some(handle), Some(file)) = (&mut self.handle, &mut self.storage.file) else { return };
+        let is_captured = file.contents().sums() == handle.sums;
+        if let Some(commit) = file.contents().insert(row)
+            && is_captured
+            && handle.followed.is_some()
+            && handle.unlinked.is_none()
+        {
+            file.checkpoint();
+            (file.wal, file.has_sentinel, handle.has_manual_write) = (commit, false, true);
+            self.sync_file();
+        }
+    }
+
+    fn damage_state(&mut self, pick: usize) {
+        let states = &self.directory().states;
+        let Some(&file) = states.keys().nth(pick % states.len().max(1)) else { return };
+        self.sync(match file {
+            StateFile::Reset => DiskRecord::Write(self.owner, State::Reset(0)),
+            StateFile::Promised => DiskRecord::Write(self.owner, State::Promised(0)),
+            _ => DiskRecord::Remove(self.owner, file),
+        });
+    }
+
     pub(crate) fn inject(&mut self, fault: FileFault) {
         match (fault, &mut self.storage.file) {
+            (FileFault::WriteByHand(row), _) => self.write_by_hand(row),
+            (FileFault::DamageLog, _) => self.sync(DiskRecord::DamageLog),
+            (FileFault::RevertLog, _) => self.sync(DiskRecord::RevertLog),
+            (FileFault::DamageState(pick), _) => self.damage_state(pick),
             (FileFault::Overwrite(pages), Some(file)) => {
                 (file.pages, file.wal, file.modified) = (pages, Delta::new(), file.modified + 1);
                 file.is_overwritten = true;

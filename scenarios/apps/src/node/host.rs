@@ -30,7 +30,7 @@ mod restore;
 mod stores;
 mod tasks;
 
-use faults::Cut;
+use faults::{Cut, Hang};
 pub(super) use interface::{NodeCommand, NodeEvent, NodeMessage, NodeRecord};
 use programs::Process;
 use requests::Outgoing;
@@ -74,6 +74,7 @@ pub(crate) struct Node {
     restore: Option<Box<Restore>>,
     has_power: bool,
     cut: Cut,
+    hang: Option<Hang>,
     /// The result of `next_deadline` after the last step.
     deadline: Option<Time>,
     pub(super) databases: Vec<SimulatedDatabase>,
@@ -140,8 +141,13 @@ impl Node {
             restore: None,
             has_power: true,
             cut: Cut::Until(Time::ZERO),
+            hang: None,
             deadline: None,
-            databases: sites.databases.iter().map(|_| SimulatedDatabase::new()).collect(),
+            databases: sites
+                .databases
+                .iter()
+                .map(|_| SimulatedDatabase::new(sites.scrubs))
+                .collect(),
             offline_faults,
             saved_report: None,
             processes: SortedMap::new(),
@@ -211,6 +217,9 @@ impl Node {
     fn step_database(&mut self, index: usize, input: Input<SimulatedDatabase>, fx: Fx<'_>) {
         if !self.has_power {
             return;
+        }
+        if let Some(hang) = &mut self.hang {
+            return hang.delay(index, input);
         }
         let cx = self.child_cx();
         let effects = &mut DatabaseEffects { index, fx, work: &mut self.work };
@@ -282,6 +291,7 @@ impl Node {
             NodeCommand::Interrupt => self.promotion = None,
             NodeCommand::Restore(database, pages) => self.start_restore(database, pages, fx),
             NodeCommand::Damage(index, fault) => self.damage(index, fault, fx),
+            NodeCommand::HangDisk(ms) => self.hang_disk(ms),
             NodeCommand::FailPower => self.tell_databases(&DatabaseCommand::FailPower, fx),
             NodeCommand::CutAtHandover(ms) => self.cut = Cut::Armed(ms),
             NodeCommand::Stores(request) => self.step_stores(Input::Command(*request), fx),
@@ -422,6 +432,7 @@ impl Node {
         if is_due(self.restore.as_ref().and_then(|it| it.port.deadline())) {
             self.step_restore(None, fx);
         }
+        self.end_hang_if_due(fx);
         for index in 0..self.databases.len() {
             if is_due(self.databases[index].deadline()) {
                 self.step_database(index, Input::Tick, fx);
@@ -439,7 +450,10 @@ impl Node {
                 .into_iter()
                 .fold(supervisor.deadline(), earliest)
         });
-        let databases = self.databases.iter().map(Machine::deadline);
+        let databases = self
+            .databases
+            .iter()
+            .map(|it| self.hang.as_ref().map_or_else(|| it.deadline(), |hang| hang.until));
         let processes = self.processes.values().map(Process::deadline);
         let requests = self.outgoing.values().map(|request| Some(request.deadline));
         databases

@@ -12,16 +12,19 @@ use super::sites::{Sites, WITNESS, name};
 use super::system::{Assumptions, Deployment, Op};
 
 mod incidents;
+mod storage;
 mod updates;
 
+use storage::node_storage;
 use updates::node_updates;
 
-pub(crate) static SCENARIOS: [Named; 6] = scenarios! { "whole nodes", Deployment;
+pub(crate) static SCENARIOS: [Named; 7] = scenarios! { "whole nodes", Deployment;
     node_cluster "a singleton with databases and a pool on three whole nodes, with an operator, damaged files and all faults" ["started on another node", "damaged", "replica failed", "shut down", "program killed on stop", "power failed during a write", "remedy: backup restored"];
     node_zones "two zones of whole nodes, with promotions, site outages and all faults" ["handed over", "forced promotion", "lossless promotion refused", "standby report checked", "lost rows are quarantined", "standby damaged"];
     node_witness "two zones of whole nodes and a zone witness, with promotions, site outages and all faults" ["elected", "zone lease ended", "handed over"];
     node_federation "fail-safe or coordinated zones of whole nodes that share a service, with promotions, site outages and all faults" ["fail-safe promotion", "zone lease ended", "handed over"];
     node_stores "whole nodes whose cluster runs over the mesh, beside a main and a secondary store, with all faults" ["started on another node", "wrote to the main store", "wrote to the secondary store", "handed over"];
+    node_storage "whole nodes that scrub, with damage to any file at any time, manual writes, hung disks and all faults" ["damaged", "replica failed", "disk hung", "manual write", "stalled primary yielded"];
     node_updates "rolling, canary and blue-green updates on four whole nodes, some to versions that crash" ["update passed", "update rolled back"];
 };
 
@@ -169,6 +172,7 @@ fn draw_with(
         zones: None,
         stop_within: Duration(500 << rng.below(4)),
         legacy: (rng.below(5) == 0).then_some(0),
+        scrubs: false,
         keys: Vec::new(),
         sizes,
     };

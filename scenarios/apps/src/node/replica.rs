@@ -54,6 +54,8 @@ struct OpenReplica {
     is_fetching: bool,
 }
 
+/// One poll in this many is followed by a scrub.
+const SCRUB_EVERY: u64 = 30;
 /// A power failure can interrupt a sequence of at least this many writes.
 const INTERRUPTED_WRITES: usize = 3;
 
@@ -76,6 +78,7 @@ enum Output {
 #[derive(Clone, Debug)]
 pub(crate) struct SimulatedDatabase {
     disk: SimulatedDisk,
+    scrubs: bool,
     /// The context and the outputs of the current step.
     cx: Cx,
     outputs: Vec<Output>,
@@ -103,8 +106,9 @@ pub(crate) struct SimulatedDatabase {
 }
 
 impl SimulatedDatabase {
-    pub(crate) fn new() -> SimulatedDatabase {
+    pub(crate) fn new(scrubs: bool) -> SimulatedDatabase {
         SimulatedDatabase {
+            scrubs,
             disk: SimulatedDisk::new(),
             cx: Cx { me: NodeId([0; 32]), now: Time::ZERO, wall: WallTime::ZERO, entropy: 0 },
             outputs: Vec::new(),
@@ -171,6 +175,19 @@ impl SimulatedDatabase {
         self.open.as_mut().expect("the replica is open")
     }
 
+    fn is_scrub_due(&mut self) -> bool {
+        self.scrubs && self.disk.rng.below(SCRUB_EVERY) == 0
+    }
+
+    fn probe(&mut self, ticket: u64) {
+        self.emit(match &self.open {
+            Some(it) if it.machine.replication().is_isolated() => {
+                DatabaseEvent::Isolated { ticket }
+            }
+            _ => DatabaseEvent::Done { ticket, result: Ok(()) },
+        });
+    }
+
     fn hold(&mut self, held: Held) {
         self.outputs.push(Output::Send(self.cx.me, DatabaseMessage::Durable(held)));
     }
@@ -208,6 +225,7 @@ impl SimulatedDatabase {
                 let position = open.and_then(|open| open.machine.in_sync_position(self.cx.me));
                 self.emit(DatabaseEvent::Position { ticket, position });
             }
+            DatabaseCommand::Probe { ticket } => self.probe(ticket),
             DatabaseCommand::Write { ticket, row } => self.program.writes.push_back((ticket, row)),
             DatabaseCommand::ProgramExited => self.on_program_exit(),
             DatabaseCommand::ReleaseStandby { ticket } if !self.is_standby() => {
@@ -245,7 +263,13 @@ impl SimulatedDatabase {
                 self.on_closed(Err("the directory was emptied".to_owned()));
             }
         }
-        self.disk.inject(fault);
+        // Only a closed replica reads its log and its state files again.
+        let is_open = self.open.is_some() || self.standby.is_some();
+        match fault {
+            FileFault::RevertLog | FileFault::DamageState(_) if is_open => {}
+            FileFault::WriteByHand(_) if self.program.is_in_gate => {}
+            _ => self.disk.inject(fault),
+        }
     }
 
     fn on_durable(&mut self, held: Held) {

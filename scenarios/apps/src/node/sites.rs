@@ -33,6 +33,8 @@ pub(super) struct Sites {
     pub(super) stop_within: Span,
     /// A node that answers other zones without a trailer, as earlier versions do.
     pub(super) legacy: Option<usize>,
+    /// Whether the nodes scrub their replicas, so that damage in use is covered too.
+    pub(super) scrubs: bool,
     /// Each node's key, if every zone is a mesh with stores. Otherwise empty.
     pub(super) keys: Vec<Identity>,
 }

@@ -390,6 +390,9 @@ impl Deployment {
             }
             NodeEvent::ReplicaFailed(..) => cx.mark("replica failed"),
             NodeEvent::Notice(Notice::ZoneLeaseEnding) => cx.mark("zone lease ended"),
+            NodeEvent::Notice(Notice::Failed(why)) if why.contains("make no progress") => {
+                cx.mark("stalled primary yielded");
+            }
             NodeEvent::Stores(event) => self.on_store_event(*event, cx)?,
             NodeEvent::Notice(_) | NodeEvent::Changed(_) => {}
         }

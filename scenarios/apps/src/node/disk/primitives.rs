@@ -6,7 +6,7 @@ use quorate_core::replication::local::{
     Disk, FileError, FileErrorKind, Fingerprint, Reach, StandbyDisk, State, StateFile,
 };
 
-use super::pages::{Pages, decode, encode, page_sum, total};
+use super::pages::{PAGES, Pages, decode, encode, page_sum, total};
 use super::storage::{DiskRecord, File, Owner};
 use super::{Handle, PATH, SimulatedDisk, error};
 
@@ -207,6 +207,10 @@ impl Disk for SimulatedDisk {
         self.open_file().pages.is_corrupt().then(|| "a page is corrupt".to_owned())
     }
 
+    fn scrub(&mut self, _: u64) -> Result<(u64, Option<u64>), FileError> {
+        self.gather(&[u64::MAX; PAGES]).map(|pages| (pages.len() as u64, None))
+    }
+
     fn apply(&mut self, body: &[u8]) -> Result<(), String> {
         self.write_pages(decode(body));
         Ok(())
@@ -249,7 +253,10 @@ impl Disk for SimulatedDisk {
         }
         // The simulated program fsyncs every commit, so none is visible before it is captured.
         let (wal, sums) = (self.open_file().wal.clone(), self.handle().sums);
-        if reach == Reach::Committed || wal.iter().all(|(at, page)| sums[*at] == page_sum(page)) {
+        let is_visible = std::mem::take(&mut self.handle_mut().has_manual_write);
+        if reach == Reach::Committed && !is_visible
+            || wal.iter().all(|(at, page)| sums[*at] == page_sum(page))
+        {
             return Ok(None);
         }
         let handle = self.handle_mut();

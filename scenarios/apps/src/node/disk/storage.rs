@@ -59,6 +59,25 @@ pub(super) struct Directory {
     pub(super) fetched: SortedMap<u64, (u64, Delta)>,
     pub(super) log: Option<SortedMap<u64, Record>>,
     pub(super) next_position: u64,
+    pub(super) is_log_damaged: bool,
+    /// The log as it was when it last had [`BACKUP_POSITION`] records.
+    backup: Option<SortedMap<u64, Record>>,
+}
+
+const BACKUP_POSITION: u64 = 8;
+
+impl Directory {
+    /// Goes back to the backup of the log, if the database shows that it is outdated. Otherwise no
+    /// replica could tell, as when its whole disk is rolled back.
+    fn revert_log(&mut self) {
+        let reached = match self.states.get(&StateFile::Applied) {
+            Some(State::Applied(mark)) => mark.applied,
+            _ => self.next_position / 2,
+        };
+        if self.log.is_some() && self.backup.is_some() && reached > BACKUP_POSITION {
+            (self.log, self.next_position) = (self.backup.clone(), BACKUP_POSITION);
+        }
+    }
 }
 
 /// An atomic write to the disk.
@@ -77,6 +96,8 @@ pub(crate) enum DiskRecord {
     Append(Record),
     Forget(Vec<u64>),
     RemoveLog,
+    DamageLog,
+    RevertLog,
     MarkStandby,
     RemoveDirectory(Owner),
     Wipe,
@@ -129,10 +150,18 @@ impl Storage {
                 own.states.remove(&StateFile::Reset);
                 own.states.insert(StateFile::Promised, State::Promised(token));
             }
-            DiskRecord::CreateLog => (own.log, own.next_position) = (Some(SortedMap::new()), 0),
+            DiskRecord::CreateLog => {
+                (own.log, own.next_position) = (Some(SortedMap::new()), 0);
+                (own.is_log_damaged, own.backup) = (false, None);
+            }
+            DiskRecord::DamageLog => own.is_log_damaged = true,
+            DiskRecord::RevertLog => own.revert_log(),
             DiskRecord::Append(record) => {
                 own.log.as_mut().expect("the log is open").insert(own.next_position, record);
                 own.next_position += 1;
+                if own.next_position == BACKUP_POSITION {
+                    own.backup.clone_from(&own.log);
+                }
             }
             DiskRecord::Forget(positions) => {
                 let log = own.log.as_mut().expect("the log is open");

@@ -58,6 +58,8 @@ pub(crate) enum NodeCommand {
     /// Makes the process exit, if it is still running.
     Crash(u64),
     Damage(usize, FileFault),
+    /// Stops the disk under the databases for this many milliseconds.
+    HangDisk(u64),
     /// Halts the node in the middle of a later write to a database.
     FailPower,
     /// Cuts the node off from other zones for this many milliseconds, once it completes a handover.

@@ -30,6 +30,11 @@ impl Node {
                 self.tasks.insert(ticket, Gathering { remaining: 1, result: Ok(Output::Done) });
                 return self.tell_database(self.sites.database_index(&name), perform, fx);
             }
+            Task::Probe(name) => {
+                self.tasks.insert(ticket, Gathering { remaining: 1, result: Ok(Output::Done) });
+                let index = self.sites.database_index(&name);
+                return self.tell_database(index, DatabaseCommand::Probe { ticket }, fx);
+            }
             Task::Apply { database, to, is_lost } => {
                 self.gather(ticket, Output::Files(Files::new(), None));
                 for index in 0..self.databases.len() {
@@ -107,6 +112,13 @@ impl Node {
                 self.tell(Command::Publish(key, report.as_ref().map(encode)));
             }
             DatabaseEvent::Done { ticket, result } => self.collect(ticket, |_| result, fx),
+            DatabaseEvent::Isolated { ticket } => {
+                let add = |output: &mut Output| {
+                    *output = Output::Isolated;
+                    Ok(())
+                };
+                self.collect(ticket, add, fx);
+            }
             DatabaseEvent::Position { ticket, position } => {
                 let add = |output: &mut Output| {
                     match (&mut *output, position) {

@@ -34,6 +34,7 @@ pub(super) fn node_updates(seed: u64) -> (Deployment, Plan<Op>) {
         ttl: Span(3_000),
         stop_within: Span(1_000),
         legacy: None,
+        scrubs: false,
         keys: Vec::new(),
     };
     let (is_calm, mut swarm) = (rng.below(2) == 0, swarm(true));

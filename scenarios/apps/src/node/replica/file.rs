@@ -144,7 +144,12 @@ impl SimulatedDatabase {
                 let pages = file.complete(self, |disk, _| disk.gather(&sums));
                 self.send_pages(to, transfer, pages.ok());
             }
-            Job::Poll => file.poll(self, self.cx.now)?,
+            Job::Poll => {
+                file.poll(self, self.cx.now)?;
+                if self.is_scrub_due() {
+                    file.scrub(self, 0)?;
+                }
+            }
             Job::Close { stopped } => file.close(self, stopped)?,
         }
         Ok(None)

@@ -40,6 +40,10 @@ pub(crate) enum DatabaseCommand {
     Position {
         ticket: u64,
     },
+    /// Answered by `Done` or `Isolated`, once the disk has completed its writes.
+    Probe {
+        ticket: u64,
+    },
     /// The program commits a row, after its earlier commits. Answered by `Committed`. After a
     /// failed commit, all fail until `ProgramExited`.
     Write {
@@ -102,6 +106,9 @@ pub(crate) enum DatabaseEvent {
     Position {
         ticket: u64,
         position: Option<Position>,
+    },
+    Isolated {
+        ticket: u64,
     },
     Committed {
         ticket: u64,

@@ -113,6 +113,9 @@ impl SimulatedDatabase {
         local::distrust_if_new(&mut self.disk)?;
         // The runtime opens the log here too, to wait for its previous host.
         self.disk.open_log();
+        if self.disk.is_log_damaged() {
+            local::discard_damaged_log(&mut self.disk)?;
+        }
         let config = Config { copies, ..Config::default() };
         let Loaded { mut machine, mut log, mark } = local::load(&mut self.disk, config, true)?;
         let mut redo = Vec::new();

@@ -33,7 +33,7 @@ pub(super) struct Program {
     /// The tickets and rows of the pending commits.
     pub(super) writes: VecDeque<(u64, u32)>,
     /// Whether the first of them is in the gate.
-    is_in_gate: bool,
+    pub(super) is_in_gate: bool,
     has_failed: bool,
     /// The number of commits that have entered the gate.
     commits: u64,
@@ -143,6 +143,10 @@ impl SimulatedDatabase {
     pub(super) fn run_program(&mut self) {
         while let (false, Some(&(_, row))) = (self.program.is_in_gate, self.program.writes.front())
         {
+            // The simulated WAL has room for one commit.
+            if self.disk.has_uncaptured_manual_write() {
+                return;
+            }
             if self.program.has_failed || !self.disk.program_writes(row) {
                 self.end_commit(false);
             } else {

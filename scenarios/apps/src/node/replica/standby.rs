@@ -36,7 +36,12 @@ impl SimulatedDatabase {
     }
 
     pub(super) fn inspect_standby(&mut self, reads_pages: bool) -> Result<(), String> {
-        let file = self.standby.as_ref().ok_or(CLOSED)?;
+        let is_scrub_due = self.is_scrub_due();
+        let file = self.standby.as_mut().ok_or(CLOSED)?;
+        if is_scrub_due {
+            // The inspection reports what this finds.
+            let _ = file.scrub(&mut self.disk, 0);
+        }
         file.inspect(&mut self.disk, reads_pages).inspect_err(|_| self.close_standby())
     }
 

@@ -98,10 +98,13 @@ impl Deployment {
             let databases = view.machine(node).into_iter().flat_map(|it| &it.databases);
             databases.map(SimulatedDatabase::contents)
         };
-        // Nothing reads a replica's pages until it is reopened, copied or takes over.
+        // Without a scrub, nothing reads a replica's pages until it is reopened, copied or takes over.
         let is_equal = |node: usize| {
-            let is_rotten = || files(node).flatten().any(|file| file.is_corrupt());
-            files(node).eq(files(primary)) || self.zones[zone].victim == Some(node) && is_rotten()
+            let is_rotten =
+                || !self.sites.scrubs && files(node).flatten().any(|it| it.is_corrupt());
+            files(node).eq(files(primary))
+                || self.zones[zone].victim == Some(node) && is_rotten()
+                || view.machine(node).is_some_and(Node::is_hung_for_good)
         };
         let placed = records.table(&self.sites.singleton).iter().take(replicas);
         if placed.filter(|id| is_equal(self.sites.index(id.0))).count() == replicas {

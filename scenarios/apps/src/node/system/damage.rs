@@ -26,6 +26,13 @@ pub(crate) enum Damage {
     Wipe,
     WipeAndForeign,
     Corrupt(usize),
+    /// The replica's log becomes unreadable.
+    Log,
+    OlderLog,
+    /// One of the state files fails its checksum.
+    StateFile(usize),
+    /// The disk completes nothing for this many milliseconds, or until the node restarts.
+    Hang(u64),
 }
 
 /// The operator's changes to the database of the stopped application. All are made on one node.
@@ -50,6 +57,12 @@ impl Deployment {
         self.zones[zone].has_standby_damage |= is_standby;
         self.note_damage_token(zone);
         self.migration.iter_mut().for_each(|migration| migration.is_promised = false);
+        if let Damage::Hang(ms) = damage {
+            if cx.command(NodeCommand::HangDisk(ms)) {
+                cx.mark("disk hung");
+            }
+            return;
+        }
         if !matches!(damage, Damage::Delete | Damage::Wipe) {
             self.tampered.insert(node);
         }
@@ -127,6 +140,10 @@ impl Deployment {
             Damage::Corrupt(page) => FileFault::Corrupt(page),
             Damage::OlderCopy => FileFault::Overwrite(self.backup(database)),
             Damage::PreviousCopy => FileFault::UndoCommit,
+            Damage::Log => FileFault::DamageLog,
+            Damage::OlderLog => FileFault::RevertLog,
+            Damage::StateFile(pick) => FileFault::DamageState(pick),
+            Damage::Hang(_) => return Vec::new(),
         };
         vec![(database, fault)]
     }
@@ -174,6 +191,16 @@ impl Deployment {
                 (Some(Migration { node, row: Some(row), is_promised }), row);
             self.tampered.insert(node);
             cx.command(NodeCommand::Damage(index, FileFault::Migrate(row)));
+        }
+    }
+
+    /// Adds a row that bypasses the commit gate, and so is never acknowledged.
+    pub(super) fn write_by_hand(&mut self, cx: &mut HostCx<'_, Self>) {
+        if self.running(&cx.view()).any(|(node, _)| node == cx.node()) {
+            self.last_row += 1;
+            let index = self.last_row as usize % self.sites.databases.len();
+            cx.mark("manual write");
+            cx.command(NodeCommand::Damage(index, FileFault::WriteByHand(self.last_row)));
         }
     }
 

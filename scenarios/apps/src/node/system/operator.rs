@@ -50,6 +50,8 @@ pub(crate) enum Op {
     LoseAll(usize),
     /// Changes a database by hand, if the application is stopped.
     Migrate,
+    /// Changes a database by hand, beside the running program.
+    WriteByHand,
     /// Halts the node in the middle of a write. A crash must follow.
     FailPower,
     /// Hides the files of a stopped application.
@@ -141,6 +143,7 @@ impl Deployment {
             Op::PutSecondary => self.put(SECONDARY, cx),
             Op::Release(release) => drop(self.release(release, cx)),
             Op::Migrate => self.migrate(cx),
+            Op::WriteByHand => self.write_by_hand(cx),
             Op::Interrupt => drop(cx.command(NodeCommand::Interrupt)),
             Op::CutAtHandover(ms) => drop(cx.command(NodeCommand::CutAtHandover(ms))),
             Op::FailPower => drop(cx.command(NodeCommand::FailPower)),

@@ -1,0 +1,43 @@
+//! Faults of the disks under the databases, on top of those of the other scenarios.
+
+use quorate_sim::{Action, Fault, Plan, Rng, SimTime, ms, secs};
+
+use super::{SET_UP, draw_with};
+use crate::node::disk::pages::PAGES;
+use crate::node::system::{Damage, Deployment, Op};
+
+/// Maximum number of incidents of each kind in a run.
+const MAX_INCIDENTS: u64 = 4;
+
+pub(super) fn node_storage(seed: u64) -> (Deployment, Plan<Op>) {
+    let layouts: &[&[usize]] = &[&[3], &[3], &[3], &[3], &[3], &[3, 1]];
+    let (system, mut plan) = draw_with(seed, layouts, SimTime::secs(30), |it| it.scrubs = true);
+    let rng = &mut Rng::stream(seed, "whole nodes' storage", 0);
+    // The program first runs on node 0.
+    let victim = rng.below(6).saturating_sub(3) as usize;
+    let span_us = plan.active.0 - SET_UP.0 - secs(5);
+    for _ in 0..rng.below(MAX_INCIDENTS) {
+        plan = plan.op(SET_UP.after_us(rng.below(span_us) / 2), victim, Op::WriteByHand);
+    }
+    for _ in 0..=rng.below(MAX_INCIDENTS) {
+        let at = SET_UP.after_us(rng.below(span_us));
+        let damage = [
+            Damage::Corrupt(rng.below(PAGES as u64) as usize),
+            Damage::Corrupt(PAGES - 1),
+            Damage::OlderCopy,
+            Damage::PreviousCopy,
+            Damage::Log,
+            Damage::OlderLog,
+            Damage::StateFile(rng.below(16) as usize),
+            Damage::Hang(1 + rng.below(30_000)),
+            Damage::Hang(u64::MAX),
+        ];
+        let damage = *rng.pick(&damage).expect("not empty");
+        if rng.below(2) == 0 {
+            let crash = Fault::crash(victim).lasting(ms(1) + rng.below(secs(3)));
+            plan.script.push((at, Action::Fault(crash)));
+        }
+        plan = plan.op(at.after_us(1), victim, Op::Damage(0, damage));
+    }
+    (system, plan)
+}
