@@ -28,6 +28,8 @@ mod planted;
 #[cfg(feature = "rollout")]
 pub mod rollout;
 #[doc(hidden)]
+pub mod scrub;
+#[doc(hidden)]
 pub mod task;
 pub mod trace;
 

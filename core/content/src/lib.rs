@@ -52,6 +52,7 @@ extern crate quorate_machine;
 mod fetch;
 pub mod planted;
 pub mod reading;
+pub mod scrub;
 pub mod shape;
 #[cfg(test)]
 mod tests;

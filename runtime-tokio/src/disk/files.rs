@@ -3,10 +3,16 @@
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use nix::sys::statvfs::statvfs;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The first byte of a value [with a checksum](with_checksum).
+const CHECKED_FORMAT: u8 = 1;
 
 /// Creates a file that only its owner can read or write. Fails if the file exists.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
@@ -80,6 +86,35 @@ pub(crate) fn drop_cached(path: &Path) -> io::Result<()> {
 #[allow(clippy::unnecessary_wraps, reason = "the Linux variant can fail")]
 pub(crate) fn drop_cached(_: &Path) -> io::Result<()> {
     Ok(())
+}
+
+/// Evicts a part of `file` from the page cache, so that the next read of it comes from the disk.
+/// This is only advice: if the kernel ignores it, the cached bytes are read.
+#[cfg(target_os = "linux")]
+pub(crate) fn evict(file: &File, range: Range<u64>) {
+    use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+    if let (Ok(start), Ok(length)) = (range.start.try_into(), (range.end - range.start).try_into())
+    {
+        let _ = posix_fadvise(file, start, length, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn evict(_: &File, _: Range<u64>) {}
+
+/// Encodes the contents of a small file: a format version, `value` in postcard, and a CRC-32.
+pub(crate) fn with_checksum(value: &impl Serialize) -> Vec<u8> {
+    let bytes = postcard::to_extend(value, vec![CHECKED_FORMAT]);
+    let mut bytes = bytes.expect("writing to a vector cannot fail");
+    bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+    bytes
+}
+
+/// Decodes the output of [`with_checksum`]. Returns `None` if it is damaged.
+pub(crate) fn checked<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let (body, checksum) = bytes.split_last_chunk::<4>()?;
+    let is_intact = crc32fast::hash(body).to_le_bytes() == *checksum;
+    postcard::from_bytes(body.strip_prefix(&[CHECKED_FORMAT]).filter(|_| is_intact)?).ok()
 }
 
 /// Fsyncs the directory `path`, which makes its entries durable.

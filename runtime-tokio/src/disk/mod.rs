@@ -1,5 +1,7 @@
 //! The host's files: the record log ([`storage`]) and the consensus [`journal`].
 
+#[doc(hidden)]
+pub mod damage;
 pub(crate) mod files;
 pub mod journal;
 pub mod open_files;

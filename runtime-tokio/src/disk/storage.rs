@@ -12,10 +12,14 @@
 //!
 //! redb reuses the space of deleted records, but returns little of it to the file system.
 //! [`Storage::compact`] does that by replacing the file with a new one.
+//!
+//! Damage is found by `probe`, which reads the file's `pages` itself. A damaged log is replaced by
+//! what `salvage` can read of it, or by its `spare`.
 
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -30,12 +34,21 @@ use crate::disk::files;
 mod compact;
 mod file;
 mod pack;
+mod pages;
+mod probe;
+mod salvage;
+mod spare;
+#[cfg(test)]
+mod tests;
 mod wal;
 mod write;
 
 pub use compact::{CompactError, Succession};
 pub(crate) use file::pass_on_locks;
 use file::{FsyncRecovery, MAGIC, format_or, note_failure};
+use probe::Signals;
+pub(crate) use probe::{Probe, Rewrite, Verified, verify_closed};
+pub(crate) use salvage::{Replacement, preserve, salvage};
 pub use wal::WalDisk;
 use wal::{Recent, WAL_BYTES, Wal, WalFile, WalPosition, lock};
 
@@ -83,13 +96,16 @@ const CHECKSUM_BYTES: usize = 4;
 /// A record log and its metadata. Reads can run concurrently with a write; writes are serialized.
 pub struct Storage {
     /// The current database. Readers hold their own reference, since compaction may replace it.
-    database: RwLock<Arc<Database>>,
+    database: Arc<RwLock<Arc<Database>>>,
     next: AtomicU64,
     wal: Mutex<Wal>,
-    turn: Mutex<CommitState>,
+    turn: Arc<Mutex<CommitState>>,
     recent: Mutex<Recent>,
-    /// Whether a database commit has failed. No further writes are accepted after that.
-    failed: AtomicBool,
+    signals: Arc<Signals>,
+    /// A second log that receives every change.
+    spare: Option<Box<Storage>>,
+    /// Whether the WAL that was replayed had visibly lost groups.
+    has_short_wal: AtomicBool,
     /// Path of the file, if compaction may replace it.
     file: Option<PathBuf>,
     /// The directory that contains the log, if any.
@@ -119,6 +135,8 @@ struct CommitState {
     mark: Option<WalPosition>,
     /// Whether the stored format version indicates compressed records.
     is_packed: bool,
+    /// The device and inode of the open file.
+    identity: Option<(u64, u64)>,
 }
 
 /// The record at `position` is corrupt: it does not match its checksum.
@@ -143,16 +161,11 @@ pub enum StorageError {
     #[error("no space left for the log; free some and start again: {0}")]
     DiskFull(io::Error),
     /// A record is corrupt on disk.
-    #[error(
-        "{0}, and it cannot be recovered; move only `identity.key` to an empty directory, start there and join again"
-    )]
+    #[error("the log is damaged: {0}")]
     Corrupted(#[from] Corrupted),
     /// The state replayed from the log disagrees with the log about its next position, so records
     /// would be looked up at the wrong positions.
-    #[error(
-        "the log's next position is {log}, but its replayed records end at {read}; move only \
-         `identity.key` to an empty directory, start there and join again"
-    )]
+    #[error("the log is damaged: its next position is {log}, but its records end at {read}")]
     Misplaced {
         /// The position at which the next record would be written.
         log: u64,
@@ -160,9 +173,7 @@ pub enum StorageError {
         read: u64,
     },
     /// The structure of the file is corrupt.
-    #[error(
-        "the log is damaged ({0}); move only `identity.key` to an empty directory, start there and join again"
-    )]
+    #[error("the log is damaged: {0}")]
     Damaged(String),
     /// The log was written by a version with a different table layout or redb file format.
     #[error(
@@ -189,6 +200,16 @@ pub enum StorageError {
     /// Any other disk error.
     #[error("the log cannot be read or written: {0}")]
     Io(io::Error),
+}
+
+impl StorageError {
+    /// Describes what is wrong with the log's file, for a report that names it.
+    pub(crate) fn problem(&self) -> String {
+        match self {
+            StorageError::Io(error) => format!("it is unreadable: {error}"),
+            other => other.to_string().trim_start_matches("the log is damaged: ").to_owned(),
+        }
+    }
 }
 
 /// Exists beside a log until that is initialized. It distinguishes an interrupted creation from a
@@ -308,7 +329,9 @@ impl Storage {
                 files::remove(&path.join(CREATING)).map_err(io_error)?;
             }
             let log = may_keep_wal.then(|| name.clone());
-            return Self::prepare(database, &mut WalFile::log_in(path), may_keep_wal, log);
+            let storage = Self::prepare(database, &mut WalFile::log_in(path), may_keep_wal, log)?;
+            lock(&storage.turn).identity = Some((opened.dev(), opened.ino()));
+            return Ok(storage);
         }
     }
 
@@ -349,12 +372,14 @@ impl Storage {
             write.commit().map_err(redb_error)?;
         }
         let storage = Self {
-            database: RwLock::new(Arc::new(database)),
+            database: Arc::new(RwLock::new(Arc::new(database))),
             next: AtomicU64::new(0),
             wal: Mutex::default(),
-            turn: Mutex::default(),
+            turn: Arc::default(),
             recent: Mutex::default(),
-            failed: AtomicBool::new(false),
+            signals: Arc::default(),
+            spare: None,
+            has_short_wal: AtomicBool::new(false),
             file,
             folder: None,
             packs: false,
@@ -383,6 +408,12 @@ impl Storage {
     #[must_use]
     pub fn next_position(&self) -> u64 {
         self.next.load(Ordering::Acquire)
+    }
+
+    /// Returns whether acknowledged records may be missing, because the WAL was truncated, zeroed or
+    /// replaced before the log was opened.
+    pub(crate) fn has_short_wal(&self) -> bool {
+        self.has_short_wal.load(Ordering::Relaxed)
     }
 
     /// Attaches the keys that sign this log's entries.
@@ -456,6 +487,14 @@ impl Storage {
 
     /// Reads the records at `positions`, in the same order. A missing record is `None`.
     pub fn read(&self, positions: &[u64]) -> Result<Vec<Option<Checked>>, StorageError> {
+        let found = catch_corruption(|| self.look_up(positions))?;
+        if let Some(report) = found.iter().flatten().find_map(|record| record.as_ref().err()) {
+            *lock(&self.signals.corrupt) = Some(report.position);
+        }
+        Ok(found)
+    }
+
+    fn look_up(&self, positions: &[u64]) -> Result<Vec<Option<Checked>>, StorageError> {
         // Read the WAL's changes first: any change that has left it is already in the database.
         let recent = self.recent();
         let found: Vec<_> = positions.iter().map(|position| recent.get(*position)).collect();

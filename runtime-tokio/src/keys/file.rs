@@ -12,8 +12,9 @@
 //! [protection](super::protection) guards. The recovery code is that key as text. Each change
 //! replaces the file atomically, so a crash leaves the old or the new one.
 
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::io::{self, Read};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
@@ -31,6 +32,8 @@ use crate::disk::files;
 
 /// Name of the key file inside a data directory.
 pub const NAME: &str = "identity.key";
+/// Path of the key file's spare copy inside a data directory.
+pub(super) const SPARE: &str = "spare/identity";
 const MAGIC: &[u8] = b"quorate-key 2\n";
 const RECOVERY_PREFIX: &str = "quorate-recovery1";
 /// Maximum length of a key file, in bytes.
@@ -134,12 +137,48 @@ impl KeyFile {
     pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
         let bytes = match self.seeds(None).as_ref().map(|seeds| &seeds[..]) {
             Ok([(seed, _)]) if self.sealed == Sealed::None => seed.to_vec(),
-            _ => {
-                let body = postcard::to_allocvec(self).map_err(io::Error::other)?;
-                [MAGIC, &body, &crc32fast::hash(&body).to_le_bytes()].concat()
-            }
+            _ => self.encode(),
         };
         files::replace(path, |_| Ok(bytes))
+    }
+
+    /// Returns the contents in version 2, which has a checksum.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let body = postcard::to_allocvec(self).expect("writing to a vector cannot fail");
+        [MAGIC, &body, &crc32fast::hash(&body).to_le_bytes()].concat()
+    }
+
+    /// Writes the spare copy in the data directory `dir`.
+    pub(super) fn write_spare(&self, dir: &Path) -> io::Result<()> {
+        let path = dir.join(SPARE);
+        DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(dir))?;
+        files::replace(&path, |_| Ok(self.encode()))
+    }
+
+    /// Replaces the key file at `path`, and its spare copy in `dir` if there is one. No crash leaves
+    /// a spare that is older, or less protected.
+    fn replace(&self, path: &Path, dir: &Path) -> io::Result<()> {
+        let spare = dir.join(SPARE);
+        let has_spare = spare.is_file();
+        if has_spare {
+            files::remove(&spare).and_then(|()| files::sync_parent_dir(&spare))?;
+        }
+        self.write(path)?;
+        if has_spare && let Err(error) = self.write_spare(dir) {
+            tracing::warn!(%error, "cannot write the key's spare copy: the next start does");
+        }
+        Ok(())
+    }
+
+    /// Returns the first seed, unless the file is protected.
+    pub(super) fn first_seed(&self) -> Option<Zeroizing<[u8; 32]>> {
+        let seeds = self.seeds(None).ok().filter(|_| self.sealed == Sealed::None)?;
+        Some(Zeroizing::new(seeds[0].0))
+    }
+
+    /// Returns whether `other` has a later key of this node, as far as that shows without unlocking.
+    pub(super) fn is_older_than(&self, other: &KeyFile) -> bool {
+        self.protection() == other.protection() && self.secret.len() < other.secret.len()
     }
 }
 
@@ -184,7 +223,7 @@ pub(crate) fn rotate(dir: &Path, until: WallTime) -> Result<Identity, KeyFileErr
     let mut seeds = file.seeds(key.as_ref())?;
     seeds.push((*random(), until.0));
     let identity = identity(&seeds).ok_or(KeyFileError::TooManyKeys)?;
-    KeyFile::of(&seeds, file.sealed.clone(), key.as_ref()).write(&path)?;
+    KeyFile::of(&seeds, file.sealed.clone(), key.as_ref()).replace(&path, dir)?;
     Ok(identity)
 }
 
@@ -218,7 +257,7 @@ pub fn protect(
         save(&format!("{RECOVERY_PREFIX}{}", ticket::to_text(key.to_vec())))
             .map_err(KeyFileError::CodeNotSaved)?;
     }
-    Ok(KeyFile::of(&seeds, sealed, key.as_ref()).write(&path)?)
+    Ok(KeyFile::of(&seeds, sealed, key.as_ref()).replace(&path, dir)?)
 }
 
 fn parse_recovery_code(text: &str) -> Option<FileKey> {

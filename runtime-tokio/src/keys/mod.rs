@@ -5,6 +5,7 @@
 
 pub mod file;
 pub mod protection;
+pub(crate) mod spare;
 
 use std::io;
 

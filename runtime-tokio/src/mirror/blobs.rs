@@ -33,6 +33,7 @@ use super::bucket::blobs::BlockCache;
 use super::bucket::{Behind, Bucket, decode, encode};
 use super::host::MirrorEdge;
 use crate::clock::Clock;
+use crate::disk::damage::is_unreadable;
 use crate::disk::files;
 use crate::host::handle::Handle;
 use crate::node::Node;
@@ -113,6 +114,16 @@ pub(super) struct MirroredBlobs {
 /// Returns the size of the blobs of the store in `dir`, in bytes.
 pub(super) fn stored_bytes(dir: &Path) -> u64 {
     fs::read(dir.join(BYTES_FILE)).ok().and_then(decode).unwrap_or(0)
+}
+
+/// Returns which of this module's files in `dir` are damaged.
+pub(super) fn damaged_files(dir: &Path) -> Vec<PathBuf> {
+    let is_damaged = |file: &PathBuf| match fs::read(file) {
+        // Only the checksum matters, so none of the value is decoded.
+        Ok(bytes) => decode::<()>(bytes).is_none(),
+        Err(error) => is_unreadable(&error),
+    };
+    [INVENTORY_FILE, BYTES_FILE].map(|name| dir.join(name)).into_iter().filter(is_damaged).collect()
 }
 
 /// Saves an inventory that was restored from the bucket.
@@ -213,9 +224,14 @@ impl MirroredBlobs {
         } else if !is_local {
             return ReadOutcome::NotStored;
         }
+        self.fetch_again(content);
+        ReadOutcome::Lost
+    }
+
+    /// Has a damaged blob replaced.
+    pub(super) fn fetch_again(&self, content: Hash) {
         self.state().damaged.insert(content);
         self.changed.notify_one();
-        ReadOutcome::Lost
     }
 
     /// Answers the reads of peers until the future is dropped.

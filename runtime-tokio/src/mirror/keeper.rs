@@ -17,6 +17,7 @@
 //! peer or an owner asks for it, and again once nobody has been connected for a while.
 
 mod open;
+mod repair;
 mod survey;
 
 use std::fs;
@@ -47,8 +48,8 @@ use super::bucket::Bucket;
 use super::host::{DesiredState, DesiredStates, MirrorEdge};
 use super::listing;
 use super::wall::{MirrorDisk, StoreQuota, size_at};
-use crate::disk::files;
 use crate::disk::storage::StorageError;
+use crate::disk::{damage, files};
 use crate::host::HostError;
 use crate::host::handle::{Handle, Stopped};
 use crate::net::rooms::Rooms;
@@ -58,6 +59,7 @@ use crate::node::address::Addresses;
 use crate::node::keys::SharedKeys;
 use crate::node::{Node, NodeError, RunningNode};
 use crate::task;
+pub(crate) use repair::{Maintenance, MaintenanceRequest};
 
 /// Name of the directory of mirrored stores inside a mirror's data directory.
 pub const DIR: &str = "mirrored";
@@ -183,6 +185,7 @@ impl MirrorReconciler {
         mut self,
         stop: CancellationToken,
         mut requests: mpsc::Receiver<Event>,
+        mut maintenance: mpsc::Receiver<MaintenanceRequest>,
     ) {
         let mut crawl = interval(CRAWL_EVERY);
         crawl.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -218,6 +221,10 @@ impl MirrorReconciler {
                 }
                 Some(_) = answers.join_next() => Ok(()),
                 Some(question) = requests.recv() => self.answer(question).await,
+                Some(request) = maintenance.recv() => {
+                    self.maintain(request).await;
+                    Ok(())
+                }
                 _ = crawl.tick() => self.crawl().await,
             };
             if done.is_err() {
@@ -299,7 +306,7 @@ impl MirrorReconciler {
         self.closed.remove(&store);
         self.purges.remove(&store);
         let (store_dir, retired_dir) = (self.store_dir(&store), self.retired_dir(&store));
-        if !store_dir.join(FOUNDING_FILE).exists() {
+        if founding_at(&store_dir).is_none() {
             in_thread(move || prepare(&store_dir, &retired_dir, &founding)).await?;
         }
         let wall = StoreQuota::new(store, &self.disk, limit_bytes);
@@ -527,7 +534,7 @@ impl KeepError {
         else {
             return false;
         };
-        matches!(error, StorageError::Damaged(_) | StorageError::Corrupted(_))
+        error.is_unusable()
     }
 }
 
@@ -544,6 +551,15 @@ async fn in_thread(
     Ok(done.map_err(|error| io::Error::other(error.to_string()))??)
 }
 
+/// Reads the genesis record of the store in the directory `path`, if it contains one that matches
+/// its name.
+fn founding_at(path: &Path) -> Option<Founding> {
+    let bytes = fs::read(path.join(FOUNDING_FILE)).ok()?;
+    let founding: Founding = postcard::from_bytes(&bytes).ok()?;
+    let name = path.file_stem()?.to_str()?;
+    (founding.store().to_string() == name).then_some(founding)
+}
+
 /// Creates a store's directory, or restores the retired one.
 fn prepare(store_dir: &Path, retired_dir: &Path, founding: &Founding) -> io::Result<()> {
     if !store_dir.exists() && retired_dir.exists() {
@@ -551,7 +567,8 @@ fn prepare(store_dir: &Path, retired_dir: &Path, founding: &Founding) -> io::Res
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(store_dir)?;
     let file = store_dir.join(FOUNDING_FILE);
-    if !file.exists() {
+    if founding_at(store_dir).is_none() {
+        damage::preserve(&file)?;
         // Write atomically and durably, so that the file is complete if it exists.
         files::replace(&file, |_| postcard::to_allocvec(founding).map_err(io::Error::other))?;
         files::sync_parent_dir(store_dir)?;

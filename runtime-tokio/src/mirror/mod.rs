@@ -14,6 +14,7 @@
 //!
 //! ```text
 //! DATA/reception/log.redb    leases, trusted owners, evictions, mirrors in use
+//! DATA/reception/spare/      a second copy of that log
 //! DATA/reception/tokens      issued tokens, and the owners whose tokens were revoked
 //! DATA/mirrored/             the mirrored stores (see keeper)
 //! ```
@@ -41,14 +42,15 @@ use quorate_mirror::tokens::Tokens;
 use quorate_mirror::{AUDIT_EVERY_MS, Command, Config, Event, Mirror as Machine};
 use quorate_store::hash::Hash;
 use quorate_store::identity::verify;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, info_span};
 
-use crate::disk::storage::{Storage, StorageError};
+use crate::disk::damage::{Finding, Repair};
+use crate::disk::storage::{FILE_NAME, Probe, Storage, StorageError};
 use crate::host::handle::{Handle, Stopped};
 use crate::host::{HostError, Running, Settings, Setup, Starting};
 use crate::net::rooms::Rooms;
@@ -62,7 +64,8 @@ pub use blobs::BlobStatus;
 use bucket::{Bucket, BucketStatus, ObjectStore};
 
 use host::{EdgeReceivers, MirrorCodec, MirrorEdge, ROOM};
-use keeper::{MirrorContext, MirrorReconciler, OutdatedPeers, SurveyError};
+pub(crate) use keeper::Maintenance;
+use keeper::{MaintenanceRequest, MirrorContext, MirrorReconciler, OutdatedPeers, SurveyError};
 use own::Owner;
 pub use tokens::TokenError;
 use tokens::TokenList;
@@ -83,6 +86,9 @@ pub struct Mirror {
     bucket: Option<Arc<Bucket>>,
     outdated: OutdatedPeers,
     tokens: Arc<TokenList>,
+    /// The control plane's log and its spare.
+    pub(crate) probes: Vec<Probe>,
+    maintenance: mpsc::Sender<MaintenanceRequest>,
 }
 
 /// The running tasks of the mirroring component. Dropping this value stops them asynchronously;
@@ -168,6 +174,8 @@ impl Mirror {
             MirrorEdge::new(Arc::clone(identity.peer_keys()));
         let config =
             Config { identity: node.identity(), verify, terms, audit_every_ms: AUDIT_EVERY_MS };
+        let storage = open(&dir)?;
+        let probes = storage.probes();
         let setup = Setup {
             machine: Machine::new(config),
             edge,
@@ -175,7 +183,7 @@ impl Mirror {
             rooms: rooms.clone(),
             codec: MirrorCodec,
             identity: identity.clone(),
-            storage: open(&dir)?,
+            storage,
             journal: None,
             settings: Settings { room: terms.map(|_| ROOM.to_owned()), ..Settings::default() },
         };
@@ -188,6 +196,7 @@ impl Mirror {
         let bucket =
             bucket.filter(|_| terms.is_some()).map(|objects| Bucket::new(objects, node.id()));
         let (sender, receiver) = mpsc::channel(MAX_REQUESTS);
+        let (maintenance, repairs) = mpsc::channel(1);
         let (streams, outdated) = (Streams::new(identity, rooms.clone()), OutdatedPeers::default());
         if let Some(terms) = terms {
             // Load the tokens before any owner is admitted. Admission starts only after the disk
@@ -207,11 +216,12 @@ impl Mirror {
             };
             let reconciler = MirrorReconciler::new(context, disk, handle.clone(), wishes);
             reconciler.survey().await?;
-            tasks
-                .spawn(reconciler.serve(stop.clone(), receiver).instrument(info_span!("mirrored")));
+            let serving = reconciler.serve(stop.clone(), receiver, repairs);
+            tasks.spawn(serving.instrument(info_span!("mirrored")));
         }
         let owner = Owner::new(node.clone(), handle.clone(), streams);
-        let mirror = Mirror { handle, happened, node, owner, bucket, outdated, tokens };
+        let mirror =
+            Mirror { handle, happened, node, owner, bucket, outdated, tokens, probes, maintenance };
         let (this, until) = (mirror.clone(), stop.clone());
         tasks.spawn(task::boxed(async move {
             tokio::select! {
@@ -250,6 +260,13 @@ impl Mirror {
             self.handle.command(Command::Keys(self.node.identity())).await?;
             rotations.changed().await.map_err(|_| Stopped)?;
         }
+    }
+
+    /// Does `work` on a store that this node mirrors, and returns its node if it is open.
+    pub(crate) async fn maintain(&self, store: Hash, work: Maintenance) -> Option<Node> {
+        let (sender, receiver) = oneshot::channel();
+        self.maintenance.send((store, work, sender)).await.ok()?;
+        receiver.await.ok()?
     }
 
     /// Lets mirrors keep this node's secondary stores too. [`Command::Select`] chooses which.
@@ -404,5 +421,15 @@ fn open(dir: &Path) -> Result<Storage, MirrorError> {
     let failed = |error| MirrorError::Storage { dir: dir.to_owned(), error };
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.map_err(|error| failed(StorageError::Io(error)))?;
-    Storage::open(dir).map_err(failed)
+    match Storage::open_with_spare(dir) {
+        // The stores do not depend on it, and a mirror finds those that it holds on its disk.
+        Err(error) if error.is_unusable() => {
+            Storage::discard_with_spare(dir).map_err(failed)?;
+            let remedy = "it has no intact copy, and starts empty: repeat any `quorate mirror use` \
+                          and `quorate mirror trust` on this node";
+            Finding::new(&dir.join(FILE_NAME), &error.problem(), Repair::Done, remedy).report();
+            Storage::open_with_spare(dir).map_err(failed)
+        }
+        opened => opened.map_err(failed),
+    }
 }

@@ -4,12 +4,15 @@
 //! identity.key        the node's secret keys; readable only by the owner
 //! peer-keys           the newest keys of peers outside the mesh
 //! log.redb            the record log
+//! sources             the store's identity and other members, for rebuilding the log
 //! journal/            the consensus log and votes, if the node is in a cluster
 //! instance            fingerprints of the last trusted log file and of this file itself
 //! old-journal         exists while the journal may be rolled back or was corrupt
 //! restored            exists while secondary stores may be missing after a restore
 //! journal.started     exists from the journal's first record until the next startup
 //! journal.damaged-N   a quarantined corrupt journal
+//! damaged/            other damaged files
+//! spare/              copies of the key and of other files that no peer has
 //! content/            blobs
 //! control.sock        the control socket of the running node
 //! reception/          mirror control state: mirrors in use, and stores held for others
@@ -61,22 +64,31 @@ use quorate_store::identity::Identity;
 use tracing::{info, warn};
 
 use super::Node;
+use crate::disk::damage::{self, Finding, Repair};
 use crate::disk::files;
 use crate::disk::journal::Journal;
 use crate::disk::storage::{FILE_NAME, Storage, StorageError, Succession, discard_half_made};
 use crate::keys::file::{KeyFile, KeyFileError};
+use crate::keys::spare;
 use crate::node::content::shelf::{self, BlobStore};
 pub use old_journal::OldJournal;
+#[doc(hidden)]
+pub use rebuild::awaits_rebuild;
 pub use secondary::home_of;
+use sources::Sources;
 
 mod old_journal;
+pub(crate) mod rebuild;
 pub(crate) mod secondary;
+pub(crate) mod sources;
 
 /// Name of the file that contains the node's secret keys.
 pub const IDENTITY_FILE: &str = crate::keys::file::NAME;
-const INSTANCE_FILE: &str = "instance";
+pub(crate) const INSTANCE_FILE: &str = "instance";
 /// Prefix of the file system ID in a fingerprint.
 const DISK: &str = " disk ";
+/// Separates the two fingerprints in a line of `instance`.
+const MARKED_BY: &str = ", marked by ";
 /// Name of the marker file that exists while the journal may be rolled back or was corrupt.
 pub const OLD_JOURNAL_FILE: &str = "old-journal";
 /// Prefix of a line in `instance` for a log that is the expected file but is missing records.
@@ -165,10 +177,12 @@ impl DataDir {
     /// users, or on an error of the file system or the record log.
     pub fn open(path: &Path, create: bool) -> Result<DataDir, DataDirError> {
         if let Some(home) = home_of(path) {
+            restore_key(&home);
             let keys = unlock(&home)?;
             secondary::inherit_suspicion(&home, path, &keys)?;
             return DataDir::open_secondary(path, keys);
         }
+        restore_key(path);
         let key = path.join(IDENTITY_FILE);
         if exists(&key)? {
             return DataDir::open_existing(path, Role::Main, unlock(path)?);
@@ -213,8 +227,14 @@ impl DataDir {
     ) -> Result<DataDir, DataDirError> {
         discard_unfinished(path)?;
 
-        let had_log = exists(&path.join(FILE_NAME))?;
-        let storage = open_log(path)?.signed_by(keys);
+        let (storage, had_log) = match Sources::read(path) {
+            Some(sources) => (open_or_rebuild(path, &sources)?, true),
+            None => {
+                let had_log = exists(&path.join(FILE_NAME))?;
+                (open_log(path)?, had_log)
+            }
+        };
+        let storage = storage.signed_by(keys);
         let instance = if had_log {
             instance(path)?
         } else {
@@ -255,6 +275,7 @@ impl DataDir {
         let mut old_journal = OldJournal::of(path)?;
         let journal = old_journal.open(path, &storage)?;
         restrict(&path.join(FILE_NAME), 0o600)?;
+        Sources::save(None, path).map_err(|error| io_at(path, error))?;
         trust_log(path)?;
         key()?;
         let blob_store = Some(open_blob_store(path)?);
@@ -271,7 +292,7 @@ enum Role {
 
 /// Removes a log whose creation was interrupted.
 fn discard_unfinished(path: &Path) -> Result<(), DataDirError> {
-    if !exists(&path.join(INSTANCE_FILE))? {
+    if path.join(INSTANCE_FILE).symlink_metadata().is_err() {
         discard_half_made(path)?;
     }
     Ok(())
@@ -303,6 +324,39 @@ fn open_log(path: &Path) -> Result<Storage, StorageError> {
     let dir = path.to_owned();
     let succession = Succession(Box::new(move |new, rename| replace_log_file(&dir, new, rename)));
     Ok(Storage::open(path)?.succeeded_by(succession))
+}
+
+/// Opens the log of a store that other nodes have too, and rebuilds it if it is damaged.
+fn open_or_rebuild(path: &Path, sources: &Sources) -> Result<Storage, DataDirError> {
+    let problem = match rebuild::open_intact(path, sources, || open_log(path))? {
+        Ok(storage) if storage.has_short_wal() => {
+            if instance(path)? == Instance::Trusted {
+                distrust_log(path)?;
+            }
+            let problem = "its WAL has lost some of its contents";
+            Finding::new(&path.join(FILE_NAME), problem, Repair::Pending, rebuild::FETCHING)
+                .report();
+            return Ok(storage);
+        }
+        Ok(storage) => return Ok(storage),
+        Err(problem) => problem,
+    };
+    // Damage to the log says nothing about the journal. A directory that is a copy stays one.
+    let is_original = match path.join(FILE_NAME).is_file() {
+        true => instance(path)? != Instance::Other,
+        false => has_original_instance(path)?,
+    };
+    let adopt = || if is_original { distrust_log(path) } else { Ok(()) };
+    rebuild::rebuild(path, sources, &problem, adopt)??;
+    Ok(open_log(path)?)
+}
+
+/// Restores a damaged key file from its spare copy, if it has one.
+fn restore_key(path: &Path) {
+    // Reading the key then fails with the better message.
+    if let Err(error) = spare::reconcile(path, Sources::read(path).is_some(), false) {
+        warn!(%error, "cannot compare the key file with its spare copy");
+    }
 }
 
 fn open_blob_store(path: &Path) -> Result<BlobStore, DataDirError> {
@@ -357,6 +411,18 @@ pub fn distrust_log(path: &Path) -> Result<(), DataDirError> {
     write_instance(path, DISTRUSTED)
 }
 
+/// Writes `instance` again if it does not describe the log, which must be open. Returns whether it
+/// did. `is_whole` says whether the log can be trusted.
+pub(crate) fn renew_instance(path: &Path, is_whole: bool) -> Result<bool, DataDirError> {
+    let _alone = INSTANCE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_wrong = instance(path)? == Instance::Other;
+    if is_wrong {
+        let distrusted = if is_whole { "" } else { DISTRUSTED };
+        write_instance_for(path, distrusted, &[&metadata(&path.join(FILE_NAME))?])?;
+    }
+    Ok(is_wrong)
+}
+
 /// Writes a new `instance` file with the fingerprint of the current log file.
 fn write_instance(path: &Path, distrusted: &str) -> Result<(), DataDirError> {
     let _alone = INSTANCE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
@@ -370,6 +436,7 @@ fn write_instance_for(
     logs: &[&Metadata],
 ) -> Result<(), DataDirError> {
     let disk = files::disk_id(path).map_err(|error| io_at(path, error))?;
+    damage::clear_obstacle(&path.join(INSTANCE_FILE)).map_err(|error| io_at(path, error))?;
     replace_with(&path.join(INSTANCE_FILE), |file| {
         let itself = file.metadata()?;
         let line = |log, disk| format!("{distrusted}{}\n", instance_line(disk, log, &itself));
@@ -389,6 +456,9 @@ fn replace_log_file(
     rename: &dyn Fn() -> io::Result<()>,
 ) -> io::Result<()> {
     let _alone = INSTANCE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    if !path.join(FILE_NAME).try_exists()? {
+        return rename();
+    }
     let distrusted = match instance(path).map_err(io::Error::other)? {
         Instance::Trusted => "",
         Instance::Distrusted => DISTRUSTED,
@@ -462,7 +532,8 @@ fn instance(path: &Path) -> Result<Instance, DataDirError> {
     let contents = match fs::read_to_string(&file) {
         Ok(contents) => contents,
         Err(error) => match error.kind() {
-            io::ErrorKind::NotFound | io::ErrorKind::InvalidData => return Ok(Instance::Other),
+            io::ErrorKind::NotFound => return Ok(Instance::Other),
+            _ if damage::is_unreadable(&error) => return Ok(Instance::Other),
             _ => return Err(io_at(&file, error)),
         },
     };
@@ -477,10 +548,19 @@ fn instance(path: &Path) -> Result<Instance, DataDirError> {
     })
 }
 
+/// Returns whether `instance` is the file that this node wrote, whichever log it names.
+fn has_original_instance(path: &Path) -> Result<bool, DataDirError> {
+    let file = path.join(INSTANCE_FILE);
+    let Ok(contents) = fs::read_to_string(&file) else { return Ok(false) };
+    let disk = files::disk_id(path).map_err(|error| io_at(path, error))?;
+    let itself = fingerprint(&metadata(&file)?, contents.contains(DISK).then_some(disk));
+    Ok(contents.lines().any(|line| line.ends_with(&format!("{MARKED_BY}{itself}"))))
+}
+
 /// Formats a line of `instance`: the fingerprints of the log and of `instance` itself. `disk` is
 /// used if there are no birth times.
 fn instance_line(disk: Option<u32>, log: &Metadata, itself: &Metadata) -> String {
-    format!("{}, marked by {}", fingerprint(log, disk), fingerprint(itself, disk))
+    format!("{}{MARKED_BY}{}", fingerprint(log, disk), fingerprint(itself, disk))
 }
 
 /// Returns a fingerprint that distinguishes a file from a copy of it.

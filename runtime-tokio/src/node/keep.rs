@@ -75,6 +75,7 @@ impl Node {
             Some(Arc::clone(&blob_store)),
         );
         let (catching_up, moves) = (edge.catching_up(), edge.subscribe_changes());
+        let probe = storage.probe();
         let setup = Setup {
             machine,
             edge,
@@ -111,6 +112,8 @@ impl Node {
             blob_cache: crate::node::content::Cache::default(),
             connections: WeakConnections::default(),
             capacity,
+            probe,
+            damaged_at_start: 0,
         });
         let node = Node { handle, about };
         let has_store = node.handle.query(|machine, _| machine.store().is_some()).await?;
@@ -118,7 +121,7 @@ impl Node {
             let (contacts, invitation) = (Vec::new(), Invitation::default());
             node.join(Ticket { founding, contacts, invitation }).await?;
         }
-        Ok((node, RunningNode { running, _follower: follower, _relay: None }))
+        Ok((node, RunningNode { running, _follower: follower, _relay: None, store: None }))
     }
 
     /// Runs `read` on the state machine, and returns the result once the state that it saw is

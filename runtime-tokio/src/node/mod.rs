@@ -65,6 +65,7 @@ use quorate_store::store::{Change, TooMuch, WriteError};
 use quorate_store::watch::Pattern;
 use tokio::sync::oneshot;
 
+use crate::disk::storage::Probe;
 use crate::host::HostError;
 use crate::host::handle::{Handle, Stopped};
 use crate::net::mux::WeakConnections;
@@ -117,6 +118,10 @@ struct NodeShared {
     blob_cache: Cache,
     /// The process's peer connections.
     connections: WeakConnections,
+    /// Access to the record log's files, if it has any.
+    probe: Option<Probe>,
+    /// The number of corrupt records that startup found. Only those are fetched again.
+    damaged_at_start: u64,
 }
 
 /// Why a request to a node failed.
@@ -261,6 +266,10 @@ impl Node {
     #[must_use]
     pub fn shelf(&self) -> Option<Arc<BlobStore>> {
         self.about.blob_store.clone()
+    }
+
+    pub(crate) fn probe(&self) -> Option<&Probe> {
+        self.about.probe.as_ref()
     }
 
     /// Returns the node's retention policy for blobs.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use tracing::warn;
 
 use super::address::{Addresses, follow_listener, follow_machine};
 use super::capacity::{self, Capacity};
-use super::data_dir::{DataDir, OldJournal};
+use super::data_dir::sources::SourcesWriter;
+use super::data_dir::{DataDir, OldJournal, rebuild};
 use super::keys::SharedKeys;
 use super::long::keep::reconcile_blobs;
 use super::progress::Progress;
@@ -126,6 +128,8 @@ pub struct RunningNode {
     pub(super) _follower: Option<AbortOnDropHandle<()>>,
     /// The task that relays connections for peers and handles this node's own relayed connections.
     pub(super) _relay: Option<AbortOnDropHandle<()>>,
+    /// The store's directory, and the task that records who else has the store.
+    pub(super) store: Option<(PathBuf, SourcesWriter)>,
 }
 
 impl RunningNode {
@@ -135,7 +139,9 @@ impl RunningNode {
     ///
     /// Returns the error that stopped it.
     pub async fn stopped(&mut self) -> Result<(), HostError> {
-        self.running.stopped().await
+        let result = self.running.stopped().await;
+        result
+            .inspect_err(|error| note_damage(self.store.as_ref().map(|(dir, _)| dir), error, false))
     }
 
     /// Shuts the node down gracefully: makes all writes durable and flushes pending messages.
@@ -144,7 +150,20 @@ impl RunningNode {
     ///
     /// Fails if the record log failed, during shutdown or earlier.
     pub async fn stop(self) -> Result<(), HostError> {
-        self.running.stop().await
+        let (dir, sources) = self.store.unzip();
+        if let Some(sources) = sources {
+            sources.finish().await;
+        }
+        self.running.stop().await.inspect_err(|error| note_damage(dir.as_ref(), error, false))
+    }
+}
+
+/// Has the log in `dir` rebuilt at the next start, if `error` shows that it is damaged.
+fn note_damage(dir: Option<&PathBuf>, error: &HostError, is_starting: bool) {
+    if let (Some(dir), HostError::Storage(error)) = (dir, error)
+        && (error.is_damage() || (is_starting && error.is_unusable()))
+    {
+        rebuild::request(dir, &error.problem());
     }
 }
 
@@ -264,6 +283,8 @@ impl Node {
         // A node that shares a listener also relies on the relay service of the listener's owner.
         let dialler = || dialler(outside.clone(), identity.clone(), rooms.clone(), &settings);
         let (relay, connections) = (listens.is_some().then(dialler), rooms.lines.downgrade());
+        let probe = storage.probe();
+        let dir = storage.keys().map(|(_, dir)| dir);
         let setup = Setup {
             machine,
             edge,
@@ -276,11 +297,13 @@ impl Node {
             settings,
         };
         let recorder_limit = recorder.as_ref().map(|recorder| recorder.limit_bytes);
-        let running = host::start_recording(setup, recorder.map(RecorderSettings::start)).await?;
+        let running = host::start_recording(setup, recorder.map(RecorderSettings::start)).await;
+        let running = running.inspect_err(|error| note_damage(dir.as_ref(), error, true))?;
         let shared = room.as_ref().map(|room| Arc::clone(&room.capacity));
         let capacity = shared.unwrap_or_else(|| Arc::new(Capacity::of(memory_bytes)));
         let handle = running.handle();
-        begin(&handle, (suspect, &suspicion), alone, peers).await?;
+        let damaged_at_start = corrupt_records(&handle).await?;
+        begin(&handle, (suspect || damaged_at_start > 0, &suspicion), alone, peers).await?;
         handle.command(Command::KeepHistory(keep_history.map(in_ms))).await?;
         wait_for_decryption(&handle).await?;
         let addresses = Arc::new(Addresses::new(address));
@@ -304,13 +327,16 @@ impl Node {
             blob_retention,
             blob_cache: Cache::default(),
             connections,
+            probe,
+            damaged_at_start,
         });
         let node = Node { handle, about };
         node.follow_keys(is_main).await?;
         node.spawn_store_tasks();
         let relay = relay.map(|relay| task::spawn(relay::serve(relay, node.clone())));
         let relay = relay.map(AbortOnDropHandle::new);
-        Ok((node, RunningNode { running, _follower: follower, _relay: relay }))
+        let store = dir.map(|dir| (dir.clone(), SourcesWriter::start(node.clone(), dir)));
+        Ok((node, RunningNode { running, _follower: follower, _relay: relay, store }))
     }
 }
 
@@ -406,11 +432,10 @@ fn follow_address<N: Net>(
     Some(AbortOnDropHandle::new(follower))
 }
 
-/// Returns whether corrupt records were found while the log was replayed.
-async fn found_corruption(handle: &Handle<NodeEdge>) -> Result<bool, NodeError> {
-    let lost = |machine: &Machine, edge: &mut NodeEdge| {
-        edge.corruptions() > 0 || machine.status().damaged > 0
-    };
+/// Returns how many corrupt records were found while the log was replayed.
+async fn corrupt_records(handle: &Handle<NodeEdge>) -> Result<u64, NodeError> {
+    let lost =
+        |machine: &Machine, edge: &mut NodeEdge| edge.corruptions().max(machine.status().damaged);
     Ok(handle.query(lost).await?)
 }
 
@@ -435,7 +460,6 @@ async fn begin(
     alone: bool,
     peers: Vec<String>,
 ) -> Result<(), NodeError> {
-    let suspect = suspect || found_corruption(handle).await?;
     if suspect {
         suspicion.send_replace(true);
     }

@@ -99,6 +99,21 @@ impl Node {
         Ok(self.collect_status().await?.0)
     }
 
+    /// Returns whether corrupt records were found, and the node has since fetched all that its peers
+    /// have of them. `status` is a recent [status](Self::quick_status).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_repaired(&self, status: &Status) -> bool {
+        let is_complete =
+            status.node.writable && status.node.lost.is_none() && status.node.gaps == 0;
+        status.corrupted > 0 && status.corrupted <= self.about.damaged_at_start && is_complete
+    }
+
+    /// Returns whether the log is suspect, and its members have not yet confirmed that it is whole.
+    pub(crate) async fn is_recovering(&self) -> Result<bool, NodeError> {
+        Ok(self.was_suspect() && !self.handle.peek(|machine| machine.status().writable).await?)
+    }
+
     /// Returns the host's metrics. This does not wait for the disk, so it is suitable as a liveness
     /// check.
     ///

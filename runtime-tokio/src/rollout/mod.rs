@@ -20,6 +20,7 @@
 //!
 //! ```text
 //! DATA/rollout/log.redb       the state machine's durable records
+//! DATA/rollout/spare/         a second copy of that log
 //! DATA/rollout/artifacts/     fetched artifacts (see artifact)
 //! DATA/rollout/previous/      the file that was installed before
 //! DATA/rollout/certificates/  the certificate that authorized the last action
@@ -57,7 +58,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, info_span, warn};
 
-use crate::disk::storage::{Corrupted, Storage, StorageError};
+use crate::disk::storage::{Corrupted, Probe, Storage, StorageError};
 use crate::host::handle::{Handle, Stopped};
 use crate::host::{HostError, Running, Settings as Limits, Setup, Starting};
 use crate::net::TokioNet;
@@ -88,6 +89,8 @@ pub struct Rollout {
     dir: PathBuf,
     /// The pool of Nostr relay connections, which its task owns.
     pool: Weak<Pool>,
+    /// The record log and its spare.
+    pub(crate) probes: Vec<Probe>,
 }
 
 /// The running tasks of the rollout component. Dropping this value stops them asynchronously;
@@ -201,6 +204,7 @@ impl Rollout {
             None => keys::of_node(&seed),
         };
         let storage = open(&dir)?;
+        let probes = storage.probes();
         let depot = &settings.artifact;
         let depot = Depot::open(&dir, depot.place.clone(), depot.max_bytes)?;
         let (edge, ends) = RolloutEdge::new();
@@ -238,7 +242,7 @@ impl Rollout {
             TransportSetup { node, key, settings: &settings, handle: &handle, stop: &stop };
         let pool = carriers.start(&tasks, reports, ask_again).await?;
         tasks.spawn(task::boxed(executor.serve(jobs)));
-        let rollout = Rollout { handle: handle.clone(), happenings, settings, dir, pool };
+        let rollout = Rollout { handle: handle.clone(), happenings, settings, dir, pool, probes };
         let stopping = stop.clone();
         Ok((rollout, RunningRollout { running, handle, tasks, stopping, stop: stop.drop_guard() }))
     }
@@ -433,25 +437,14 @@ fn config(settings: &Settings, identity: Identity) -> Config {
     }
 }
 
-/// Opens the record log. Fails if any record is corrupt, since it may have marked the start of an
+/// Opens the record log. Fails if neither it nor its spare is intact, since a lost record may have marked the start of an
 /// action.
 fn open(dir: &Path) -> Result<Storage, RolloutError> {
     let failed = |error| RolloutError::Storage { dir: dir.to_owned(), error };
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.map_err(|error| failed(StorageError::Io(error)))?;
-    let storage = Storage::open(dir).map_err(failed)?;
-    let mut reports = Vec::new();
-    crate::disk::storage::catch_corruption(|| {
-        for record in storage.records()? {
-            if let (_, Err(report)) = record? {
-                reports.push(report);
-            }
-        }
-        Ok(())
+    Storage::open_with_spare(dir).map_err(|error| match error {
+        StorageError::Corrupted(report) => RolloutError::Damaged { dir: dir.to_owned(), report },
+        other => failed(other),
     })
-    .map_err(failed)?;
-    match reports.first() {
-        Some(report) => Err(RolloutError::Damaged { dir: dir.to_owned(), report: *report }),
-        None => Ok(storage),
-    }
 }

@@ -65,20 +65,25 @@ async fn a_secondary_store_replicates_to_every_member_independently() {
 }
 
 #[tokio::test]
-async fn in_sync_means_all_stores_and_a_damaged_one_is_reported() {
+async fn in_sync_means_all_stores_and_a_damaged_one_is_fetched_or_reported() {
     let (ada, mut ben) = (TestNode::up(), TestNode::up());
     ada.admit(&ben);
     ada.run(&["store", "create", "big"]).ok();
     until(&ben, &["--store", "big", "put", "first", "1"], "").await;
+    ben.run(&["store", "create", "own", "--for", &ben.id]).ok();
     ben.terminate();
     ben.run_with(&["--store", "big", "import", "-", "--value", "n"], rows(5_000).as_bytes()).ok();
     ben.start();
     until(&ben, &["sync"], "in sync").await;
     ben.kill();
     assert_eq!(ada.run(&["--store", "big", "list"]).ok().lines().count(), 5_001);
-    std::fs::write(ben.data.join("stores/big/log.redb"), "no log").unwrap();
+    for store in ["big", "own"] {
+        std::fs::write(ben.data.join("stores").join(store).join("log.redb"), "no log").unwrap();
+    }
     ben.start();
-    assert!(ben.run(&["doctor"]).out.contains("cannot be opened on this node: big"));
+    until(&ben, &["--store", "big", "put", "first", "2"], "").await;
+    assert_eq!(ben.run(&["--store", "big", "list"]).ok().lines().count(), 5_001);
+    assert!(ben.run(&["doctor"]).out.contains("cannot be opened on this node: own"));
     assert_ne!(ben.run(&["doctor"]).code, 0);
 }
 

@@ -19,8 +19,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::{fmt, mem};
 
-use redb::{Database, ReadableDatabase, ReadableTable, Table};
+use redb::{Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, Table};
 
+use super::probe::Rewrite;
+use super::wal::lock;
 use super::{
     FREED_BYTES, FREED_DIVISOR, FREED_KEY, LOG, META, Records, Storage, StorageError,
     catch_corruption, database_in, io_error, note_failure, redb_error,
@@ -82,10 +84,13 @@ pub enum CompactError {
 }
 
 impl Storage {
-    /// Returns whether enough has been deleted for [compaction](Self::compact) to be worthwhile.
+    /// Returns whether enough has been deleted for [compaction](Self::compact) to be worthwhile, or
+    /// the file is damaged and compaction would repair it.
     #[must_use]
     pub fn is_loose(&self) -> bool {
-        self.file.is_some() && self.compactable.load(Ordering::Relaxed)
+        let is_due = self.compactable.load(Ordering::Relaxed)
+            || *lock(&self.signals.rewrite) == Rewrite::Requested;
+        (self.file.is_some() && is_due) || self.spare.as_ref().is_some_and(|spare| spare.is_loose())
     }
 
     /// Returns a shared flag that shows whether reopening a log on a [custom
@@ -103,7 +108,23 @@ impl Storage {
     /// Fails if there is not enough disk space, if the log changes too fast or is being closed, or
     /// on a disk error.
     pub fn compact(&self) -> Result<(), CompactError> {
+        if let Some(spare) = self.spare.as_ref().filter(|spare| spare.is_loose()) {
+            return spare.compact();
+        }
         let (Some(file), Ok(_alone)) = (&self.file, self.copying.try_lock()) else { return Ok(()) };
+        let mut rewrite = lock(&self.signals.rewrite);
+        if *rewrite != Rewrite::Requested {
+            drop(rewrite);
+            return self.compact_file(file);
+        }
+        *rewrite = Rewrite::Running;
+        drop(rewrite);
+        let done = self.compact_file(file).and_then(|()| Ok(self.restart_wal()?));
+        *lock(&self.signals.rewrite) = if done.is_ok() { Rewrite::Done } else { Rewrite::Failed };
+        done
+    }
+
+    fn compact_file(&self, file: &Path) -> Result<(), CompactError> {
         self.lock_commits()?.changed = Some(Vec::new());
         let mut given_up = None;
         let done = catch_corruption(|| match self.replace(file) {
@@ -158,8 +179,8 @@ impl Storage {
     /// Moves the live pages to the start of the file and truncates the rest. This needs no extra
     /// space, but does not repack partly filled pages.
     pub(super) fn compact_in_place(&mut self) -> Result<(), StorageError> {
-        let database = self.database.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let database = Arc::get_mut(database).expect("the database has no readers yet");
+        let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
+        let database = Arc::get_mut(&mut database).expect("the database has no readers yet");
         database.compact().map_err(redb_error)?;
         let write = database.begin_write().map_err(redb_error)?;
         write.open_table(META).map_err(redb_error)?.remove(FREED_KEY).map_err(redb_error)?;
@@ -185,6 +206,7 @@ impl Storage {
         renamed.map_err(io_error)?;
         // Accept no writes to the new file until the rename is durable.
         turn.rename_pending = true;
+        turn.identity = Some((made.dev(), made.ino()));
         files::sync_parent_dir(file).inspect_err(|_| note_failure(file)).map_err(io_error)?;
         turn.rename_pending = false;
         self.compactable.store(false, Ordering::Relaxed);
@@ -209,7 +231,8 @@ impl Storage {
         let freed = self.number(FREED_KEY)?.unwrap_or(0);
         let left = size_of(file).map_err(io_error)?.saturating_sub(freed);
         let needed_bytes = left + SPARE_BYTES;
-        let free_bytes = files::free_bytes(file).map_err(io_error)?;
+        let free_bytes =
+            files::free_bytes(self.folder.as_deref().unwrap_or(file)).map_err(io_error)?;
         if free_bytes < needed_bytes {
             return Err(CompactError::NoRoom { needed_bytes, free_bytes });
         }
@@ -245,6 +268,10 @@ impl Storage {
             }
             let (position, record) = entry.map_err(redb_error)?;
             to.insert(position.value(), record.value()).map_err(redb_error)?;
+        }
+        // The copy's checksums are new, and would hide that a damaged page has dropped records.
+        if to.len().map_err(redb_error)? != from.len().map_err(redb_error)? {
+            return Err(StorageError::Damaged("some of its records are missing".into()).into());
         }
         Ok(())
     }
@@ -283,7 +310,10 @@ pub(super) fn copy_path(file: &Path) -> PathBuf {
 fn create_like(file: &Path, new: &Path) -> io::Result<(File, Metadata)> {
     files::remove(new)?;
     let made = File::options().read(true).write(true).create_new(true).mode(0o600).open(new)?;
-    made.set_permissions(fs::metadata(file)?.permissions())?;
+    match fs::metadata(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        old => made.set_permissions(old?.permissions())?,
+    }
     let metadata = made.metadata()?;
     Ok((made, metadata))
 }
@@ -293,5 +323,9 @@ fn is_worth_reclaiming(unused_bytes: u64, file_bytes: u64) -> bool {
 }
 
 fn size_of(file: &Path) -> io::Result<u64> {
-    Ok(fs::metadata(file)?.blocks() * BLOCK_BYTES)
+    match fs::metadata(file) {
+        // Compaction brings back a file that was deleted while it was open.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        found => Ok(found?.blocks() * BLOCK_BYTES),
+    }
 }

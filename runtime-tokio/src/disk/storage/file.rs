@@ -32,18 +32,18 @@ pub(super) const MAGIC: &[u8; 9] = b"redb\x1a\x0a\xa9\x0d\x0a";
 
 /// Offset of the flags byte after the signature. Its `OPEN_BIT` is set if the file was not closed
 /// cleanly.
-const STATE_OFFSET: usize = MAGIC.len();
-const OPEN_BIT: u8 = 2;
+pub(super) const STATE_OFFSET: usize = MAGIC.len();
+pub(super) const OPEN_BIT: u8 = 2;
 
 /// Offsets of redb's file format version, which is stored once for each of the last two commits.
-const VERSION_OFFSETS: [usize; 2] = [64, 192];
+pub(super) const VERSION_OFFSETS: [usize; 2] = [64, 192];
 const HEADER_BYTES: usize = 320;
 
 /// The redb file format version that this code reads.
 const REDB_FORMAT: u8 = 3;
 
 /// Granularity of rewriting, in bytes. A page that was never written remains a hole in the file.
-const PAGE_BYTES: usize = 4096;
+pub(super) const PAGE_BYTES: usize = 4096;
 
 /// Forwards all locking methods to a wrapped backend. Without them, redb would open a log that is
 /// in use.

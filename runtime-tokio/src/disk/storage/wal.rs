@@ -180,6 +180,11 @@ impl WalPosition {
         (u128::from(self.salt) << 64 | u128::from(self.number)).to_le_bytes()
     }
 
+    /// Returns whether both positions are in the same WAL file.
+    pub(super) fn is_in_wal_of(self, other: WalPosition) -> bool {
+        self.salt == other.salt
+    }
+
     pub(super) fn from_bytes(bytes: &[u8]) -> Result<WalPosition, StorageError> {
         let bytes = bytes.try_into();
         let both = u128::from_le_bytes(
@@ -408,6 +413,12 @@ impl Wal {
         }
     }
 
+    /// Like [`remove`](Self::remove), and prepares for a new file.
+    pub(super) fn restart(&mut self, recent: &Mutex<Recent>) {
+        self.remove();
+        (self.number, self.length, lock(recent).first) = (0, 0, 0);
+    }
+
     fn give_up(&mut self, error: &io::Error, recent: &Mutex<Recent>) {
         warn!(%error, "cannot write the WAL: committing all changes directly to the record log");
         self.end(recent);
@@ -423,20 +434,15 @@ pub(super) fn clear(disk: &mut dyn WalDisk) {
     }
 }
 
-/// Returns, in order, the groups in the WAL on `disk` from the checkpoint position `mark` on.
+/// Returns, in order, the groups in the WAL on `disk` from the checkpoint position `mark` on. Also
+/// returns whether the file shows that it once had more, which a torn write rarely imitates.
 pub(super) fn read_pending(
     disk: &dyn WalDisk,
     mark: WalPosition,
-) -> Result<Vec<Group>, StorageError> {
+) -> Result<(Vec<Group>, bool), StorageError> {
     let bytes =
         disk.read().map_err(super::io_error)?.ok_or_else(|| damaged("the file is missing"))?;
-    let (mut found, mut at) = (SortedMap::new(), 0);
-    while at < bytes.len() {
-        let group = open(&bytes[at..], mark.salt);
-        let end = at + group.map_or(ALIGN, |(.., length)| length);
-        found.extend(group.map(|(number, changes, _)| (number, (at as u64..end as u64, changes))));
-        at = end;
-    }
+    let found = groups(&bytes, mark.salt);
     let lacking = found.range(mark.number..).zip(mark.number..);
     let lacking = lacking.map(|((number, (range, changes)), next)| {
         // A group is written only after its predecessor is durable, so a gap means corruption.
@@ -445,7 +451,48 @@ pub(super) fn read_pending(
         let changes = changes.ok_or_else(|| damaged("a group cannot be read"))?;
         Ok(Group { number: *number, range: range.clone(), changes })
     });
-    lacking.collect()
+    let length = bytes.len() as u64;
+    let is_truncated = length > 0 && (length < FIRST_BYTES || !length.is_power_of_two());
+    Ok((
+        lacking.collect::<Result<_, StorageError>>()?,
+        is_truncated || has_lost_groups(&bytes, mark),
+    ))
+}
+
+/// Returns the place and the encoded changes of each valid group with the salt `life`, by number.
+fn groups(bytes: &[u8], life: u64) -> SortedMap<u64, (Range<u64>, &[u8])> {
+    let (mut found, mut at) = (SortedMap::new(), 0);
+    while at < bytes.len() {
+        let group = open(&bytes[at..], life);
+        let end = at + group.map_or(ALIGN, |(.., length)| length);
+        found.extend(group.map(|(number, changes, _)| (number, (at as u64..end as u64, changes))));
+        at = end;
+    }
+    found
+}
+
+/// Returns whether a WAL with the contents `bytes` has no trace of the last group before `mark`,
+/// nor of a later one that could have overwritten it.
+pub(super) fn has_lost_groups(bytes: &[u8], mark: WalPosition) -> bool {
+    let (words, _) = bytes.as_chunks::<ALIGN>();
+    let is_recent = |pair: &[[u8; ALIGN]]| {
+        u64::from_le_bytes(pair[0]) == mark.salt
+            && u64::from_le_bytes(pair[1]) >= mark.number.saturating_sub(1)
+    };
+    let is_unused = bytes.is_empty() && mark.number == 0;
+    !is_unused && !words.windows(2).any(is_recent)
+}
+
+/// Returns the latest stored form of each record that a valid group in `bytes` has written.
+pub(super) fn all_records(bytes: &[u8]) -> SortedMap<u64, Bytes> {
+    // The file starts with a group. A salt from anywhere else could be part of a record.
+    let salt = bytes.get(8..).and_then(<[u8]>::first_chunk::<8>).copied().unwrap_or_default();
+    let mut records = SortedMap::new();
+    for (_, changes) in groups(bytes, u64::from_le_bytes(salt)).into_values() {
+        let written = postcard::from_bytes::<Changes>(changes).map(|changes| changes.written);
+        records.extend(written.unwrap_or_default());
+    }
+    records
 }
 
 /// Rewrites the WAL on `disk`, because the page cache may contain data that the kernel failed to

@@ -54,7 +54,7 @@ impl Storage {
         forget: &[u64],
     ) -> Result<(), StorageError> {
         let mut wal = lock(&self.wal);
-        if self.failed.load(Ordering::Relaxed) {
+        if self.signals.failed.load(Ordering::Relaxed) {
             return Err(earlier_failure());
         }
         let mut next = self.next_position();
@@ -76,7 +76,7 @@ impl Storage {
             self.checkpoint_with(usize::MAX, Some(&changes))?;
         }
         self.next.store(next, Ordering::Release);
-        Ok(())
+        self.spare.as_ref().map_or(Ok(()), |spare| spare.change(batch, replaced, forget))
     }
 
     /// Returns whether the WAL holds enough data for a [WAL checkpoint](Self::settle) to be due.
@@ -98,6 +98,7 @@ impl Storage {
     ///
     /// See [`settle`](Self::settle).
     pub fn settle_slowly(&self) -> Result<(), StorageError> {
+        self.spare.as_ref().map_or(Ok(()), |spare| spare.settle_slowly())?;
         let mut left = lock(&self.recent).count();
         while left > 0 {
             let some = lock(&self.recent).count_within(CHECKPOINT_STEP_BYTES).min(left);
@@ -120,9 +121,9 @@ impl Storage {
     /// Like `settle`, but also applies `last`, which bypasses the WAL, in the same commit.
     fn checkpoint_with(&self, most: usize, last: Option<&Changes>) -> Result<(), StorageError> {
         let mut turn = self.lock_commits()?;
-        let done = self.put_into_database(&mut turn, most, last);
+        let done = catch_corruption(|| self.put_into_database(&mut turn, most, last));
         if done.is_err() {
-            self.failed.store(true, Ordering::Relaxed);
+            self.signals.failed.store(true, Ordering::Relaxed);
         }
         done
     }
@@ -197,6 +198,16 @@ impl Storage {
         self
     }
 
+    /// Checkpoints and removes the WAL. The next change starts a new one.
+    pub(super) fn restart_wal(&self) -> Result<(), StorageError> {
+        let mut wal = lock(&self.wal);
+        if wal.end(&self.recent) {
+            self.settle(usize::MAX)?;
+            wal.restart(&self.recent);
+        }
+        Ok(())
+    }
+
     /// Durably replays the WAL on `disk` into the database. If `may_keep_wal` and the disk is full, leaves
     /// the changes in the WAL instead.
     pub(super) fn replay_wal(
@@ -205,7 +216,8 @@ impl Storage {
         may_keep_wal: bool,
     ) -> Result<(), StorageError> {
         let mark = WalPosition::from_bytes(&self.meta(WAL_KEY)?.unwrap_or_default())?;
-        let lacking = wal::read_pending(disk, mark)?;
+        let (lacking, is_short) = wal::read_pending(disk, mark)?;
+        self.has_short_wal.store(is_short, Ordering::Relaxed);
         let (count, next) = (lacking.len(), lacking.last().map(|last| last.changes.next));
         let recent = Recent::recovered(mark, lacking);
         if may_keep_wal && !disk.has_room(recent.needed_bytes()) {
@@ -264,7 +276,7 @@ impl Drop for Storage {
         let mut wal = std::mem::take(self.wal.get_mut().unwrap_or_else(PoisonError::into_inner));
         // On a full disk the checkpoint would fail.
         let may_fail = !wal.has_room(&self.recent);
-        if self.failed.load(Ordering::Relaxed) || may_fail || !wal.end(&self.recent) {
+        if self.signals.failed.load(Ordering::Relaxed) || may_fail || !wal.end(&self.recent) {
             return;
         }
         match catch_corruption(|| self.settle(usize::MAX)) {

@@ -15,19 +15,20 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, error, warn};
 
-use super::{
-    FailedStore, KeepError, MirrorContext, MirrorReconciler, OpenParams, ServedStore, in_thread,
-};
+use super::{FailedStore, KeepError, MirrorContext, MirrorReconciler, OpenParams, ServedStore};
+use crate::disk::damage::{Finding, Repair};
 use crate::disk::open_files;
+use crate::disk::storage::FILE_NAME;
 use crate::mirror::blobs::{MirroredBlobs, restore_inventory};
 use crate::mirror::bucket::Bucket;
 use crate::mirror::listing::{self, Request};
-use crate::mirror::wall::{has_log, quarantine_log};
+use crate::mirror::wall::has_log;
 use crate::net::TokioNet;
 use crate::net::link::Connected;
 use crate::net::streams::Stream;
 use crate::node::Node;
 use crate::node::content::shelf::{BlobStore, parse_hash};
+use crate::node::data_dir::rebuild::FETCHING;
 use crate::node::keep::{MirroredStoreSetup, endpoint_of};
 use crate::task;
 
@@ -88,16 +89,16 @@ impl MirrorReconciler {
     }
 
     /// Opens a store, and schedules a retry if that fails. A corrupt log is quarantined and
-    /// replaced by an empty one, since the store's members can supply the data again.
+    /// rebuilt, since the store's members can supply the data again.
     pub(super) async fn open(&mut self, plan: OpenParams, tries: u32) {
         let store = plan.founding.store();
         let mut started = self.start_node(plan.clone()).await;
         if let Err(error) = &started
             && error.is_damage()
         {
-            warn!(%store, %error, "a store's record log is corrupt: quarantining it and fetching the store again");
-            let store_dir = self.store_dir(&store);
-            started = match in_thread(move || quarantine_log(&store_dir)).await {
+            let file = self.store_dir(&store).join(FILE_NAME);
+            Finding::new(&file, &error.to_string(), Repair::Pending, FETCHING).report();
+            started = match self.replace_log(&plan).await {
                 Ok(()) => self.start_node(plan.clone()).await,
                 failed => failed,
             };

@@ -2,17 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
 use quorate_mirror::survey::{Contents, Directory, Verdict};
 use quorate_mirror::{Command, Mirror};
-use quorate_store::store::Founding;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use super::{FOUNDING_FILE, LEAVING, MirrorReconciler, SurveyError, prepare};
+use super::{LEAVING, MirrorReconciler, SurveyError, founding_at, prepare};
 use crate::disk::files;
 use crate::mirror::blobs::stored_bytes;
 use crate::mirror::wall::{has_log, size_at};
@@ -108,13 +106,4 @@ impl MirrorReconciler {
         }
         files::replace(&marker, |_| Ok(Vec::new()))
     }
-}
-
-/// Reads the genesis record of the store in the directory `path`, if it contains one that matches
-/// its name.
-fn founding_at(path: &Path) -> Option<Founding> {
-    let bytes = fs::read(path.join(FOUNDING_FILE)).ok()?;
-    let founding: Founding = postcard::from_bytes(&bytes).ok()?;
-    let name = path.file_stem()?.to_str()?;
-    (founding.store().to_string() == name).then_some(founding)
 }

@@ -35,6 +35,7 @@ pub use growing::Growing;
 
 mod deposit;
 mod growing;
+mod scrub;
 
 /// Name of the blob directory inside a data directory.
 pub const DIR: &str = "content";
@@ -60,6 +61,8 @@ pub struct BlobStore {
     unavailable: Mutex<SortedSet<Hash>>,
     /// On a mirror, the task that answers peers' reads, since the blob may be in a bucket.
     server: OnceLock<mpsc::UnboundedSender<PeerRead>>,
+    /// The blob and the group at which a read last failed.
+    suspect: Mutex<Option<(Hash, u32)>>,
 }
 
 /// A peer's request for a part of a blob.
@@ -109,6 +112,7 @@ impl BlobStore {
             lacking: AtomicU64::new(0),
             unavailable: Mutex::default(),
             server: OnceLock::new(),
+            suspect: Mutex::default(),
         })
     }
 
@@ -268,7 +272,7 @@ impl BlobStore {
             Some(at) => index.open.remove(at).1,
             None => {
                 drop(index);
-                let blob = Arc::new(StoredBlob::open(self, content, bytes)?);
+                let blob = Arc::new(StoredBlob::open(&self.dir, content, bytes)?);
                 index = self.index();
                 blob
             }
@@ -352,13 +356,13 @@ pub struct StoredBlob {
 }
 
 impl StoredBlob {
-    fn open(blob_store: &BlobStore, content: &Hash, bytes: u64) -> io::Result<StoredBlob> {
+    fn open(dir: &Path, content: &Hash, bytes: u64) -> io::Result<StoredBlob> {
         if !(1..=MAX_CONTENT_BYTES).contains(&bytes) {
             return Err(damaged());
         }
         let shape = Shape::new(bytes);
-        let file = File::open(blob_store.dir.join(content.to_string()))?;
-        let groups = File::open(blob_store.path(content, GROUPS))?;
+        let file = File::open(dir.join(content.to_string()))?;
+        let groups = File::open(dir.join(content.to_string()).with_extension(GROUPS))?;
         let mut blob = StoredBlob { shape, file, groups, blocks: Vec::new() };
         for block in 0..shape.blocks() {
             let groups = blob.hashes(shape.groups_of(block))?;
@@ -421,6 +425,8 @@ pub(crate) fn read_for_peer(blob_store: &BlobStore, content: &Hash, part: Part) 
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => None,
         Err(error) => {
             warn!(%content, %error, "cannot read a part of a blob");
+            blob_store
+                .suspect(*content, if let Part::Bytes { first, .. } = part { first } else { 0 });
             None
         }
     }

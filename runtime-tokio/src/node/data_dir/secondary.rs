@@ -14,8 +14,8 @@ use super::{
     DataDir, DataDirError, IDENTITY_FILE, INSTANCE_FILE, Instance, Role, Unlocked, exists,
     instance, io_at, replace,
 };
-use crate::disk::files;
 use crate::disk::storage::{FILE_NAME, StorageError};
+use crate::disk::{damage, files};
 
 /// Name of the directory of secondary stores inside the node's data directory.
 pub(crate) const STORES_DIR: &str = "stores";
@@ -98,12 +98,13 @@ fn remove_durably(file: &Path) -> Result<(), DataDirError> {
 }
 
 /// Links the node's key into the directory of a secondary store, unless it is there. Some backup tools drop links.
-pub(super) fn link_key(path: &Path) -> Result<(), DataDirError> {
+pub(crate) fn link_key(path: &Path) -> Result<(), DataDirError> {
     let key = path.join(IDENTITY_FILE);
-    if exists(&key)? {
+    if key.is_file() {
         return Ok(());
     }
-    files::remove(&key)
+    damage::clear_obstacle(&key)
+        .and_then(|_| files::remove(&key))
         .and_then(|()| symlink(Path::new("../..").join(IDENTITY_FILE), &key))
         .and_then(|()| files::sync_parent_dir(&key))
         .map_err(|error| io_at(&key, error))

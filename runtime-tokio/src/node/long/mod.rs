@@ -171,7 +171,7 @@ impl Download {
                 Source::Here(blob) => match read_local(Arc::clone(blob), self.left.start).await {
                     Ok(found) => break found,
                     Err(error) => {
-                        warn!(content = %self.reference.content, %error, "the local copy of a blob is corrupt");
+                        self.report_corrupt(&error);
                         self.source = Source::Peers(Box::new(self.fetch().await?));
                     }
                 },
@@ -198,6 +198,14 @@ impl Download {
         plain.freeze().slice(range)
     }
 
+    fn report_corrupt(&self, error: &ContentError) {
+        let content = self.reference.content;
+        warn!(%content, %error, "the local copy of a blob is corrupt");
+        if let Some(blob_store) = self.node.shelf() {
+            blob_store.suspect(content, (self.left.start / GROUP_BYTES) as u32);
+        }
+    }
+
     async fn find_source(&self) -> Result<Source, ContentError> {
         let (content, blob_store) = (self.reference.content, self.node.shelf());
         if let Some(blob_store) = blob_store {
@@ -206,7 +214,7 @@ impl Download {
                     return Ok(Source::Here(blob));
                 }
                 Ok(_) => {}
-                Err(error) => warn!(%content, %error, "the local copy of a blob is corrupt"),
+                Err(error) => self.report_corrupt(&error),
             }
         }
         Ok(Source::Peers(Box::new(self.fetch().await?)))

@@ -27,16 +27,16 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info, info_span, warn};
 
 use super::declared::{self, Declared};
-use super::{
-    CLOSED_FILE, DIR, Host, OPENED_FILE, Opened, StoreStatus, StoresError, directory, opened_before,
-};
+use super::{CLOSED_FILE, DIR, Host, OPENED_FILE, Opened, StoreStatus, StoresError, directory};
 use crate::clock::Clock;
-use crate::disk::files;
 use crate::disk::open_files;
+use crate::disk::{damage, files};
 use crate::host::wall;
 use crate::net::rooms::{self, Rooms};
 use crate::net::{Net, TokioNet};
-use crate::node::data_dir::{DataDir, DataDirError, outdate_copies, secondary, trust_once_whole};
+use crate::node::data_dir::{
+    DataDir, DataDirError, awaits_rebuild, outdate_copies, secondary, trust_once_whole,
+};
 use crate::node::keep::endpoint_of;
 use crate::node::{Node, NodeError, RunningNode, SharedListener};
 use crate::task;
@@ -145,8 +145,9 @@ impl StoreReconciler {
         opened_tx: watch::Sender<BTreeMap<String, Opened>>,
     ) -> Result<StoreReconciler, StoresError> {
         let Host { node, data, rooms } = host;
+        let (known, is_complete) = recovery::known_stores(data)?;
         Ok(StoreReconciler {
-            restored: secondary::is_restored(data)? || node.was_suspect(),
+            restored: secondary::is_restored(data)? || node.was_suspect() || !is_complete,
             node,
             rooms,
             home: data.to_owned(),
@@ -154,7 +155,7 @@ impl StoreReconciler {
             open: SortedMap::new(),
             opened_tx,
             kept: watch::Sender::new(Vec::new()),
-            known: opened_before(data)?,
+            known,
             main_unsuspected: true,
             stopped: SortedMap::new(),
             mesh: Arc::default(),
@@ -262,6 +263,14 @@ impl StoreReconciler {
         Ok(node)
     }
 
+    pub(super) async fn reopen(&mut self, dir: &Path) {
+        let open = self.open.iter().find(|(_, open)| open.opened.data == dir);
+        if let Some(store) = open.map(|(store, _)| *store) {
+            self.close(&store).await;
+            self.reconcile().await;
+        }
+    }
+
     pub(super) async fn close_all(&mut self) {
         let mut closing = JoinSet::new();
         for open in std::mem::take(&mut self.open).into_values() {
@@ -358,8 +367,16 @@ impl StoreReconciler {
         self.check_open_files()?;
         let path = directory(&self.home, declared).join(CLOSED_FILE);
         files::remove(&path).map_err(|error| StoresError::Io { path, error })?;
-        let (data, opening) = self.open_directory(declared).await?;
-        self.start_node(declared, data, opening).await
+        let mut may_retry = true;
+        loop {
+            let (data, opening) = self.open_directory(declared).await?;
+            let started = self.start_node(declared, data, opening).await;
+            // Replay finds damage that opening the log does not.
+            let is_damaged = started.is_err() && awaits_rebuild(&directory(&self.home, declared));
+            if !(is_damaged && std::mem::take(&mut may_retry)) {
+                return started;
+            }
+        }
     }
 
     /// Starts the node of a store.
@@ -481,6 +498,7 @@ impl StoreReconciler {
     fn note(&self, id: &str) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         let file = self.dir.join(OPENED_FILE);
+        damage::clear_obstacle(&file)?;
         let mut open = OpenOptions::new().append(true).create(true).mode(0o600).open(&file)?;
         writeln!(open, "{id}")?;
         open.sync_all()?;

@@ -51,6 +51,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::disk::damage::is_unreadable;
 use crate::host::{secret, wall};
 use crate::net::rooms::Rooms;
 use crate::net::{Net, TokioNet};
@@ -86,9 +87,11 @@ pub fn directory(data: &Path, store: &Declared) -> PathBuf {
 /// Fails on a file system error.
 pub fn opened_before(data: &Path) -> Result<BTreeSet<String>, StoresError> {
     let path = data.join(DIR).join(OPENED_FILE);
-    match fs::read_to_string(&path) {
-        Ok(contents) => Ok(contents.lines().map(str::to_owned).collect()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
+    match fs::read(&path) {
+        Ok(contents) => Ok(String::from_utf8_lossy(&contents).lines().map(str::to_owned).collect()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {
+            Ok(BTreeSet::new())
+        }
         Err(error) => Err(StoresError::Io { path, error }),
     }
 }
@@ -296,6 +299,11 @@ impl Stores {
     /// Applies the latest declarations and membership now, rather than within the next half second.
     pub async fn refresh(&self) {
         self.keeper.lock().await.reconcile().await;
+    }
+
+    /// Closes and opens the store in the directory `dir`, which rebuilds a damaged log.
+    pub(crate) async fn reopen(&self, dir: &Path) {
+        self.keeper.lock().await.reopen(dir).await;
     }
 
     /// Returns the store with this name, if it is open on this node.

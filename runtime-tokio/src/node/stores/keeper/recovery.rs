@@ -1,5 +1,6 @@
 //! Keeps a restored or rolled-back node from forking its chain in any store.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate_cluster::cluster;
@@ -8,10 +9,24 @@ use quorate_node::secondary::{Directory, Facts, Opening, knows_all_declarations}
 use tracing::warn;
 
 use super::{StoreReconciler, blocking};
+use crate::disk::damage::{self, Finding, Repair};
 use crate::node::NodeError;
+use crate::node::content::shelf::parse_hash;
 use crate::node::data_dir::{DataDir, secondary};
 use crate::node::stores::declared::Declared;
-use crate::node::stores::{StoresError, directory};
+use crate::node::stores::{DIR, OPENED_FILE, StoresError, directory, opened_before};
+
+/// Returns the stores to which the node in `home` may have written, and whether that is all of them.
+/// A damaged list is set aside, and the node then recovers it as after a restore.
+pub(super) fn known_stores(home: &Path) -> Result<(BTreeSet<String>, bool), StoresError> {
+    let (known, path) = (opened_before(home)?, home.join(DIR).join(OPENED_FILE));
+    if known.iter().all(|id| parse_hash(id).is_some()) {
+        return Ok((known, true));
+    }
+    damage::set_aside(&path).map_err(|error| StoresError::Io { path: path.clone(), error })?;
+    Finding::new(&path, "it is not a list of stores", Repair::Done, "written again").report();
+    Ok((BTreeSet::new(), false))
+}
 
 impl StoreReconciler {
     /// Opens or creates the directory of a store, and decides how the store is opened.

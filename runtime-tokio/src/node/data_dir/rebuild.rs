@@ -1,0 +1,201 @@
+//! Rebuilds the damaged log of a store that other nodes have too.
+//!
+//! The new log has every record that is still intact, so that a write which has reached no peer
+//! survives damage elsewhere in the file. It also has a placeholder for what is lost. The state
+//! machine treats that like any corrupt record: it fetches what is missing, and writes nothing until
+//! every member has confirmed its chain.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate_machine::WallTime;
+use quorate_node::{Body, Record, StoreRecord};
+use tracing::warn;
+
+use super::sources::Sources;
+use crate::disk::damage::{Finding, Repair};
+use crate::disk::files;
+use crate::disk::storage::{self, FILE_NAME, Replacement, Storage, StorageError, io_error};
+use crate::net::frame::{Codec, Lane};
+use crate::node::codec::NodeCodec;
+
+/// The marker of a log that must be rebuilt when it is next opened. It contains the reason.
+const MARKER: &str = "log.rebuild";
+/// How much of a log is verified whenever it is opened, in bytes. The rest is left to the scrubber.
+const VERIFIED_BYTES: u64 = 4 << 20;
+/// What a node does about the entries that its log has lost.
+pub(crate) const FETCHING: &str =
+    "the intact records are kept, and the others are fetched from the store's members";
+
+/// Returns whether the log in `dir` is rebuilt when it is next opened.
+#[doc(hidden)]
+#[must_use]
+pub fn awaits_rebuild(dir: &Path) -> bool {
+    (dir.join(MARKER).exists() || !dir.join(FILE_NAME).exists()) && Sources::read(dir).is_some()
+}
+
+/// Has the log in `dir` rebuilt when it is next opened. Returns `false` if no other node has it.
+pub(crate) fn request(dir: &Path, problem: &str) -> bool {
+    let write = || {
+        let marker = dir.join(MARKER);
+        files::remove(&marker)?;
+        files::create(&marker)?.write_all(problem.as_bytes())?;
+        files::sync_dir(dir)
+    };
+    let failed = |error: &io::Error| warn!(%error, "cannot mark a damaged log for rebuilding");
+    Sources::read(dir).is_some() && write().inspect_err(failed).is_ok()
+}
+
+/// Withdraws a [request], because the log is intact again.
+pub(crate) fn withdraw(dir: &Path) -> io::Result<()> {
+    files::remove(&dir.join(MARKER))?;
+    files::sync_dir(dir)
+}
+
+/// Opens the log in `dir` with `open`, unless it is damaged: then the inner error says how.
+pub(super) fn open_intact(
+    dir: &Path,
+    sources: &Sources,
+    open: impl FnOnce() -> Result<Storage, StorageError>,
+) -> Result<Result<Storage, String>, StorageError> {
+    if let Ok(problem) = fs::read(dir.join(MARKER)) {
+        return Ok(Err(String::from_utf8_lossy(&problem).into_owned()));
+    }
+    if dir.join(FILE_NAME).symlink_metadata().is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
+    {
+        return Ok(Err("it was deleted".into()));
+    }
+    match open().and_then(|storage| storage.verify_start(VERIFIED_BYTES).map(|()| storage)) {
+        Ok(storage) if storage.next_position() < sources.reached => {
+            let (next, reached) = (storage.next_position(), sources.reached);
+            Ok(Err(format!("it ends at record {next}, but had reached {reached}")))
+        }
+        Err(error) if error.is_unusable() => Ok(Err(error.problem())),
+        opened => opened.map(Ok),
+    }
+}
+
+/// Rebuilds the closed log in `dir`, and then calls `installed`.
+pub(super) fn rebuild<T>(
+    dir: &Path,
+    sources: &Sources,
+    problem: &str,
+    installed: impl FnOnce() -> T,
+) -> Result<T, StorageError> {
+    let file = dir.join(FILE_NAME);
+    // The directory's lock stands in for that of a log which is missing or unreadable.
+    let locks = [Some(File::open(dir).map_err(io_error)?), File::open(&file).ok()];
+    if locks
+        .iter()
+        .flatten()
+        .any(|lock| matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock)))
+    {
+        return Err(StorageError::Locked { path: dir.to_owned() });
+    }
+    rebuild_with(dir, sources, true, storage::preserve)?;
+    let result = installed();
+    withdraw(dir).map_err(io_error)?;
+    Finding::new(&file, problem, Repair::Pending, FETCHING).report();
+    Ok(result)
+}
+
+/// Replaces the closed log in `dir`, once `retire` has set it aside. `packs` says whether to
+/// compress records.
+pub(crate) fn rebuild_with(
+    dir: &Path,
+    sources: &Sources,
+    packs: bool,
+    retire: impl FnOnce(&Path) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
+    let log = Replacement::begin(dir, packs)?;
+    let mut builder = Builder { log, sources, stage: Stage::Unidentified, next: 0 };
+    storage::salvage(dir, &mut |position, record| builder.add(position, record));
+    builder.finish();
+    builder.log.install(builder.next, retire)
+}
+
+/// What the new log has so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Unidentified,
+    /// The record that identifies the store.
+    Identified,
+    /// Also the placeholder. It must precede the first loss, because the machine deletes what looks
+    /// obsolete in a log that it takes for whole.
+    Marked,
+    /// Nothing, because the checkpoint on which the records rest is lost.
+    Abandoned,
+}
+
+struct Builder<'a> {
+    log: Replacement,
+    sources: &'a Sources,
+    stage: Stage,
+    next: u64,
+}
+
+impl Builder<'_> {
+    fn add(&mut self, position: u64, record: Bytes) {
+        if self.stage == Stage::Unidentified {
+            let Ok(Record::Store(StoreRecord { body, .. })) =
+                NodeCodec.decode_record(Lane::Store, record.clone())
+            else {
+                return;
+            };
+            match body {
+                Body::Founding { founding, .. } if founding == self.sources.founding => {}
+                Body::Rest(rest) if rest.founding == self.sources.founding => {}
+                Body::Entry(_) if !self.sources.may_be_pruned && position > 0 => self.identify(),
+                Body::Entry(_) | Body::Lasting(_) => self.stage = Stage::Abandoned,
+                // These belong to the empty store that the node had before it joined.
+                _ => return,
+            }
+            if self.stage == Stage::Unidentified {
+                (self.stage, self.next) = (Stage::Identified, position);
+            }
+        }
+        if self.stage == Stage::Abandoned {
+            return;
+        }
+        if position > self.next {
+            self.mark();
+        }
+        self.log.push(position, record);
+        self.next = position + 1;
+    }
+
+    fn identify(&mut self) {
+        self.write(Body::Founding { founding: self.sources.founding, contacts: Vec::new() });
+        self.stage = Stage::Identified;
+    }
+
+    fn mark(&mut self) {
+        if self.stage == Stage::Identified {
+            self.write(Body::Damaged);
+            self.stage = Stage::Marked;
+        }
+    }
+
+    fn finish(&mut self) {
+        if matches!(self.stage, Stage::Unidentified | Stage::Abandoned) {
+            self.identify();
+        }
+        self.mark();
+        self.next = self.next.max(self.sources.reached);
+        for contact in self.sources.contacts.clone() {
+            self.write(Body::Contact(contact));
+        }
+        // The last record is never deleted, so it must not be the placeholder. This one does nothing.
+        self.write(Body::Released);
+    }
+
+    fn write(&mut self, body: Body) {
+        let record = StoreRecord { position: self.next, wall: WallTime::ZERO, body };
+        let mut bytes = Vec::new();
+        NodeCodec.encode_record(&Record::Store(record), &mut bytes);
+        self.log.push(self.next, bytes.into());
+        self.next += 1;
+    }
+}

@@ -1,0 +1,140 @@
+//! Scrubs a store's blobs. A damaged blob stays in use until its replacement is complete, because
+//! its other parts may be the only intact ones.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_content::shape::Shape;
+use quorate_store::hash::Hash;
+
+use super::step::{Cursor, Owner, RESTORE, Step, blocking};
+use crate::disk::damage::{self, Finding, Repair};
+use crate::mirror::Maintenance;
+use crate::node::Node;
+use crate::node::content::shelf::{StoredBlob, parse_hash};
+use crate::node::long::keep::fetch;
+
+/// What consecutive steps share, since both are costly to read again.
+#[derive(Debug, Default)]
+pub(super) struct BlobScan {
+    /// A directory, and the blobs that it should have.
+    listing: Option<(PathBuf, BTreeSet<Hash>)>,
+    /// A blob that is partly verified, and the group at which to continue.
+    open: Option<(Hash, u32, StoredBlob)>,
+}
+
+impl BlobScan {
+    /// Verifies part of the blob that the cursor names, or of the first one after it.
+    pub(super) async fn step(
+        &mut self,
+        dir: &Path,
+        owner: &Owner,
+        cursor: &Cursor,
+        budget: u64,
+    ) -> io::Result<Step> {
+        let from = parse_hash(&cursor.item);
+        let known = self.listing.take().filter(|(listed, blobs)| {
+            listed == dir && from.is_some_and(|from| blobs.contains(&from))
+        });
+        let listing = match known {
+            Some(listing) => listing,
+            None => (dir.to_owned(), list(dir, owner).await?),
+        };
+        let mut rest = self.listing.insert(listing).1.range(from.unwrap_or(Hash::ZERO)..).copied();
+        let Some(content) = rest.next() else { return Ok(Step::default()) };
+        let following = rest.next().map(|it| Cursor { item: it.to_string(), offset: 0 });
+        let first =
+            u32::try_from(cursor.offset).ok().filter(|_| from == Some(content)).unwrap_or(0);
+        let open = self.open.take().filter(|(open, at, _)| (*open, *at) == (content, first));
+        let folder = dir.to_owned();
+        let verified = blocking(move || {
+            let blob =
+                open.map_or_else(|| StoredBlob::open_on_disk(&folder, &content), |it| Ok(it.2))?;
+            Ok((blob.verify(first, budget)?, blob))
+        });
+        match verified.await {
+            Ok(((bytes, None), _)) => Ok(Step { bytes, next: following, ..Step::default() }),
+            Ok(((bytes, Some(group)), blob)) => {
+                self.open = Some((content, group, blob));
+                let next = Some(Cursor { item: content.to_string(), offset: group.into() });
+                Ok(Step { bytes, next, ..Step::default() })
+            }
+            Err(error)
+                if error.kind() == io::ErrorKind::NotFound || damage::is_unreadable(&error) =>
+            {
+                let file = dir.join(content.to_string());
+                let repaired = repair(&file, content, owner).await?;
+                let problem = error.to_string();
+                let finding =
+                    repaired.map(|(it, remedy)| Finding::new(&file, &problem, it, remedy));
+                Ok(Step {
+                    next: following,
+                    findings: finding.into_iter().collect(),
+                    ..Step::default()
+                })
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Returns the blobs that are in `dir`, or that its owner believes to be there.
+async fn list(dir: &Path, owner: &Owner) -> io::Result<BTreeSet<Hash>> {
+    let (dir, blob_store) = (dir.to_owned(), owner.node().and_then(Node::shelf));
+    blocking(move || {
+        if let Some(blob_store) = blob_store {
+            return Ok(blob_store.kept().into_keys().collect());
+        }
+        let files = fs::read_dir(dir).into_iter().flatten().flatten();
+        Ok(files.filter_map(|file| parse_hash(file.file_name().to_str()?)).collect())
+    })
+    .await
+}
+
+/// Repairs the blob in `file`. Returns `None` if it is no longer needed.
+async fn repair(
+    file: &Path,
+    content: Hash,
+    owner: &Owner,
+) -> io::Result<Option<(Repair, &'static str)>> {
+    let blob_store = owner.node().and_then(Node::shelf);
+    // It may have been collected, or moved to a bucket, since it was listed.
+    if !blob_store.as_ref().map_or_else(|| file.symlink_metadata().is_ok(), |it| it.has(&content)) {
+        return Ok(None);
+    }
+    let (node, blob_store) = match (owner, blob_store) {
+        (Owner::Mirrored { mirror, store, .. }, _) => {
+            let file = file.to_owned();
+            blocking(move || set_aside(&file)).await?;
+            mirror.maintain(*store, Maintenance::FetchBlob(content)).await;
+            return Ok(Some((Repair::Pending, "fetched from the store's members")));
+        }
+        (Owner::Main(node) | Owner::Secondary(node, _), Some(blob_store)) => (node, blob_store),
+        _ => return Ok(Some((Repair::Impossible, RESTORE))),
+    };
+    let snapshot = node.snapshot().await.map_err(io::Error::other)?;
+    let references = snapshot.references().await.map_err(io::Error::other)?;
+    let Some(bytes) = references.get(&content).map(|it| it.bytes) else { return Ok(None) };
+    let (file, shelf) = (file.to_owned(), Arc::clone(&blob_store));
+    if blocking(move || set_aside(&file).and_then(|()| shelf.salvage(&content, bytes))).await? {
+        return Ok(Some((Repair::Done, "its list of hashes was computed again")));
+    }
+    let has_peer = node.has_open_peer().await.map_err(io::Error::other)?;
+    let wanted = (content, Shape::new(bytes));
+    Ok(Some(match has_peer && fetch(node.handle.clone(), blob_store, wanted, true).await.is_ok() {
+        true => (Repair::Done, "fetched from a peer"),
+        false => (
+            Repair::Impossible,
+            "no connected node has supplied it: start one that has it, or restore its key from a backup",
+        ),
+    }))
+}
+
+/// Keeps the damaged blob, and makes way for the files of its replacement.
+fn set_aside(file: &Path) -> io::Result<()> {
+    damage::clear_obstacle(&file.with_extension("groups"))?;
+    damage::preserve(file)
+}
