@@ -117,6 +117,7 @@ const CASUAL: &[&str] = &[
     "cluster status",
     "status",
     "doctor",
+    "scrub",
     "reg put colour green",
     "reg cas colour green blue",
     "reg watch colour",

@@ -5,10 +5,13 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use quorate_runtime_tokio::disk::damage::clear_obstacle;
+
 const ADDRESS_FILE: &str = "address";
 
 /// Records the node's advertised address, or removes the file if `address` is `None`.
 pub fn write(data: &Path, address: Option<&str>) -> io::Result<()> {
+    clear_obstacle(&data.join(ADDRESS_FILE))?;
     match address {
         Some(address) => fs::write(data.join(ADDRESS_FILE), format!("{address}\n")),
         None => match fs::remove_file(data.join(ADDRESS_FILE)) {

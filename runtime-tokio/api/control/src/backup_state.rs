@@ -11,7 +11,7 @@ use quorate_runtime_tokio::net::streams::Streams;
 use serde::Serialize;
 use tracing::warn;
 
-use super::protocol::backup::BackupStatusDoc;
+use super::protocol::backup::{BackupStatusDoc, LastBackupDoc};
 
 const FILE: &str = "backup.json";
 /// The name prefix of the temporary files that backups and restores create in the data directory.
@@ -85,6 +85,21 @@ impl Backups {
 
     pub(super) fn busy(&self) -> &tokio::sync::Mutex<()> {
         &self.0.busy
+    }
+}
+
+/// Tells the operator of the node in `data` which backup to restore.
+pub(super) fn restore_advice(data: &Path) -> String {
+    let saved = std::fs::read(data.join(FILE)).ok();
+    let saved = saved.and_then(|json| serde_json::from_slice::<BackupStatusDoc>(&json).ok());
+    match saved.and_then(|status| status.last) {
+        Some(LastBackupDoc { id, location, created_ms, .. }) => format!(
+            "restore the backup of {} with `quorate backup restore {location} --id {id}`",
+            super::date::utc(created_ms)
+        ),
+        None => "restore the latest backup with `quorate backup restore LOCATION`; this node has \
+                 not taken one"
+            .to_owned(),
     }
 }
 

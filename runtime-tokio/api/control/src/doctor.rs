@@ -78,6 +78,7 @@ pub(super) async fn examine(
         checks.extend(app::examine(hosted).await);
         checks.extend(zone::examine(hosted).await);
     }
+    checks.extend(super::scrub::examine(hosted));
     checks.extend(super::backup::examine(hosted));
     checks.extend(super::backup::examine_names(hosted).await?);
     checks.extend(super::recorder::examine(hosted));
@@ -181,7 +182,9 @@ fn key_problem(hosted: &Hosted) -> Option<String> {
     let cause = match node_id(&hosted.data) {
         Ok(id) if id == hosted.node.id() => return None,
         Ok(_) | Err(DataDirError::Missing(_)) => {
-            format!("{IDENTITY_FILE} was deleted or replaced: put back your own copy of the key")
+            format!(
+                "{IDENTITY_FILE} was deleted or replaced: run `quorate scrub`, or put back your own copy"
+            )
         }
         Err(error) => error.to_string(),
     };
@@ -409,8 +412,7 @@ fn voters(cut_off: &[NodeId]) -> String {
     }
 }
 
-/// Checks a store's record log and peers. Log checksums are not checked
-/// again here, because the node verified them at startup.
+/// Checks a store's record log and peers. Reading the log is left to the scrubber.
 fn log_checks(
     hosted: &Hosted,
     status: &Status,
@@ -423,12 +425,13 @@ fn log_checks(
     };
     let node = &status.node;
     let records = node.next_position;
-    let sound = status.corrupted == 0;
+    let sound = status.corrupted == 0 || hosted.node.is_repaired(status);
     check(
         "log",
         sound,
         match status.corrupted {
             0 => format!("all checksums are valid; records read: {records}"),
+            n if sound => format!("{n} records were damaged; no entry is known to be missing now"),
             n => format!(
                 "{n} of {records} records are damaged; they are fetched again from peers that have them"
             ),

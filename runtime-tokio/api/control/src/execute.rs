@@ -118,6 +118,7 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         }
         Request::Peers => peers(node, replies).await,
         Request::Doctor { trust_disk } => doctor::examine(hosted, trust_disk, replies).await,
+        Request::Scrub { since_ms } => crate::scrub::answer(hosted, since_ms, replies).await,
         Request::Cluster { timeout_ms, ask } => {
             cluster::stream(hosted, timeout_ms, *ask, replies).await
         }

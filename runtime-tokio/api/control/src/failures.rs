@@ -1,12 +1,15 @@
 //! Converts node errors into failures, each with an exit code and a one-sentence message.
 
+use std::path::Path;
+
 use quorate_core::store::WriteError;
-use quorate_runtime_tokio::disk::storage::StorageError;
+use quorate_runtime_tokio::disk::storage::{FILE_NAME, StorageError};
 use quorate_runtime_tokio::host::HostError;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::content::ContentError;
-use quorate_runtime_tokio::node::data_dir::{DataDirError, home_of};
+use quorate_runtime_tokio::node::data_dir::{DataDirError, awaits_rebuild, home_of};
 
+use super::backup_state::restore_advice;
 use super::hosted::Hosted;
 use super::protocol::{Code, Failure};
 
@@ -100,6 +103,37 @@ pub fn data_dir_failure(error: &DataDirError) -> Failure {
         }
     };
     Failure::new(code, error.to_string())
+}
+
+/// Like [`data_dir_failure`], for the directory `data`. Says what to do about a damaged log.
+pub fn open_failure(data: &Path, error: &DataDirError) -> Failure {
+    match error {
+        DataDirError::Storage(error) if error.is_damage() => damaged_log(data, error),
+        other => data_dir_failure(other),
+    }
+}
+
+/// Like [`open_failure`], for an error of the node that starts or runs on `data`.
+pub fn store_failure(data: &Path, error: NodeError) -> Failure {
+    match error {
+        NodeError::Host(HostError::Storage(error)) if error.is_damage() => {
+            damaged_log(data, &error)
+        }
+        other => node_failure(other),
+    }
+}
+
+fn damaged_log(data: &Path, error: &StorageError) -> Failure {
+    let remedy = match awaits_rebuild(data) {
+        true => "It is rebuilt from the store's members when it is next opened".to_owned(),
+        false => format!(
+            "This node knows no other member that has the store. If there is one, move this file \
+             away, start the node and join again. Otherwise keep this directory, start a node on a \
+             new one, and {}",
+            restore_advice(&home_of(data).unwrap_or_else(|| data.to_owned()))
+        ),
+    };
+    Failure::new(Code::Storage, format!("{}: {error}. {remedy}", data.join(FILE_NAME).display()))
 }
 
 fn storage_code(error: &StorageError) -> Code {

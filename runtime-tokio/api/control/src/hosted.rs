@@ -20,6 +20,7 @@ use super::backup_state::Backups;
 use super::joining_state::Joining;
 use super::protocol::ranges::EtcdDoc;
 use super::protocol::{Code, Failure, Reply};
+use super::scrub_state::Scrubber;
 
 /// Maximum number of replies queued for a client.
 pub const REPLY_QUEUE: usize = 64;
@@ -48,6 +49,8 @@ pub struct Hosted {
     pub events: Option<Events>,
     /// The backup schedule and results. Set only for the main store of a running node.
     pub backups: Option<Backups>,
+    /// The scrubber. Set only for the main store of a running node.
+    pub scrubber: Option<Scrubber>,
     /// Its part in unattended joining, while it runs and this is the main store.
     pub joining: Option<Joining>,
     /// The mesh's main store, if this is a secondary store.
@@ -98,6 +101,7 @@ impl Hosted {
             services: None,
             events: None,
             backups: None,
+            scrubber: None,
             joining: None,
             first,
             closed: None,

@@ -45,6 +45,8 @@ mod recorder;
 mod refusals;
 pub mod report;
 pub mod rollout;
+pub mod scrub;
+mod scrub_state;
 pub mod server;
 pub mod service;
 pub mod session;

@@ -22,6 +22,7 @@ pub mod proof;
 pub mod properties;
 pub mod ranges;
 pub mod rollout;
+pub mod scrub;
 pub mod service;
 pub mod snapshot;
 mod status;
@@ -50,6 +51,7 @@ use key::{KeyAnswer, KeyAsk};
 use mirror::{MirrorAnswer, MirrorAsk};
 use proof::{ProofDoc, RootDoc};
 use rollout::{RolloutAnswer, RolloutAsk};
+use scrub::ScrubReportDoc;
 use service::{ServiceAnswer, ServiceAsk};
 use snapshot::{SnapshotAnswer, SnapshotAsk};
 pub use status::{
@@ -202,6 +204,13 @@ tagged! { "request"
         Doctor {
             trust_disk: bool,
         },
+        /// Verifies and repairs all files now. Requires a running node. Older nodes do not support
+        /// this request.
+        Scrub {
+            /// From when on repairs are reported; by default, from the start of the pass.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            since_ms: Option<u64>,
+        },
         /// A cluster or registry request, which succeeds or fails within `timeout_ms`. Requires a
         /// running node.
         Cluster {
@@ -343,6 +352,7 @@ tagged! { "reply", JsonSchema
         Status(Box<StatusDoc>),
         Peer(Box<PeerDoc>),
         Check(CheckDoc),
+        Scrub(Box<ScrubReportDoc>),
         Name {
             who: String,
             name: String,

@@ -23,6 +23,7 @@ use super::protocol::{
     CarriedDoc, ClassDoc, ForkDoc, LongValuesDoc, MemberDoc, OrphansDoc, PeerDoc, ReplacedDoc,
     StatusDoc,
 };
+use super::scrub_state::Scrubber;
 
 pub use super::app::overview::Overview;
 pub use super::recorder::panic_capsule;
@@ -36,6 +37,7 @@ pub const UNKEPT: &str = "tells of entries and does not send them";
 
 pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
     let no_quorum = no_quorum(hosted, &status).filter(|_| hosted.running);
+    let corrupted = if hosted.node.is_repaired(&status) { 0 } else { status.corrupted };
     let (node, host) = (status.node, status.host);
     let me = hosted.node.id();
     let traffic = host.peers.values().chain([&host.other_peers]);
@@ -61,6 +63,7 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
             .as_ref()
             .map(Backups::status)
             .filter(|status| *status != Default::default()),
+        scrub: hosted.scrubber.as_ref().map(Scrubber::status),
         restoring: false,
         split: None,
         no_quorum,
@@ -100,7 +103,7 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
         watches: node.watches as u64,
         log_records: node.next_position,
         commits: host.commits,
-        corrupted: status.corrupted,
+        corrupted,
         bytes_in,
         bytes_out,
     }

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tracing::info;
 
 use super::execute::execute;
-use super::failures::{data_dir_failure, host_code, node_failure};
+use super::failures::{data_dir_failure, host_code, open_failure, store_failure};
 use super::hosted::{Hosted, REPLY_QUEUE};
 use super::protocol::{Blob, Code, Failure, Reply, Request};
 use super::{lines, long, socket, traces};
@@ -158,13 +158,14 @@ impl Session {
                 Err(DataDirError::Missing(_)) if Instant::now() < grace => {
                     tokio::time::sleep(LOCK_POLL).await;
                 }
-                Err(error) => return Err(data_dir_failure(&error)),
+                Err(error) => return Err(open_failure(data, &error)),
             }
         }
     }
 
     async fn local(data: &Path, opened: DataDir) -> Result<Session, Failure> {
-        let (node, running) = Node::start(opened, offline(data)).await.map_err(node_failure)?;
+        let (node, running) =
+            Node::start(opened, offline(data)).await.map_err(|error| store_failure(data, error))?;
         if node.was_suspect() {
             distrust_log(data).map_err(|error| data_dir_failure(&error))?;
         }
@@ -337,6 +338,10 @@ fn is_in_use(data: &Path) -> bool {
 pub async fn open_to_run(data: &Path) -> Result<DataDir, Failure> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     let mut has_logged = false;
+    // A log that is gone shows no lock, and would be rebuilt under the running node.
+    if !data.join(FILE_NAME).is_file() && runs(data).await {
+        return Err(data_dir_failure(&StorageError::Locked { path: data.to_owned() }.into()));
+    }
     loop {
         match DataDir::open(data, true) {
             Err(error) if is_locked(&error) && Instant::now() < deadline && !runs(data).await => {
@@ -346,7 +351,7 @@ pub async fn open_to_run(data: &Path) -> Result<DataDir, Failure> {
                 }
                 tokio::time::sleep(LOCK_POLL).await;
             }
-            opened => return opened.map_err(|error| data_dir_failure(&error)),
+            opened => return opened.map_err(|error| open_failure(data, &error)),
         }
     }
 }

@@ -10,6 +10,7 @@ mod proofs;
 mod protocols;
 mod registry;
 mod rollouts;
+mod scrub;
 
 use std::fs;
 
@@ -79,6 +80,7 @@ pub(super) async fn metrics(
     rollouts::export(&mut out, &state).await;
     services(&mut out, &state);
     backups(&mut out, &state);
+    scrub::export(&mut out, &state);
     recorder(&mut out, &state);
     traces(&mut out);
     out.gauge("quorate_audit_bytes", "Size of this node's copy of the audit log")

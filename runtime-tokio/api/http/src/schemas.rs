@@ -165,6 +165,7 @@ impl Schemas {
             "campaign" => self.of::<locks::Campaign>(),
             "registerInstance" => self.of::<Registration>(),
             "applyApp" => self.of::<NewDefinition>(),
+            "scrub" => self.of::<quorate_control::protocol::scrub::ScrubReportDoc>(),
             "invite" => self.of::<bodies::Invitation>(),
             "join" => self.of::<bodies::Ticket>(),
             "setAlias" => self.of::<bodies::Alias>(),

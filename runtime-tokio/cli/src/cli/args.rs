@@ -139,6 +139,8 @@ pub(super) enum Command {
         #[arg(long)]
         strict: bool,
     },
+    /// Verify all of the running node's files now, and repair damaged ones
+    Scrub,
     /// Show who changed what on any member, and elections and failovers
     Audit(Audit),
     /// Set a key to a value of up to 256 GiB

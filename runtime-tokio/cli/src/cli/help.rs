@@ -14,7 +14,7 @@ use super::args::Cli;
 /// The top-level commands, by heading. A name without a command is skipped.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Getting started", &["dev", "demo", "up", "init", "config"]),
-    ("Node status", &["status", "doctor", "peers", "id", "audit"]),
+    ("Node status", &["status", "doctor", "scrub", "peers", "id", "audit"]),
     (
         "Mesh membership and access",
         &["invite", "join", "join-token", "remove", "name", "key", "token"],

@@ -43,9 +43,11 @@ mod progress;
 mod proof;
 mod quoting;
 mod reload;
+mod restart;
 mod rollout;
 #[cfg(test)]
 mod routes;
+mod scrub;
 mod secondary;
 mod service;
 mod services;
@@ -64,6 +66,7 @@ mod zones;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -78,6 +81,9 @@ use mirror::args::MirrorCommand;
 use output::{Output, note, print_failure};
 
 use quorate_control::protocol::{Code, Failure, NameAsk, Pattern, Request};
+
+/// How long a restart waits for the threads of the stopped node.
+const RESTART_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Parses the process's arguments and runs the command.
 pub fn main() -> ExitCode {
@@ -99,24 +105,36 @@ pub fn main() -> ExitCode {
     if let Err(failure) = log_config(&cli).and_then(log::start) {
         return exit(&failure, json);
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = match runtime {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            let failure = Failure::new(Code::Failed, format!("cannot start: {error}"));
-            return exit(&failure, json);
-        }
-    };
     let runs_another = matches!(cli.command, Command::Leader(_) | Command::Lock(_));
-    let result = runtime.block_on(run(cli));
-    // Do not wait for a thread that is blocked reading the terminal.
-    runtime.shutdown_background();
+    let result = run_and_restart(&cli);
     if runs_another {
         signals::end_if_interrupted();
     }
     match result {
         Ok(code) => code,
         Err(failure) => exit(&failure, json),
+    }
+}
+
+/// Runs a command, again if it is a node that has stopped for a repair. Each run has its own tokio
+/// runtime, so that no task or connection outlives it.
+fn run_and_restart(cli: &Cli) -> Result<ExitCode, Failure> {
+    let mut restarts = restart::Restarts::default();
+    loop {
+        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+        let runtime =
+            runtime.map_err(|it| Failure::new(Code::Failed, format!("cannot start: {it}")))?;
+        match runtime.block_on(run(cli.clone())) {
+            Err(failure) if restart::is_wanted(&failure) && restarts.allow() => {
+                tracing::warn!(%failure, "restarting the node");
+                runtime.shutdown_timeout(RESTART_PATIENCE);
+            }
+            result => {
+                // Do not wait for a thread that is blocked reading the terminal.
+                runtime.shutdown_background();
+                return result.map_err(restart::cancel);
+            }
+        }
     }
 }
 
@@ -233,6 +251,7 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Dev(dev) => return dev::run(&data, dev, &mut output).await,
         Command::Debug(command) => return debug::run(&data, command, &mut output).await,
         Command::Mount(args) => return mount::run(&data, args).await,
+        Command::Scrub => return scrub::run(&data, &mut output).await,
         Command::Demo => return demo::run(global.json).await,
         Command::Completions { shell } => {
             let mut script = Vec::new();
@@ -332,6 +351,7 @@ fn request(command: Command) -> Result<Request, Failure> {
         | Command::Init(_)
         | Command::Config { .. }
         | Command::Debug(_)
+        | Command::Scrub
         | Command::Demo
         | Command::Mount(_)
         | Command::Dev(_)

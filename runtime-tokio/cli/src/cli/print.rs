@@ -76,6 +76,7 @@ impl Show for Reply {
             Reply::Status(status) => status.show(output),
             Reply::Peer(peer) => peer.show(output),
             Reply::Check(check) => check.show(output),
+            Reply::Scrub(report) => report.show(output),
             Reply::Cluster(answer) => answer.show(output),
             Reply::Rollout(answer) => answer.show(output),
             Reply::Mirror(answer) => answer.show(output),
@@ -216,6 +217,9 @@ fn anomalies(status: &StatusDoc, row: &mut impl FnMut(&'static str, String)) {
     if status.corrupted > 0 {
         row("damaged", format!("{} stored records", status.corrupted));
     }
+    for damage in status.scrub.iter().flat_map(|scrub| scrub.unrepaired()) {
+        row(damage.state.as_str(), damage.describe());
+    }
 }
 
 impl Show for StatusDoc {
@@ -280,6 +284,7 @@ impl Show for StatusDoc {
             row(if n == 0 { "stores" } else { "" }, secondary_store(store));
         }
         self.backup.iter().for_each(|backup| row("backup", super::backup::status_line(backup)));
+        self.scrub.iter().for_each(|it| row("scrub", quorate_control::scrub::summary(it)));
         if let Some(limit) = self.flight_recorder_bytes.map(size) {
             row("recorder", format!("keeps up to {limit}: `quorate debug capture` saves it"));
         }

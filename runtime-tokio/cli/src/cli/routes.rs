@@ -10,6 +10,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("audit", "audit"),
     ("peers", "listPeers"),
     ("doctor", "doctor"),
+    ("scrub", "scrub"),
     ("id", "status"),
     ("name", "setAlias"),
     ("put", "putKey"),

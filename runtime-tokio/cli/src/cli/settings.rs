@@ -34,6 +34,7 @@ pub(super) mod flags;
 mod joining;
 pub(super) mod mirror;
 mod registry;
+mod scrub;
 
 /// The name of the settings file in the data directory.
 const FILE: &str = "quorate.toml";
@@ -266,6 +267,8 @@ pub(super) struct Settings {
     pub(super) discovery: DiscoveryConfig,
     pub(super) log: log::Format,
     pub(super) backup: Option<Schedule>,
+    /// The pace of background scrubbing, unless it is off.
+    pub(super) scrub: Option<quorate_core::content::scrub::Pace>,
     pub(super) join: JoinConfig,
     /// The quotas and lease terms, if this node is a mirror.
     pub(super) mirror: Option<Terms>,
@@ -313,6 +316,8 @@ struct File {
     backup_every: Option<Spanned<toml::Value>>,
     backup_keep: Option<Spanned<toml::Value>>,
     backup_passphrase_file: Option<Spanned<toml::Value>>,
+    scrub_rate: Option<Spanned<toml::Value>>,
+    scrub_every: Option<Spanned<toml::Value>>,
     join: Option<Spanned<toml::Value>>,
     bootstrap: Option<Spanned<toml::Value>>,
     secret_file: Option<Spanned<toml::Value>>,
@@ -410,6 +415,7 @@ impl Settings {
             mirror_bucket: mirror::bucket(&mut found, up.mirror.as_ref(), &whole)?,
             provider_ttl: provider_ttl(&mut found, up, &whole)?,
             registry: registry::external(&mut found, up, &whole, &discovery)?,
+            scrub: scrub::pace(&mut found, up, &whole)?,
             listen,
             advertise,
             peers,

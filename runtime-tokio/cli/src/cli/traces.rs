@@ -18,18 +18,22 @@ pub(super) fn start(me: NodeId) -> impl Future<Output = ()> {
     /// Maximum time by which a collector delays the shutdown.
     const FLUSH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
+    /// It outlives a restart of the node.
+    static EXPORTER: std::sync::OnceLock<Option<&Exporter>> = std::sync::OnceLock::new();
+
     let start = |config| {
         let mut resource = vec![("service.instance.id", me.to_string())];
         let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
         resource.extend(host.map(|host| ("host.name", host)));
         Exporter::start(config, resource)
     };
-    let started = Config::from_env().and_then(|config| config.map(start).transpose());
-    let exporter = started.map_err(report).ok().flatten().map(|it| &*Box::leak(Box::new(it)));
-    if let Some(exporter) = exporter {
+    let exporter = *EXPORTER.get_or_init(|| {
+        let started = Config::from_env().and_then(|config| config.map(start).transpose());
+        let exporter = &*Box::leak(Box::new(started.map_err(report).ok()??));
         trace::install(Ok(exporter));
         tracing::info!(endpoint = trace::Backend::status(exporter).endpoint, "exporting traces");
-    }
+        Some(exporter)
+    });
     async move {
         if let Some(exporter) = exporter {
             let _ = tokio::task::spawn_blocking(|| exporter.shutdown(FLUSH_TIMEOUT)).await;

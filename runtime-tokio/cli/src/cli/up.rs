@@ -25,7 +25,7 @@ use quorate_runtime_tokio::node::cluster::Role;
 use quorate_runtime_tokio::node::content::BlobRetention;
 use quorate_runtime_tokio::node::data_dir::node_id;
 use quorate_runtime_tokio::node::data_dir::{
-    DataDir, distrust_log, outdate_copies, trust_once_whole,
+    DataDir, awaits_rebuild, distrust_log, outdate_copies, trust_once_whole,
 };
 use quorate_runtime_tokio::node::recorder::RecorderSettings;
 use quorate_runtime_tokio::node::stores::{self, RunningStores, Stores, StoresError};
@@ -34,7 +34,7 @@ use quorate_runtime_tokio::rollout::{self, Rollout, RolloutError, RunningRollout
 use tokio::signal::unix::Signal as Stream;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 
@@ -45,6 +45,7 @@ use super::log;
 use super::output::Output;
 use super::print;
 use super::reload::Reload;
+use super::restart;
 use super::secondary::serve_secondary_stores;
 use super::service;
 use super::settings::Settings;
@@ -55,10 +56,11 @@ use quorate_control::address;
 use quorate_control::audit;
 use quorate_control::backup;
 use quorate_control::backup_state::Backups;
-use quorate_control::failures::{data_dir_failure, host_code, node_failure};
+use quorate_control::failures::{data_dir_failure, host_code, node_failure, store_failure};
 use quorate_control::hosted::{EtcdStats, Hosted, Provers};
 use quorate_control::joining::{self, Joining};
 use quorate_control::protocol::{Code, Failure};
+use quorate_control::scrub::{self, Scrubber};
 use quorate_control::server::Server;
 use quorate_control::session::open_to_run;
 use quorate_http::{Certificate, Door, Listen};
@@ -88,6 +90,7 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     let bucket = set.mirror.and(set.mirror_bucket.as_deref());
     let bucket = bucket.map(super::bucket::open).transpose()?;
     let opened = open_to_run(data).await?;
+    scrub::prepare(data);
     let me = node_id(data).map_err(|error| data_dir_failure(&error))?;
     log::set_node_id(me);
     let flush_traces = traces::start(me);
@@ -119,7 +122,7 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
         Ok(started) => started,
         Err(failure) => {
             server.end(Some(failure.clone())).await;
-            return Err(failure);
+            return Err(restart_if_it_repairs(data, failure));
         }
     };
     let node = whole.node.clone();
@@ -136,8 +139,16 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     }
     let fronts = (server, listener, discovery);
     let result = whole.serve(data, set.audit_keep, &mut signals, fronts).await;
+    if result.as_ref().is_err_and(restart::is_wanted) && !signals.was_received().await {
+        return result;
+    }
     flush_traces.await;
-    result
+    result.map_err(restart::cancel)
+}
+
+/// Makes the node start again after `failure`, if that rebuilds its damaged log.
+fn restart_if_it_repairs(data: &Path, failure: Failure) -> Failure {
+    if awaits_rebuild(data) { restart::after(failure) } else { failure }
 }
 
 /// Returns the URL at which this machine reaches a listener.
@@ -184,6 +195,7 @@ struct Daemon {
     serving: RunningServices,
     events: Events,
     backups: Backups,
+    scrubber: Scrubber,
     joining: Joining,
     provers: Provers,
     etcd: Arc<EtcdStats>,
@@ -208,7 +220,7 @@ impl StartConfig<'_> {
             AbortOnDropHandle::new(task::spawn(report_startup_progress(progress.clone())));
         let started = Node::start_recording(opened, options, progress, recorder).await;
         drop(telling);
-        let (node, running) = started.map_err(node_failure)?;
+        let (node, running) = started.map_err(|error| store_failure(data, error))?;
         leaving.abort();
         let registry = match set.registry.clone() {
             Some(registry) => Some(super::etcd::connect(&node, data, registry).await?),
@@ -260,6 +272,7 @@ impl StartConfig<'_> {
             serving,
             events,
             backups,
+            scrubber: Scrubber::open(data, set.scrub),
             joining,
             provers: Provers::default(),
             etcd: Arc::default(),
@@ -285,6 +298,7 @@ impl Daemon {
             let moves = self.logs.moves().clone();
             AbortOnDropHandle::new(task::spawn(apps.handle().trace_moves(moves)))
         });
+        let mut scrubbing = AbortOnDropHandle::new(task::spawn(scrub::serve(self.hosted(data))));
         let joining = joining::run(self.hosted(data), self.joining.clone());
         let Daemon {
             running,
@@ -297,6 +311,7 @@ impl Daemon {
             serving,
             events,
             provers,
+            scrubber,
             ..
         } = self;
         let closed = tokio_util::sync::CancellationToken::new();
@@ -306,12 +321,15 @@ impl Daemon {
             tokio::select! {
                 () = signals.recv() => {}
                 failure = joining => fatal = Some(failure),
-                failure = deletion::watch(data) => fatal = Some(failure),
+                failure = deletion::watch(data) => fatal = Some(restart_if_it_repairs(data, failure)),
+                file = &mut scrubbing => fatal = Some(scrubber_failure(data, file.ok())),
             }
         };
-        let result = wait_for_shutdown(stop, running, rolling, &mut mirroring).await;
-        service::stopping();
-        drop(backing_up);
+        let result = wait_for_shutdown(data, stop, running, rolling, &mut mirroring).await;
+        if !result.as_ref().err().or(fatal.as_ref()).is_some_and(restart::is_wanted) {
+            service::stopping();
+        }
+        drop((backing_up, scrubbing));
         // Stop applications first, so that they fail over to other nodes without delay.
         if let Some(apps) = apps {
             apps.stop().await;
@@ -330,6 +348,7 @@ impl Daemon {
         discovery.close().await;
         server.stop(result.as_ref().err().cloned()).await;
         drop(auditing);
+        scrubber.save();
         let mirrored = mirroring.stop().await.map_err(|error| host_failure(&error));
         storing.stop().await;
         // All secondary stores are closed, so this task closes their sockets and exits.
@@ -366,6 +385,7 @@ impl Daemon {
             services: Some(self.services.clone()),
             events: Some(self.events.clone()),
             backups: Some(self.backups.clone()),
+            scrubber: Some(self.scrubber.clone()),
             joining: Some(self.joining.clone()),
             first: None,
             closed: None,
@@ -405,12 +425,14 @@ struct StopSignals {
     terminate: Stream,
     /// SIGHUP: the terminal was closed.
     hang_up: Option<Stream>,
+    is_received: bool,
 }
 
 impl StopSignals {
     fn listen() -> Result<StopSignals, Failure> {
         let failed = |error: std::io::Error| Failure::new(Code::Failed, error.to_string());
         Ok(StopSignals {
+            is_received: false,
             interrupt: listen(Signal::SIGINT).map_err(failed)?,
             terminate: listen(Signal::SIGTERM).map_err(failed)?,
             hang_up: match service::is_managed() {
@@ -427,6 +449,11 @@ impl StopSignals {
             _ = self.terminate.recv() => info!("terminated: stopping"),
             () = next(&mut self.hang_up) => info!("hung up: stopping"),
         }
+        self.is_received = true;
+    }
+
+    async fn was_received(&mut self) -> bool {
+        self.is_received || timeout(Duration::ZERO, self.recv()).await.is_ok()
     }
 }
 
@@ -441,6 +468,7 @@ async fn exit_on_signal(mut signals: StopSignals) {
 /// Waits for a stop signal, or until the node, its rollout task or its mirror task ends. Returns
 /// the node if the caller still has to stop it.
 async fn wait_for_shutdown(
+    data: &Path,
     stop: impl Future<Output = ()>,
     mut running: RunningNode,
     rollout: Option<&mut RunningRollout>,
@@ -457,17 +485,17 @@ async fn wait_for_shutdown(
         ended = running.stopped() => {
             return match ended {
                 Ok(()) => Ok(None),
-                Err(error) => Err(host_failure(&error)),
+                Err(error) => Err(restart_if_it_repairs(data, store_failure(data, error.into()))),
             };
         }
         ended = rollout_stopped => {
             if let Err(error) = ended {
-                return Err(host_failure(&error));
+                return Err(spared_log_failure(&error));
             }
         }
         ended = mirroring.stopped() => {
             if let Err(error) = ended {
-                return Err(host_failure(&error));
+                return Err(spared_log_failure(&error));
             }
         }
         () = stop => {}
@@ -545,6 +573,21 @@ async fn banner(
 
 fn host_failure(error: &HostError) -> Failure {
     Failure::new(host_code(error), error.to_string())
+}
+
+/// Like [`host_failure`], for a host whose log is restored from its spare at startup.
+fn spared_log_failure(error: &HostError) -> Failure {
+    match error {
+        HostError::Storage(cause) if cause.is_damage() => restart::after(host_failure(error)),
+        _ => host_failure(error),
+    }
+}
+
+/// Returns why the node stops after its scrubber has, which names a `file` unless it has panicked.
+fn scrubber_failure(data: &Path, file: Option<String>) -> Failure {
+    let Some(file) = file else { return Failure::new(Code::Failed, "the scrubber has panicked") };
+    let message = format!("{} is damaged, and is repaired at startup", data.join(file).display());
+    restart::after(Failure::new(Code::Storage, message))
 }
 
 fn stores_failure(error: &StoresError) -> Failure {

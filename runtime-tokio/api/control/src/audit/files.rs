@@ -1,5 +1,8 @@
 //! The audit log on disk: `DATA/audit/YYYY-MM-DD.jsonl`, one record per line. A command that finds no
 //! running node appends to the same files.
+//!
+//! A line's last field is a checksum of the bytes before it. A line without one is from an earlier
+//! version.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -8,22 +11,66 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, cho
 use std::path::{Path, PathBuf};
 
 use quorate_core::audit::{DAY_MS, Day};
+use quorate_core::hash::Hash;
+use quorate_runtime_tokio::disk::damage::{self, Finding, Repair};
 use quorate_runtime_tokio::node::data_dir::home_of;
+use quorate_runtime_tokio::scrub::{Cursor, Step};
 
-use crate::date::{self, utc};
+use crate::date::{self, now_ms, utc};
 use crate::protocol::audit::{AuditQuery, AuditRecord};
 
 /// Maximum size of one day's file, in bytes: about 200,000 records.
 const MAX_DAY_BYTES: u64 = 64 << 20;
+
+/// What precedes a line's checksum, and the number of its digits.
+const SUM_FIELD: &[u8] = br#","sum":""#;
+const SUM_DIGITS: usize = 8;
+const REFETCHED: &str =
+    "the intact records are kept, and members that have the others send them again";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Files {
     data: PathBuf,
 }
 
-/// Parses lines of records. One that a crash has cut off is skipped.
+/// Parses lines of records. One that is damaged, or that a crash has cut off, is skipped.
 pub(crate) fn parse(lines: &[u8]) -> impl Iterator<Item = AuditRecord> {
-    lines.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok())
+    lines.split(|byte| *byte == b'\n').filter_map(|line| parse_line(line).ok()?)
+}
+
+fn checksum(fields: &[u8]) -> String {
+    Hash::of(fields).to_string()[..SUM_DIGITS].to_owned()
+}
+
+/// Appends the line of a record.
+fn encode(record: &AuditRecord, lines: &mut Vec<u8>) -> io::Result<()> {
+    let mut record = record.clone();
+    // An earlier version passes the field on as if it were the record's.
+    record.other.remove("sum");
+    let mut fields = serde_json::to_vec(&record)?;
+    fields.pop();
+    lines.extend([&fields[..], SUM_FIELD, checksum(&fields).as_bytes(), b"\"}\n"].concat());
+    Ok(())
+}
+
+/// A line that is not what was written.
+struct Damaged;
+
+/// Returns `None` for a line that is empty or cut off.
+fn parse_line(line: &[u8]) -> Result<Option<AuditRecord>, Damaged> {
+    let (fields, end) = line.split_at(line.len().saturating_sub(SUM_FIELD.len() + SUM_DIGITS + 2));
+    let is_intact =
+        end.get(SUM_FIELD.len()..SUM_FIELD.len() + SUM_DIGITS) == Some(checksum(fields).as_bytes());
+    let parsed = match is_intact {
+        true => serde_json::from_slice(&[fields, &b"}"[..]].concat()),
+        false => serde_json::from_slice(line),
+    };
+    match parsed {
+        Ok(AuditRecord { other, .. }) if !is_intact && other.contains_key("sum") => Err(Damaged),
+        Ok(record) => Ok(Some(record)),
+        Err(error) if error.is_eof() => Ok(None),
+        Err(_) => Err(Damaged),
+    }
 }
 
 impl Files {
@@ -77,7 +124,7 @@ impl Files {
             let mut last = [b'\n'];
             file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
             lines.extend((last != *b"\n").then_some(b'\n'));
-            records.iter().try_for_each(|record| crate::lines::append(&mut lines, record))?;
+            records.iter().try_for_each(|record| encode(record, &mut lines))?;
             // One write, so that the lines of concurrent writers do not mix.
             file.write_all(&lines)?;
             file.sync_data()?;
@@ -102,6 +149,45 @@ impl Files {
         }
         [&directory, &self.data].into_iter().try_for_each(|it| File::open(it)?.sync_all())?;
         Ok(file)
+    }
+
+    /// Verifies the file of the first day from `from` on. Its damaged lines are erased, which makes
+    /// the members exchange that day's records again.
+    pub(crate) fn scrub(&self, from: Day) -> io::Result<Step> {
+        let sizes = self.sizes()?;
+        let mut days = sizes.range(from..).map(|(day, _)| *day);
+        let Some(path) = days.next().map(|day| self.path(day)) else { return Ok(Step::default()) };
+        let next = days.next().map(|offset| Cursor { offset, ..Cursor::default() });
+        let mut step = Step { next, ..Step::default() };
+        let lines = match fs::read(&path) {
+            Err(error) if damage::is_unreadable(&error) => {
+                damage::set_aside(&path)?;
+                let problem = format!("it is unreadable: {error}");
+                step.findings.push(Finding::new(&path, &problem, Repair::Done, REFETCHED));
+                return Ok(step);
+            }
+            lines => lines?,
+        };
+        let (mut at, mut damaged) = (0, Vec::new());
+        for line in lines.split(|byte| *byte == b'\n') {
+            damaged.extend(parse_line(line).is_err().then_some((at, line.len())));
+            at += line.len() as u64 + 1;
+        }
+        step.bytes = lines.len() as u64;
+        if !damaged.is_empty() {
+            damage::preserve_copy(&path, now_ms())?;
+            // In place, because commands may be appending.
+            let file = File::options().write(true).open(&path)?;
+            damaged
+                .iter()
+                .try_for_each(|(at, length)| file.write_all_at(&vec![b'\n'; *length], *at))?;
+            // The replicator rereads a file when its size changes.
+            File::options().append(true).open(&path)?.write_all(b"\n")?;
+            file.sync_data()?;
+            let problem = format!("lines that do not match their checksums: {}", damaged.len());
+            step.findings.push(Finding::new(&path, &problem, Repair::Done, REFETCHED));
+        }
+        Ok(step)
     }
 
     pub(super) fn remove(&self, day: Day) -> io::Result<()> {
@@ -140,5 +226,28 @@ impl Files {
         }
         plan.reverse();
         Ok(plan)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_flipped_bit_alters_a_record() {
+        let plain = br#"{"id":"01","at_ms":5,"node":"n","actor":"owner","source":"node","request_id":"r","action":"join","subject":"","outcome":"succeeded"}"#;
+        let record = parse(plain).next().expect("a line of an earlier version is read");
+        let mut line = Vec::new();
+        encode(&record, &mut line).unwrap();
+        assert_eq!(parse(&line).collect::<Vec<_>>(), std::slice::from_ref(&record));
+        for bit in 0..line.len() * 8 {
+            let mut damaged = line.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(parse(&damaged).all(|read| read == record), "bit {bit}");
+        }
+        assert!(
+            (0..line.len()).all(|cut| parse_line(&line[..cut]).is_ok()),
+            "a crash is no damage"
+        );
     }
 }

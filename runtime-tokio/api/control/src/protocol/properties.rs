@@ -174,6 +174,7 @@ impl Request {
                 let question = "Resume writing from the data on this disk? Anything missing from it will be lost.";
                 change().audited("trust disk", "").confirmed(Confirmation::Question(question))
             }
+            Request::Scrub { .. } => read().online().audited("scrub", ""),
             Request::Store { ask } => of_store(ask),
             Request::Token { ask } => of_token(ask),
             Request::Cluster { ask, .. } => ask.properties(),

@@ -30,6 +30,9 @@ pub struct StatusDoc {
     /// The backup schedule and the latest backup, if there is either.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<super::backup::BackupStatusDoc>,
+    /// The scrubber's progress and the damaged files, while the node is running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scrub: Option<super::scrub::ScrubStatusDoc>,
     /// Whether a restore of the whole node is unfinished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restoring: bool,
@@ -95,6 +98,7 @@ pub struct StatusDoc {
     pub watches: u64,
     pub log_records: u64,
     pub commits: u64,
+    /// The number of corrupt records that have not been fetched again.
     pub corrupted: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,

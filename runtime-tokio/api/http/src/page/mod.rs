@@ -8,6 +8,7 @@
 mod apps;
 mod html;
 mod nodes;
+mod scrub;
 mod sections;
 mod view;
 

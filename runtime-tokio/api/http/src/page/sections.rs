@@ -7,6 +7,7 @@ use quorate_runtime_tokio::node::read::{Item, Value, VersionChange};
 use super::apps;
 use super::html::{Html, grouped, short};
 use super::nodes::{nodes, recorder};
+use super::scrub::scrub;
 use super::view::{Conflict, KeyListing, View};
 use quorate_bulk::lines::size;
 use quorate_control::date::utc;
@@ -41,6 +42,7 @@ pub(super) fn all(view: &View) -> (String, String) {
     rollouts(&mut html, view);
     mirrors(&mut html, view);
     backups(&mut html, view);
+    scrub(&mut html, view);
     node_key(&mut html, view);
     audit(&mut html, view);
     recorder(&mut html, view);

@@ -66,6 +66,12 @@ pub(super) const ROUTES: &[Route] = &[
         )))],
     ),
     commands(
+        "/v1/scrub",
+        &[change("POST", "scrub", "Verify and repair all of the node's files now", |_| {
+            Ok(Request::Scrub { since_ms: None })
+        })],
+    ),
+    commands(
         "/v1/debug/capsule",
         &[giving(
             Replies::Bytes,

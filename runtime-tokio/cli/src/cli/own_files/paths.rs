@@ -10,7 +10,7 @@ const MAX_LINKS: usize = 40;
 /// A directory that contains one of these files is a data directory.
 const MARKERS: [&str; 2] = ["identity.key", "log.redb"];
 /// The files and folders that Quorate keeps in a data directory. Users may keep others there.
-const NAMES: [&str; 27] = [
+const NAMES: [&str; 32] = [
     "address",
     "apps",
     "audit",
@@ -18,6 +18,7 @@ const NAMES: [&str; 27] = [
     "closed",
     "content",
     "control.sock",
+    "damaged",
     "enrolling",
     "etcd-revision",
     "etcd-revision.new",
@@ -37,6 +38,10 @@ const NAMES: [&str; 27] = [
     "restored",
     "restoring.json",
     "rollout",
+    "scrub.json",
+    "sources",
+    "sources.new",
+    "spare",
     "stores",
 ];
 /// The prefixes of the record log's files and of quarantined journals.

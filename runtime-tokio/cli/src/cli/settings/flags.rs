@@ -58,6 +58,13 @@ pub(in crate::cli) struct Up {
     /// The retention of the audit log [default: 90d]
     #[arg(long, value_name = "TIME")]
     pub(in crate::cli) audit_keep: Option<String>,
+    /// Verify this node's files in the background at up to this many bytes per second, or `off`
+    /// [default: 4MB]
+    #[arg(long, value_name = "SIZE")]
+    pub(in crate::cli) scrub_rate: Option<String>,
+    /// The time between the starts of two background passes [default: 1d]
+    #[arg(long, value_name = "TIME")]
+    pub(in crate::cli) scrub_every: Option<String>,
     /// Prefetch blobs (large values) from other nodes up to this total size per store, such as
     /// 500MB [default: 10GiB]
     #[arg(long, value_name = "SIZE")]

@@ -1,0 +1,79 @@
+//! Everything that a pass reads, as one ordered list of units.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Bound;
+
+use quorate_runtime_tokio::disk::damage::{Finding, Repair};
+use quorate_runtime_tokio::scrub::{Cursor, NodeFiles, Step};
+
+use crate::address;
+use crate::audit::files::Files;
+use crate::hosted::{Hosted, blocking};
+use crate::scrub_state::Place;
+
+const ADDRESS: &str = "address";
+const AUDIT: &str = "audit";
+
+pub(super) struct Units {
+    hosted: Hosted,
+    files: NodeFiles,
+    /// The units as of the start of the pass, or of this process.
+    names: BTreeSet<String>,
+}
+
+impl Units {
+    pub(super) fn of(hosted: &Hosted) -> Units {
+        let (stores, mirror) = (hosted.stores.clone(), hosted.mirror.clone());
+        let mut files = NodeFiles::new(&hosted.data, hosted.node.clone(), stores, mirror);
+        hosted.rollout.iter().for_each(|rollout| files.include(rollout));
+        Units { hosted: hosted.clone(), files, names: BTreeSet::new() }
+    }
+
+    /// Returns the start of the unit after `unit`, or of the first one.
+    pub(super) async fn after(&mut self, unit: Option<&str>) -> Option<Place> {
+        if unit.is_none() || self.names.is_empty() {
+            let own = [ADDRESS, AUDIT].map(String::from);
+            self.names = self.files.units().await.into_iter().chain(own).collect();
+        }
+        let from = unit.map_or(Bound::Unbounded, Bound::Excluded);
+        let unit = self.names.range::<str, _>((from, Bound::Unbounded)).next()?.clone();
+        Some(Place { unit, cursor: Cursor::default() })
+    }
+
+    /// Returns the places at which reads have met damage since the last call.
+    pub(super) fn suspects(&self) -> Vec<Place> {
+        self.files.suspects().into_iter().map(|(unit, cursor)| Place { unit, cursor }).collect()
+    }
+
+    /// Verifies about `budget` bytes from `place` on, and repairs what it can.
+    pub(super) async fn step(&mut self, place: &Place, budget: u64) -> io::Result<Step> {
+        let Place { unit, cursor } = place;
+        let data = self.hosted.data.clone();
+        match unit.as_str() {
+            ADDRESS => {
+                let now = self.hosted.node.address().map(str::to_owned);
+                blocking(move || {
+                    let mut step = Step::default();
+                    if address::read(&data) != now {
+                        let (file, problem) = (data.join(ADDRESS), "it is not this node's address");
+                        address::write(&data, now.as_deref())?;
+                        step.findings.push(Finding::new(
+                            &file,
+                            problem,
+                            Repair::Done,
+                            "written again",
+                        ));
+                    }
+                    Ok(step)
+                })
+                .await
+            }
+            AUDIT => {
+                let day = cursor.offset;
+                blocking(move || Files::of(&data).scrub(day)).await
+            }
+            _ => self.files.step(unit, cursor, budget).await,
+        }
+    }
+}

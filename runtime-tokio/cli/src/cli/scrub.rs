@@ -1,0 +1,72 @@
+//! `quorate scrub`: has the running node verify and repair all of its files now.
+
+use std::io::{self, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_control::protocol::scrub::{DamageState, ScrubReportDoc};
+use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::session::{Session, ended};
+use tokio::time::{Instant, sleep};
+
+use super::output::{Output, Show};
+use super::text::size;
+
+/// How long a node may take to restart for a repair.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between attempts to reach it meanwhile.
+const RESTART_POLL: Duration = Duration::from_millis(300);
+
+/// Prints the report of a pass. Fails if a file is still damaged.
+pub(super) async fn run(data: &Path, output: &mut Output) -> Result<(), Failure> {
+    let mut report = request_pass(data, None).await?;
+    let (since_ms, deadline) = (report.pass.started_ms, Instant::now() + RESTART_TIMEOUT);
+    while report.restarting && Instant::now() < deadline {
+        sleep(RESTART_POLL).await;
+        match request_pass(data, Some(since_ms)).await {
+            Ok(next) => report = next,
+            Err(failure) if failure.code == Code::Unreachable || failure.unanswered => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    let left = report.damage.iter().filter(|it| it.state != DamageState::Repaired).count();
+    let skipped = report.pass.skipped;
+    output.reply(&Reply::Scrub(Box::new(report)))?;
+    output.end()?;
+    match (left, skipped) {
+        (0, 0) => Ok(()),
+        (0, _) => {
+            Err(Failure::new(Code::Failed, "some files could not be read: see the node's log"))
+        }
+        _ => {
+            let message = format!("files that are still damaged: {left}; the node keeps trying");
+            Err(Failure::new(Code::Storage, message))
+        }
+    }
+}
+
+async fn request_pass(data: &Path, since_ms: Option<u64>) -> Result<ScrubReportDoc, Failure> {
+    let mut session = Session::open_soon(data, true).await?;
+    session.ask(Request::Scrub { since_ms }).await?;
+    let mut report = None;
+    while let Some(reply) = session.next().await? {
+        if let Reply::Scrub(received) = reply {
+            report = Some(*received);
+        }
+    }
+    report.ok_or_else(ended)
+}
+
+impl Show for ScrubReportDoc {
+    fn show(&self, output: &mut Output) -> io::Result<()> {
+        for damage in &self.damage {
+            writeln!(output, "{:<11}{}", damage.state.as_str(), damage.describe())?;
+        }
+        let result = match self.damage.len() {
+            0 => "no damage".to_owned(),
+            1 => "1 damaged file".to_owned(),
+            count => format!("{count} damaged files"),
+        };
+        writeln!(output, "verified {}: {result}", size(self.pass.bytes))
+    }
+}
