@@ -50,6 +50,22 @@ groups:
           summary: "{{ $labels.instance }}: the check `{{ $labels.reason }}` warns"
           description: "The node still works. `quorate doctor` on that machine says what is at risk."
 
+      - alert: QuorateDamageFound
+        expr: increase(quorate_damage_found_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged files"
+          description: "`quorate doctor` on that machine shows whether they are repaired. If it happens again, replace the disk."
+
+      - alert: QuorateScrubOverdue
+        expr: >-
+          time() - (quorate_scrub_last_success_time_seconds > 0) > 7 * quorate_scrub_interval_seconds
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has completed no scrub for seven intervals of its schedule"
+          description: "Raise `scrub_rate` or `scrub_every`, or run `quorate scrub`."
+
       - alert: QuoratePeerAway
         expr: count by (peer) (quorate_peer_connected == 0) > 1
         for: 10m
