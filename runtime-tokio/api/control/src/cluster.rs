@@ -25,6 +25,7 @@ use super::refusals::{failure, recovery_warning};
 use super::token::is_reserved;
 
 pub(crate) mod capacity;
+pub(crate) mod condition;
 pub(crate) mod external;
 mod leadership;
 mod nested;
@@ -251,6 +252,9 @@ async fn status(hosted: &Hosted) -> Result<ClusterDoc, ClusterError> {
         cluster.foreign_peers().await?.iter().map(|peer| peer.node.to_string()).collect();
     doc.split = split::describe(hosted).await;
     doc.usage = cluster.usage().await?.map(Into::into);
+    if status.cluster.is_some() && !cluster.is_external() {
+        condition::annotate(&mut doc, &cluster.condition().await?);
+    }
     doc.etcd = hosted.etcd.report();
     doc.external = cluster.external().map(external::describe);
     Ok(doc)

@@ -72,6 +72,7 @@ pub(super) async fn examine(
     if hosted.running && status.in_cluster {
         if !hosted.node.cluster().is_external() {
             checks.extend(crate::cluster::examine(hosted).await);
+            checks.extend(crate::cluster::condition::examine(hosted).await);
             checks.push(crate::cluster::split::examine(hosted).await);
         }
         checks.extend(crate::cluster::capacity::examine(hosted).await);
@@ -153,7 +154,9 @@ async fn node_checks(
         });
     }
     checks.extend(key_problem(hosted).map(|finding| CheckDoc::fail("key", finding)));
-    let (ok, finding) = journal(hosted, status);
+    let condition = hosted.node.cluster().condition().await;
+    let returns = condition.is_ok_and(|condition| condition.returns_unattended);
+    let (ok, finding) = journal(hosted, status, returns);
     checks.push(check("journal", ok, finding));
     if let Some(external) = hosted.node.cluster().external() {
         checks.push(crate::cluster::external::check(external));
@@ -368,7 +371,7 @@ fn directory(status: &Status) -> (bool, String) {
 
 /// Checks that the journal is current, so that the node can safely vote. The finding gives the
 /// remedy if it is not.
-fn journal(hosted: &Hosted, status: &Status) -> (bool, String) {
+fn journal(hosted: &Hosted, status: &Status, returns: bool) -> (bool, String) {
     let next = match status.stands_aside {
         None => return (true, "this node's consensus state is intact".into()),
         Some(_) if hosted.node.cluster().is_external() => {
@@ -389,8 +392,10 @@ fn journal(hosted: &Hosted, status: &Status) -> (bool, String) {
     };
     let me = hosted.node.id();
     let id = me.short();
+    let unattended = "that ends once a leader and all other voters have answered. If they do not: ";
+    let unattended = if returns { unattended } else { "" };
     let finding = format!(
-        "may be an old copy, so this node does not participate in its cluster; {next} (on another \
+        "may be an old copy, so this node does not participate in its cluster; {unattended}{next} (on another \
          member: quorate cluster remove {id}, then quorate cluster add {id}). If no newer data \
          exists, run on this node: quorate doctor --trust-disk"
     );

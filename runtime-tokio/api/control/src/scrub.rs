@@ -3,6 +3,7 @@
 //! when it reads.
 
 mod health;
+mod journal;
 mod task;
 mod units;
 

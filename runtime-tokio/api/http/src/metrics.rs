@@ -3,6 +3,7 @@
 //! applications, databases, reasons, and traffic classes and directions, never keys or tokens.
 
 mod apps;
+mod condition;
 mod mirrors;
 mod mounts;
 mod node_keys;
@@ -72,6 +73,7 @@ pub(super) async fn metrics(
         of_cluster(&mut out, &cluster);
         feature_level(&mut out, &state, cluster.cluster.is_some()).await;
     }
+    condition::export(&mut out, &state).await;
     proofs::export(&mut out, &state).await;
     registry::export(&mut out, &state).await;
     node_keys::export(&mut out, &state).await;

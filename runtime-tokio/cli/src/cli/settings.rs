@@ -35,6 +35,7 @@ mod joining;
 pub(super) mod mirror;
 mod registry;
 mod scrub;
+mod timing;
 
 /// The name of the settings file in the data directory.
 const FILE: &str = "quorate.toml";
@@ -269,6 +270,7 @@ pub(super) struct Settings {
     pub(super) backup: Option<Schedule>,
     /// The pace of background scrubbing, unless it is off.
     pub(super) scrub: Option<quorate_core::content::scrub::Pace>,
+    pub(super) timing: quorate_runtime_tokio::node::cluster::TimingBounds,
     pub(super) join: JoinConfig,
     /// The quotas and lease terms, if this node is a mirror.
     pub(super) mirror: Option<Terms>,
@@ -318,6 +320,8 @@ struct File {
     backup_passphrase_file: Option<Spanned<toml::Value>>,
     scrub_rate: Option<Spanned<toml::Value>>,
     scrub_every: Option<Spanned<toml::Value>>,
+    min_election_timeout: Option<Spanned<toml::Value>>,
+    max_election_timeout: Option<Spanned<toml::Value>>,
     join: Option<Spanned<toml::Value>>,
     bootstrap: Option<Spanned<toml::Value>>,
     secret_file: Option<Spanned<toml::Value>>,
@@ -416,6 +420,7 @@ impl Settings {
             provider_ttl: provider_ttl(&mut found, up, &whole)?,
             registry: registry::external(&mut found, up, &whole, &discovery)?,
             scrub: scrub::pace(&mut found, up, &whole)?,
+            timing: timing::bounds(&mut found, up, &whole)?,
             listen,
             advertise,
             peers,

@@ -226,6 +226,8 @@ impl StartConfig<'_> {
             Some(registry) => Some(super::etcd::connect(&node, data, registry).await?),
             None => None,
         };
+        let bounded = node.cluster().set_timing_bounds(set.timing).await;
+        bounded.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
         if let Some(ttl) = set.provider_ttl {
             node.set_provider_ttl(ttl).await.map_err(node_failure)?;
         }

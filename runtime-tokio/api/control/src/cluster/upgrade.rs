@@ -70,11 +70,8 @@ fn check(levels: &Levels, halted: Option<Halt>) -> CheckDoc {
     };
     let (locked_out, outdated) = (below(*cluster), below(*supported));
     if let Some(reason) = halted {
-        let remedy = if reason == Halt::SnapshotFiles {
-            ""
-        } else {
-            ". Install a newer version and restart it"
-        };
+        let remedy =
+            if reason.is_damage() { "" } else { ". Install a newer version and restart it" };
         let finding = format!("this node has halted: {reason}{remedy}");
         CheckDoc::fail(CHECK, finding)
     } else if !locked_out.is_empty() {

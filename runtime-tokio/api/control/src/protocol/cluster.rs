@@ -17,7 +17,7 @@ use super::tagged::tagged;
 
 mod status;
 
-pub use status::{ClusterDoc, LocalStateDoc, SeatDoc, SeatedDoc};
+pub use status::{ClusterDoc, LocalStateDoc, SeatDoc, SeatedDoc, TimingDoc};
 
 /// A request about the cluster or its registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -114,6 +114,8 @@ impl Task {
             let place = Place { unit: self.name(&finding.file), cursor: Cursor::default() };
             self.record(&finding, &place).await;
         }
+        let (findings, place) = self.units.news().await;
+        self.record_all(&findings, false, &place).await;
         for place in self.units.suspects() {
             let is_same =
                 |open: &Place| (&open.unit, &open.cursor.item) == (&place.unit, &place.cursor.item);

@@ -7,6 +7,7 @@ use std::ops::Bound;
 use quorate_runtime_tokio::disk::damage::{Finding, Repair};
 use quorate_runtime_tokio::scrub::{Cursor, NodeFiles, Step};
 
+use super::journal;
 use crate::address;
 use crate::audit::files::Files;
 use crate::hosted::{Hosted, blocking};
@@ -14,10 +15,14 @@ use crate::scrub_state::Place;
 
 const ADDRESS: &str = "address";
 const AUDIT: &str = "audit";
+const JOURNAL: &str = "journal";
+/// No part of a pass: its step lists the damage that other parts of the node are repairing.
+const REPAIRS: &str = "repairs";
 
 pub(super) struct Units {
     hosted: Hosted,
     files: NodeFiles,
+    journal: journal::Watcher,
     /// The units as of the start of the pass, or of this process.
     names: BTreeSet<String>,
 }
@@ -27,13 +32,18 @@ impl Units {
         let (stores, mirror) = (hosted.stores.clone(), hosted.mirror.clone());
         let mut files = NodeFiles::new(&hosted.data, hosted.node.clone(), stores, mirror);
         hosted.rollout.iter().for_each(|rollout| files.include(rollout));
-        Units { hosted: hosted.clone(), files, names: BTreeSet::new() }
+        Units {
+            hosted: hosted.clone(),
+            files,
+            journal: journal::Watcher::default(),
+            names: BTreeSet::new(),
+        }
     }
 
     /// Returns the start of the unit after `unit`, or of the first one.
     pub(super) async fn after(&mut self, unit: Option<&str>) -> Option<Place> {
         if unit.is_none() || self.names.is_empty() {
-            let own = [ADDRESS, AUDIT].map(String::from);
+            let own = [ADDRESS, AUDIT, JOURNAL].map(String::from);
             self.names = self.files.units().await.into_iter().chain(own).collect();
         }
         let from = unit.map_or(Bound::Unbounded, Bound::Excluded);
@@ -44,6 +54,13 @@ impl Units {
     /// Returns the places at which reads have met damage since the last call.
     pub(super) fn suspects(&self) -> Vec<Place> {
         self.files.suspects().into_iter().map(|(unit, cursor)| Place { unit, cursor }).collect()
+    }
+
+    /// Returns the damage that other parts of the node have found by themselves, and where to follow
+    /// its repair.
+    pub(super) async fn news(&mut self) -> (Vec<Finding>, Place) {
+        let findings = Vec::from_iter(self.journal.look(&self.hosted).await);
+        (findings, Place { unit: REPAIRS.to_owned(), cursor: Cursor::default() })
     }
 
     /// Verifies about `budget` bytes from `place` on, and repairs what it can.
@@ -72,6 +89,11 @@ impl Units {
             AUDIT => {
                 let day = cursor.offset;
                 blocking(move || Files::of(&data).scrub(day)).await
+            }
+            JOURNAL => journal::step(&self.hosted, cursor, budget).await,
+            REPAIRS => {
+                let findings = Vec::from_iter(journal::unrepaired(&self.hosted).await);
+                Ok(Step { findings, ..Step::default() })
             }
             _ => self.files.step(unit, cursor, budget).await,
         }

@@ -65,6 +65,13 @@ pub(in crate::cli) struct Up {
     /// The time between the starts of two background passes [default: 1d]
     #[arg(long, value_name = "TIME")]
     pub(in crate::cli) scrub_every: Option<String>,
+    /// The shortest election timeout; it follows the network between this and the longest
+    /// [default: 240ms]
+    #[arg(long, value_name = "TIME")]
+    pub(in crate::cli) min_election_timeout: Option<String>,
+    /// The longest election timeout [default: 3s]
+    #[arg(long, value_name = "TIME")]
+    pub(in crate::cli) max_election_timeout: Option<String>,
     /// Prefetch blobs (large values) from other nodes up to this total size per store, such as
     /// 500MB [default: 10GiB]
     #[arg(long, value_name = "SIZE")]

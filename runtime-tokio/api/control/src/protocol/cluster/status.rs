@@ -74,6 +74,11 @@ pub struct ClusterDoc {
     /// The reason why this node has halted, if it cannot apply the consensus log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halted: Option<String>,
+    /// Why this node's vote does not fully count: `lost_records` or `torn_tail`. That ends by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repair: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timing: Option<TimingDoc>,
     /// What `cluster recover` would retain on this node. Present only while there is no leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local: Option<LocalStateDoc>,
@@ -92,6 +97,16 @@ pub struct ClusterDoc {
     /// The etcd cluster that keeps the registry, if it is not Quorate's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalDoc>,
+}
+
+/// A member's timing, which follows the network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct TimingDoc {
+    pub election_timeout_us: u64,
+    pub heartbeat_us: u64,
+    /// The longest round trip between the leader and a voter.
+    pub round_trip_us: Option<u64>,
 }
 
 /// A node's registry with its whole log applied, committed or not.
@@ -121,6 +136,10 @@ pub struct SeatedDoc {
     /// Whether the member is a voter that was removed from the mesh.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub cut_off: bool,
+    /// Why the member cannot help to commit: `silent`, `needs_snapshot` or `repairing`. Known only
+    /// to the leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stranded: Option<String>,
     /// The highest log index replicated to the member. Known only to the leader.
     pub matched: Option<u64>,
     /// The highest feature level that the member supports, capped at this node's own. `None` if the
@@ -157,6 +176,7 @@ impl ClusterDoc {
             aspires: member.aspires,
             reachable: member.reachable,
             cut_off: cut_off.contains(&member.node),
+            stranded: None,
             matched: member.matched,
             supported_level: levels
                 .members
@@ -187,6 +207,8 @@ impl ClusterDoc {
             feature_level: levels.cluster,
             supported_level: levels.supported,
             halted: halted.map(|reason| reason.to_string()),
+            repair: None,
+            timing: None,
             local: None,
             foreign_peers: Vec::new(),
             split: None,

@@ -1,0 +1,69 @@
+//! A member's repairs and timing, in `cluster status` and `quorate doctor`.
+
+use quorate_app_host::registry::Registry;
+use quorate_runtime_tokio::node::cluster::{Condition, Repair};
+use quorate_units::format_millis_exact;
+
+use crate::hosted::Hosted;
+use crate::protocol::CheckDoc;
+use crate::protocol::cluster::{ClusterDoc, TimingDoc};
+
+/// The longest random delay that a voter adds to its election timeout, in microseconds.
+const STAGGER_US: u64 = 120_000;
+/// The round trips of an election, and of the renewal that follows it.
+const ROUND_TRIPS: u64 = 4;
+
+/// Adds the repairs and the timing to a status.
+pub(super) fn annotate(doc: &mut ClusterDoc, condition: &Condition) {
+    let Condition { election_timeout_us, heartbeat_us, round_trip_us, .. } = *condition;
+    doc.timing = Some(TimingDoc { election_timeout_us, heartbeat_us, round_trip_us });
+    doc.repair = condition.repair.map(|repair| repair.as_str().to_owned());
+    for (node, why) in &condition.stranded {
+        let member = doc.members.iter_mut().find(|member| member.node == node.to_string());
+        member.into_iter().for_each(|member| member.stranded = Some(why.as_str().to_owned()));
+    }
+}
+
+/// Checks that every member can vote, and that the applications' leases outlast an election.
+pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
+    let Ok(condition) = hosted.node.cluster().condition().await else { return Vec::new() };
+    repairs(&condition).into_iter().chain([timing(hosted, &condition).await]).collect()
+}
+
+fn repairs(condition: &Condition) -> Option<CheckDoc> {
+    let mut findings: Vec<String> = condition.repair.iter().map(ToString::to_string).collect();
+    if condition.repair == Some(Repair::LostRecords) {
+        findings.push("if no voter has them, restore a backup, or accept the loss with `quorate doctor --trust-disk`".into());
+    }
+    if condition.is_snapshot_damaged {
+        findings.push("a snapshot file is damaged, and is being written again".into());
+    }
+    findings.extend(condition.stranded.iter().map(|(node, why)| format!("{} {why}", node.short())));
+    (!findings.is_empty()).then(|| CheckDoc::warn("members", findings.join("; ")))
+}
+
+async fn timing(hosted: &Hosted, condition: &Condition) -> CheckDoc {
+    let Condition { election_timeout_us, heartbeat_us, round_trip_us, .. } = *condition;
+    let measured = format!(
+        "the election timeout is {}, at a round trip of {}",
+        format_millis_exact(election_timeout_us.div_ceil(1_000)),
+        round_trip_us.map_or("unknown length".into(), |us| format_millis_exact(us.div_ceil(1_000)))
+    );
+    let outage_us =
+        election_timeout_us + heartbeat_us + STAGGER_US + ROUND_TRIPS * round_trip_us.unwrap_or(0);
+    // A holder renews after a third of its lease, and stops before the end: half is left to wait.
+    let least_ms = (2 * outage_us).div_ceil(100_000) * 100;
+    let view = Registry::new(hosted.node.cluster()).heard().await.ok();
+    let apps = view.iter().flat_map(|view| view.apps());
+    let short = apps.filter(|(_, app)| app.runs() && app.definition.ttl.0 < least_ms);
+    let short: Vec<String> = short.map(|(name, _)| name.to_string()).collect();
+    if short.is_empty() {
+        return CheckDoc::pass("timing", measured);
+    }
+    let finding = format!(
+        "{measured}, so an election can outlast the `ttl` of {}: raise it to at least {}",
+        short.join(", "),
+        format_millis_exact(least_ms)
+    );
+    CheckDoc::warn("timing", finding)
+}
