@@ -47,7 +47,9 @@ pub use compact::{CompactError, Succession};
 pub(crate) use file::pass_on_locks;
 use file::{FsyncRecovery, MAGIC, format_or, note_failure};
 use probe::Signals;
-pub(crate) use probe::{Probe, Rewrite, Verified, verify_closed};
+#[doc(hidden)]
+pub use probe::{Probe, Verified};
+pub(crate) use probe::{Rewrite, verify_closed};
 pub(crate) use salvage::{Replacement, preserve, salvage};
 pub use wal::WalDisk;
 use wal::{Recent, WAL_BYTES, Wal, WalFile, WalPosition, lock};

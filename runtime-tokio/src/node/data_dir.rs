@@ -85,6 +85,8 @@ pub(crate) mod sources;
 /// Name of the file that contains the node's secret keys.
 pub const IDENTITY_FILE: &str = crate::keys::file::NAME;
 pub(crate) const INSTANCE_FILE: &str = "instance";
+/// A second `instance` file, which tells damage to the first from a copy of the directory.
+const SPARE_INSTANCE_FILE: &str = "spare/instance";
 /// Prefix of the file system ID in a fingerprint.
 const DISK: &str = " disk ";
 /// Separates the two fingerprints in a line of `instance`.
@@ -236,7 +238,7 @@ impl DataDir {
         };
         let storage = storage.signed_by(keys);
         let instance = if had_log {
-            instance(path)?
+            repair_instance(path)?
         } else {
             restrict(&path.join(FILE_NAME), 0o600)?;
             Instance::Other
@@ -436,8 +438,7 @@ fn write_instance_for(
     logs: &[&Metadata],
 ) -> Result<(), DataDirError> {
     let disk = files::disk_id(path).map_err(|error| io_at(path, error))?;
-    damage::clear_obstacle(&path.join(INSTANCE_FILE)).map_err(|error| io_at(path, error))?;
-    replace_with(&path.join(INSTANCE_FILE), |file| {
+    let contents = |file: &File| -> io::Result<Vec<u8>> {
         let itself = file.metadata()?;
         let line = |log, disk| format!("{distrusted}{}\n", instance_line(disk, log, &itself));
         // Write each fingerprint in both formats. Older versions understand only the first.
@@ -445,7 +446,30 @@ fn write_instance_for(
         let mut lines: Vec<String> = lines.collect();
         lines.dedup();
         Ok(lines.concat().into_bytes())
-    })
+    };
+    // Only the directory of a node that has run has spares.
+    let files = [INSTANCE_FILE, SPARE_INSTANCE_FILE].map(|name| path.join(name));
+    for file in files.iter().filter(|file| file.parent().is_some_and(Path::is_dir)) {
+        damage::clear_obstacle(file).map_err(|error| io_at(file, error))?;
+        replace_with(file, contents)?;
+    }
+    Ok(())
+}
+
+/// Like [`instance`], but first replaces a damaged file if its spare shows that the directory is no
+/// copy. A missing one is the operator's sign of a rollback.
+fn repair_instance(path: &Path) -> Result<Instance, DataDirError> {
+    let (file, found) = (path.join(INSTANCE_FILE), instance(path)?);
+    let may_be_damaged = found == Instance::Other && file.symlink_metadata().is_ok();
+    // A backup without the spare could have been written over the files. Only `sources` would then
+    // show that the log is old.
+    let may_be_damaged = may_be_damaged && Sources::read(path).is_some();
+    if !may_be_damaged || instance_in(path, SPARE_INSTANCE_FILE)? == Instance::Other {
+        return Ok(found);
+    }
+    distrust_log(path)?;
+    Finding::new(&file, "it differs from its spare copy", Repair::Done, "written again").report();
+    Ok(Instance::Distrusted)
 }
 
 /// Calls `rename` to replace the log with the file `new`, and transfers the log's trust state to
@@ -528,7 +552,11 @@ enum Instance {
 }
 
 fn instance(path: &Path) -> Result<Instance, DataDirError> {
-    let file = path.join(INSTANCE_FILE);
+    instance_in(path, INSTANCE_FILE)
+}
+
+fn instance_in(path: &Path, name: &str) -> Result<Instance, DataDirError> {
+    let file = path.join(name);
     let contents = match fs::read_to_string(&file) {
         Ok(contents) => contents,
         Err(error) => match error.kind() {

@@ -77,6 +77,9 @@ def run_case(site: Site, case: Case, dice: random.Random) -> str:
         DAMAGES[case.damage](node.data / name, older.get(name, b""), dice)
     if case.state != "running":
         node.start()
+    if (case.kind, case.damage) == ("instance", "deleted") and case.state != "running":
+        # That is how an operator declares a rollback, after which an action could run twice.
+        site.do(node, "rollout", "resume")
     site.do(node, "scrub")
     if name:
         site.switch_over(node)

@@ -44,11 +44,14 @@ pub(super) struct Signals {
 
 /// The result of verifying a part of a log.
 #[derive(Debug, Default)]
-pub(crate) struct Verified {
-    pub(crate) bytes: u64,
+#[non_exhaustive]
+pub struct Verified {
+    /// The number of bytes that were read.
+    pub bytes: u64,
     /// The position at which to continue, or `None` at the end.
-    pub(crate) next: Option<u64>,
-    pub(crate) problem: Option<String>,
+    pub next: Option<u64>,
+    /// The first damage that was found.
+    pub problem: Option<String>,
 }
 
 impl Verified {
@@ -59,7 +62,7 @@ impl Verified {
 
 /// Access to the files of an open log. It does not keep the log open.
 #[derive(Clone, Debug)]
-pub(crate) struct Probe {
+pub struct Probe {
     database: Weak<RwLock<Arc<Database>>>,
     turn: Arc<Mutex<CommitState>>,
     signals: Arc<Signals>,
@@ -68,7 +71,9 @@ pub(crate) struct Probe {
 
 impl Storage {
     /// Returns a probe, if the log is in a directory.
-    pub(crate) fn probe(&self) -> Option<Probe> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn probe(&self) -> Option<Probe> {
         Some(Probe {
             database: Arc::downgrade(&self.database),
             turn: Arc::clone(&self.turn),
@@ -100,7 +105,7 @@ impl Probe {
 
     /// Verifies about `budget` bytes of the log on the disk, from the position `first` on. A log that
     /// has been closed or has failed counts as verified.
-    pub(crate) fn verify(&self, first: u64, budget: u64) -> Result<Verified, StorageError> {
+    pub fn verify(&self, first: u64, budget: u64) -> Result<Verified, StorageError> {
         self.verify_from(first, budget, true)
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_core::content::scrub::{MAX_STEP_BYTES, Pace, retry_ms};
 use quorate_runtime_tokio::disk::damage::{Finding, take_reports};
+use quorate_runtime_tokio::node::data_dir::outdate_copies;
 use quorate_runtime_tokio::scrub::{Cursor, guard_key, guard_state_files};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{info, warn};
@@ -81,6 +82,8 @@ pub async fn serve(hosted: Hosted) -> String {
 pub fn prepare(data: &Path) {
     guard_key(data);
     guard_state_files(data);
+    // This also writes the spare of `instance`, now that there is a directory for it.
+    outdate_copies(data);
 }
 
 impl Task {
