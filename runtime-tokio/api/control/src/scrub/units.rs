@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Bound;
 
+use quorate_app_host::{Apps, Damage};
 use quorate_runtime_tokio::disk::damage::{Finding, Repair};
 use quorate_runtime_tokio::scrub::{Cursor, NodeFiles, Step};
 
@@ -14,6 +15,7 @@ use crate::hosted::{Hosted, blocking};
 use crate::scrub_state::Place;
 
 const ADDRESS: &str = "address";
+const APPS: &str = "apps";
 const AUDIT: &str = "audit";
 const JOURNAL: &str = "journal";
 /// No part of a pass: its step lists the damage that other parts of the node are repairing.
@@ -23,6 +25,8 @@ pub(super) struct Units {
     hosted: Hosted,
     files: NodeFiles,
     journal: journal::Watcher,
+    /// The id of the last damage that was taken over from the applications.
+    app_damage_id: u64,
     /// The units as of the start of the pass, or of this process.
     names: BTreeSet<String>,
 }
@@ -36,6 +40,7 @@ impl Units {
             hosted: hosted.clone(),
             files,
             journal: journal::Watcher::default(),
+            app_damage_id: 0,
             names: BTreeSet::new(),
         }
     }
@@ -43,7 +48,7 @@ impl Units {
     /// Returns the start of the unit after `unit`, or of the first one.
     pub(super) async fn after(&mut self, unit: Option<&str>) -> Option<Place> {
         if unit.is_none() || self.names.is_empty() {
-            let own = [ADDRESS, AUDIT, JOURNAL].map(String::from);
+            let own = [ADDRESS, APPS, AUDIT, JOURNAL].map(String::from);
             self.names = self.files.units().await.into_iter().chain(own).collect();
         }
         let from = unit.map_or(Bound::Unbounded, Bound::Excluded);
@@ -59,7 +64,13 @@ impl Units {
     /// Returns the damage that other parts of the node have found by themselves, and where to follow
     /// its repair.
     pub(super) async fn news(&mut self) -> (Vec<Finding>, Place) {
-        let findings = Vec::from_iter(self.journal.look(&self.hosted).await);
+        let mut findings = Vec::from_iter(self.journal.look(&self.hosted).await);
+        for damage in self.app_damage() {
+            if damage.id > self.app_damage_id {
+                self.app_damage_id = damage.id;
+                findings.push(app_finding(&damage));
+            }
+        }
         (findings, Place { unit: REPAIRS.to_owned(), cursor: Cursor::default() })
     }
 
@@ -86,16 +97,34 @@ impl Units {
                 })
                 .await
             }
+            APPS => {
+                let Some(apps) = &self.hosted.apps else { return Ok(Step::default()) };
+                // What it finds arrives as news.
+                let scrubbed = apps.scrub((cursor.item.clone(), cursor.offset)).await;
+                let next = scrubbed.next.map(|(item, offset)| Cursor { item, offset });
+                Ok(Step { bytes: scrubbed.bytes, next, ..Step::default() })
+            }
             AUDIT => {
                 let day = cursor.offset;
                 blocking(move || Files::of(&data).scrub(day)).await
             }
             JOURNAL => journal::step(&self.hosted, cursor, budget).await,
             REPAIRS => {
-                let findings = Vec::from_iter(journal::unrepaired(&self.hosted).await);
+                let mut findings = Vec::from_iter(journal::unrepaired(&self.hosted).await);
+                let damage = self.app_damage();
+                findings.extend(damage.iter().filter(|it| !it.is_repaired).map(app_finding));
                 Ok(Step { findings, ..Step::default() })
             }
             _ => self.files.step(unit, cursor, budget).await,
         }
     }
+
+    fn app_damage(&self) -> Vec<Damage> {
+        self.hosted.apps.as_ref().map(Apps::damage).unwrap_or_default()
+    }
+}
+
+fn app_finding(damage: &Damage) -> Finding {
+    let repair = if damage.is_repaired { Repair::Done } else { Repair::Pending };
+    Finding::new(&damage.file, &damage.what, repair, "rebuilt from an intact copy")
 }
