@@ -180,6 +180,12 @@ impl Capture {
         Pages { size: self.files.page_size, sums: self.sums.all().to_vec() }
     }
 
+    /// Returns the page size, in bytes.
+    #[must_use]
+    pub fn page_size(&self) -> u32 {
+        self.files.page_size
+    }
+
     /// Returns the database's position as of the last poll.
     #[must_use]
     pub fn position(&self) -> Position {

@@ -72,6 +72,6 @@ pub use gathered::Gathered;
 pub use history::Past;
 pub use integrity::find_corruption;
 pub use origin::{checksum_after, goes_on_from};
-pub use pace::PacedFile;
+pub use pace::{PacedFile, evict_part};
 pub use prepare::create_empty;
 pub use replica::{Pages, Replica};

@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::path::Path;
 
 /// Maximum number of bytes that are written between two fsyncs.
 const MAX_UNSYNCED_BYTES: usize = 8 << 20;
@@ -64,4 +65,18 @@ pub(crate) fn copy(from: &File, to: File) -> io::Result<File> {
     let mut to = PacedFile::new(to);
     io::copy(&mut io::BufReader::with_capacity(1 << 18, from), &mut to)?;
     to.finish()
+}
+
+/// Asks the kernel to drop the part of a file that one step of a verification reads, from `offset`
+/// on. If it does not, the cached bytes are verified.
+pub fn evict_part(path: &Path, offset: u64) {
+    #[cfg(target_os = "linux")]
+    if let (Ok(file), Ok(offset)) = (File::open(path), offset.try_into()) {
+        use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+
+        let length = crate::sums::VERIFY_BYTES as nix::libc::off_t;
+        let _ = posix_fadvise(&file, offset, length, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = (path, offset);
 }

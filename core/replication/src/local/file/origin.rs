@@ -280,6 +280,17 @@ impl ReplicaFile {
         if is_empty { self.adopt(host, change_id, lost, None) } else { Ok(()) }
     }
 
+    /// Arranges for a log that a scrub has found damaged to be discarded. The replica must then be
+    /// reopened, and resumes its history if its file is intact.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or a state file cannot be written.
+    pub fn discard_log(&mut self, host: &mut impl Host) -> FileResult {
+        self.capture_written(host)?;
+        reset(host, Reset::Lost)
+    }
+
     /// Ends the wait for an operator's choice if a file that seems to have been replaced is corrupt.
     /// Returns an error in that case, so that the replica is reopened as damaged.
     fn dismiss_if_corrupt(&mut self, host: &mut impl Host) -> FileResult {

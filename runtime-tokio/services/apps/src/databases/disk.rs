@@ -12,7 +12,9 @@ use quorate_core::replication::Position;
 use quorate_core::replication::local::{
     Disk, FileError, FileErrorKind, Fingerprint, Reach, State, StateFile,
 };
-use quorate_database::{Capture, Error, Gathered, Pages, Replica, checksum_after, find_corruption};
+use quorate_database::{
+    Capture, Error, Gathered, Pages, Replica, checksum_after, evict_part, find_corruption,
+};
 use quorate_runtime_tokio::disk::storage::FILE_NAME;
 
 use super::damage::{DamageReporter, is_damage};
@@ -122,6 +124,14 @@ impl DatabaseDisk {
             }
         }
         Ok(())
+    }
+
+    /// Drops the pages that a scrub reads next from the page cache, so that it reads the disk.
+    pub(crate) fn evict(&self, index: u64) {
+        let captured = || self.capture.as_ref().map(Capture::page_size);
+        if let Some(page_size) = self.replica.as_ref().map(Replica::page_size).or_else(captured) {
+            evict_part(&self.path, index * u64::from(page_size));
+        }
     }
 
     fn remember(&mut self, file: StateFile, state: Option<State>) {

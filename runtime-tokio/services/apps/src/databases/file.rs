@@ -122,9 +122,14 @@ impl FileThread {
                     self.disk.check_state_files(&self.damage)?;
                     staged::remove_if_abandoned(&self.disk.folder).map_err(error_text)?;
                 }
+                self.disk.evict(index);
                 let scrubbed = file.scrub(self, index);
                 let _ = reply.send(scrubbed.clone());
                 scrubbed?;
+            }
+            Job::DiscardLog => {
+                file.discard_log(self)?;
+                return Err("the replica's log is damaged, and is rebuilt".to_owned());
             }
             Job::Record { .. } | Job::Close { .. } | Job::Abort => {
                 unreachable!("the thread's loop handles these jobs")

@@ -31,6 +31,8 @@ pub(super) enum Job {
     Snapshot { gathered: Gathered, alone: bool, reply: Reply<Gathered> },
     /// Verify a part of the files. See [`Disk::scrub`](quorate_core::replication::local::Disk::scrub).
     Scrub(u64, Reply<(u64, Option<u64>)>),
+    /// Fail, so that the replica is reopened with a new log.
+    DiscardLog,
     /// Close the file cleanly and exit. `stopped` is set if the application was stopped or removed.
     Close { stopped: bool },
     /// Exit, because the replica has failed.

@@ -64,6 +64,7 @@ use quorate_core::replication::local::{
 use quorate_platform::clock::boot_ns;
 use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::disk::storage::Probe;
 use quorate_runtime_tokio::host::handle::{Handle, Stopped};
 use quorate_runtime_tokio::net::rooms::Rooms;
 use quorate_runtime_tokio::net::streams::Stream;
@@ -163,6 +164,7 @@ struct OpenReplica {
     handle: Handle<ReplicaEdge>,
     jobs: Sender<Job>,
     progress: watch::Receiver<ReplicaProgress>,
+    log: Option<Probe>,
 }
 
 /// Handle to this node's replica of one database. Clones share the replica, which is closed when
@@ -386,7 +388,7 @@ impl Database {
         adjust: impl Fn(Wait) -> Wait,
     ) -> Result<(), String> {
         let open = if operation.waits_until_open() { self.opened().await } else { self.now() };
-        let OpenReplica { handle, jobs, mut progress } = open?;
+        let OpenReplica { handle, jobs, mut progress, .. } = open?;
         let stopped = |error: Stopped| match operation {
             Operation::Lead(_) => "the database replica has failed".to_owned(),
             _ => error.to_string(),

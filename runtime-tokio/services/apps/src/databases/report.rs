@@ -54,8 +54,9 @@ impl BackgroundTasks<'_> {
         // Measure lag against an earlier sample, so that changes in flight do not count.
         let (mut earlier, mut sampled, mut warned) = (0, Instant::now(), false);
         let damage = self.spec.damage(self.node_context);
+        // Each repair begins by reopening the replica.
+        let last_damage = damage.last_id();
         loop {
-            let last_damage = damage.last_id();
             let query = move |machine: &ReplicaMachine, edge: &mut ReplicaEdge| {
                 let (copy, ready) = (machine.replication(), machine.replication().ready_copies());
                 let short = match machine.is_attached() {

@@ -5,17 +5,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_database::{Error, Folder, FolderCheck};
+use quorate_runtime_tokio::disk::storage::FILE_NAME;
 use tokio::time::timeout;
 use tracing::debug;
 
 use super::damage::{Damage, DamageReporter};
 use super::job::Job;
-use super::{Database, blocking, run_job};
+use super::{Database, OpenReplica, blocking, error_text, run_job};
 use crate::Apps;
 use crate::zones::StandbyScrubber;
 
 /// A replica that does not answer in this time is skipped.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of bytes of a log that one call verifies.
+const LOG_BYTES: u64 = 1 << 20;
 
 /// The result of one call to [`Apps::scrub`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,6 +38,7 @@ pub(super) type HistoryPass = Arc<Mutex<Option<FolderCheck>>>;
 /// Files that are verified in sequence.
 enum Part {
     Replica(Database),
+    Log(Database),
     History(Database),
     Standby(StandbyScrubber),
 }
@@ -42,7 +46,7 @@ enum Part {
 impl Part {
     fn damage(&self) -> DamageReporter {
         match self {
-            Part::Replica(it) => it.spec.damage(&it.node_context),
+            Part::Replica(it) | Part::Log(it) => it.spec.damage(&it.node_context),
             Part::History(it) => it.spec.history_damage(&it.node_context),
             Part::Standby(it) => it.damage.clone(),
         }
@@ -52,6 +56,18 @@ impl Part {
     async fn scrub(&self, index: u64) -> Result<(u64, Option<u64>), String> {
         match self {
             Part::Replica(it) => run_job(&it.now()?.jobs, |reply| Job::Scrub(index, reply)).await,
+            Part::Log(it) => {
+                let OpenReplica { jobs, log, .. } = it.now()?;
+                let log = log.ok_or("the log has no file")?;
+                let verified = blocking(move || log.verify(index, LOG_BYTES).map_err(error_text));
+                let verified = verified.await?;
+                let Some(what) = verified.problem else {
+                    return Ok((verified.bytes, verified.next));
+                };
+                self.damage().found(&it.spec.folder.join(FILE_NAME), &what);
+                jobs.send(Job::DiscardLog).map_err(error_text)?;
+                Ok((verified.bytes, None))
+            }
             Part::History(it) => {
                 let folder = Folder::beside_its_writer(&it.spec.history_dir);
                 let (pass, damage) = (Arc::clone(&it.history_pass), self.damage());
@@ -122,6 +138,7 @@ impl Apps {
             if !database.spec.retention.is_zero() {
                 parts.push((format!("{name}/past"), Part::History(database.clone())));
             }
+            parts.push((format!("{name}/log"), Part::Log(database.clone())));
             parts.push((name, Part::Replica(database.clone())));
         }
         for (app, standby) in self.local.standbys.borrow().iter() {

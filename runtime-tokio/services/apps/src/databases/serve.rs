@@ -205,7 +205,8 @@ impl ReplicaTask {
         let edge = ReplicaEdge::new(jobs.clone(), log, self.status.clone(), opening);
         let (progress, waiting) = (edge.progress.subscribe(), Arc::clone(&edge.waiting));
         let mut overrun = edge.overrun.subscribe();
-        let room = room_of(spec);
+        let (room, storage) = (room_of(spec), open_log(&spec.folder, Storage::open).await?);
+        let log = storage.probe();
         let setup = Setup {
             machine,
             edge,
@@ -213,7 +214,7 @@ impl ReplicaTask {
             rooms: node_context.rooms.clone(),
             codec: ReplicaCodec,
             identity: node_context.identity.clone(),
-            storage: open_log(&spec.folder, Storage::open).await?,
+            storage,
             journal: None,
             settings: Settings { room: Some(room.clone()), ..Settings::default() },
         };
@@ -233,8 +234,12 @@ impl ReplicaTask {
         };
         handle.tell_edge(|edge, _| edge.set_file_status(status)).await.map_err(error_text)?;
         let mut ended = spawn_locked(lock, move || file_thread.run(file, mark, &todo))?;
-        let open =
-            OpenReplica { handle: handle.clone(), jobs: jobs.clone(), progress: progress.clone() };
+        let open = OpenReplica {
+            handle: handle.clone(),
+            jobs: jobs.clone(),
+            progress: progress.clone(),
+            log,
+        };
         self.open.send_replace(Some(Ok(open)));
         self.status.send_replace(Some(Status { opening, ..Status::default() }));
         // If the host has stopped, that is noticed below.
@@ -264,12 +269,16 @@ impl ReplicaTask {
             let _ = jobs.send(Job::Abort);
             return result.and(Err("the replica's host has stopped".to_owned()));
         }
+        self.request_close(&copy).await;
+        ended.await.map_err(early).flatten()
+    }
+
+    async fn request_close(&self, BackgroundTasks { handle, jobs, .. }: &BackgroundTasks<'_>) {
         self.status.send_replace(None);
         // The query returns once every earlier record is queued for the file.
         let _ = handle.command(ReplicaCommand::Close).await;
         let _ = handle.query(|_, _| ()).await;
         let _ = jobs.send(Job::Close { stopped: self.context.borrow().stopped });
-        ended.await.map_err(early).flatten()
     }
 
     /// Runs the replica's background tasks until one of them ends.

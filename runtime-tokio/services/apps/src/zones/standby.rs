@@ -183,6 +183,7 @@ impl Worker {
         let damage = self.damage.clone();
         let scrub = move || {
             let checked = if page == 0 { open.disk.check_state_files(&damage) } else { Ok(()) };
+            open.disk.evict(page);
             let scrubbed = open.file.scrub(&mut open.disk, page);
             let scrubbed = scrubbed.inspect_err(|what| damage.found(&open.disk.path, what));
             Ok((checked.map(|()| scrubbed.unwrap_or_default()), open))
