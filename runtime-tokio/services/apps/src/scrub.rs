@@ -1,0 +1,96 @@
+//! Verifies the applications' files on this node, one bounded part at a time.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tracing::debug;
+
+use crate::databases::damage::{Damage, DamageReporter};
+use crate::databases::scrub::DatabasePart;
+use crate::handle::Apps;
+use crate::zones::StandbyScrubber;
+
+/// A replica that does not answer in this time is skipped.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The result of one call to [`Apps::scrub`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Scrubbed {
+    /// The number of bytes that were verified.
+    pub bytes: u64,
+    /// The cursor for the next call, or `None` at the end of a pass.
+    pub next: Option<(String, u64)>,
+    /// The damaged files, each with what is wrong. Their repair has begun.
+    pub damaged: Vec<(PathBuf, String)>,
+}
+
+/// Files that are verified in sequence.
+enum Part {
+    Database(DatabasePart),
+    Standby(StandbyScrubber),
+}
+
+impl Part {
+    fn damage(&self) -> DamageReporter {
+        match self {
+            Part::Database(it) => it.damage(),
+            Part::Standby(it) => it.damage.clone(),
+        }
+    }
+
+    async fn scrub(&self, index: u64) -> Result<(u64, Option<u64>), String> {
+        match self {
+            Part::Database(it) => it.scrub(index).await,
+            Part::Standby(it) => it.scrub(index).await,
+        }
+    }
+}
+
+impl Apps {
+    /// Verifies about a megabyte of this node's open replicas and their histories, and starts the
+    /// repair of what is damaged. A pass starts with the cursor `(String::new(), 0)`.
+    pub async fn scrub(&self, (name, index): (String, u64)) -> Scrubbed {
+        let mut parts = self.parts().into_iter().skip_while(|(it, _)| *it < name);
+        let Some((current, part)) = parts.next() else { return Scrubbed::default() };
+        let following = parts.next().map(|(name, _)| (name, 0));
+        drop(parts);
+        let index = if current == name { index } else { 0 };
+        let damage = part.damage();
+        let last_id = damage.last_id();
+        let is_under_repair = !damage.unrepaired().is_empty();
+        let (bytes, next) = if is_under_repair && index == 0 {
+            (0, None)
+        } else {
+            let scrubbed = timeout(TIMEOUT, part.scrub(index)).await;
+            let scrubbed = scrubbed.unwrap_or_else(|late| Err(late.to_string()));
+            // A replica reports its own failures.
+            scrubbed.inspect_err(|why| debug!(current, why, "cannot scrub")).unwrap_or_default()
+        };
+        Scrubbed {
+            bytes,
+            next: next.map(|index| (current, index)).or(following),
+            damaged: damage.since(last_id).into_iter().map(|it| (it.file, it.what)).collect(),
+        }
+    }
+
+    /// Returns the latest damage that this node has found in its applications' files, oldest first.
+    #[must_use]
+    pub fn damage(&self) -> Vec<Damage> {
+        self.node_context.damage.all()
+    }
+
+    /// Returns the parts, sorted by their names in a cursor.
+    fn parts(&self) -> Vec<(String, Part)> {
+        let mut parts = Vec::new();
+        for database in self.local.databases.borrow().values().flatten() {
+            parts.extend(database.parts().into_iter().map(|(name, it)| (name, Part::Database(it))));
+        }
+        for (app, standby) in self.local.standbys.borrow().iter() {
+            parts.push((format!("{app}/zone"), Part::Standby(standby.clone())));
+        }
+        parts.sort_by(|(left, _), (right, _)| left.cmp(right));
+        parts
+    }
+}
