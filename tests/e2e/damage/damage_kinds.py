@@ -11,6 +11,9 @@ SECONDARY = rf"stores/\.{HASH}/"
 MIRRORED = f"mirrored/{HASH}/"
 APP = "apps/shop/"
 REPLICA = APP + "database/[^/]+/"
+REPLICA_STATE = (
+    "anew|applied|before-loss|closed|created|instance|lent|offline|ownership|promised|recovered|unlogged|unsynced"
+)
 
 # The files that are damaged, each as a pattern for its path.
 KINDS = {
@@ -53,9 +56,9 @@ KINDS = {
     "database-wal": APP + r"files/main\.db-wal",
     "upload": APP + r"files/uploads/[^/]+",
     "files-memo": APP + r"files\.memo",
-    "file-archive": APP + r"(database/[^/]+/)?[^/]*(archive|files)[^/]*\.db(-wal)?",
+    "file-archive": APP + r"files/\.file-archive/archive\.db(-wal)?",
     "replica-log": REPLICA + r"log\.(redb|wal)",
-    "replica-state": REPLICA + "(applied|instance|created|ownership|promised|recovered|offline|unlogged|unsynced|anew)",
+    "replica-state": REPLICA + f"({REPLICA_STATE})",
     "history": APP + "past/.+",
 }
 

@@ -139,8 +139,10 @@ class Site:
                 self.put(node, f"/v1/stores/main/keys/filler/{n}", b"")
         elif kind == "registry-snapshot":
             self.do(node, "reg", "limits", "--history-size", "16MiB")
-            filler = partial(self.put, node, "/v1/registry/keys/filler", os.urandom(400_000))
-            self.wait("there is a snapshot", lambda: [filler() for _ in range(10)] and files_of(kind, node.data))
+            # A snapshot is due after 64 MiB.
+            for _ in range(175):
+                self.put(node, "/v1/registry/keys/filler", os.urandom(400_000))
+            self.wait("there is a snapshot", lambda: files_of(kind, node.data))
 
     def put(self, node: Member, path: str, value: bytes) -> bytes:
         return self.wait(f"{node.data.name} accepts {path}", lambda: request("PUT", node.http, path, value))
