@@ -38,8 +38,7 @@ pub const UNKEPT: &str = "tells of entries and does not send them";
 pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
     let no_quorum = no_quorum(hosted, &status).filter(|_| hosted.running);
     let corrupted = if hosted.node.is_repaired(&status) { 0 } else { status.corrupted };
-    let (node, host) = (status.node, status.host);
-    let me = hosted.node.id();
+    let (node, host, me) = (status.node, status.host, hosted.node.id());
     let traffic = host.peers.values().chain([&host.other_peers]);
     let (bytes_in, bytes_out) =
         traffic.fold((0, 0), |(i, o), traffic| (i + traffic.bytes_in, o + traffic.bytes_out));

@@ -38,22 +38,7 @@ impl Show for Reply {
             | Reply::End => Ok(()),
             Reply::Imported(imported) => imported.show(output),
             Reply::Removed { node, already, votes } => removed(output, node, *already, *votes),
-            Reply::Ticket { ticket, node, local } => {
-                if *local {
-                    output.print_note(
-                        "this ticket works only on this machine: the node has no address that \
-                         other machines can reach; set one with `quorate up --advertise HOST`",
-                    )?;
-                }
-                if output.is_terminal() {
-                    let node = short(node);
-                    return writeln!(
-                        output,
-                        "{node} may join now. On that machine:\n\nquorate join {ticket}\n"
-                    );
-                }
-                writeln!(output, "{ticket}")
-            }
+            Reply::Ticket { ticket, node, local } => print_ticket(output, ticket, node, *local),
             Reply::Joined { store } => {
                 let store = short(store);
                 writeln!(output, "joined the store {store}; its data arrives as this node syncs")
@@ -89,6 +74,23 @@ impl Show for Reply {
             Reply::Zone(answer) => answer.show(output),
         }
     }
+}
+
+fn print_ticket(output: &mut Output, ticket: &str, node: &str, is_local: bool) -> io::Result<()> {
+    if is_local {
+        output.print_note(
+            "this ticket works only on this machine: the node has no address that other machines \
+             can reach; set one with `quorate up --advertise HOST`",
+        )?;
+    }
+    if output.is_terminal() {
+        let node = short(node);
+        return writeln!(
+            output,
+            "{node} may join now. On that machine:\n\nquorate join {ticket}\n"
+        );
+    }
+    writeln!(output, "{ticket}")
 }
 
 /// Prints the result of removing a node from the mesh.

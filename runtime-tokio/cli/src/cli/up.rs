@@ -302,20 +302,8 @@ impl Daemon {
         });
         let mut scrubbing = AbortOnDropHandle::new(task::spawn(scrub::serve(self.hosted(data))));
         let joining = joining::run(self.hosted(data), self.joining.clone());
-        let Daemon {
-            running,
-            mut rollout,
-            mut mirroring,
-            storing,
-            stores,
-            node,
-            apps,
-            serving,
-            events,
-            provers,
-            scrubber,
-            ..
-        } = self;
+        let Daemon { running, mut rollout, mut mirroring, storing, stores, node, .. } = self;
+        let Daemon { apps, serving, events, provers, scrubber, .. } = self;
         let closed = tokio_util::sync::CancellationToken::new();
         let secondaries = task::spawn(serve_secondary_stores(stores, provers, closed.clone()));
         let (rolling, mut fatal) = (rollout.as_mut().map(|(_, running)| running), None);

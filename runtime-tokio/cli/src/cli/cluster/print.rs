@@ -268,23 +268,7 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
         None => format!("unknown; the last epoch was {}", status.epoch),
     };
     row("leader", leader);
-    row("health", status.health.replace("whole", "healthy"));
-    if let Some(repair) = &status.repair {
-        row("repair", format!("{}. See quorate doctor", repair.replace('_', " ")));
-    }
-    for (member, why) in status.members.iter().filter_map(|it| Some((it, it.stranded.as_ref()?))) {
-        row("stranded", format!("{}: {}", short_id(&member.node), why.replace('_', " ")));
-    }
-    if let Some(timing) = status.timing {
-        let round_trip =
-            timing.round_trip_us.map(|us| format!(", round trip {} ms", us.div_ceil(1_000)));
-        let election_ms = timing.election_timeout_us / 1_000;
-        row(
-            "timing",
-            format!("election timeout {election_ms} ms{}", round_trip.unwrap_or_default()),
-        );
-    }
-    row("level", level(status));
+    condition_rows(status, &mut row);
     let behind = status.commit.saturating_sub(status.revision);
     let behind = if behind > 0 { format!(", {behind} behind") } else { String::new() };
     row(
@@ -313,6 +297,26 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
     row("watches", format!("{} on this node", status.watches));
     status.etcd.iter().for_each(|etcd| row("etcd", describe_listener(etcd)));
     table(out, &rows)
+}
+
+fn condition_rows(status: &ClusterDoc, mut row: impl FnMut(&'static str, String)) {
+    row("health", status.health.replace("whole", "healthy"));
+    if let Some(repair) = &status.repair {
+        row("repair", format!("{}. See quorate doctor", repair.replace('_', " ")));
+    }
+    for (member, why) in status.members.iter().filter_map(|it| Some((it, it.stranded.as_ref()?))) {
+        row("stranded", format!("{}: {}", short_id(&member.node), why.replace('_', " ")));
+    }
+    if let Some(timing) = status.timing {
+        let round_trip =
+            timing.round_trip_us.map(|us| format!(", round trip {} ms", us.div_ceil(1_000)));
+        let election_ms = timing.election_timeout_us / 1_000;
+        row(
+            "timing",
+            format!("election timeout {election_ms} ms{}", round_trip.unwrap_or_default()),
+        );
+    }
+    row("level", level(status));
 }
 
 /// Formats the status of a registry in etcd.
