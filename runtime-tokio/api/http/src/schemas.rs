@@ -15,6 +15,7 @@ use quorate_control::protocol::mirror::{
 use quorate_control::protocol::proof::{ProofDoc, RootDoc};
 use quorate_control::protocol::ranges::{LimitsDoc, UsageDoc};
 use quorate_control::protocol::rollout::{ReportDoc, RolloutAnswer, RolloutDoc};
+use quorate_control::protocol::scrub::ScrubReportDoc;
 use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer};
 use quorate_control::protocol::store::{PlanDoc, StoreAnswer, StoreDoc};
 use quorate_control::protocol::token::{TokenAnswer, TokenDoc};
@@ -165,7 +166,6 @@ impl Schemas {
             "campaign" => self.of::<locks::Campaign>(),
             "registerInstance" => self.of::<Registration>(),
             "applyApp" => self.of::<NewDefinition>(),
-            "scrub" => self.of::<quorate_control::protocol::scrub::ScrubReportDoc>(),
             "invite" => self.of::<bodies::Invitation>(),
             "join" => self.of::<bodies::Ticket>(),
             "setAlias" => self.of::<bodies::Alias>(),
@@ -228,6 +228,7 @@ impl Schemas {
             "audit" => self.of::<AuditRecord>(),
             "listPeers" => self.of::<PeerDoc>(),
             "doctor" | "trustDisk" => self.of::<CheckDoc>(),
+            "scrub" => self.of::<ScrubReportDoc>(),
             "invite" => self.variant::<Reply>("ticket"),
             "join" => self.variant::<Reply>("joined"),
             "removeNode" | "leave" => self.variant::<Reply>("removed"),
