@@ -125,7 +125,8 @@ class Site:
     def deploy(self) -> None:
         program = json.dumps([sys.executable, str(Path(__file__).with_name("damage_program.py"))])
         (self.root / "shop.toml").write_text(
-            f'name = "shop"\nrun = {program}\nfiles = ["uploads"]\ndatabase.main = {{ path = "main.db", copies = 2 }}\n'
+            f'name = "shop"\nrun = {program}\nttl = "10s"\nfiles = ["uploads"]\n'
+            f'database.main = {{ path = "main.db", copies = 2 }}\n'
         )
         self.do(self.nodes[0], "app", "apply", self.root / "shop.toml")
 
