@@ -83,8 +83,10 @@ impl ReplicaFile {
         let after = self.capture_commits(host, Reach::Committed)?;
         if after > before && !self.status.unsynced_commits {
             self.update(host, |status| status.unsynced_commits = true);
+            // These commits get a whole interval in which to reach the other replicas.
             self.unsynced_txid = 0;
             self.track_unsynced(host)?;
+            self.unsynced_txid = 0;
             if !core::mem::replace(&mut self.warned, true) {
                 host.notify(Notice::UnsyncedCommits);
             }
