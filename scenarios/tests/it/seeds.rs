@@ -264,7 +264,7 @@ scenarios! {
     ring ring_data ring_heirs ring_moves services service_moves service_deaths app_ill app_bad_version app_breaks_late app_stays app_prefers app_grows
     databases database_flapping database_lagging database_returns database_damaged database_restarts
     etcd_backend database_log database_log_emptied events events_many events_announced
-    node_cluster node_zones node_witness node_federation node_stores node_updates database_restores directory_captures
+    node_cluster node_zones node_witness node_federation node_stores node_storage node_updates database_restores directory_captures
     witness_swarm witness_owner_lost witness_one_away witness_last_moment
     app_pairs app_flaws app_definitions service_catalog witness_pairs event_pairs event_subjects
     database_operators database_pairs content_pairs streams_pairs lan_pairs crowd_pairs providers_hours fleet_pairs mirror_pairs

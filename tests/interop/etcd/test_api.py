@@ -118,7 +118,8 @@ class Faults(Case):
             with path.open("r+b") as file:
                 file.write(b"damage")
         nodes[2].start()
-        self.assertIn("snapshot file", nodes[2].json("cluster", "status")["halted"])
+        self.assertEqual(eventually(lambda: digest(nodes[2])), expected)
+        self.assertIsNone(nodes[2].json("cluster", "status")["halted"])
 
 
 class Locks(Case):
