@@ -26,6 +26,11 @@ pub trait Edge: Send + 'static {
         actions: &mut Actions<'_, Self::Machine>,
     );
 
+    /// Shows the edge the state machine, just before [`turned`](Self::turned).
+    fn inspect(&mut self, machine: &Self::Machine) {
+        let _ = machine;
+    }
+
     /// Called after the host has taken all input for one event-loop iteration. An edge that batches
     /// the requests of several callers submits the batch here.
     fn turned(&mut self, actions: &mut Actions<'_, Self::Machine>) {

@@ -403,6 +403,7 @@ where
         self.tick();
         self.dial();
         self.take_inputs();
+        self.outbox.edge.inspect(&self.machine);
         let logged = self.outbox.log.next();
         self.outbox.call_edge(logged, |edge, actions| edge.turned(actions));
     }

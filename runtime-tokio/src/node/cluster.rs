@@ -62,7 +62,7 @@ pub use quorate_cluster::registry::{
 pub use ranges::{KvError, RangeWatch, Replica, Usage};
 pub use upgrade::UpgradeError;
 
-/// Default timeout of a request.
+/// Default timeout of a request. It is [adaptive](Cluster::with_adaptive_timeout).
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Delay before retrying to add a member to which the leader has no link yet.
@@ -80,6 +80,7 @@ pub struct Cluster {
     handle: Handle<NodeEdge>,
     pub(super) me: NodeId,
     timeout: Duration,
+    is_adaptive: bool,
     /// Set if the registry is in an external etcd cluster.
     external: Option<Arc<External>>,
 }
@@ -207,7 +208,8 @@ impl Node {
     #[must_use]
     pub fn cluster(&self) -> Cluster {
         let external = self.about.external.get().cloned();
-        Cluster { handle: self.handle.clone(), me: self.id(), timeout: DEFAULT_TIMEOUT, external }
+        let (handle, me) = (self.handle.clone(), self.id());
+        Cluster { handle, me, timeout: DEFAULT_TIMEOUT, is_adaptive: true, external }
     }
 }
 
@@ -216,7 +218,20 @@ impl Cluster {
     /// Returns a client for the same cluster with a different request timeout.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Cluster {
-        Cluster { timeout, ..self }
+        Cluster { timeout, is_adaptive: false, ..self }
+    }
+
+    /// Like [`with_timeout`](Self::with_timeout), but while the election timeout is above its
+    /// minimum, a request may take longer by twice the difference.
+    #[must_use]
+    pub fn with_adaptive_timeout(self, timeout: Duration) -> Cluster {
+        Cluster { timeout, is_adaptive: true, ..self }
+    }
+
+    /// Returns a function from the current slack to the request timeout, both in milliseconds.
+    fn timeout_ms(&self) -> impl Fn(u64) -> u64 + Send + use<> {
+        let (timeout_ms, is_adaptive) = (millis(self.timeout), self.is_adaptive);
+        move |slack_ms| timeout_ms.saturating_add(if is_adaptive { slack_ms } else { 0 })
     }
 
     /// Returns the request timeout.
@@ -233,7 +248,7 @@ impl Cluster {
     /// Returns [`ClusterError::Refused`] with the cluster's error, or [`ClusterError::Stopped`].
     pub async fn request(&self, request: Request) -> Result<Reply, ClusterError> {
         let span = trace::child(span_name(&request));
-        let receiver = self.enqueue(request, millis(self.timeout), span.as_ref()).await?;
+        let receiver = self.enqueue(request, self.timeout_ms(), span.as_ref()).await?;
         let result = receiver.await.map_err(|_| ClusterError::Stopped)?;
         if let (Some(span), Err(error)) = (span, &result) {
             span.error(span_error(error)).end();
@@ -245,15 +260,16 @@ impl Cluster {
     pub(super) async fn enqueue(
         &self,
         request: Request,
-        timeout_ms: u64,
+        timeout_ms: impl FnOnce(u64) -> u64 + Send + 'static,
         span: Option<&Span>,
     ) -> Result<oneshot::Receiver<Result<Reply, Error>>, ClusterError> {
         let ((sender, receiver), context) = (oneshot::channel(), span.map(Span::context));
         if let Some(external) = &self.external {
-            external.submit(|it| (it.enqueue(request, timeout_ms, sender), it.gathered()))?;
+            external.submit(|it| (it.enqueue(request, timeout_ms(0), sender), it.gathered()))?;
             return Ok(receiver);
         }
         let enqueue = move |edge: &mut NodeEdge, _: &mut Actions<'_, _>| {
+            let timeout_ms = timeout_ms(edge.requests().slack_ms);
             let ticket = edge.requests().enqueue(request, timeout_ms, sender);
             edge.trace_request(ticket, context);
         };

@@ -463,6 +463,10 @@ impl Edge for NodeEdge {
         }
     }
 
+    fn inspect(&mut self, machine: &Node) {
+        self.requests.slack_ms = machine.cluster().request_slack_ms();
+    }
+
     fn turned(&mut self, actions: &mut Actions<'_, Node>) {
         if std::mem::take(&mut self.moved) {
             self.moves.send_modify(|moves| *moves += 1);

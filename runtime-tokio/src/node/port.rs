@@ -75,8 +75,10 @@ async fn submit(
         let responses = responses.clone();
         match call {
             Call::Ask(ClientRequest { ticket, timeout_ms, request }) => {
-                let answer =
-                    cluster.enqueue(request, timeout_ms, None).await.map_err(|_| Stopped)?;
+                let answer = cluster
+                    .enqueue(request, move |_| timeout_ms, None)
+                    .await
+                    .map_err(|_| Stopped)?;
                 drop(task::spawn(async move {
                     let answer = answer.await.map(|result| Response::Answer(ticket, result));
                     let _ = responses.send(answer.map_err(|_| Stopped)).await;

@@ -60,6 +60,8 @@ pub(super) struct Requests {
     /// Journal position of the latest record that supersedes all earlier ones. The journal is
     /// trimmed to it on `Event::Covered`.
     trim_before: Option<u64>,
+    /// What the cluster's current timing adds to an adaptive timeout.
+    pub(super) slack_ms: u64,
 }
 
 impl Default for Requests {
@@ -75,6 +77,7 @@ impl Default for Requests {
             executions: SortedMap::new(),
             replica: None,
             trim_before: None,
+            slack_ms: 0,
         }
     }
 }

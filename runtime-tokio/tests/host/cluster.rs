@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 mod damage;
+mod timing;
 
 /// Polling interval when waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

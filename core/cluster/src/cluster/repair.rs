@@ -96,6 +96,13 @@ impl Cluster {
         self.log.repair()
     }
 
+    /// Returns how much longer than on a local network a request may take across a failover, in
+    /// milliseconds: one timeout to notice the failure, and one for the election.
+    #[must_use]
+    pub fn request_slack_ms(&self) -> u64 {
+        2 * self.log.timing().election_us.saturating_sub(TimingBounds::MIN_US) / 1_000
+    }
+
     /// Returns the state of repairs, and the current timing.
     #[must_use]
     pub fn condition(&self) -> Condition {

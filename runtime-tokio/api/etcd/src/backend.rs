@@ -18,7 +18,7 @@ use tonic::Status;
 use crate::errors::{self, status};
 use crate::proto::ResponseHeader;
 
-/// Time after which a request fails, as in etcd.
+/// Time after which a request fails, as in etcd. It grows with the election timeout there too.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Time without a leader after which the calls that require one fail. An election is shorter.
@@ -66,7 +66,7 @@ impl Backend {
         hosted: Hosted,
         needs_tokens: bool,
     ) -> Result<Arc<Backend>, ClusterError> {
-        let cluster = hosted.node.cluster().with_timeout(REQUEST_TIMEOUT);
+        let cluster = hosted.node.cluster().with_adaptive_timeout(REQUEST_TIMEOUT);
         Ok(Arc::new(Backend {
             replica: cluster.replica().await?,
             view: cluster.life().await?,

@@ -20,9 +20,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::{
-    Cluster, ClusterError, Error, Read, Refusal, RegistrySnapshot, Request, millis, span_error,
-};
+use super::{Cluster, ClusterError, Error, Read, Refusal, RegistrySnapshot, Request, span_error};
 use crate::trace::{self, Span};
 
 /// Why a request about ranges or history failed.
@@ -74,10 +72,11 @@ impl Cluster {
     pub async fn execute(&self, command: kv::Command) -> Result<kv::Reply, KvError> {
         self.require_own()?;
         let (request, timeout_ms) =
-            (Request::Change(Change::Kv(Box::new(command))), millis(self.timeout));
+            (Request::Change(Change::Kv(Box::new(command))), self.timeout_ms());
         let ((sender, receiver), span) = (oneshot::channel(), trace::child("registry write"));
         let context = span.as_ref().map(Span::context);
         let sent = self.handle.tell_edge(move |edge, _| {
+            let timeout_ms = timeout_ms(edge.requests().slack_ms);
             let ticket = edge.requests().enqueue_execution(request, timeout_ms, sender);
             edge.trace_request(ticket, context);
         });
