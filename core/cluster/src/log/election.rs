@@ -506,6 +506,10 @@ impl Log {
     /// Becomes a follower of `leader`, or a follower without a leader.
     pub(super) fn follow(&mut self, step: &mut LogStep<'_>, leader: Option<Ballot>) {
         self.stop(step);
+        if matches!(self.role, ElectionRole::Preparing(_)) {
+            // If this node has been removed, no leader will ever replace what it was adopting.
+            self.incoming = None;
+        }
         if leader.is_some() && leader != self.leader {
             self.leader = leader;
             step.fx.emit(Event::Following(leader.unwrap_or(Ballot::ZERO)));
