@@ -88,6 +88,7 @@ quorate_machine::bugs! {
     timeouts_ignore_the_network in cluster: "the election timeout stays at its minimum, however long a round trip takes"
     long_lease_without_consent in cluster: "a leader extends its lease with its own timeout, although a voter is bound only for the base timeout"
     restart_forgets_a_long_lease in cluster: "a restarted voter refuses candidates for the base timeout, although it had agreed to a longer one"
+    long_lease_outlives_its_voters in cluster: "a leader keeps a long lease through membership changes, although the new voters have not agreed to it"
 }
 
 quorate_machine::retired_bugs! {

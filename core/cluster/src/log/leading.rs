@@ -196,7 +196,7 @@ impl Log {
                 break;
             }
         }
-        self.update_followers();
+        self.update_followers(step.cx.now);
         if let ElectionRole::Leading(leading) = &mut self.role {
             leading.unsynced.get_or_insert(step.cx.now);
         }
@@ -208,7 +208,7 @@ impl Log {
     }
 
     /// Rebuilds the follower list if the membership has changed.
-    fn update_followers(&mut self) {
+    fn update_followers(&mut self, now: Time) {
         let (last, version) = (self.entries.last_index(), self.entries.members_version());
         let ElectionRole::Leading(leading) = &mut self.role else { return };
         if leading.members == Some(version) {
@@ -231,6 +231,15 @@ impl Log {
         leading.has_witness = !members.witnesses.is_empty();
         leading.quorum = members.quorum();
         leading.members = Some(version);
+        bug!(long_lease_outlives_its_voters => return);
+        if leading.announced && self.delays.is_some() {
+            // After one more change, the voters that stated a long lease may be in no quorum. The
+            // base lease is safe, because committing this change binds a new quorum for longer.
+            let stated = leading.quorum_of(Some(leading.lease_until), |it| it.extended_until);
+            let base = now.after_us(self.base_timing.lease_us());
+            leading.lease_until =
+                leading.lease_until.min(stated.flatten().unwrap_or(base).max(base));
+        }
     }
 
     fn replicate_all(&mut self, step: &mut LogStep<'_>) {
