@@ -19,13 +19,12 @@ use quorate_sim::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::ranges::process::PIECE_BYTES;
 use crate::scenario::{Named, scenarios};
 
 mod process;
 mod storage;
 
-use process::{HostCommand, HostEvent, Process};
+use process::{HostCommand, HostEvent, PIECE_BYTES, Process};
 use storage::{Failures, Storage};
 
 pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "cluster", Hazards;
@@ -114,7 +113,9 @@ impl Hazards {
         let view = cx.view();
         let Some(Process { cluster, .. }) = view.machine(cx.node()) else { return };
         let Some(missing) = (0..NODES).find(|node| !self.is_seated(*node, cluster)) else { return };
-        let is_waiting = self.is_redundant && view.healed().is_none();
+        // Each request restarts the leader's check of the voters, which takes a round trip.
+        let is_joining = cluster.registry().aspirants().contains(&self.id(missing));
+        let is_waiting = is_joining || self.is_redundant && view.healed().is_none();
         let add = Request::Add { node: self.id(missing), seat: self.seats[missing] };
         if cluster.id().is_none() && !self.is_redundant {
             command(cx, Command::Init { ticket: 0 });
@@ -374,7 +375,9 @@ fn cluster_damage(seed: u64) -> (Hazards, Plan<Op>) {
         let at = SimTime(rng.below(plan.active.0));
         plan = plan.op(at, victim, Op::Scrub);
     }
-    (hazards, plan)
+    // A restart or a compaction repairs most damage. The last is still there for the learner.
+    let last = SimTime(plan.active.0 - 1);
+    (hazards, plan.op(last, victim, Op::Damage(Damage::draw(&mut rng))))
 }
 
 fn cluster_distances(seed: u64) -> (Hazards, Plan<Op>) {

@@ -6,7 +6,10 @@ use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, NodeId, Time};
 use quorate_core::registry::Level;
 
-use crate::coordination::ranges::process::{Disk, PIECE_BYTES};
+use crate::coordination::ranges::process::Disk;
+
+/// Small enough for files of several pieces, and large enough to fill a long link.
+pub(super) const PIECE_BYTES: u32 = 32 << 10;
 
 /// Number of times that a leader may go back without a rejection. A follower ignores appends in a
 /// few cases, such as from a leader that it does not know as a member.

@@ -10,7 +10,7 @@ use quorate_core::registry::Level;
 use quorate_sim::{Damage, Rng};
 
 /// Small, so that a transfer has many pieces.
-pub(crate) const PIECE_BYTES: u32 = 700;
+pub(super) const PIECE_BYTES: u32 = 700;
 
 /// Snapshot files, each with whether it is durable.
 #[derive(Clone, Debug, Default)]

@@ -63,8 +63,8 @@ fn catch_up_messages_are_limited_in_size() {
     let mut net = Net::cluster(3);
     let (leader, follower) = (net.leader(), net.follower());
     net.crash(follower);
-    for _ in 0..5 {
-        net.ask(leader, 1_000, put_of_size(300_000)).unwrap();
+    for _ in 0..50 {
+        net.ask(leader, 1_000, put_of_size(30_000)).unwrap();
     }
     net.restart(follower);
     let mut messages: SortedMap<(Time, u64), usize> = SortedMap::new();
@@ -84,5 +84,6 @@ fn catch_up_messages_are_limited_in_size() {
     }
     net.assert_equal();
     let most = messages.values().max().copied().unwrap_or(0);
-    assert!((600_000..=log::MAX_BYTES_PER_MESSAGE).contains(&most), "{most} bytes");
+    // The window is still opening, so entries share a message that is well below the limit.
+    assert!((60_000..=log::MAX_BYTES_PER_MESSAGE).contains(&most), "{most} bytes");
 }
