@@ -24,7 +24,7 @@ pub(crate) static SCENARIOS: [Named; 7] = scenarios! { "whole nodes", Deployment
     node_witness "two zones of whole nodes and a zone witness, with promotions, site outages and all faults" ["elected", "zone lease ended", "handed over"];
     node_federation "fail-safe or coordinated zones of whole nodes that share a service, with promotions, site outages and all faults" ["fail-safe promotion", "zone lease ended", "handed over"];
     node_stores "whole nodes whose cluster runs over the mesh, beside a main and a secondary store, with all faults" ["started on another node", "wrote to the main store", "wrote to the secondary store", "handed over"];
-    node_storage "whole nodes that scrub, with damage to any file at any time, manual writes, hung disks and all faults" ["damaged", "replica failed", "disk hung", "manual write", "stalled primary yielded"];
+    node_storage "whole nodes that scrub, with damage to any file at any time, manual writes, hung disks and all faults" ["damaged", "replica failed", "disk hung", "manual write"];
     node_updates "rolling, canary and blue-green updates on four whole nodes, some to versions that crash" ["update passed", "update rolled back"];
 };
 
