@@ -19,11 +19,23 @@ const MAX_IN_FLIGHT_BYTES: u64 = 4 << 20;
 /// Minimum interval between instructions to compare pages, in microseconds. A replica that is not
 /// ready for one answers with its position again at once.
 const REFETCH_US: u64 = 50_000;
+/// Time for which a replica must keep up before commits wait for it to join, in microseconds.
+const TRAIL_US: u64 = 3_000_000;
 
 impl Peer {
     /// Returns when an answer to a message that is sent now is overdue.
     fn overdue_at(&self, now: Time) -> Time {
         now.after_us(RETRANSMIT_US.max(2 * self.round_trip_us))
+    }
+
+    /// Decides whether commits wait for this peer. Under continuous commits, one that is further away
+    /// than the members would otherwise never have them all.
+    fn note_trailing(&mut self, is_candidate: bool, now: Time) {
+        let keeps_up = is_candidate
+            && self.hold_down_until.is_none()
+            && self.timed.is_none_or(|(_, sent_at)| now.since_us(sent_at) < MAX_ROUND_TRIP_US);
+        self.trails_since = keeps_up.then(|| self.trails_since.unwrap_or(now));
+        self.is_awaited = self.trails_since.is_some_and(|since| now.since_us(since) >= TRAIL_US);
     }
 
     /// Handles a report that the peer has all changes up to `txid`.
@@ -88,7 +100,7 @@ impl Replication {
         from: NodeId,
         change_id: ChangeId,
     ) {
-        let txid = change_id.position.txid;
+        let (txid, last) = (change_id.position.txid, self.stand().position.txid);
         let in_history = match self.window.stand_at(txid) {
             Some(here) => here == change_id,
             None => self.state.history.has(change_id),
@@ -100,6 +112,8 @@ impl Replication {
         let compares = !in_history;
         bug!(compares_for_ever => let compares = compares || peer.compares);
         peer.compares = compares;
+        let has_backlog = !in_history || peer.sent < last;
+        peer.note_trailing(!has_backlog && txid < last && !members.contains(&from), step.cx.now);
         if !in_history {
             (peer.acked, peer.hold_down_until, peer.timed) = (None, None, None);
             return peer.order_fetch(step, from, *token, txid);
@@ -165,7 +179,9 @@ impl Replication {
         let (last, me) = (self.stand().position.txid, step.cx.me);
         let Role::Primary(primary) = &self.role else { return };
         let proposed = primary.writing.iter().flat_map(|(_, members, _)| members);
-        let counts: SortedSet<&NodeId> = primary.members.iter().chain(proposed).collect();
+        let awaited = || self.peers.iter().filter(|(_, peer)| peer.is_awaited).map(|(id, _)| id);
+        let counts: SortedSet<&NodeId> =
+            primary.members.iter().chain(proposed).chain(awaited()).collect();
         bug!(who_is_being_added_does_not_count => let counts = primary.members.iter().collect());
         let acked = |id: &NodeId| self.peers.get(id).and_then(|peer| peer.acked);
         bug!(silent_member_is_not_waited_for =>
@@ -178,7 +194,8 @@ impl Replication {
         let everywhere = slowest.copied().unwrap_or(last);
         let have = primary.members.len();
         let enough = self.is_enough(have);
-        let round_trips = primary.members.iter().filter_map(|id| self.peers.get(id));
+        let round_trips =
+            primary.members.iter().chain(awaited()).filter_map(|id| self.peers.get(id));
         let patience_us =
             round_trips.map(|peer| 2 * peer.round_trip_us).fold(self.config.patience_us, u64::max);
         let Role::Primary(primary) = &mut self.role else { return };
@@ -284,6 +301,9 @@ impl Replication {
     /// commit. If too few would remain, reports that commits are blocked.
     fn on_commit_timeout(&mut self, step: &mut StepContext<'_>) {
         let Role::Primary(Primary { durable, .. }) = self.role else { return };
+        for peer in self.peers.values_mut().filter(|peer| peer.is_awaited) {
+            peer.note_trailing(false, step.cx.now);
+        }
         self.shrink_in_sync_set(step, |acked| acked > durable);
         let Role::Primary(Primary { members, short: false, .. }) = &self.role else { return };
         let has_it = |id: &&NodeId| self.peers.get(*id).is_some_and(|it| it.acked > Some(durable));

@@ -60,6 +60,10 @@ pub(crate) struct Peer {
     pub(crate) timed: Option<(u64, Time)>,
     /// The estimated time from sending a change to its acknowledgement, in microseconds.
     pub(crate) round_trip_us: u64,
+    /// Since when a replica outside the in-sync set has kept up, although always a round trip behind.
+    pub(crate) trails_since: Option<Time>,
+    /// Whether commits wait for such a replica, so that it can catch up and join.
+    pub(crate) is_awaited: bool,
     /// When to follow up on an unanswered message.
     pub(crate) retransmit_at: Option<Time>,
     /// The end of the hold-down time, after which the replica may join the in-sync set.

@@ -41,6 +41,8 @@ struct Pair {
     /// The first change of each message.
     sent: Vec<u64>,
     shortages: usize,
+    /// The last in-sync set that the primary has proposed.
+    proposed: BTreeSet<NodeId>,
 }
 
 impl Pair {
@@ -56,6 +58,7 @@ impl Pair {
             queue: VecDeque::new(),
             sent: Vec::new(),
             shortages: 0,
+            proposed: BTreeSet::new(),
         }
     }
 
@@ -66,6 +69,9 @@ impl Pair {
             match effect {
                 Effect::Send { message, .. } => self.transmit(message),
                 Effect::Emit { event: Event::Short { .. }, .. } => self.shortages += 1,
+                Effect::Emit { event: Event::Write { in_sync, .. }, .. } => {
+                    self.proposed = in_sync.members;
+                }
                 _ => {}
             }
         }
@@ -141,6 +147,22 @@ fn commits_stop_timing_out_on_a_distant_replica() {
     }
     assert!(pair.shortages <= 2, "{}", pair.shortages);
     assert_eq!(pair.sent, Vec::from_iter(1..=30));
+}
+
+#[test]
+fn a_replica_joins_under_continuous_commits_only_if_it_keeps_up() {
+    for (round_trip_ms, bytes_per_ms, joins) in
+        [(500, 1_000, true), (50, 1_000, true), (1, 5, false)]
+    {
+        let mut pair = Pair::new(round_trip_ms * 1_000, bytes_per_ms);
+        pair.primary.config.copies = 1;
+        pair.primary.role = Role::Primary(Primary::new(1, BTreeSet::from([ME]), 0));
+        for _ in 0..600 {
+            pair.commit(200);
+            pair.wait(10);
+        }
+        assert_eq!(pair.proposed.contains(&OTHER), joins, "{round_trip_ms} ms");
+    }
 }
 
 #[test]
