@@ -230,6 +230,16 @@ fn begin_creation(path: &Path) -> Result<bool, StorageError> {
     Ok(true)
 }
 
+/// Fails if the log in the directory `path` was complete once and is now an empty file, which would
+/// pass for a new log.
+pub(crate) fn check_not_emptied(path: &Path) -> Result<(), StorageError> {
+    let is_empty = fs::metadata(path.join(FILE_NAME)).is_ok_and(|it| it.is_file() && it.len() == 0);
+    if is_empty && !path.join(CREATING).exists() {
+        return Err(StorageError::Damaged("the file is empty".into()));
+    }
+    Ok(())
+}
+
 /// Truncates the log in the directory `path` if its creation was interrupted. Call this only for a
 /// directory that has never been used. Such a file contains no data and cannot be opened.
 pub fn discard_half_made(path: &Path) -> Result<(), StorageError> {

@@ -67,7 +67,9 @@ use super::Node;
 use crate::disk::damage::{self, Finding, Repair};
 use crate::disk::files;
 use crate::disk::journal::Journal;
-use crate::disk::storage::{FILE_NAME, Storage, StorageError, Succession, discard_half_made};
+use crate::disk::storage::{
+    FILE_NAME, Storage, StorageError, Succession, check_not_emptied, discard_half_made,
+};
 use crate::keys::file::{KeyFile, KeyFileError};
 use crate::keys::spare;
 use crate::node::content::shelf::{self, BlobStore};
@@ -232,6 +234,9 @@ impl DataDir {
         let (storage, had_log) = match Sources::read(path) {
             Some(sources) => (open_or_rebuild(path, &sources)?, true),
             None => {
+                if exists(&path.join(INSTANCE_FILE))? {
+                    check_not_emptied(path)?;
+                }
                 let had_log = exists(&path.join(FILE_NAME))?;
                 (open_log(path)?, had_log)
             }

@@ -62,6 +62,14 @@ fn an_exposed_key_is_refused() {
 }
 
 #[test]
+fn an_emptied_log_does_not_pass_for_a_new_one() {
+    let (_temp, path, _) = new_data_dir();
+    fs::write(path.join(FILE_NAME), "").unwrap();
+    let opened = DataDir::open(&path, false);
+    assert!(matches!(opened, Err(DataDirError::Storage(StorageError::Damaged(_)))));
+}
+
+#[test]
 fn a_short_key_is_refused() {
     let (_temp, path, _) = new_data_dir();
     fs::write(path.join(IDENTITY_FILE), b"short").unwrap();
