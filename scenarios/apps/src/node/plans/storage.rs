@@ -8,6 +8,8 @@ use crate::node::system::{Damage, Deployment, Op};
 
 /// Maximum number of incidents of each kind in a run.
 const MAX_INCIDENTS: u64 = 4;
+/// One seed in this many has interrupted repairs instead.
+const REPAIRS_EVERY: u64 = 8;
 
 pub(super) fn node_storage(seed: u64) -> (Deployment, Plan<Op>) {
     let layouts: &[&[usize]] = &[&[3], &[3], &[3], &[3], &[3], &[3, 1]];
@@ -15,6 +17,9 @@ pub(super) fn node_storage(seed: u64) -> (Deployment, Plan<Op>) {
     let rng = &mut Rng::stream(seed, "whole nodes' storage", 0);
     // The program first runs on node 0.
     let victim = rng.below(6).saturating_sub(3) as usize;
+    if seed % REPAIRS_EVERY == REPAIRS_EVERY - 1 {
+        return (system, interrupt_repairs(plan, victim, rng));
+    }
     let span_us = plan.active.0 - SET_UP.0 - secs(5);
     for _ in 0..rng.below(MAX_INCIDENTS) {
         plan = plan.op(SET_UP.after_us(rng.below(span_us) / 2), victim, Op::WriteByHand);
@@ -40,4 +45,16 @@ pub(super) fn node_storage(seed: u64) -> (Deployment, Plan<Op>) {
         plan = plan.op(at.after_us(1), victim, Op::Damage(0, damage));
     }
     (system, plan)
+}
+
+/// The database is deleted again and again, and the power fails while it is copied back.
+fn interrupt_repairs(mut plan: Plan<Op>, victim: usize, rng: &mut Rng) -> Plan<Op> {
+    for round in 0..MAX_INCIDENTS {
+        let at = SET_UP.after_us(round * secs(6));
+        let crash = Fault::crash(victim).lasting(ms(1));
+        plan.script.push((at.after_us(secs(4)), Action::Fault(crash)));
+        plan = plan.op(at, victim, Op::Damage(0, Damage::Delete));
+        plan = plan.op(at.after_us(rng.below(secs(3))), victim, Op::FailPower);
+    }
+    plan
 }
