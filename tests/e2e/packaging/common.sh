@@ -53,7 +53,7 @@ boot() {
     for unit in systemd-{sysctl,binfmt,modules-load}.service timers.target; do
         touch "$machine/upper/etc/systemd/system/$unit"
     done
-    script=$(PYTHONPATH=$root/tests/interop/deployment python3 -c 'import installed; print(installed.BOOT)')
+    script=$(PYTHONPATH=$root/tests/harness:$root/tests/interop/deployment python3 -c 'import installed; print(installed.BOOT)')
     (
         echo 0 >"$groups/h$1/cgroup.procs"
         exec nsenter --net="/run/netns/h$1" unshare --mount --pid --fork --kill-child --uts --ipc --cgroup \

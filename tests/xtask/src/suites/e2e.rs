@@ -77,7 +77,8 @@ pub(crate) fn etcd_all(cx: &Context) -> Result {
         crate::results::not_run("upgrades, which need the paths of released binaries in RELEASED");
     }
     cx.sh.set_var("OPERATIONS", "100000");
-    etcd_tests(cx, true, &["discover"])
+    // Without names, unittest discovers every test.
+    etcd_tests(cx, true, &[])
 }
 
 fn etcd_tests(cx: &Context, all_tools: bool, tests: &[&str]) -> Result {
