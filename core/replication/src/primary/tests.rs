@@ -141,12 +141,15 @@ fn a_backlog_fills_a_slow_link_and_is_sent_once() {
 #[test]
 fn commits_stop_timing_out_on_a_distant_replica() {
     let mut pair = Pair::new(500_000, 100_000);
-    for _ in 0..30 {
-        pair.commit(100);
-        pair.wait(600);
+    // The round trip is learned in the first half.
+    for _ in 0..2 {
+        (pair.shortages, pair.sent) = (0, Vec::new());
+        for _ in 0..15 {
+            pair.commit(100);
+            pair.wait(600);
+        }
     }
-    assert!(pair.shortages <= 2, "{}", pair.shortages);
-    assert_eq!(pair.sent, Vec::from_iter(1..=30));
+    assert_eq!((pair.shortages, pair.sent), (0, Vec::from_iter(16..=30)));
 }
 
 #[test]
