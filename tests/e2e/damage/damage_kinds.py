@@ -70,7 +70,7 @@ OTHERS = [
     r"(.*/)?content/new-\d+",
     r"(reception|rollout)/(spare/)?log\.wal",
     f"({SECONDARY}|{MIRRORED})" + r"log\.image",
-    SECONDARY + rf"(content/{HASH}\.groups|closed)",
+    SECONDARY + rf"(content/{HASH}\.groups|closed|old-journal)",
     r"damaged/[^/]+|journal\.damaged-\d+/.+|backup-tmp-.+",
     r"old-journal|journal\.started|restored|enrolling|founded",
     APP + r"(lock|output(\.1)?|group|quarantine/.+|.+\.aside-.+|.+-shm)",
