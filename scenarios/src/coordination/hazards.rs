@@ -320,7 +320,7 @@ impl System for Hazards {
             Some(Repair::TornTail) => view.mark("torn tail"),
             Some(_) => view.mark("repairing"),
             None if condition.election_timeout_us > TimingBounds::MIN_US => {
-                view.mark("timeout raised")
+                view.mark("timeout raised");
             }
             None => {}
         }
