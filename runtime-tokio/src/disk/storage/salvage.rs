@@ -89,7 +89,11 @@ impl Replacement {
         match fs::remove_dir_all(&building) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io_error(error)),
             _ => {
-                DirBuilder::new().recursive(true).mode(0o700).create(&building).map_err(io_error)?
+                DirBuilder::new()
+                    .recursive(true)
+                    .mode(0o700)
+                    .create(&building)
+                    .map_err(io_error)?;
             }
         }
         let mut storage = Storage::open_on(&building, BATCH_BYTES, FileBackend::new)?;

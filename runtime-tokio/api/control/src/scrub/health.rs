@@ -45,7 +45,7 @@ pub fn summary(status: &ScrubStatusDoc) -> String {
     }
     match (status.current, status.bytes_per_s) {
         (Some(pass), _) => {
-            parts.push(format!("a pass is running and has read {}", format_size(pass.bytes)))
+            parts.push(format!("a pass is running and has read {}", format_size(pass.bytes)));
         }
         (None, None) => parts.push("background passes are off".into()),
         (None, Some(_)) if parts.is_empty() => parts.push("the first pass has not begun".into()),
