@@ -33,6 +33,16 @@ pub(crate) fn backup(cx: &Context) -> Result {
     Ok(())
 }
 
+/// By default, a sample of the cases for each kind of file: all of them take hours.
+pub(crate) fn damage(cx: &Context) -> Result {
+    let binary = cx.binary()?;
+    if cx.input.binary.is_none() && cx.input.args.is_empty() {
+        cmd!(cx.sh, "cargo test --test processes -- --ignored databases::damage::").run()?;
+    }
+    let options = cx.args_or(&["--per-kind", "4"]);
+    Ok(cmd!(cx.sh, "python3 tests/e2e/damage/damage_matrix.py {binary} {options...}").run()?)
+}
+
 pub(crate) fn traces(cx: &Context) -> Result {
     let bin = tools::pip(cx, "traces", "python3", "opentelemetry-proto==1.46.2")?;
     let binary = cx.binary()?;
