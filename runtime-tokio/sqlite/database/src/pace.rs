@@ -74,7 +74,7 @@ pub fn evict_part(path: &Path, offset: u64) {
     if let (Ok(file), Ok(offset)) = (File::open(path), offset.try_into()) {
         use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
-        let length = crate::sums::VERIFY_BYTES as nix::libc::off_t;
+        let length = nix::libc::off_t::from(crate::sums::VERIFY_BYTES);
         let _ = posix_fadvise(&file, offset, length, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
     }
     #[cfg(not(target_os = "linux"))]

@@ -240,10 +240,7 @@ impl ReplicaTask {
             progress: progress.clone(),
             log,
         };
-        self.open.send_replace(Some(Ok(open)));
-        self.status.send_replace(Some(Status { opening, ..Status::default() }));
-        // If the host has stopped, that is noticed below.
-        let _ = handle.tell_edge(|edge, _| edge.publish()).await;
+        self.publish_open(open, opening).await;
         let copy = BackgroundTasks {
             node_context,
             spec,
@@ -271,6 +268,14 @@ impl ReplicaTask {
         }
         self.request_close(&copy).await;
         ended.await.map_err(early).flatten()
+    }
+
+    async fn publish_open(&self, open: OpenReplica, opening: u64) {
+        let handle = open.handle.clone();
+        self.open.send_replace(Some(Ok(open)));
+        self.status.send_replace(Some(Status { opening, ..Status::default() }));
+        // If the host has stopped, `serve` notices that.
+        let _ = handle.tell_edge(|edge, _| edge.publish()).await;
     }
 
     async fn request_close(&self, BackgroundTasks { handle, jobs, .. }: &BackgroundTasks<'_>) {
