@@ -194,6 +194,7 @@ const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("key_rotation", 2_682),
     ("key_rotation", 18_207),
     ("key_rotation", 36_808),
+    ("node_storage", 288),
 ];
 
 #[test]
