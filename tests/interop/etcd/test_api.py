@@ -119,7 +119,7 @@ class Faults(Case):
                 file.write(b"damage")
         nodes[2].start()
         self.assertEqual(eventually(lambda: digest(nodes[2])), expected)
-        self.assertIsNone(nodes[2].json("cluster", "status")["halted"])
+        self.assertNotIn("halted", nodes[2].json("cluster", "status"))
 
 
 class Locks(Case):

@@ -34,6 +34,11 @@ class Upgrade(Case):
         for node in others:
             node.join(first)
             first.retry("cluster", "add", node.id)
+        released_level = first.json("cluster", "status").get("supported_level", 1)
+
+        def is_level_new():
+            return released_level < first.json("cluster", "status")["supported_level"]
+
         written, stop = {node: {} for node in nodes}, threading.Event()
 
         def write(node):
@@ -53,7 +58,7 @@ class Upgrade(Case):
             try:
                 progress()
                 for node in nodes:
-                    if node is not first:
+                    if node is not first and is_level_new():
                         with self.assertRaises(subprocess.CalledProcessError) as raised:
                             first.run("cluster", "upgrade")
                         self.assertRegex(raised.exception.stderr, f"older version: [^.]*{node.run('id')[:8]}")
@@ -80,9 +85,14 @@ class Upgrade(Case):
         def downgrade(node):
             node.stop()
             node.binary, offset = release, node.log.stat().st_size
-            node.spawn(*node.up_command())
-            self.assertGreater(node.process.wait(TIMEOUT_S), 0)
-            self.assertIn("written by another version", node.log.read_bytes()[offset:].decode())
+            if is_level_new():
+                node.spawn(*node.up_command())
+                self.assertGreater(node.process.wait(TIMEOUT_S), 0)
+                self.assertIn("written by another version", node.log.read_bytes()[offset:].decode())
+            else:
+                node.start()
+                eventually(lambda: node.run("reg", "put", "downgraded", "yes"))
+                node.stop()
             node.binary = BINARY
             node.start()
             eventually(lambda: node.gateway().put("after"))
