@@ -24,6 +24,8 @@ pub(crate) async fn run<T: 'static>(work: impl FnOnce() -> T + 'static) -> T {
     let stack = FREE_STACKS.with_borrow_mut(Vec::pop);
     let stack =
         stack.unwrap_or_else(|| DefaultStack::new(STACK_BYTES).expect("memory for a stack"));
+    // A coroutine accepts a closure of at most 1 KiB.
+    let work = Box::new(work);
     let mut thread = Coroutine::with_stack(stack, |yielder: &Yielder<Waker, ()>, waker| {
         CURRENT.set(yielder);
         WAKER.set(waker);
