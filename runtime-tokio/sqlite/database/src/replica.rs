@@ -225,8 +225,15 @@ impl Replica {
         }
         let unfinished = crate::opened::with_suffix(name, ".unfinished");
         let keep = || {
-            let (from, to) = (File::open(&self.path)?, File::create(&unfinished)?);
-            to.set_permissions(from.metadata()?.permissions())?;
+            // The program can write to this directory, so a link with that name must not be followed.
+            match fs::remove_file(&unfinished) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+            let from = File::open(&self.path)?;
+            let mode = from.metadata()?.mode() & 0o777;
+            let to =
+                OpenOptions::new().write(true).create_new(true).mode(mode).open(&unfinished)?;
             pace::copy(&from, to)?;
             fs::rename(&unfinished, name)?;
             sync_parent(name)
@@ -270,4 +277,21 @@ pub fn check(change: impl Read) -> io::Result<ltx::Header> {
     let mut data = Vec::new();
     while change.page(&mut data)?.is_some() {}
     Ok(change.header())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quarantined_copy_is_not_written_through_a_link() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        fs::write(path("other"), "kept").unwrap();
+        std::os::unix::fs::symlink(path("other"), path("aside.unfinished")).unwrap();
+        let replica = Replica::open(&path("main.db"), 4096).unwrap();
+        replica.set_aside(&path("aside")).unwrap();
+        assert_eq!(fs::read(path("other")).unwrap(), b"kept");
+        assert!(path("aside").symlink_metadata().unwrap().is_file());
+    }
 }
