@@ -87,7 +87,7 @@ pub fn take_reports(home: &Path) -> Vec<Finding> {
     paths.filter(|path| path.extension().is_some_and(|it| it == REPORT)).filter_map(take).collect()
 }
 
-/// Returns whether `error` says that a file's contents cannot be read, however often that is tried.
+/// Returns whether `error` is a permanent failure to read a file's contents.
 #[must_use]
 pub fn is_unreadable(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, IsADirectory, PermissionDenied, UnexpectedEof};
@@ -124,8 +124,8 @@ pub fn preserve(path: &Path) -> io::Result<()> {
     files::sync_parent_dir(&kept)
 }
 
-/// Keeps a copy of the file at `path`, which the caller then changes in place. `number` tells its
-/// copies apart.
+/// Keeps a copy of the file at `path`, which the caller then changes in place. `number`
+/// distinguishes copies of the same file.
 pub fn preserve_copy(path: &Path, number: u64) -> io::Result<()> {
     let kept = aside(path, number)?;
     fs::copy(path, &kept)?;

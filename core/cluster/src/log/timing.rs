@@ -2,8 +2,8 @@
 //!
 //! The timeout covers one and a half times the longest recent delay, the longest round trip to a
 //! voter, and a heartbeat. A delay is the time that a voter took to answer, that an fsync took, or
-//! by which this node's own timer was late. One that no permitted timeout would cover with room to
-//! spare is an outage, and is ignored: a node that is away for so long should be replaced quickly.
+//! by which this node's own timer was late. A delay too long for the maximum timeout counts as an
+//! outage and is ignored, because a node that is unavailable for so long should be replaced quickly.
 //!
 //! A delay is remembered for [`HOLD_US`] to twice that. If a leader loses its lease to a delay that
 //! a longer timeout would have covered, the election was needless, and it remembers twice as long.

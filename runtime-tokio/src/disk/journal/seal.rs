@@ -62,7 +62,7 @@ impl Contents {
     }
 }
 
-/// What a seal file says when it is opened.
+/// The result of reading a seal file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Found {
     pub(crate) seal: Seal,

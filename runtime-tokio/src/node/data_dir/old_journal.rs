@@ -89,7 +89,7 @@ impl OldJournal {
         self.note >= Some(DistrustReason::Rollback)
     }
 
-    /// Returns the journal's seal at startup, with what was found out about the journal.
+    /// Returns the journal's seal at startup, marked with any damage found in the journal.
     pub(crate) fn seal(&self) -> Option<Seal> {
         self.sealed.as_ref().map(|(found, _)| found.seal)
     }

@@ -1,4 +1,4 @@
-//! Verifying stored blobs, and what is left to use of a damaged one.
+//! Verifying stored blobs, and finding the intact parts of a damaged one.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
