@@ -51,6 +51,10 @@ pub const PLACER: &str = ".quorate/placer";
 pub const PROBATION: &str = "started a moment ago";
 /// The [`Report::why`] of a healthy instance that a blue-green update keeps out of service discovery.
 pub const AWAITING_TRAFFIC: &str = "receives no traffic until the update has passed its trial";
+/// The start of a ready instance's reason while a health check fails. It is part of the record's
+/// format, because nodes of all versions derive a metric from it.
+#[doc(hidden)]
+pub const FAILED_CHECK: &str = "its last health check failed";
 
 /// The feature of a node that can decode the [`settings`](crate::settings) of a definition.
 pub const SETTINGS: &str = "settings";

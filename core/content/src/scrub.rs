@@ -15,7 +15,7 @@ const START_DELAY_MS: u64 = 60_000;
 /// Maximum pause for a slow step, in microseconds, so that one stall does not halt a pass for hours.
 const MAX_REST_US: u64 = 30_000_000;
 /// The shortest and the longest delay before an unfinished repair is checked again, in milliseconds.
-const RETRY_MS: (u64, u64) = (500, 60_000);
+const RETRY_MS: (u64, u64) = (500, 10_000);
 
 /// The limits of background scrubbing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

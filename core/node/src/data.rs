@@ -353,6 +353,15 @@ impl Node {
         }
     }
 
+    /// Closes the gaps that were filled without entries being applied, such as by a snapshot.
+    pub(super) fn close_covered_gaps(&mut self, step: &mut Step<'_>) {
+        let open: Vec<NodeId> = self.children.gaps.gaps().map(|(author, ..)| author).collect();
+        for author in open {
+            let through = self.tip(&author).height;
+            self.feed_gap(step, Input::Command(gap::Command::Filled { author, through }));
+        }
+    }
+
     pub(super) fn tip(&self, author: &NodeId) -> Tip {
         self.store.as_ref().map_or(Tip::absent(*author), |store| store.tip(author))
     }

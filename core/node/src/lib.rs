@@ -474,6 +474,7 @@ impl Node {
             self.feed_sync(step, Input::Tick);
         }
         if due(self.children.gaps.deadline()) {
+            self.close_covered_gaps(step);
             self.feed_gap(step, Input::Tick);
         }
         if due(self.children.cluster.deadline()) {

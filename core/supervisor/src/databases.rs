@@ -20,6 +20,9 @@ use crate::message::{Event, Notice, ReplicaContext};
 use crate::probe::Probe;
 use crate::registry::Get;
 
+/// What a replica reports while its disk is full.
+const FULL: &str = "its disk is full, so commits fail there: free some space";
+
 /// Interval between attempts to replace a leftover in-sync set, in milliseconds.
 const START_OVER_MS: u64 = 500;
 
@@ -151,7 +154,7 @@ impl Databases {
             };
             let standbys = || Replicas::of(view, io.app, name).in_sync().filter(is_queued).count();
             replica.probe.is_stalled()
-                || replica.probe.is_isolated()
+                || (replica.probe.is_isolated() || replica.probe.is_full())
                     && standbys() >= self.definition.database[name].copies as usize
         })
     }
@@ -159,6 +162,9 @@ impl Databases {
     /// Checks that a program's commits can still be acknowledged. The error is the reason why not.
     pub(crate) fn check_attached(&self) -> Result<(), String> {
         self.replicas.values().try_for_each(|replica| match &replica.status {
+            Some(status) if status.is_deposed && !status.is_trusted => {
+                Err("its database is damaged on this node".into())
+            }
             Some(status) if status.is_deposed => {
                 Err("another node has taken over its database".into())
             }
@@ -194,6 +200,8 @@ impl Databases {
             replica.poll_probe(io, shared, name);
             replica.is_promotable = (replica.status.as_ref())
                 .filter(|_| !replica.probe.is_stalled())
+                // Otherwise nodes whose disks are all full would keep yielding to each other.
+                .filter(|_| !(replica.probe.is_full() && runs_elsewhere(view, app, name, me)))
                 .is_some_and(|status| is_promotable(status, &others, me, self.has_run));
             replica.poll_write(io, name, lowest_token);
             replica.poll_start_over(io, name, &others);
@@ -228,6 +236,11 @@ fn is_promotable(status: &Status, replicas: &Replicas<'_>, me: NodeId, has_run: 
     status.may_lead && can_start && !waits
 }
 
+fn runs_elsewhere(view: &View, app: &Name, database: &Name, me: NodeId) -> bool {
+    let holds_lock = |node: NodeId| view.report(app, node).is_some_and(|it| it.token.is_some());
+    Replicas::of(view, app, database).in_sync().any(|node| node != me && holds_lock(node))
+}
+
 fn put(key: &Key, synced: &Synced, previous: u64, fence: Option<Fence>) -> Command {
     let (key, value) = (key.text().into(), encode(synced).into());
     Command::Put { key, value, lease: None, previous: Some(previous), fence }
@@ -236,24 +249,28 @@ fn put(key: &Key, synced: &Synced, previous: u64, fence: Option<Fence>) -> Comma
 impl Replica {
     /// A host whose disk hangs may be unable to update its report, so this one overrides it.
     fn published_report(&self) -> Option<Vec<u8>> {
+        let last: Option<CopyReport> = match (self.probe.is_stalled(), self.probe.is_full()) {
+            (false, false) => return self.report.clone(),
+            _ => self.report.as_ref().and_then(|it| serde_json::from_slice(it).ok()),
+        };
         if !self.probe.is_stalled() {
-            return self.report.clone();
+            return last.map(|last| encode(&CopyReport { why: FULL.into(), ..last }));
         }
-        let last = self.report.as_ref().and_then(|it| serde_json::from_slice(it).ok());
-        let edited = last.is_some_and(|it: CopyReport| it.edited);
+        let edited = last.is_some_and(|it| it.edited);
         let why = STALLED.into();
         Some(encode(&CopyReport { why, failed: true, edited, ..CopyReport::default() }))
     }
 
     fn poll_probe(&mut self, io: &mut Io<'_>, shared: &mut Shared<'_>, name: &Name) {
         let was_stalled = self.probe.is_stalled();
+        let was_full = self.probe.is_full();
         self.probe.poll(io, name);
-        if self.probe.is_stalled() == was_stalled {
+        if self.probe.is_stalled() == was_stalled && self.probe.is_full() == was_full {
             return;
         }
         let key = Key::Copy(io.app.clone(), name.clone(), io.me());
         shared.presence.set(key.text(), self.published_report());
-        if !was_stalled {
+        if !was_stalled && self.probe.is_stalled() {
             io.notice(Notice::Failed(alloc::format!("database {name}: {STALLED}")));
         }
     }

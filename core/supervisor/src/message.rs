@@ -166,8 +166,8 @@ pub enum Task {
     },
     /// Turns the standby replicas into this zone's own database files.
     ReleaseStandby(Arc<Definition>),
-    /// Waits for a write to the disks of this database's replica: [`Output::Isolated`] or
-    /// [`Output::Done`]. It must not time out.
+    /// Waits for a write to the disks of this database's replica: [`Output::Full`],
+    /// [`Output::Isolated`] or [`Output::Done`]. It must not time out.
     Probe(Name),
 }
 
@@ -188,6 +188,8 @@ pub enum Output {
     Fetched(Position),
     /// The replica [is isolated](quorate_replication::Replication::is_isolated).
     Isolated,
+    /// The disk of the replica's database is full.
+    Full,
 }
 
 /// The answer to another zone's request.

@@ -15,6 +15,8 @@ const INTERVAL_MS: u64 = 3_000;
 const STALLED_SECONDS: u32 = 10;
 /// A primary is isolated once this many consecutive probes have found it so.
 const ISOLATED_PROBES: u32 = 4;
+/// A disk is full once this many consecutive probes have found it so.
+const FULL_PROBES: u32 = 3;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Probe {
@@ -25,6 +27,7 @@ pub(crate) struct Probe {
     /// Counted one at a time, so that a pause of the whole process counts as one.
     seconds: u32,
     isolated_probes: u32,
+    full_probes: u32,
 }
 
 impl Probe {
@@ -36,12 +39,17 @@ impl Probe {
         self.isolated_probes >= ISOLATED_PROBES
     }
 
+    pub(crate) fn is_full(&self) -> bool {
+        self.full_probes >= FULL_PROBES
+    }
+
     pub(crate) fn poll(&mut self, io: &mut Io<'_>, database: &Name) {
         if let Some(result) = self.ticket.and_then(|ticket| io.result(ticket)) {
             // An error is progress too, and the replica reports its own.
             let is_isolated = result == Ok(Output::Isolated);
             let isolated_probes = if is_isolated { self.isolated_probes + 1 } else { 0 };
-            *self = Probe { isolated_probes, ..Probe::default() };
+            let full_probes = if result == Ok(Output::Full) { self.full_probes + 1 } else { 0 };
+            *self = Probe { isolated_probes, full_probes, ..Probe::default() };
         }
         let due = *self.due.get_or_insert_with(|| io.after_ms(INTERVAL_MS));
         if self.is_stalled() || !io.reached(due) {

@@ -8,6 +8,9 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    if cfg!(target_feature = "crt-static") {
+        assert!(quorate_name_service::use_builtin_sources(), "glibc refuses its own name services");
+    }
     // Application watchdogs run this same binary. Dispatch to them first, to keep their memory use
     // small.
     quorate_app_host::guard::run_if_asked().unwrap_or_else(quorate::main)

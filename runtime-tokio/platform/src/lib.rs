@@ -14,7 +14,15 @@ compile_error!(
 #[cfg(unix)]
 pub mod clock;
 #[cfg(unix)]
+#[doc(hidden)]
+pub mod fs;
+#[cfg(unix)]
 pub mod limits;
+#[cfg(unix)]
+pub mod own_files;
+#[cfg(unix)]
+#[doc(hidden)]
+pub mod peer;
 #[cfg(unix)]
 pub mod process;
 #[cfg(unix)]
@@ -23,6 +31,9 @@ pub mod socket;
 pub mod sys;
 #[cfg(unix)]
 mod tool;
+#[cfg(unix)]
+#[doc(hidden)]
+pub mod users;
 
 use std::sync::LazyLock;
 

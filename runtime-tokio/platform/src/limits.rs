@@ -1,8 +1,9 @@
 //! Memory and open files.
 
 use std::fs;
+use std::path::Path;
 
-use nix::sys::resource::rlim_t;
+use nix::sys::resource::{Resource, getrlimit, rlim_t};
 
 use crate::is_portable;
 
@@ -15,8 +16,15 @@ pub fn max_open_files(soft: rlim_t, hard: rlim_t) -> rlim_t {
     if is_portable() { hard.min(PORTABLE_MAX_OPEN_FILES).max(soft) } else { hard }
 }
 
-/// Returns the memory available to this process, in bytes: the machine's total or its cgroup limit,
-/// whichever is lower.
+/// Returns this process's current limit on open files.
+#[doc(hidden)]
+#[must_use]
+pub fn open_files_limit() -> Option<rlim_t> {
+    getrlimit(Resource::RLIMIT_NOFILE).ok().map(|(soft, _)| soft)
+}
+
+/// Returns the memory available to this process, in bytes: the lowest of the machine's total, the
+/// limits of its cgroups and of their parents, and its limit on data.
 #[must_use]
 pub fn memory_bytes() -> Option<u64> {
     if is_portable() {
@@ -24,11 +32,30 @@ pub fn memory_bytes() -> Option<u64> {
     }
     let total = read_bytes("/proc/meminfo", "MemTotal:")?;
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let group = groups.lines().find_map(|line| line.strip_prefix("0::"));
-    let limit = group.and_then(|group| {
-        fs::read_to_string(format!("/sys/fs/cgroup{group}/memory.max")).ok()?.trim().parse().ok()
-    });
-    Some(limit.unwrap_or(u64::MAX).min(total))
+    let data = getrlimit(Resource::RLIMIT_DATA).ok().map(|(soft, _)| soft);
+    let limits = [cgroup_limit(Path::new("/sys/fs/cgroup"), &groups), data];
+    Some(limits.into_iter().flatten().fold(total, u64::min))
+}
+
+/// Returns the lowest memory limit of the cgroups in `groups`, a `/proc/PID/cgroup` file.
+fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
+    let lowest = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let (hierarchy, file) = match controllers {
+            "" => (mount.to_owned(), "memory.max"),
+            _ if controllers.split(',').any(|it| it == "memory") => {
+                (mount.join("memory"), "memory.limit_in_bytes")
+            }
+            _ => return None,
+        };
+        // In a container, the top of the hierarchy is its own group.
+        let limit = |group: &Path| {
+            let text = fs::read_to_string(hierarchy.join(group).join(file)).ok()?;
+            text.trim().parse::<u64>().ok()
+        };
+        Path::new(group.trim_start_matches('/')).ancestors().filter_map(limit).min()
+    };
+    groups.lines().filter_map(lowest).min()
 }
 
 /// Returns the resident memory of this process, in bytes. The portable variant does not know it.
@@ -58,4 +85,26 @@ fn physical_bytes() -> Option<u64> {
 #[cfg(not(target_os = "linux"))]
 fn physical_bytes() -> Option<u64> {
     crate::tool::output(&["/usr/sbin/sysctl"], &["-n", "hw.memsize"])?.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_of_a_parent_or_of_cgroup_v1_counts() {
+        let mount = tempfile::tempdir().unwrap();
+        for (file, limit) in [
+            ("a.slice/memory.max", "500\n"),
+            ("a.slice/b.service/memory.max", "max\n"),
+            ("memory/memory.limit_in_bytes", "300\n"),
+        ] {
+            let path = mount.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, limit).unwrap();
+        }
+        assert_eq!(cgroup_limit(mount.path(), "0::/a.slice/b.service\n"), Some(500));
+        assert_eq!(cgroup_limit(mount.path(), "5:cpu:/\n4:memory:/docker/1f\n"), Some(300));
+        assert_eq!(cgroup_limit(mount.path(), "0::/other\n"), None);
+    }
 }

@@ -80,6 +80,7 @@ pub use secondary::home_of;
 use sources::Sources;
 
 mod old_journal;
+mod ownership;
 pub(crate) mod rebuild;
 pub(crate) mod secondary;
 pub(crate) mod sources;
@@ -180,6 +181,7 @@ impl DataDir {
     /// Fails if there is no node and `create` is false, if the key is missing or readable by other
     /// users, or on an error of the file system or the record log.
     pub fn open(path: &Path, create: bool) -> Result<DataDir, DataDirError> {
+        ownership::check(path)?;
         if let Some(home) = home_of(path) {
             restore_key(&home);
             let keys = unlock(&home)?;
@@ -359,7 +361,8 @@ fn open_or_rebuild(path: &Path, sources: &Sources) -> Result<Storage, DataDirErr
 }
 
 /// Restores a damaged key file from its spare copy, if it has one.
-fn restore_key(path: &Path) {
+#[doc(hidden)]
+pub fn restore_key(path: &Path) {
     // Reading the key then fails with the better message.
     if let Err(error) = spare::reconcile(path, Sources::read(path).is_some(), false) {
         warn!(%error, "cannot compare the key file with its spare copy");

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -61,6 +62,14 @@ impl BlobScan {
                 self.open = Some((content, group, blob));
                 let next = Some(Cursor { item: content.to_string(), offset: group.into() });
                 Ok(Step { bytes, next, ..Step::default() })
+            }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                let file = dir.join(content.to_string());
+                Ok(Step {
+                    next: following,
+                    findings: vec![reopen(&file, &error)],
+                    ..Step::default()
+                })
             }
             Err(error)
                 if error.kind() == io::ErrorKind::NotFound || damage::is_unreadable(&error) =>
@@ -131,6 +140,22 @@ async fn repair(
             "no connected node has supplied it: start one that has it, or restore its key from a backup",
         ),
     }))
+}
+
+/// Makes a blob that this user may not read readable again. Its contents may well be intact.
+fn reopen(file: &Path, error: &io::Error) -> Finding {
+    let files = [file.to_owned(), file.with_extension("groups")];
+    let mut existing = files.iter().filter(|it| it.exists());
+    let reopened =
+        existing.try_for_each(|it| fs::set_permissions(it, fs::Permissions::from_mode(0o600)));
+    let (repair, remedy) = match reopened.and_then(|()| fs::File::open(file)) {
+        Ok(_) => (Repair::Done, "its mode was set to 600"),
+        Err(_) => (
+            Repair::Impossible,
+            "it belongs to another user: `chown -R` the data directory to the node's",
+        ),
+    };
+    Finding::new(file, &error.to_string(), repair, remedy)
 }
 
 /// Keeps the damaged blob, and makes way for the files of its replacement.

@@ -44,9 +44,15 @@ pub(super) async fn step(
     };
     let cursor = next.map(|offset| Cursor { offset, ..Cursor::default() });
     let mut step = Step { bytes, next: cursor, ..Step::default() };
-    if let Owner::Main(node) | Owner::Secondary(node, _) = owner {
-        step.is_recovering = node.is_recovering().await.map_err(io::Error::other)?;
-    }
+    step.is_recovering = match (owner, owner.node()) {
+        // Only a member can return what a mirror has lost.
+        (Owner::Mirrored { .. }, None) => true,
+        (Owner::Mirrored { .. }, Some(node)) => {
+            !node.has_open_peer().await.map_err(io::Error::other)?
+        }
+        (_, Some(node)) => node.is_recovering().await.map_err(io::Error::other)?,
+        (_, None) => false,
+    };
     let Some(problem) = problem else { return Ok(step) };
     // The request comes first, because reading the damaged pages may stop the host.
     let (folder, reason) = (dir.to_owned(), problem.clone());

@@ -5,7 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod bugs;
-#[path = "../../../runtime-tokio/cli/src/cli/own_files/paths.rs"]
+#[path = "../../../runtime-tokio/platform/src/own_files.rs"]
 mod own_files;
 mod recording;
 

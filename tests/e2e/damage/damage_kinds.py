@@ -73,7 +73,7 @@ OTHERS = [
     SECONDARY + rf"(content/{HASH}\.groups|closed|old-journal)",
     r"damaged/[^/]+|journal\.damaged-\d+/.+|backup-tmp-.+",
     r"old-journal|journal\.started|restored|enrolling|founded",
-    APP + r"(lock|output(\.1)?|group|quarantine/.+|.+\.aside-.+|.+-shm)",
+    APP + r"(lock|output(\.1)?|group|quarantine/.+|.+\.aside-.+|.+\.log-of-before|.+-shm)",
     REPLICA + r"(staged|log\.image|[^/]+\.ltx)",
 ]
 

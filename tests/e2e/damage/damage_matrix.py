@@ -34,6 +34,12 @@ class Case(NamedTuple):
         return "/".join(self)
 
 
+def is_the_programs_change(case: Case) -> bool:
+    """On the running primary, the kernel reports these like the program's own changes, so they are replicated."""
+    is_in_use = (case.kind, case.state, case.role) == ("upload", "running", "primary")
+    return is_in_use and case.damage in ("truncated", "deleted", "unreadable")
+
+
 def plan(options: argparse.Namespace) -> list[Case]:
     dice = random.Random(options.seed)
     cases = []
@@ -41,6 +47,7 @@ def plan(options: argparse.Namespace) -> list[Case]:
         for state in STATES:
             matching = [Case(kind, damage, state, role) for role in ROLES]
             matching = [case for case in matching if any(re.search(it, str(case)) for it in options.filter or [""])]
+            matching = [case for case in matching if not is_the_programs_change(case)]
             cases += matching if options.all_roles or not matching else [dice.choice(matching)]
     dice.shuffle(cases)
     if options.per_kind:

@@ -84,6 +84,21 @@ impl Tracker {
         Tracker { changed: roots.iter().map(|it| (it.clone(), Change::Subtree)).collect(), roots }
     }
 
+    /// Returns whether a change at or above `path` has yet to be captured.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_pending(&self, path: &[u8]) -> bool {
+        let mut above = core::iter::successors(Some(path), |path| Some(split(path)?.0));
+        above.any(|path| self.changed.contains_key(path))
+    }
+
+    /// Returns whether any change has yet to be captured.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_pending(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
     fn note(&mut self, path: Path, change: Change) {
         let noted = self.changed.entry(path).or_insert(change);
         *noted = change.max(*noted);

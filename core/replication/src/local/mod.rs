@@ -32,7 +32,7 @@ pub use file::{FileMode, Host, Notice, ReplicaFile};
 pub use lag::Lag;
 pub use log::ReplicaLog;
 pub use machine::{MachineStatus, ReplicaCommand, ReplicaEvent, ReplicaMachine};
-pub use offline::{inspect, note_still_in_use, record_closed};
+pub use offline::{expected_checksum, inspect, note_still_in_use, record_closed};
 pub use operation::{FileJob, Operation, Query, Step, Wait};
 pub use progress::{LeadOutcome, ReplicaProgress};
 pub use standby::{StandbyDisk, StandbyFile};

@@ -110,6 +110,14 @@ pub fn inspect(disk: &mut impl Disk) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns the checksum that a closed file must have, unless it may have been changed on purpose.
+#[doc(hidden)]
+pub fn expected_checksum(disk: &impl Disk) -> Option<u64> {
+    let Ok(Some(State::Closed(closed))) = disk.read(StateFile::Closed) else { return None };
+    let is_same = disk.fingerprint().is_ok_and(|now| now == closed.file) && !disk.has_wal();
+    is_same.then_some(closed.checksum).filter(|checksum| *checksum != 0)
+}
+
 /// Deletes the recorded verdict.
 pub(super) fn resolve(disk: &mut impl Disk) -> Result<(), String> {
     disk.remove(StateFile::Offline)?;

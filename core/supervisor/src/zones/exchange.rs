@@ -108,6 +108,12 @@ pub(super) struct StatusQuery {
     untested: Option<Box<ZoneResponse>>,
 }
 
+/// Why a [`StatusQuery`] has failed.
+pub(super) enum QueryError {
+    NoAnswer(String),
+    Refused(String),
+}
+
 impl StatusQuery {
     /// `endpoints` are this zone's own.
     pub(super) fn start(
@@ -121,7 +127,11 @@ impl StatusQuery {
         StatusQuery { gate, asked_ms: io.wall_ms, exchange, untested: None }
     }
 
-    pub(super) fn poll(&mut self, io: &mut Io<'_>, zone: &Zone) -> Option<Result<Answer, String>> {
+    pub(super) fn poll(
+        &mut self,
+        io: &mut Io<'_>,
+        zone: &Zone,
+    ) -> Option<Result<Answer, QueryError>> {
         let result = self.exchange.poll(io)?;
         if let Some(response) = self.untested.take() {
             let has_quorum = matches!(result, Ok((ZoneResponse::Voted { .. }, _)));
@@ -129,7 +139,9 @@ impl StatusQuery {
         }
         let (response, trailer) = match result {
             Ok(received) => received,
-            Err(error) => return Some(Err(format!("{}: {error}", self.gate.address))),
+            Err(error) => {
+                return Some(Err(QueryError::NoAnswer(format!("{}: {error}", self.gate.address))));
+            }
         };
         let basis = match (&response, &trailer) {
             (ZoneResponse::Status { idle: Some(IdleReason::ShuttingDown), positions, .. }, _) => {
@@ -155,7 +167,7 @@ impl StatusQuery {
         response: ZoneResponse,
         trailer: Option<Trailer>,
         basis: Option<Basis>,
-    ) -> Result<Answer, String> {
+    ) -> Result<Answer, QueryError> {
         match (response, basis) {
             (
                 ZoneResponse::Status { announcement, positions: Some(positions), given, .. },
@@ -181,8 +193,11 @@ impl StatusQuery {
                 basis,
                 is_stopped: idle == Some(IdleReason::Stopped),
             }),
-            (ZoneResponse::Refused(why), _) => Err(why),
-            _ => Err(format!("{} sent an unexpected answer", self.gate.address)),
+            (ZoneResponse::Refused(why), _) => Err(QueryError::Refused(why)),
+            _ => Err(QueryError::NoAnswer(format!(
+                "{} sent an unexpected answer",
+                self.gate.address
+            ))),
         }
     }
 }

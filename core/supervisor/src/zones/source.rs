@@ -9,7 +9,7 @@ use quorate_apps::zone::standby::{Standby, Statement};
 use quorate_apps::zone::{Gate, Zone};
 use quorate_machine::Time;
 
-use super::exchange::{Answer, Record, StatusQuery, primary_endpoints};
+use super::exchange::{Answer, QueryError, Record, StatusQuery, primary_endpoints};
 use crate::io::Io;
 use crate::protocol::{Ownership, STOPPED_THERE};
 
@@ -71,8 +71,12 @@ impl Search {
                     let record = Record::start(io, &self.zone, announcement);
                     self.answers.push((query.gate.clone(), answer, record));
                 }
-                Some(Err(why)) => {
-                    let rank = u8::from(!why.starts_with(&query.gate.address));
+                Some(Err(error)) => {
+                    // A refusal says more than an endpoint that is down.
+                    let (rank, why) = match error {
+                        QueryError::NoAnswer(why) => (0, why),
+                        QueryError::Refused(why) => (1, why),
+                    };
                     self.reason = self.reason.take().max(Some((rank, why)));
                 }
             }

@@ -70,6 +70,17 @@ impl Initiator {
         Initiator { actor: "owner".into(), source: format!("http {peer}"), request_id }
     }
 
+    /// A call on the listener for etcd clients.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn etcd(peer: SocketAddr) -> Initiator {
+        Initiator {
+            actor: "client".into(),
+            source: format!("etcd {peer}"),
+            request_id: random_id(),
+        }
+    }
+
     /// Returns this request with another sender than the node's owner.
     #[must_use]
     pub fn by(self, actor: String) -> Initiator {
@@ -306,7 +317,7 @@ static RATE_WINDOW: Mutex<Option<(Instant, u32)>> = Mutex::new(None);
 
 /// Counts a lock or key change, and returns whether it is within the rate limit and gets its own
 /// audit line.
-fn within_rate_limit() -> bool {
+pub(super) fn within_rate_limit() -> bool {
     let mut often = RATE_WINDOW.lock().unwrap_or_else(PoisonError::into_inner);
     let (began, count) = often.get_or_insert_with(|| (Instant::now(), 0));
     if began.elapsed() >= Duration::from_secs(1) {

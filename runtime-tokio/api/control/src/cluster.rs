@@ -68,6 +68,13 @@ pub async fn page(hosted: &Hosted, list: List, read: ReadDoc) -> Result<Page<Ite
     page.map_err(|error| failure(hosted.node.id(), "", None, &error))
 }
 
+/// Returns the failure for a read that a listener has made by itself.
+#[doc(hidden)]
+#[must_use]
+pub fn lookup_failure(hosted: &Hosted, error: &ClusterError) -> Failure {
+    external::explain(&hosted.node.cluster(), failure(hosted.node.id(), "", None, error))
+}
+
 /// Executes a cluster request that may have any number of replies, such as a list or a watch.
 pub(super) async fn stream(
     hosted: &Hosted,

@@ -17,6 +17,7 @@ use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::read::Keys;
 use quorate_runtime_tokio::node::watch::{Update, WatchError};
 
+use super::access::output;
 use super::audit;
 use super::failures::{node_failure, write_failure};
 use super::hosted::{Hosted, Replies, send};
@@ -38,7 +39,8 @@ pub type Executing = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// Executes `request`. The last reply is always [`Reply::End`] or [`Reply::Failure`].
 pub fn execute(hosted: Arc<Hosted>, request: Request, replies: Replies) -> Executing {
     // The future may be moved to another task.
-    Box::pin(audit::inherit(execute_and_audit(hosted, request, replies)))
+    let work = audit::inherit(execute_and_audit(hosted, request, replies));
+    Box::pin(output::scope(output::is_concealed(), work))
 }
 
 async fn execute_and_audit(hosted: Arc<Hosted>, request: Request, replies: Replies) {
@@ -46,7 +48,7 @@ async fn execute_and_audit(hosted: Arc<Hosted>, request: Request, replies: Repli
     let done = audit::around(&hosted, audited, perform(&hosted, request, &replies)).await;
     let last = match done {
         Ok(()) => Reply::End,
-        Err(failure) => Reply::Failure(failure),
+        Err(failure) => Reply::Failure(output::filter(failure)),
     };
     // Sending fails only if the client has disconnected.
     let _ = replies.send(last).await;

@@ -79,7 +79,20 @@ pub fn node_failure(error: NodeError) -> Failure {
         },
         NodeError::Host(error) => host_code(error),
     };
-    Failure::new(code, error.to_string())
+    let failure = Failure::new(code, error.to_string());
+    if is_disk_full(&error) { failure.with(DISK_FULL, true) } else { failure }
+}
+
+/// The detail of a failure whose cause is a full disk, which has the same code as a failing one.
+#[doc(hidden)]
+pub const DISK_FULL: &str = "disk_full";
+
+fn is_disk_full(error: &NodeError) -> bool {
+    matches!(
+        error,
+        NodeError::Content(ContentError::Full)
+            | NodeError::Host(HostError::Storage(StorageError::DiskFull(_)))
+    )
 }
 
 /// Returns the exit code for a host error.

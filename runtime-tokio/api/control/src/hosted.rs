@@ -16,6 +16,7 @@ use quorate_runtime_tokio::node::stores::Stores;
 use quorate_runtime_tokio::rollout::Rollout;
 use tokio::sync::mpsc;
 
+use super::access::output::filter_reply;
 use super::backup_state::Backups;
 use super::joining_state::Joining;
 use super::protocol::ranges::EtcdDoc;
@@ -123,7 +124,7 @@ pub type Replies = mpsc::Sender<Reply>;
 /// Sends a reply.
 pub(super) async fn send(replies: &Replies, reply: Reply) -> Result<(), Failure> {
     let disconnected = |_| Failure::new(Code::Failed, "the client has disconnected");
-    replies.send(reply).await.map_err(disconnected)
+    replies.send(filter_reply(reply)).await.map_err(disconnected)
 }
 
 /// Runs file system work off the async threads.

@@ -10,6 +10,8 @@ extern crate quorate_madsim_tokio as tokio;
 #[cfg(madsim)]
 extern crate quorate_madsim_tokio as tokio_util;
 
+#[doc(hidden)]
+pub mod access;
 pub mod address;
 mod app;
 pub mod audit;

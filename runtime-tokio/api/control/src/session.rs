@@ -148,6 +148,7 @@ impl Session {
                 tokio::time::sleep(LOCK_POLL).await;
                 continue;
             }
+            act_as_owner(data)?;
             match DataDir::open(data, false) {
                 Ok(opened) => return Session::local(data, opened).await,
                 // The lock is held by another command, or by a node that is about to listen.
@@ -333,11 +334,25 @@ fn is_in_use(data: &Path) -> bool {
     log.is_ok_and(|log| matches!(log.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
+/// If root runs this process on another user's data directory, switches to that user.
+#[doc(hidden)]
+pub fn act_as_owner(data: &Path) -> Result<(), Failure> {
+    let switched = quorate_platform::users::act_as_owner(data).map_err(|error| {
+        let message = format!("cannot act as the owner of {}: {error}", data.display());
+        Failure::new(Code::Refused, message)
+    })?;
+    if let Some(user) = switched {
+        info!(user, "running as the data directory's owner; `chown -R root` it to run as root");
+    }
+    Ok(())
+}
+
 /// Opens the data directory in order to run a node on it. Waits for commands that have it open, but
 /// fails immediately if a node is already running.
 pub async fn open_to_run(data: &Path) -> Result<DataDir, Failure> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     let mut has_logged = false;
+    act_as_owner(data)?;
     // A log that is gone shows no lock, and would be rebuilt under the running node.
     if !data.join(FILE_NAME).is_file() && runs(data).await {
         return Err(data_dir_failure(&StorageError::Locked { path: data.to_owned() }.into()));

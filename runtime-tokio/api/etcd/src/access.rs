@@ -1,25 +1,83 @@
-//! Who may do what. An etcd user is an access token: its name, with the token as the password.
+//! Finds out who has sent a call, and puts its requests to the shared access policy. An etcd user is
+//! an access token: its name, with the token as the password.
 
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, ORIGIN};
-use quorate_control::protocol::token::TokenDoc;
+use quorate_control::access::connections::Connection;
+use quorate_control::access::{
+    Caller, Denial, Permission, Rejection, Resource, log_refusal, resource,
+};
+use quorate_control::audit::Initiator;
 use quorate_control::protocol::{Code, Failure};
-use quorate_control::token;
 use quorate_core::machine::sorted::SortedSet;
-use quorate_runtime_tokio::node::cluster::{Read, kv};
+use quorate_platform::peer::open_socket;
+use quorate_runtime_tokio::node::cluster::kv;
+use tokio::sync::OnceCell;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 use tonic::Status;
 
 use crate::backend::Backend;
-use crate::errors::permission_denied;
+use crate::errors::{permission_denied, status};
 use crate::proto::{AuthenticateRequest, AuthenticateResponse};
 
-/// The rights of a call's sender.
-#[derive(Clone, Debug)]
-pub(crate) enum Access {
-    /// The listener needs no tokens.
-    All,
-    Token(Box<TokenDoc>),
-    Anonymous,
+/// Interval at which the token of a call that waits is checked again.
+const REVALIDATION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// One connection.
+pub(crate) struct Client {
+    peer: SocketAddr,
+    here: SocketAddr,
+    pub(crate) place: Connection,
+    /// The user who has opened it, if it is local. Looked up once, and only beside confined programs.
+    user: OnceCell<Option<u32>>,
+}
+
+impl Client {
+    pub(crate) fn new(peer: SocketAddr, here: SocketAddr, place: Connection) -> Client {
+        Client { peer, here, place, user: OnceCell::new() }
+    }
+
+    /// Identifies the client of a listener that needs no tokens. It may do everything, unless it is a
+    /// confined program.
+    async fn identify(&self, backend: &Backend) -> Result<Caller, Status> {
+        let confined =
+            backend.hosted.apps.as_ref().map(|it| it.confined_users()).unwrap_or_default();
+        if confined.is_empty() {
+            return Ok(Caller::OWNER);
+        }
+        let Client { peer, here, .. } = *self;
+        let look_up = || async move {
+            spawn_blocking(move || open_socket(peer, here)).await.ok()?.map(|it| it.user)
+        };
+        let user = *self.user.get_or_init(look_up).await;
+        let is_local = peer.ip() == here.ip() || peer.ip().to_canonical().is_loopback();
+        let mut tokens = confined.into_iter().filter(|(uid, _)| Some(*uid) == user);
+        match (tokens.next(), tokens.next()) {
+            // A local socket that has no user was closed before the lookup.
+            (None, _) if user.is_some() || !is_local => Ok(Caller::OWNER),
+            (Some((_, Some(token))), None) => {
+                backend.authenticator.application(&token).map_err(|why| invalid_token(&why))
+            }
+            _ => Err(Status::permission_denied(
+                "quorate: a confined application needs a user of its own, and must be running",
+            )),
+        }
+    }
+}
+
+/// The sender of one call.
+#[derive(Clone)]
+pub(crate) struct Access {
+    pub(crate) caller: Caller,
+    pub(crate) peer: SocketAddr,
+    /// The first key that the call writes, for the audit line of a token.
+    written: Option<Arc<OnceLock<Bytes>>>,
 }
 
 fn invalid_token(why: &Failure) -> Status {
@@ -29,97 +87,110 @@ fn invalid_token(why: &Failure) -> Status {
     }
 }
 
+fn rejected(rejection: Rejection) -> Status {
+    match rejection {
+        Rejection::Failed(why) => invalid_token(&why),
+        Rejection::TooFast(..) => Status::resource_exhausted("etcdserver: too many requests"),
+    }
+}
+
+fn denied(denial: Denial) -> Status {
+    match denial {
+        Denial::Anonymous => Status::invalid_argument("etcdserver: user name is empty"),
+        _ => permission_denied(),
+    }
+}
+
 impl Access {
-    pub(crate) async fn of(backend: &Backend, headers: &HeaderMap) -> Result<Access, Status> {
-        let Some(tokens) = &backend.tokens else {
-            // A browser sends any site's requests to any address that it can reach.
-            return match headers.contains_key(ORIGIN) {
-                true => Err(Status::permission_denied(
-                    "quorate: a web page needs `etcd_auth = \"token\"`",
-                )),
-                false => Ok(Access::All),
-            };
-        };
-        let presented = headers.get("token").or_else(|| headers.get(AUTHORIZATION));
-        let Some(presented) = presented.and_then(|it| it.to_str().ok()) else {
-            return Ok(Access::Anonymous);
-        };
-        let token = Box::pin(token::check(
-            &backend.hosted.node,
-            tokens,
-            presented.trim_start_matches("Bearer "),
-        ))
-        .await;
-        match token.map_err(|why| invalid_token(&why))? {
-            TokenDoc { rate: Some(_), .. } => Err(Status::permission_denied(
-                "quorate: a token with a rate limit works only on the HTTP API",
-            )),
-            token => Ok(Access::Token(Box::new(token))),
-        }
+    pub(crate) fn anonymous(client: &Client) -> Access {
+        Access { caller: Caller::default(), peer: client.peer, written: None }
     }
 
-    /// Checks that the token has not been revoked or expired. Streams call this periodically.
+    pub(crate) async fn of(
+        backend: &Backend,
+        client: &Client,
+        headers: &HeaderMap,
+    ) -> Result<Access, Status> {
+        let presented = headers.get("token").or_else(|| headers.get(AUTHORIZATION));
+        let caller = match presented.and_then(|it| it.to_str().ok()) {
+            Some(token) if backend.needs_tokens => {
+                let bearer =
+                    backend.authenticator.bearer(token.trim_start_matches("Bearer "), client.peer);
+                Box::pin(bearer).await.map_err(rejected)?
+            }
+            None if backend.needs_tokens => return Ok(Access::anonymous(client)),
+            // A browser sends any site's requests to any address that it can reach.
+            _ if headers.contains_key(ORIGIN) => {
+                let message = "quorate: a web page needs `etcd_auth = \"token\"`";
+                return Err(Status::permission_denied(message));
+            }
+            _ => client.identify(backend).await?,
+        };
+        client.place.authenticated();
+        let written = (!caller.is_owner()).then(Arc::default);
+        Ok(Access { caller, peer: client.peer, written })
+    }
+
+    /// Checks that the token has not been revoked or expired. A stream calls this before each response.
     pub(crate) async fn revalidate(&self, backend: &Backend) -> Result<(), Status> {
-        let (Access::Token(token), Some(tokens)) = (self, &backend.tokens) else { return Ok(()) };
-        token::check_again(&backend.hosted.node, tokens, &token.id)
+        if self.caller.is_owner() {
+            return Ok(());
+        }
+        Box::pin(backend.authenticator.revalidate(&self.caller))
             .await
-            .map(drop)
             .map_err(|why| invalid_token(&why))
     }
 
-    fn check(&self, permits: impl FnOnce(&TokenDoc) -> bool) -> Result<(), Status> {
-        match self {
-            Access::Anonymous => Err(Status::invalid_argument("etcdserver: user name is empty")),
-            Access::Token(token) if !permits(token) => Err(permission_denied()),
-            Access::All | Access::Token(_) => Ok(()),
+    /// Waits until the token is no longer valid.
+    pub(crate) async fn until_invalid(&self, backend: &Backend) -> Status {
+        if self.caller.is_owner() {
+            return std::future::pending().await;
+        }
+        loop {
+            sleep(REVALIDATION_INTERVAL).await;
+            if let Err(status) = self.revalidate(backend).await {
+                return status;
+            }
         }
     }
 
-    pub(crate) fn is_known(&self) -> Result<(), Status> {
-        self.check(|_| true)
-    }
-
-    pub(crate) fn is_writer(&self) -> Result<(), Status> {
-        self.check(|token| !token.read_only)
+    pub(crate) fn check(
+        &self,
+        needs: Permission,
+        resources: &[Resource<'_>],
+    ) -> Result<(), Status> {
+        self.caller.authorize(needs, resources).map_err(denied)
     }
 
     pub(crate) fn reads(&self, keys: &kv::Keys) -> Result<(), Status> {
-        self.check(|token| !token.write_only && keys.common_prefix().starts_with(&token.prefix.0))
+        self.check(Permission::Read, &[resource(keys)])
     }
 
     pub(crate) fn writes(&self, keys: &kv::Keys) -> Result<(), Status> {
-        self.check(|token| !token.read_only && keys.common_prefix().starts_with(&token.prefix.0))
+        if let Some(written) = &self.written {
+            let (kv::Keys::One(key) | kv::Keys::Range { start: key, .. }) = keys;
+            written.get_or_init(|| key.clone());
+        }
+        self.check(Permission::Write, &[resource(keys)])
     }
 
-    /// Checks that the sender may write every key of these leases. Otherwise it could end another
-    /// user's lease, or attach a key that keeps its owner from ending it.
     pub(crate) async fn uses_leases(
         &self,
         backend: &Backend,
         leases: impl IntoIterator<Item = u64>,
     ) -> Result<(), Status> {
-        let is_confined = matches!(self, Access::Token(token) if !token.prefix.0.is_empty());
-        let leases: SortedSet<u64> = leases.into_iter().filter(|_| is_confined).collect();
-        if leases.is_empty() {
-            return Ok(());
+        let leases: SortedSet<u64> =
+            leases.into_iter().filter(|_| !self.caller.is_owner()).collect();
+        for lease in leases {
+            let decided =
+                self.caller.authorize_lease(&backend.cluster, Some(&backend.replica), lease);
+            Box::pin(decided).await.map_err(status)?.map_err(denied)?;
         }
-        let state = Box::pin(backend.read(Read::Linearizable)).await?;
-        leases.into_iter().try_for_each(|lease| {
-            // The keys are sorted, so all have a prefix if the first and the last do.
-            let mut keys = state.registry().lease_keys(lease);
-            [keys.next(), keys.next_back()]
-                .into_iter()
-                .flatten()
-                .try_for_each(|key| self.writes(&kv::Keys::One(key.clone())))
-        })
+        Ok(())
     }
 
     /// Checks every branch of a transaction, whichever will run.
     pub(crate) fn executes(&self, txn: &kv::Txn) -> Result<(), Status> {
-        if matches!(self, Access::All) {
-            return Ok(());
-        }
-        self.is_known()?;
         txn.branches()
             .flat_map(|branch| &branch.compare)
             .try_for_each(|it| self.reads(&it.keys))?;
@@ -133,23 +204,42 @@ impl Access {
             kv::Op::Nested(_) => Ok(()),
         })
     }
+
+    pub(crate) async fn audit_denial(&self, backend: &Backend, operation: &'static str) {
+        Box::pin(self.caller.audit_denial(&backend.hosted, Initiator::etcd(self.peer), operation))
+            .await;
+    }
+
+    /// Audits a call that has succeeded, if it needed `needs` or has written a key.
+    pub(crate) fn audit_success(&self, needs: Permission, operation: &str) {
+        let key = self.written.as_ref().and_then(|it| it.get());
+        let needs = if key.is_some() { Permission::Write } else { needs };
+        self.caller.audit_success(needs, || match key {
+            Some(key) => format!("{operation} {}", key.escape_ascii()),
+            None => operation.to_owned(),
+        });
+    }
 }
 
 pub(crate) async fn authenticate(
-    backend: &Backend,
+    backend: &Arc<Backend>,
+    access: &Access,
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
-    let Some(tokens) = &backend.tokens else {
+    if !backend.needs_tokens {
         return Err(Status::failed_precondition("etcdserver: authentication is not enabled"));
-    };
-    match token::check(&backend.hosted.node, tokens, &request.password).await {
-        Ok(token) if token.name == request.name => Ok(AuthenticateResponse {
-            header: Some(backend.local_header()),
-            token: request.password,
-        }),
-        Err(why) if why.code != Code::Refused => Err(invalid_token(&why)),
-        _ => Err(Status::invalid_argument(
-            "etcdserver: authentication failed, invalid user ID or password",
-        )),
     }
+    let wrong = || {
+        Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password")
+    };
+    let caller = match backend.authenticator.bearer(&request.password, access.peer).await {
+        Err(Rejection::Failed(Failure { code: Code::Refused, .. })) => return Err(wrong()),
+        caller => caller.map_err(rejected)?,
+    };
+    let app = || caller.grant().map(|grant| grant.app.as_str());
+    if caller.token().map(|token| token.name.as_str()).or_else(app) != Some(request.name.as_str()) {
+        log_refusal("a login", access.peer, &"the user is not the name of the token");
+        return Err(wrong());
+    }
+    Ok(AuthenticateResponse { header: Some(backend.local_header()), token: request.password })
 }

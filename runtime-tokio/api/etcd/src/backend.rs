@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_control::access::Authenticator;
 use quorate_control::hosted::Hosted;
-use quorate_control::token::Seen;
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::node::cluster::{
@@ -31,8 +31,8 @@ pub(crate) struct Backend {
     pub(crate) hosted: Hosted,
     pub(crate) cluster: Cluster,
     pub(crate) replica: Replica,
-    /// The verified access tokens, if clients need one.
-    pub(crate) tokens: Option<Seen>,
+    pub(crate) needs_tokens: bool,
+    pub(crate) authenticator: Authenticator,
     pub(crate) is_leaderless: watch::Sender<bool>,
     view: watch::Receiver<ClusterView>,
     /// The epoch of the last leader. A candidate's higher one would make other members seem stale.
@@ -70,7 +70,8 @@ impl Backend {
         Ok(Arc::new(Backend {
             replica: cluster.replica().await?,
             view: cluster.life().await?,
-            tokens: needs_tokens.then(Seen::default),
+            needs_tokens,
+            authenticator: Authenticator::new(hosted.node.clone(), hosted.apps.clone()),
             is_leaderless: watch::Sender::new(false),
             term: AtomicU64::new(1),
             writes: Semaphore::new(MAX_WRITE_BYTES),

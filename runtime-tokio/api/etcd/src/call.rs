@@ -5,15 +5,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::HeaderMap;
 use hyper::body::{Body, Incoming};
+use quorate_control::access::budget::Reservation;
 use quorate_runtime_tokio::node::cluster::kv::MAX_VALUE_BYTES;
-use serde_json::Value;
 use tokio::time::timeout;
-use tonic::{Code, Status, Streaming};
+use tonic::Status;
 
 use crate::access::Access;
 use crate::backend::Backend;
-use crate::codec::RawCodec;
+use crate::decode::Decoder;
 use crate::errors;
 use crate::reply::{Format, Message, Reply};
 
@@ -23,8 +24,20 @@ pub(crate) const MAX_REQUEST_BYTES: usize = MAX_VALUE_BYTES;
 /// Maximum size of a message that is read at all. JSON may have twice as many bytes.
 const MAX_MESSAGE_BYTES: usize = MAX_REQUEST_BYTES + (512 << 10);
 
+/// Maximum size of a message from a client that has not authenticated. A login needs less.
+const MAX_ANONYMOUS_BYTES: usize = 2 << 10;
+
+/// The memory of a call apart from its messages, in bytes.
+pub(crate) const CALL_BYTES: usize = 4 << 10;
+
+/// The copies of a message between the socket and the log.
+const COPIES: usize = 4;
+
 /// Time within which the request of a unary call must arrive.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Maximum wait for the request of a call that is refused.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Call {
     pub(crate) backend: Arc<Backend>,
@@ -36,93 +49,66 @@ pub(crate) struct Call {
 }
 
 /// The messages that a client sends.
-pub(crate) enum Requests {
-    Grpc(Box<Streaming<bytes::Bytes>>),
-    /// The body until it has ended, and its bytes that are not parsed yet.
-    Json(Option<Incoming>, Vec<u8>),
-}
-
-fn exceeds_limit(bytes: impl std::fmt::Display) -> Status {
-    Status::resource_exhausted(format!(
-        "grpc: received message larger than max ({bytes} vs. {MAX_MESSAGE_BYTES})"
-    ))
+pub(crate) struct Requests {
+    /// `None` once it has ended.
+    body: Option<Incoming>,
+    decoder: Decoder,
+    /// Covers the bytes that have arrived, and the last message.
+    reservation: Reservation,
 }
 
 impl Requests {
-    pub(crate) fn new(format: Format, body: Incoming) -> Requests {
-        match format {
-            Format::Grpc => Requests::Grpc(Box::new(Streaming::new_request(
-                RawCodec,
-                body,
-                None,
-                Some(MAX_MESSAGE_BYTES),
-            ))),
-            Format::Json => Requests::Json(Some(body), Vec::new()),
-        }
+    pub(crate) fn new(
+        format: Format,
+        headers: &HeaderMap,
+        access: &Access,
+        body: Incoming,
+    ) -> Result<Requests, Status> {
+        let is_gzip = match headers.get("grpc-encoding").map(|it| it.as_bytes()) {
+            None | Some(b"identity") => false,
+            Some(b"gzip") => true,
+            Some(_) => {
+                return Err(Status::unimplemented("grpc: only gzip compression is supported"));
+            }
+        };
+        let is_authenticated = !access.caller.is_anonymous();
+        let max_bytes = if is_authenticated { MAX_MESSAGE_BYTES } else { MAX_ANONYMOUS_BYTES };
+        let mut reservation = Reservation::new(is_authenticated);
+        reservation.resize(CALL_BYTES).map_err(errors::overloaded)?;
+        Ok(Requests {
+            body: Some(body),
+            decoder: Decoder::new(format, is_gzip, max_bytes),
+            reservation,
+        })
     }
 
     /// Returns the next message, or `None` once the client has sent all. Cancel safe.
     pub(crate) async fn next<M: Message>(&mut self) -> Result<Option<M>, Status> {
-        match self {
-            Requests::Grpc(messages) => {
-                let bytes = messages.message().await.map_err(|status| match status.code() {
-                    Code::OutOfRange => exceeds_limit(
-                        status
-                            .message()
-                            .split(' ')
-                            .find(|it| it.parse::<u64>().is_ok())
-                            .unwrap_or("more"),
-                    ),
-                    _ => status,
-                })?;
-                let decoded = bytes.map(M::decode).transpose();
-                decoded.map_err(|error| {
-                    Status::internal(format!("grpc: error unmarshalling request: {error}"))
-                })
+        loop {
+            let encoded = self.decoder.next::<M>()?;
+            let decoded_bytes =
+                encoded.as_ref().map_or(0, |it| COPIES * it.len() + it.structure_bytes());
+            let bytes = CALL_BYTES + 2 * self.decoder.buffered_bytes() + decoded_bytes;
+            self.reservation.resize(bytes).map_err(errors::overloaded)?;
+            if let Some(encoded) = encoded {
+                return encoded.decode().map(Some);
             }
-            Requests::Json(body, buffer) => {
-                let mistyped = || {
-                    Status::invalid_argument("a field has the wrong type, or is not valid base64")
-                };
-                next_document(body, buffer)
-                    .await?
-                    .map(|it| M::read(it, &[]).ok_or_else(mistyped))
-                    .transpose()
+            let Some(body) = &mut self.body else { return self.decoder.finish().map(|()| None) };
+            match poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await {
+                Some(Ok(frame)) => self.decoder.push(&frame.into_data().unwrap_or_default()),
+                Some(Err(error)) => return Err(Status::cancelled(error.to_string())),
+                None => self.body = None,
             }
         }
     }
 }
 
-async fn next_document(
-    body: &mut Option<Incoming>,
-    buffer: &mut Vec<u8>,
-) -> Result<Option<Value>, Status> {
-    loop {
-        // Parsing a long document again for each of its chunks would take quadratic time.
-        if body.is_none() || buffer.trim_ascii_end().ends_with(b"}") {
-            let mut documents = serde_json::Deserializer::from_slice(buffer).into_iter::<Value>();
-            match documents.next() {
-                Some(Ok(document)) => {
-                    let length = documents.byte_offset();
-                    buffer.drain(..length);
-                    return Ok(Some(document));
-                }
-                Some(Err(error)) if !error.is_eof() || body.is_none() => {
-                    return Err(Status::invalid_argument(format!("invalid JSON: {error}")));
-                }
-                _ => {}
-            }
-        }
-        let Some(open) = body else { return Ok(None) };
-        match poll_fn(|cx| Pin::new(&mut *open).poll_frame(cx)).await {
-            Some(Ok(frame)) => buffer.extend_from_slice(&frame.into_data().unwrap_or_default()),
-            Some(Err(error)) => return Err(Status::cancelled(error.to_string())),
-            None => *body = None,
-        }
-        if buffer.len() > 2 * MAX_MESSAGE_BYTES {
-            return Err(exceeds_limit(buffer.len()));
-        }
-    }
+/// Discards the request of a call that is refused. HTTP/1 closes a connection with an unread
+/// request, which the client may already be reusing.
+pub(crate) async fn drain(mut body: Incoming) {
+    let discard =
+        async { while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {} };
+    let _ = timeout(DRAIN_TIMEOUT, discard).await;
 }
 
 impl Call {

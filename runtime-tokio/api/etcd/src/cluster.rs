@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
+use quorate_control::audit::Initiator;
+use quorate_control::protocol::Reply as ControlReply;
+use quorate_control::protocol::cluster::Ask;
 use quorate_core::machine::NodeId;
 use quorate_core::registry::{Query, Reply};
 use quorate_runtime_tokio::node::cluster::{
@@ -27,6 +30,9 @@ pub(crate) const VERSION: &str = "3.6.0";
 
 /// Interval at which a node checks that the registry has its URL.
 const ADVERTISE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for a transfer of the leadership, as for any request to etcd.
+const TRANSFER_TIMEOUT_MS: u64 = 7_000;
 
 /// The alarm of a full registry.
 const NOSPACE: i32 = 1;
@@ -141,11 +147,10 @@ pub(crate) async fn alarm(
 /// Hashes the keys at a revision. Members agree on the result, but etcd would not.
 pub(crate) async fn hash(
     backend: &Arc<Backend>,
-    access: &Access,
+    _: &Access,
     request: RevisionRequest,
 ) -> Result<HashKvResponse, Status> {
     let all = kv::Keys::prefix("");
-    access.reads(&all)?;
     let state = backend.read(Read::Local).await?;
     let revision = u64::try_from(request.revision).ok().filter(|it| *it > 0);
     let read =
@@ -169,23 +174,26 @@ pub(crate) async fn move_leader(
     access: &Access,
     request: MoveLeaderRequest,
 ) -> Result<HeaderResponse, Status> {
-    access.writes(&kv::Keys::prefix(""))?;
     let members = backend.cluster.status().await.map_err(status)?.members;
     let target = members
         .iter()
         .find(|it| short_id(&it.node.0) == request.target_id && it.seat == Seat::Voter);
     let target =
         target.ok_or_else(|| Status::failed_precondition("etcdserver: bad leader transferee"))?;
-    backend.cluster.hand_over(Some(target.node)).await.map_err(status)?;
+    let transfer = Ask::TransferLeader { to: Some(target.node.to_string()) };
+    let transfer = quorate_control::cluster::answer(&backend.hosted, TRANSFER_TIMEOUT_MS, transfer);
+    if let ControlReply::Failure(why) = Box::pin(Initiator::etcd(access.peer).scope(transfer)).await
+    {
+        return Err(Status::unavailable(format!("quorate: {why}")));
+    }
     Ok(HeaderResponse { header: Some(backend.local_header()) })
 }
 
 /// There is no file to defragment. Succeeding keeps operators' scheduled jobs working.
 pub(crate) async fn defragment(
     backend: &Arc<Backend>,
-    access: &Access,
+    _: &Access,
     _: Empty,
 ) -> Result<HeaderResponse, Status> {
-    access.is_writer()?;
     Ok(HeaderResponse { header: Some(backend.header(backend.read(Read::Local).await?.revision())) })
 }

@@ -124,13 +124,17 @@ pub(crate) async fn campaign(
         read = match state.registry().rank(&leader.name, &leader.key, created) {
             kv::Rank::Gone => return Err(Status::unknown("mutex: session is expired")),
             kv::Rank::Behind(ahead) => {
-                changed(backend, &state, [ahead, leader.key.clone()].map(kv::Keys::One).into())
-                    .await?;
+                let keys = [ahead, leader.key.clone()].map(kv::Keys::One).into();
+                tokio::select! {
+                    status = access.until_invalid(backend) => return Err(status),
+                    result = changed(backend, &state, keys) => result?,
+                }
                 Read::Local
             }
             // This node's copy may not show yet that the lease has expired.
             kv::Rank::First if read == Read::Local => Read::Linearizable,
             kv::Rank::First => {
+                access.revalidate(backend).await?;
                 waiting.0 = None;
                 return Ok(CampaignResponse {
                     header: Some(backend.header(state.revision())),

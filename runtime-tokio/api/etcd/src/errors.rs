@@ -1,5 +1,6 @@
 //! etcd's errors. Clients match their texts as well as their codes.
 
+use quorate_control::access::budget::Exhausted;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error, KvError, Refusal, kv};
 use tonic::Status;
 
@@ -17,6 +18,16 @@ pub(crate) fn too_large() -> Status {
 
 pub(crate) fn permission_denied() -> Status {
     Status::permission_denied("etcdserver: permission denied")
+}
+
+/// Nothing has been done, and etcd's clients know that they may retry.
+pub(crate) fn overloaded(_: Exhausted) -> Status {
+    Status::resource_exhausted("etcdserver: too many requests")
+}
+
+/// With this code, clients resume a watch, and repeat a read but not a write.
+pub(crate) fn response_dropped(exhausted: Exhausted) -> Status {
+    Status::unavailable(format!("quorate: the call ran, but its response was dropped: {exhausted}"))
 }
 
 pub(crate) fn lease_not_found() -> Status {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
+use quorate_control::access::budget::{self, Reservation};
 use quorate_runtime_tokio::node::cluster::{Item, Query, Read, Relation, kv};
 use tokio::task::spawn_blocking;
 use tonic::Status;
@@ -24,7 +25,8 @@ use crate::reply::{Format, Reply, grpc_prefix};
 /// A range is sent in chunks of about this many bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Maximum size of the ranges that a transaction returns, in bytes. They are not streamed.
+/// Maximum size of the ranges that a transaction returns, in bytes, on a machine with enough memory.
+/// They are not streamed.
 const MAX_TXN_READ_BYTES: usize = 256 << 20;
 
 /// The field number of [`RangeResponse::kvs`].
@@ -155,9 +157,22 @@ struct Responses {
     revision: i64,
     outcomes: std::vec::IntoIter<kv::Outcome>,
     read_bytes: usize,
+    reservation: Reservation,
 }
 
 impl Responses {
+    fn count(&mut self, item: &KeyValue) -> Result<(), Status> {
+        self.read_bytes += item.encoded_len() + size_of::<KeyValue>();
+        let limit = MAX_TXN_READ_BYTES.min(budget::limit_bytes() / 4);
+        if self.read_bytes > limit {
+            return Err(Status::resource_exhausted(format!(
+                "quorate: the transaction ran, but its results exceed {} MiB: read them with Range",
+                limit >> 20
+            )));
+        }
+        self.reservation.resize(self.read_bytes).map_err(errors::response_dropped)
+    }
+
     fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Status> {
         let succeeded = self.outcomes.next() == Some(kv::Outcome::Branch(true));
         let ops = if succeeded { &request.success } else { &request.failure };
@@ -188,11 +203,7 @@ impl Responses {
             (Some(kv::Outcome::Select(read)), RequestOp { request_range: Some(request), .. }) => {
                 let (mut range, items) = range_parts(header, request, read.run());
                 for item in items {
-                    self.read_bytes += item.encoded_len();
-                    if self.read_bytes > MAX_TXN_READ_BYTES {
-                        let message = "quorate: the transaction ran, but its ranges exceed 256 MiB: read them with Range";
-                        return Err(Status::resource_exhausted(message));
-                    }
+                    self.count(&item)?;
                     range.kvs.push(item);
                 }
                 response.response_range = Some(range);
@@ -202,8 +213,9 @@ impl Responses {
                 response.response_put = Some(PutResponse { header, prev_kv });
             }
             (Some(kv::Outcome::Deleted { count, previous }), _) => {
-                let (deleted, prev_kvs) =
-                    (count.cast_signed(), previous.into_iter().map(key_value).collect());
+                let deleted = count.cast_signed();
+                let prev_kvs: Vec<_> = previous.into_iter().map(key_value).collect();
+                prev_kvs.iter().try_for_each(|item| self.count(item))?;
                 response.response_delete_range =
                     Some(DeleteRangeResponse { header, deleted, prev_kvs });
             }
@@ -242,8 +254,13 @@ pub(crate) async fn txn(
         .any(|it| matches!(it, kv::Outcome::Select(read) if !read.is_single_key()));
     let header = Some(backend.header(reply.revision));
     let revision = (reply.revision - u64::from(!is_read_only)).cast_signed();
-    let mut responses =
-        Responses { header, revision, outcomes: reply.outcomes.into_iter(), read_bytes: 0 };
+    let mut responses = Responses {
+        header,
+        revision,
+        outcomes: reply.outcomes.into_iter(),
+        read_bytes: 0,
+        reservation: Reservation::new(true),
+    };
     if is_slow { blocking(move || responses.txn(&request)).await? } else { responses.txn(&request) }
 }
 
@@ -275,7 +292,6 @@ pub(crate) async fn put(
         && request.value.is_empty()
         && !request.ignore_lease
     {
-        access.is_known()?;
         let (state, lease) =
             (Box::pin(backend.read(Read::Linearizable)).await?, lease_id(request.lease));
         state.registry().query(&Query::Lease { lease }).map_err(|_| errors::lease_not_found())?;
@@ -298,10 +314,9 @@ pub(crate) async fn delete(
 
 pub(crate) async fn compact(
     backend: &Arc<Backend>,
-    access: &Access,
+    _: &Access,
     request: RevisionRequest,
 ) -> Result<HeaderResponse, Status> {
-    access.writes(&kv::Keys::prefix(""))?;
     let revision =
         u64::try_from(request.revision).map_err(|_| status(kv::Error::Compacted { oldest: 0 }))?;
     let reply = backend.execute(kv::Command::Compact(revision)).await?;

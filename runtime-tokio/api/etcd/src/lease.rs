@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::stream::{self, FuturesOrdered, StreamExt};
 use quorate_core::registry::{Query, Reply as RegistryReply};
 use quorate_runtime_tokio::node::cluster::{Read, Refusal, kv};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::access::Access;
 use crate::backend::Backend;
@@ -18,6 +18,9 @@ use crate::proto::{
 };
 use crate::reply::Reply;
 
+/// The name of a renewal in the audit log, which has only those that are denied.
+pub(crate) const KEEP_ALIVE: &str = "keepLeaseAlive";
+
 /// The shortest TTL, in seconds. Like etcd, grant this if less is requested.
 const MIN_TTL_S: i64 = 2;
 
@@ -26,10 +29,9 @@ const MAX_RENEWALS: usize = 1_024;
 
 pub(crate) async fn grant(
     backend: &Arc<Backend>,
-    access: &Access,
+    _: &Access,
     request: LeaseGrantRequest,
 ) -> Result<LeaseResponse, Status> {
-    access.is_writer()?;
     let id = match request.id {
         0 => random_id()?,
         ..0 => return Err(Status::invalid_argument("quorate: a lease id must be positive")),
@@ -60,7 +62,6 @@ pub(crate) async fn revoke(
     access: &Access,
     request: LeaseId,
 ) -> Result<HeaderResponse, Status> {
-    access.is_writer()?;
     // The read checks the feature level.
     backend.read(Read::Local).await?;
     access.uses_leases(backend, [lease_id(request.id)]).await?;
@@ -79,7 +80,6 @@ pub(crate) async fn time_to_live(
     access: &Access,
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
-    access.is_known()?;
     let state = backend.read(Read::Linearizable).await?;
     let (header, registry) = (Some(backend.header(state.revision())), state.registry());
     let Ok(RegistryReply::Lease { lease, .. }) =
@@ -102,10 +102,9 @@ pub(crate) async fn time_to_live(
 
 pub(crate) async fn list(
     backend: &Arc<Backend>,
-    access: &Access,
+    _: &Access,
     _: Empty,
 ) -> Result<LeaseLeasesResponse, Status> {
-    access.is_known()?;
     let (state, mut leases) = (backend.read(Read::Linearizable).await?, Vec::<LeaseId>::new());
     loop {
         let after = lease_id(leases.last().map_or(0, |last| last.id));
@@ -129,7 +128,12 @@ pub(crate) async fn list(
 /// An expired lease is answered with a TTL of 0, not with an error.
 async fn renew(backend: Arc<Backend>, access: Access, id: i64) -> Result<LeaseResponse, Status> {
     access.revalidate(&backend).await?;
-    access.uses_leases(&backend, [lease_id(id)]).await?;
+    if let Err(status) = access.uses_leases(&backend, [lease_id(id)]).await {
+        if status.code() == Code::PermissionDenied {
+            access.audit_denial(&backend, KEEP_ALIVE).await;
+        }
+        return Err(status);
+    }
     let ttl = match backend.cluster.keep_alive(lease_id(id)).await {
         Ok(renewed) => renewed.ttl.as_secs().cast_signed(),
         Err(error) if is_unknown_lease(&error) => 0,
@@ -139,8 +143,7 @@ async fn renew(backend: Arc<Backend>, access: Access, id: i64) -> Result<LeaseRe
 }
 
 /// A client renews all its leases on one stream, so the renewals run concurrently.
-pub(crate) fn keep_alive(call: Call) -> Result<Reply, Status> {
-    call.access.is_writer()?;
+pub(crate) fn keep_alive(call: Call) -> Reply {
     let responses = stream::try_unfold(
         (call, FuturesOrdered::new(), true),
         |(mut call, mut renewals, mut is_open)| async move {
@@ -160,5 +163,5 @@ pub(crate) fn keep_alive(call: Call) -> Result<Reply, Status> {
             Ok(None)
         },
     );
-    Ok(Reply::Chunks(responses.boxed()))
+    Reply::Chunks(responses.boxed())
 }

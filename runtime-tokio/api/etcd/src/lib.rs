@@ -3,8 +3,8 @@
 //! The semantics are in [`quorate_core::registry::kv`]. This package only translates.
 //!
 //! - [`proto`]: the messages. `json`: their JSON form. `errors`: etcd's error texts.
-//! - `codec`, `call` and `reply`: requests and replies in either encoding.
-//! - `backend`: what all calls share. `access`: who may do what.
+//! - `decode`, `call` and `reply`: requests and replies in either encoding.
+//! - `backend`: what all calls share. `access`: who has sent a call.
 //! - The services: `kv`, `watch`, `lease`, `election` (with locks) and `cluster`.
 //! - `routes`, `tls` and `listener`: the server.
 //! - [`client`]: the other direction, for imports and for `registry`, which keeps the registry in etcd.
@@ -18,6 +18,7 @@ mod call;
 pub mod client;
 mod cluster;
 mod codec;
+mod decode;
 mod election;
 mod errors;
 mod json;
@@ -31,6 +32,7 @@ mod routes;
 mod tls;
 mod watch;
 
+pub use decode::decode_requests;
 pub use listener::{Config, Server};
 pub use registry::Driver;
 pub use tls::TlsFiles;

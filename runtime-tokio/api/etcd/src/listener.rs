@@ -10,6 +10,8 @@ use futures_util::FutureExt;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use quorate_control::access::connections::Connections;
+use quorate_control::access::log_handshake_failure;
 use quorate_control::hosted::Hosted;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::apps::service::host_of;
@@ -22,12 +24,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
+use crate::access::Client;
 use crate::backend::Backend;
 use crate::tls::{ServerTls, TlsFiles};
 use crate::{cluster, routes};
-
-/// Maximum number of connections. Further ones are closed at once.
-const MAX_CONNECTIONS: u64 = 16_384;
 
 /// Maximum number of connections that wait to be accepted. After a failover all clients connect at once.
 const BACKLOG: u32 = 4_096;
@@ -164,49 +164,58 @@ async fn accept_all(
     stop: CancellationToken,
     tasks: TaskTracker,
 ) {
+    let room = Connections::new();
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
-        let stats = Arc::clone(&backend.hosted.etcd);
-        match accepted {
-            Ok(_) if stats.connections.load(Ordering::Relaxed) >= MAX_CONNECTIONS => {}
-            Ok((stream, peer)) => {
-                stats.connections.fetch_add(1, Ordering::Relaxed);
-                let served =
-                    serve(stream, tls.as_mut().map(ServerTls::acceptor), Arc::clone(&backend));
-                let served = stop.clone().run_until_cancelled_owned(served);
-                tasks.spawn(task::boxed(async move {
-                    if let Some(Err(error)) = served.await {
-                        debug!(%peer, %error, "an etcd client's connection failed");
-                    }
-                    stats.connections.fetch_sub(1, Ordering::Relaxed);
-                }));
-            }
+        let (stream, peer) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 warn!(%error, "cannot accept an etcd client");
                 sleep(Duration::from_millis(100)).await;
+                continue;
             }
-        }
+        };
+        let (Ok(here), Some(place)) = (stream.local_addr(), room.admit()) else { continue };
+        let client = Arc::new(Client::new(peer, here, place));
+        let stats = Arc::clone(&backend.hosted.etcd);
+        stats.connections.fetch_add(1, Ordering::Relaxed);
+        let acceptor = tls.as_mut().map(ServerTls::acceptor);
+        let served = serve(stream, acceptor, Arc::clone(&backend), Arc::clone(&client));
+        let served = stop.clone().run_until_cancelled_owned(served);
+        tasks.spawn(task::boxed(async move {
+            if let Some(Some(Err(error))) = client.place.run(served).await {
+                debug!(%peer, %error, "an etcd client's connection failed");
+            }
+            stats.connections.fetch_sub(1, Ordering::Relaxed);
+        }));
+        tokio::task::yield_now().await;
     }
 }
 
 type Served = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
-async fn serve(stream: TcpStream, tls: Option<TlsAcceptor>, backend: Arc<Backend>) -> Served {
+async fn serve(
+    stream: TcpStream,
+    tls: Option<TlsAcceptor>,
+    backend: Arc<Backend>,
+    client: Arc<Client>,
+) -> Served {
     stream.set_nodelay(true)?;
     timeout(HANDSHAKE_TIMEOUT, stream.readable()).await??;
-    match tls {
-        Some(tls) => {
-            serve_calls(timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??, backend).await
-        }
-        None => serve_calls(stream, backend).await,
-    }
+    let Some(tls) = tls else { return serve_calls(stream, backend, client).await };
+    let peer = stream.peer_addr()?;
+    let accepted = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await?;
+    let stream = accepted.inspect_err(|error| log_handshake_failure(peer, error))?;
+    serve_calls(stream, backend, client).await
 }
 
 async fn serve_calls(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     backend: Arc<Backend>,
+    client: Arc<Client>,
 ) -> Served {
     let service = service_fn(move |request| {
-        routes::respond(Arc::clone(&backend), request).map(Ok::<_, Infallible>).boxed()
+        let response = routes::respond(Arc::clone(&backend), Arc::clone(&client), request);
+        response.map(Ok::<_, Infallible>).boxed()
     });
     let mut builder = Builder::new(TokioExecutor::new());
     builder

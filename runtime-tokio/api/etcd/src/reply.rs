@@ -9,15 +9,17 @@ use futures_util::stream::{BoxStream, StreamExt};
 use hyper::body::{Body, Frame, SizeHint};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Response, StatusCode};
+use quorate_control::access::budget::hold;
 use serde_json::json;
 use tonic::{Code, Status};
 
+use crate::errors;
 use crate::json::Json;
 
 /// A message with both encodings.
-pub(crate) trait Message: prost::Message + Json {}
+pub(crate) trait Message: prost::Message + Json + 'static {}
 
-impl<M: prost::Message + Json> Message for M {}
+impl<M: prost::Message + Json + 'static> Message for M {}
 
 /// The encoding of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,10 @@ impl Format {
     }
 
     pub(crate) fn respond(self, result: Result<Reply, Status>) -> Response<ReplyBody> {
+        let result = result.and_then(|reply| match reply {
+            Reply::Whole(bytes) => hold(bytes).map(Reply::Whole).map_err(errors::response_dropped),
+            chunks @ Reply::Chunks(_) => Ok(chunks),
+        });
         let (reply, code) = match (result, self) {
             (Ok(reply), _) => (reply, StatusCode::OK),
             (Err(status), Format::Grpc) => return status.into_http(),
@@ -132,7 +138,8 @@ impl Body for ReplyBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let next = match &mut self.reply {
-            Some(Reply::Chunks(chunks)) => ready!(chunks.poll_next_unpin(cx)),
+            Some(Reply::Chunks(chunks)) => ready!(chunks.poll_next_unpin(cx))
+                .map(|chunk| hold(chunk?).map_err(errors::response_dropped)),
             whole => match whole.take() {
                 Some(Reply::Whole(bytes)) => Some(Ok(bytes)),
                 _ => None,

@@ -1,108 +1,116 @@
-//! Maps the paths of gRPC and of the JSON gateway to the services.
+//! Declares each method of gRPC and of the JSON gateway, and admits calls to them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode, Version};
+use quorate_control::access::Permission::{
+    self, Known, Nothing, Owner, ReadAll, Whoever, Write, WriteAll,
+};
+use quorate_control::access::budget::Reservation;
 use quorate_runtime_tokio::node::cluster::Read;
 use serde_json::json;
-use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 
-use crate::access::{self, Access};
+use crate::access::{self, Access, Client};
 use crate::backend::Backend;
-use crate::call::{Call, Requests};
+use crate::call::{CALL_BYTES, Call, Requests, drain};
 use crate::proto::{AuthStatusResponse, Empty};
 use crate::reply::{Format, Reply, ReplyBody};
 use crate::{cluster, election, errors, kv, lease, watch};
 
-/// Maximum wait for the request of a call that is refused.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-
 type Handler = fn(Call) -> BoxFuture<'static, Result<Reply, Status>>;
 
-/// Each method's gRPC path, its paths below `/v3/`, and its handler.
-const ROUTES: &[(&str, &[&str], Handler)] = &[
-    ("/etcdserverpb.KV/Range", &["kv/range"], |call| kv::range(call).boxed()),
-    ("/etcdserverpb.KV/Put", &["kv/put"], |call| call.unary(kv::put).boxed()),
-    ("/etcdserverpb.KV/Txn", &["kv/txn"], |call| call.unary(kv::txn).boxed()),
-    ("/etcdserverpb.KV/DeleteRange", &["kv/deleterange"], |call| call.unary(kv::delete).boxed()),
-    ("/etcdserverpb.KV/Compact", &["kv/compaction"], |call| call.unary(kv::compact).boxed()),
-    ("/etcdserverpb.Watch/Watch", &["watch"], |call| watch::watch(call).boxed()),
-    ("/etcdserverpb.Lease/LeaseGrant", &["lease/grant"], |call| call.unary(lease::grant).boxed()),
-    ("/etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"], |call| {
-        call.unary(lease::revoke).boxed()
-    }),
-    ("/etcdserverpb.Lease/LeaseKeepAlive", &["lease/keepalive"], |call| {
-        async { lease::keep_alive(call) }.boxed()
-    }),
-    ("/etcdserverpb.Lease/LeaseTimeToLive", &["lease/timetolive", "kv/lease/timetolive"], |call| {
-        call.unary(lease::time_to_live).boxed()
-    }),
-    ("/etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"], |call| {
-        call.unary(lease::list).boxed()
-    }),
-    ("/etcdserverpb.Cluster/MemberList", &["cluster/member/list"], |call| {
-        call.unary(cluster::members).boxed()
-    }),
-    ("/etcdserverpb.Maintenance/Status", &["maintenance/status"], |call| {
-        call.unary(cluster::member_status).boxed()
-    }),
-    ("/etcdserverpb.Maintenance/Alarm", &["maintenance/alarm"], |call| {
-        call.unary(cluster::alarm).boxed()
-    }),
-    ("/etcdserverpb.Maintenance/HashKV", &["maintenance/hashkv"], |call| {
-        call.unary(cluster::hash).boxed()
-    }),
-    ("/etcdserverpb.Maintenance/Defragment", &["maintenance/defragment"], |call| {
-        call.unary(cluster::defragment).boxed()
-    }),
-    ("/etcdserverpb.Maintenance/MoveLeader", &["maintenance/transfer-leadership"], |call| {
-        call.unary(cluster::move_leader).boxed()
-    }),
-    (AUTHENTICATE, &["auth/authenticate"], |call| authenticate(call).boxed()),
-    ("/etcdserverpb.Auth/AuthStatus", &["auth/status"], |call| call.unary(auth_status).boxed()),
-    ("/v3lockpb.Lock/Lock", &["lock/lock"], |call| call.unary(election::lock).boxed()),
-    ("/v3lockpb.Lock/Unlock", &["lock/unlock"], |call| call.unary(election::unlock).boxed()),
-    ("/v3electionpb.Election/Campaign", &["election/campaign"], |call| {
-        call.unary(election::campaign).boxed()
-    }),
-    ("/v3electionpb.Election/Proclaim", &["election/proclaim"], |call| {
-        call.unary(election::proclaim).boxed()
-    }),
-    ("/v3electionpb.Election/Leader", &["election/leader"], |call| {
-        call.unary(election::leader).boxed()
-    }),
-    ("/v3electionpb.Election/Observe", &["election/observe"], |call| {
-        election::observe(call).boxed()
-    }),
-    ("/v3electionpb.Election/Resign", &["election/resign"], |call| {
-        call.unary(election::resign).boxed()
-    }),
-];
-
-const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
-
-async fn authenticate(mut call: Call) -> Result<Reply, Status> {
-    let request = call.request().await?;
-    Ok(call.format.unary(&access::authenticate(&call.backend, request).await?))
+struct Route {
+    grpc: &'static str,
+    /// Its paths below `/v3/`.
+    json: &'static [&'static str],
+    /// Checked before the request is read. The handler checks the keys and leases that it names.
+    needs: Permission,
+    /// Its name in the audit log: that of the HTTP operation with the same effect, if there is one.
+    operation: &'static str,
+    handler: Handler,
 }
+
+const fn route(
+    grpc: &'static str,
+    json: &'static [&'static str],
+    needs: Permission,
+    operation: &'static str,
+    handler: Handler,
+) -> Route {
+    Route { grpc, json, needs, operation, handler }
+}
+
+#[rustfmt::skip]
+const ROUTES: &[Route] = &[
+    route("/etcdserverpb.KV/Range", &["kv/range"],
+        Permission::Read, "readRegistryRange", |call| kv::range(call).boxed()),
+    route("/etcdserverpb.KV/Put", &["kv/put"],
+        Write, "putRegistryKey", |call| call.unary(kv::put).boxed()),
+    route("/etcdserverpb.KV/Txn", &["kv/txn"],
+        Known, "txn", |call| call.unary(kv::txn).boxed()),
+    route("/etcdserverpb.KV/DeleteRange", &["kv/deleterange"],
+        Write, "deleteRegistryRange", |call| call.unary(kv::delete).boxed()),
+    route("/etcdserverpb.KV/Compact", &["kv/compaction"],
+        WriteAll, "compactRegistry", |call| call.unary(kv::compact).boxed()),
+    route("/etcdserverpb.Watch/Watch", &["watch"],
+        Known, watch::OPERATION, |call| watch::watch(call).boxed()),
+    route("/etcdserverpb.Lease/LeaseGrant", &["lease/grant"],
+        Write, "grantChosenLease", |call| call.unary(lease::grant).boxed()),
+    route("/etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"],
+        Write, "revokeLease", |call| call.unary(lease::revoke).boxed()),
+    route("/etcdserverpb.Lease/LeaseKeepAlive", &["lease/keepalive"],
+        Write, lease::KEEP_ALIVE, |call| async { Ok(lease::keep_alive(call)) }.boxed()),
+    route("/etcdserverpb.Lease/LeaseTimeToLive", &["lease/timetolive", "kv/lease/timetolive"],
+        Known, "getLease", |call| call.unary(lease::time_to_live).boxed()),
+    route("/etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"],
+        Known, "listLeases", |call| call.unary(lease::list).boxed()),
+    // Clients discover the members before they log in.
+    route("/etcdserverpb.Cluster/MemberList", &["cluster/member/list"],
+        Whoever, "listMembers", |call| call.unary(cluster::members).boxed()),
+    route("/etcdserverpb.Maintenance/Status", &["maintenance/status"],
+        Known, "memberStatus", |call| call.unary(cluster::member_status).boxed()),
+    route("/etcdserverpb.Maintenance/Alarm", &["maintenance/alarm"],
+        Known, "listAlarms", |call| call.unary(cluster::alarm).boxed()),
+    route("/etcdserverpb.Maintenance/HashKV", &["maintenance/hashkv"],
+        ReadAll, "hashRegistry", |call| call.unary(cluster::hash).boxed()),
+    route("/etcdserverpb.Maintenance/Defragment", &["maintenance/defragment"],
+        Write, "defragment", |call| call.unary(cluster::defragment).boxed()),
+    route("/etcdserverpb.Maintenance/MoveLeader", &["maintenance/transfer-leadership"],
+        Owner, "transferLeader", |call| call.unary(cluster::move_leader).boxed()),
+    // A client may send its revoked token along with the new password.
+    route("/etcdserverpb.Auth/Authenticate", &["auth/authenticate"],
+        Nothing, "authenticate", |call| call.unary(access::authenticate).boxed()),
+    route("/etcdserverpb.Auth/AuthStatus", &["auth/status"],
+        Whoever, "authStatus", |call| call.unary(auth_status).boxed()),
+    route("/v3lockpb.Lock/Lock", &["lock/lock"],
+        Write, "campaign", |call| call.unary(election::lock).boxed()),
+    route("/v3lockpb.Lock/Unlock", &["lock/unlock"],
+        Write, "resign", |call| call.unary(election::unlock).boxed()),
+    route("/v3electionpb.Election/Campaign", &["election/campaign"],
+        Write, "campaign", |call| call.unary(election::campaign).boxed()),
+    route("/v3electionpb.Election/Proclaim", &["election/proclaim"],
+        Write, "proclaim", |call| call.unary(election::proclaim).boxed()),
+    route("/v3electionpb.Election/Leader", &["election/leader"],
+        Permission::Read, "holder", |call| call.unary(election::leader).boxed()),
+    route("/v3electionpb.Election/Observe", &["election/observe"],
+        Permission::Read, "holder", |call| election::observe(call).boxed()),
+    route("/v3electionpb.Election/Resign", &["election/resign"],
+        Write, "resign", |call| call.unary(election::resign).boxed()),
+];
 
 async fn auth_status(
     backend: &Arc<Backend>,
     _: &Access,
     _: Empty,
 ) -> Result<AuthStatusResponse, Status> {
-    Ok(AuthStatusResponse {
-        header: Some(backend.local_header()),
-        enabled: backend.tokens.is_some(),
-    })
+    Ok(AuthStatusResponse { header: Some(backend.local_header()), enabled: backend.needs_tokens })
 }
 
 fn unimplemented(path: &str) -> Status {
@@ -120,6 +128,7 @@ fn unimplemented(path: &str) -> Status {
 
 pub(crate) async fn respond(
     backend: Arc<Backend>,
+    client: Arc<Client>,
     request: Request<Incoming>,
 ) -> Response<ReplyBody> {
     if matches!(*request.method(), Method::GET | Method::HEAD) {
@@ -132,7 +141,7 @@ pub(crate) async fn respond(
         .is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
     let (format, stats) =
         (if is_grpc { Format::Grpc } else { Format::Json }, Arc::clone(&backend.hosted.etcd));
-    let result = call(backend, format, request).await;
+    let result = call(backend, &client, format, request).await;
     stats.calls.fetch_add(1, Ordering::Relaxed);
     stats.failures.fetch_add(result.is_err().into(), Ordering::Relaxed);
     format.respond(result)
@@ -140,52 +149,72 @@ pub(crate) async fn respond(
 
 async fn call(
     backend: Arc<Backend>,
+    client: &Client,
     format: Format,
     request: Request<Incoming>,
 ) -> Result<Reply, Status> {
     let (parts, body) = request.into_parts();
-    let mut requests = Requests::new(format, body);
-    match admit(&backend, format, &parts).await {
-        Ok((handler, access, requires_leader)) => {
-            handler(Call { backend, access, format, requires_leader, requests }).await
-        }
-        Err(status) => {
-            // HTTP/1 closes a connection with an unread request, which the client may already be reusing.
-            if format == Format::Json {
-                let _ = Box::pin(timeout(DRAIN_TIMEOUT, requests.next::<Empty>())).await;
-            }
-            Err(status)
-        }
-    }
-}
-
-/// Returns a call's handler, its sender's rights, and whether it requires a leader.
-async fn admit(
-    backend: &Backend,
-    format: Format,
-    parts: &Parts,
-) -> Result<(Handler, Access, bool), Status> {
-    let path = parts.uri.path();
-    let short =
-        ["/v3/", "/v3beta/", "/v3alpha/"].into_iter().find_map(|prefix| path.strip_prefix(prefix));
-    let route = ROUTES.iter().find(|(grpc, json, _)| match format {
-        Format::Grpc => *grpc == path,
-        Format::Json => short.is_some_and(|short| json.contains(&short)),
-    });
-    let (method, _, handler) = route.ok_or_else(|| unimplemented(path))?;
     let requires_leader = ["hasleader", "grpc-metadata-hasleader"]
         .iter()
         .any(|it| parts.headers.get(*it).is_some_and(|it| it == "true"));
+    let (route, access) = match admit(&backend, client, format, &parts, requires_leader).await {
+        Ok(admitted) => admitted,
+        Err(status) => {
+            if parts.version < Version::HTTP_2 {
+                Box::pin(drain(body)).await;
+            }
+            return Err(status);
+        }
+    };
+    let requests = Requests::new(format, &parts.headers, &access, body)?;
+    let call = Call {
+        backend: Arc::clone(&backend),
+        access: access.clone(),
+        format,
+        requires_leader,
+        requests,
+    };
+    let result = (route.handler)(call).await;
+    match &result {
+        Ok(_) if route.operation != lease::KEEP_ALIVE => {
+            access.audit_success(route.needs, route.operation);
+        }
+        Err(status) if status.code() == Code::PermissionDenied => {
+            access.audit_denial(&backend, route.operation).await;
+        }
+        _ => {}
+    }
+    result
+}
+
+/// Returns a call's route and its sender, if the sender may make such a call.
+async fn admit(
+    backend: &Backend,
+    client: &Client,
+    format: Format,
+    parts: &Parts,
+    requires_leader: bool,
+) -> Result<(&'static Route, Access), Status> {
+    let path = parts.uri.path();
+    let short =
+        ["/v3/", "/v3beta/", "/v3alpha/"].into_iter().find_map(|prefix| path.strip_prefix(prefix));
+    let route = ROUTES.iter().find(|route| match format {
+        Format::Grpc => route.grpc == path,
+        Format::Json => short.is_some_and(|short| route.json.contains(&short)),
+    });
+    let route = route.ok_or_else(|| unimplemented(path))?;
     if requires_leader && *backend.is_leaderless.borrow() {
         return Err(errors::no_leader());
     }
-    // A client may send its revoked token along with the new password.
-    let access = if *method == AUTHENTICATE {
-        Access::Anonymous
-    } else {
-        Access::of(backend, &parts.headers).await?
+    let access = match route.needs {
+        Nothing => Access::anonymous(client),
+        _ => Access::of(backend, client, &parts.headers).await?,
     };
-    Ok((*handler, access, requires_leader))
+    if let Err(status) = access.check(route.needs, &[]) {
+        access.audit_denial(backend, route.operation).await;
+        return Err(status);
+    }
+    Ok((route, access))
 }
 
 /// Serves the version and the health checks, which need no token.
@@ -197,6 +226,13 @@ async fn probe(backend: &Backend, request: &Request<Incoming>) -> Response<Reply
         }
         path @ ("/health" | "/readyz" | "/livez") => {
             let read = if is_local || path == "/livez" { Read::Local } else { Read::Linearizable };
+            // Without a leader, each such check waits for several seconds.
+            let mut reservation = Reservation::new(false);
+            if read != Read::Local
+                && let Err(exhausted) = reservation.resize(CALL_BYTES)
+            {
+                return Format::Json.respond(Err(errors::overloaded(exhausted)));
+            }
             let reason = backend.read(read).await.err().map(|status| status.message().to_owned());
             (
                 json!({ "health": reason.is_none().to_string(), "reason": reason.as_deref().unwrap_or("") }),

@@ -21,6 +21,9 @@ use crate::reply::Reply;
 /// Interval at which idle watches report progress if asked to, and a token is checked again.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The name of a watch in the audit log.
+pub(crate) const OPERATION: &str = "watchRegistryRange";
+
 /// The id in a response that is about no single watch.
 const NO_WATCH: i64 = -1;
 
@@ -53,9 +56,16 @@ pub(crate) async fn watch(call: Call) -> Result<Reply, Status> {
     };
     let responses = stream::try_unfold(state, |mut state| async move {
         let response = state.next().await?;
+        state.call.access.revalidate(&state.call.backend).await?;
         Ok(Some((state.call.format.streamed(&response), state)))
     });
     Ok(Reply::Chunks(responses.boxed()))
+}
+
+fn watched(request: &WatchCreateRequest) -> kv::Keys {
+    // Copies do not keep the request's buffer alive.
+    let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
+    keys(&key, &Bytes::copy_from_slice(&request.range_end))
 }
 
 fn event(kv::KeyEvent { revision, key, item, previous, .. }: kv::KeyEvent) -> Event {
@@ -77,7 +87,7 @@ impl WatchStream {
             tokio::select! {
                 status = leader_lost(&backend, self.call.requires_leader) => return Err(status),
                 request = self.call.requests.next(), if self.is_open => match request? {
-                    Some(request) => self.on_request(request),
+                    Some(request) => self.on_request(request).await,
                     None => self.is_open = false,
                 },
                 update = self.subscription.next() => self.on_update(update?),
@@ -98,9 +108,13 @@ impl WatchStream {
         }
     }
 
-    fn on_request(&mut self, request: WatchRequest) {
+    async fn on_request(&mut self, request: WatchRequest) {
         if let Some(create) = request.create_request {
-            if let Err(cancel_reason) = self.create(&create) {
+            let watched = watched(&create);
+            if self.call.access.reads(&watched).is_err() {
+                self.call.access.audit_denial(&self.call.backend, OPERATION).await;
+            }
+            if let Err(cancel_reason) = self.create(&create, watched) {
                 let response =
                     self.response(NO_WATCH, self.subscription.with(|it, _| it.revision()));
                 self.queue.push_back(WatchResponse {
@@ -126,11 +140,9 @@ impl WatchStream {
     }
 
     /// Returns the reason if the watch is refused.
-    fn create(&mut self, request: &WatchCreateRequest) -> Result<(), String> {
-        // Copies do not keep the request's buffer alive.
-        let key = Bytes::copy_from_slice(if request.key.is_empty() { &[0] } else { &request.key });
+    fn create(&mut self, request: &WatchCreateRequest, keys: kv::Keys) -> Result<(), String> {
         let watch = kv::Watch {
-            keys: keys(&key, &Bytes::copy_from_slice(&request.range_end)),
+            keys,
             from: (request.start_revision != 0)
                 .then(|| request.start_revision.max(0).cast_unsigned()),
             puts: !request.filters.contains(&0),

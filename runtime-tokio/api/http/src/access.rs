@@ -8,17 +8,16 @@
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, PoisonError};
-use std::time::Instant;
+use std::ops::Deref;
+use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use quorate_app_host::APP_TOKEN_PREFIX;
-use quorate_core::apps::confinement::Grant;
 use quorate_core::apps::words::Wrong;
 use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
@@ -26,14 +25,16 @@ use tracing::{Instrument, Span, info_span};
 
 use super::Front;
 use super::content::require_complete;
+use super::memory::{Charge, hold_response};
 use super::operation::{MatchedOperation, Permission};
 use super::owner::owners_process;
 use super::problem::Problem;
 use super::proxies::{Process, is_relayed};
-use quorate_control::audit::{self, Initiator};
-use quorate_control::protocol::token::TokenDoc;
+use quorate_control::access::connections::Connection;
+use quorate_control::access::{self, Denial, Rejection, Resource, output};
+use quorate_control::audit::Initiator;
 use quorate_control::protocol::{Code, Failure};
-use quorate_control::token::{self, check_again, is_reserved, token_in};
+use quorate_control::token::token_in;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
@@ -61,6 +62,8 @@ pub(super) struct ConnectionInfo {
     /// The peer's process, if it belongs to the node's user or root. Looked up once per connection,
     /// and only when a request has no token.
     owners_process: Arc<OnceCell<Option<Process>>>,
+    /// Its place among the listener's connections.
+    pub(super) place: Option<Arc<Connection>>,
 }
 
 impl ConnectionInfo {
@@ -77,6 +80,7 @@ impl ConnectionInfo {
             auth,
             is_consul: false,
             owners_process: Arc::default(),
+            place: None,
         }
     }
 
@@ -96,136 +100,83 @@ impl ConnectionInfo {
     }
 }
 
-/// The authenticated identity of a request's sender.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Caller {
-    /// The user who owns the node, connecting from the same machine.
-    Owner,
-    /// The bearer of this access token.
-    Token(Arc<TokenDoc>),
-    /// A confined application, with its access token.
-    App(Arc<Grant>, Arc<str>),
-    /// An unauthenticated caller.
-    Nobody,
+/// A request's sender, whose denials are HTTP errors.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Caller(access::Caller);
+
+impl Deref for Caller {
+    type Target = access::Caller;
+
+    fn deref(&self) -> &access::Caller {
+        &self.0
+    }
 }
 
 impl Caller {
     /// Authenticates a request. A token takes precedence, even if the node's owner sent it.
     async fn of(state: &Front, ends: &ConnectionInfo, request: &Parts) -> Result<Caller, Problem> {
-        if let Some(authorization) = request.headers.get(header::AUTHORIZATION) {
-            return bearer(state, authorization).await;
-        }
-        Ok(if ends.is_from_owner(request).await { Caller::Owner } else { Caller::Nobody })
+        let caller = match request.headers.get(header::AUTHORIZATION) {
+            Some(authorization) => bearer(state, authorization, ends.peer).await?,
+            None if ends.is_from_owner(request).await => access::Caller::OWNER,
+            None => return Ok(Caller::default()),
+        };
+        ends.place.iter().for_each(|place| place.authenticated());
+        Ok(Caller(caller))
     }
 
     /// Checks that this caller may see and use a key or lock name. **Every handler that deals with
     /// keys must call this.** The [`Key`] and [`Prefix`] extractors do so automatically. A handler
     /// that obtains keys in another way, such as from a body or a pattern, must check each key.
     ///
-    /// [`Key`]: super::place::Key
-    /// [`Prefix`]: super::place::Prefix
+    /// [`Key`]: super::extract::Key
+    /// [`Prefix`]: super::extract::Prefix
     pub(super) fn check_key(&self, key: &[u8]) -> Result<(), Problem> {
-        let message = match self {
-            Caller::Owner => return Ok(()),
-            Caller::App(grant, _) if key.starts_with(grant.prefix().as_bytes()) => return Ok(()),
-            Caller::App(grant, _) => {
-                format!(
-                    "`{}` is confined to keys and locks that begin with `{}`",
-                    grant.app,
-                    grant.prefix()
-                )
-            }
-            Caller::Token(token) if !key.starts_with(&token.prefix.0) => {
-                let prefix = String::from_utf8_lossy(&token.prefix.0);
-                format!("the token is restricted to keys and names that begin with `{prefix}`")
-            }
-            Caller::Token(_) if !is_reserved(key) => return Ok(()),
-            _ => {
-                "only the user who owns the node can access this, on the node's machine".to_owned()
-            }
-        };
-        Err(forbidden(message))
+        self.check(Permission::Known, &[Resource::Name(key)])
     }
 
     /// Narrows `prefix` to the keys that this caller may access. Fails if it may access none of
     /// them.
     pub(super) fn narrowed(&self, prefix: Vec<u8>) -> Result<Vec<u8>, Problem> {
-        match self {
-            Caller::Token(token) if token.prefix.0.starts_with(&prefix) => {
-                Ok(token.prefix.0.clone())
-            }
-            Caller::App(grant, _) if grant.prefix().as_bytes().starts_with(&prefix) => {
-                Ok(grant.prefix().into())
-            }
-            _ => self.check_key(&prefix).map(|()| prefix),
-        }
+        let prefix =
+            if self.prefix().starts_with(&prefix) { self.prefix().to_vec() } else { prefix };
+        self.check_key(&prefix).map(|()| prefix)
     }
 
-    /// Checks that the caller's token has not been revoked or expired. Long-running responses call
-    /// this periodically.
+    /// Checks that the caller's token has not been revoked or expired.
     pub(super) async fn revalidate(&self, state: &Front) -> Result<(), Problem> {
-        if let Caller::App(_, token) = self {
-            return application(state, token).map(drop);
-        }
-        let Caller::Token(token) = self else { return Ok(()) };
-        check_again(&state.hosted.node, &state.tokens, &token.id)
-            .await
-            .map(drop)
-            .map_err(invalid_token)
-    }
-
-    /// Returns the owner of the caller's leases, if it is restricted to a key prefix.
-    pub(super) fn partial(&self) -> Option<String> {
-        match self {
-            Caller::Token(token) if !token.prefix.0.is_empty() => Some(token.id.clone()),
-            Caller::App(grant, _) => Some(grant.prefix()),
-            _ => None,
-        }
+        state.authenticator.revalidate(self).await.map_err(invalid_token)
     }
 
     /// Checks that the caller may see values, for a write whose response would reveal one.
     pub(super) fn check_reads(&self) -> Result<(), Problem> {
-        self.authorize(Permission::Read, &Method::GET)
+        self.check(Permission::Read, &[])
     }
 
-    pub(super) fn authorize(&self, needs: Permission, method: &Method) -> Result<(), Problem> {
-        if let Caller::App(grant, _) = self {
-            return match needs {
-                Permission::Owner | Permission::ReadAll | Permission::WriteAll => Err(forbidden(
-                    format!("`{}` is confined to its own keys, locks and events", grant.app),
-                )),
-                Permission::Nothing
-                | Permission::Host
-                | Permission::Whoever
-                | Permission::Read
-                | Permission::Write
-                | Permission::Call => Ok(()),
-            };
+    pub(super) fn check(
+        &self,
+        needs: Permission,
+        resources: &[Resource<'_>],
+    ) -> Result<(), Problem> {
+        self.authorize(needs, resources).map_err(|denial| forbidden(self.explain(denial)))
+    }
+
+    /// Checks the permission of an operation, before its request is read.
+    fn admit(&self, needs: Permission, method: &Method) -> Result<(), Problem> {
+        match self.authorize(needs, &[]) {
+            Err(Denial::Anonymous) => Err(token_required(method)),
+            result => result.map_err(|denial| forbidden(self.explain(denial))),
         }
-        let Caller::Token(token) = self else {
-            let open =
-                matches!(needs, Permission::Nothing | Permission::Host | Permission::Whoever);
-            let may = *self == Caller::Owner || open;
-            return if may { Ok(()) } else { Err(token_required(method)) };
-        };
-        let message = match needs {
-            Permission::Owner => {
-                "no token permits this: only the user who owns the node can do it, on the node's machine"
+    }
+
+    /// Returns the span in which log lines show who has made a change.
+    fn span(&self) -> Span {
+        match (self.token(), self.grant()) {
+            (Some(token), _) => {
+                info_span!("http", by = "token", token = token.id, name = token.name)
             }
-            Permission::Write | Permission::WriteAll | Permission::Call if token.read_only => {
-                "the token is read-only"
-            }
-            Permission::Read | Permission::ReadAll | Permission::Call if token.write_only => {
-                "the token is write-only"
-            }
-            Permission::ReadAll | Permission::WriteAll | Permission::Call
-                if !token.prefix.0.is_empty() =>
-            {
-                "the token is restricted to a key prefix, and this operation requires unrestricted access"
-            }
-            _ => return Ok(()),
-        };
-        Err(forbidden(message))
+            (_, Some(grant)) => info_span!("http", by = "app", name = %grant.app),
+            _ => info_span!("http", by = "owner"),
+        }
     }
 }
 
@@ -235,7 +186,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Caller, Infallible> {
         // Default to an unauthenticated caller, who can access no key, so that a route missing from
         // the table discloses nothing.
-        Ok(parts.extensions.get().cloned().unwrap_or(Caller::Nobody))
+        Ok(parts.extensions.get().cloned().unwrap_or_default())
     }
 }
 
@@ -248,100 +199,67 @@ pub(super) async fn check(
 ) -> Response {
     let (mut parts, body) = request.into_parts();
     let admitted = admit(state, operation, &mut parts).await;
-    let bearer = Bearer::of(operation, &parts);
-    let response = match admitted {
-        Ok(()) => {
-            // Record the caller of a mutating request in the span, so that log lines show who made
-            // the change.
-            let span = match parts.extensions.get::<Caller>() {
-                Some(Caller::Owner) if !parts.method.is_safe() => info_span!("http", by = "owner"),
-                Some(Caller::Token(token)) if !parts.method.is_safe() => {
-                    info_span!("http", by = "token", token = token.id, name = token.name)
-                }
-                Some(Caller::App(grant, _)) if !parts.method.is_safe() => {
-                    info_span!("http", by = "app", name = %grant.app)
-                }
-                _ => Span::none(),
-            };
-            let written = written_by_token(operation, &parts);
-            let initiator = initiator(operation, &parts);
-            let response = next.run(Request::from_parts(parts, body)).instrument(span.clone());
-            let response = match initiator {
+    let caller: Caller = parts.extensions.get().cloned().unwrap_or_default();
+    let peer = parts.extensions.get::<ConnectionInfo>().map(|ends| ends.peer);
+    let request_id = parts.headers.get(REQUEST_ID).cloned();
+    let initiator =
+        || Some(Initiator::http(peer?, request_id.as_ref().and_then(|id| id.to_str().ok())));
+    let response = match (admitted, operation) {
+        (Err(problem), _) => problem.into_response(),
+        (Ok(()), None) => next.run(Request::from_parts(parts, body)).await,
+        (Ok(()), Some(operation)) => {
+            let served = serve(&caller, operation, parts, body, next);
+            let served = output::scope(!caller.is_owner(), served);
+            // Only the owner can make the changes that get a record.
+            match (operation.needs == Permission::Owner).then(initiator).flatten() {
                 Some(initiator) => {
                     let id = HeaderValue::from_str(initiator.request_id()).ok();
-                    let mut response = Box::pin(initiator.scope(response)).await;
+                    let mut response = Box::pin(initiator.scope(served)).await.into_response();
                     response.headers_mut().extend(id.map(|id| (REQUEST_ID, id)));
                     response
                 }
-                None => response.await,
-            };
-            if let Some((method, path)) = written.filter(|_| response.status().is_success()) {
-                span.in_scope(|| audit::written(method.as_str(), &path));
+                None => served.await.into_response(),
             }
-            response
         }
-        Err(problem) => problem.into_response(),
     };
-    if let Some(bearer) = bearer.filter(|_| response.status() == StatusCode::FORBIDDEN) {
-        Box::pin(bearer.audit_denial(state)).await;
+    // The status of a call is the called program's.
+    if response.status() == StatusCode::FORBIDDEN
+        && let Some(operation) = operation.filter(|it| it.needs != Permission::Call)
+        && let Some(initiator) = initiator()
+    {
+        Box::pin(caller.audit_denial(&state.hosted, initiator, operation.operation.id)).await;
     }
     response
 }
 
-/// The sender of a request with a valid token.
-struct Bearer {
-    caller: Caller,
-    peer: SocketAddr,
-    request_id: Option<HeaderValue>,
-    operation: &'static str,
-}
-
-impl Bearer {
-    fn of(operation: Option<MatchedOperation>, parts: &Parts) -> Option<Bearer> {
-        let has_token = |caller: &&Caller| matches!(caller, Caller::Token(_) | Caller::App(..));
-        Some(Bearer {
-            caller: parts.extensions.get().filter(has_token)?.clone(),
-            peer: parts.extensions.get::<ConnectionInfo>()?.peer,
-            request_id: parts.headers.get(REQUEST_ID).cloned(),
-            // The status of a call is the called program's.
-            operation: operation.filter(|it| it.needs != Permission::Call)?.operation.id,
-        })
-    }
-
-    async fn audit_denial(self, state: &Front) {
-        let actor = match &self.caller {
-            Caller::Token(token) => format!("token {}", token.id),
-            Caller::App(grant, _) => format!("app {}", grant.app),
-            Caller::Owner | Caller::Nobody => return,
+/// Runs the handler of an admitted request, within the memory budget.
+async fn serve(
+    caller: &Caller,
+    MatchedOperation { needs, operation, .. }: MatchedOperation,
+    parts: Parts,
+    body: Body,
+    next: Next,
+) -> Result<Response, Problem> {
+    if parts.method.is_safe() {
+        let response = next.run(Request::from_parts(parts, body)).await;
+        // A call's response is the program's, and is streamed.
+        return if needs == Permission::Call {
+            Ok(response)
+        } else {
+            hold_response(response).await
         };
-        let id = self.request_id.as_ref().and_then(|id| id.to_str().ok());
-        audit::denied(&state.hosted, Initiator::http(self.peer, id).by(actor), self.operation)
-            .await;
     }
-}
-
-/// Returns the sender of an administrative request, for the audit log.
-fn initiator(operation: Option<MatchedOperation>, parts: &Parts) -> Option<Initiator> {
-    // Only the owner can make the changes that get a record.
-    operation.filter(|operation| operation.needs == Permission::Owner)?;
-    let id = parts.headers.get(REQUEST_ID).and_then(|id| id.to_str().ok());
-    Some(Initiator::http(parts.extensions.get::<ConnectionInfo>()?.peer, id))
-}
-
-/// Returns the method and path of a write to keys made with a token, for the audit log.
-fn written_by_token(
-    operation: Option<MatchedOperation>,
-    parts: &Parts,
-) -> Option<(Method, String)> {
-    let writes = operation.is_some_and(|operation| operation.needs == Permission::Write);
-    if !writes || !matches!(parts.extensions.get(), Some(Caller::Token(_) | Caller::App(..))) {
-        return None;
+    let (body, charge) = Charge::of(body, operation.takes == Some("application/octet-stream"))?;
+    let span = caller.span();
+    let uri = parts.uri.clone();
+    let response = next.run(Request::from_parts(parts, body)).instrument(span.clone()).await;
+    if !response.status().is_success() {
+        charge.finish()?;
+    } else if !operation.is_routine {
+        let path = uri.path_and_query().map_or(uri.path(), |whole| whole.as_str());
+        span.in_scope(|| caller.audit_success(needs, || format!("{} {path}", operation.method)));
     }
-    let path = parts.uri.path();
-    let of_keys = ["/v1/stores/", "/v1/registry/key", "/v1/registry/txn"];
-    let is_of_keys = of_keys.iter().any(|start| path.starts_with(start));
-    let whole = parts.uri.path_and_query().map_or(path, |whole| whole.as_str());
-    is_of_keys.then(|| (parts.method.clone(), whole.to_owned()))
+    Ok(response)
 }
 
 /// Checks that the request's sender may read everything. Used by the Consul listener, which has no
@@ -349,7 +267,7 @@ fn written_by_token(
 pub(super) async fn reads_all(state: &Front, parts: &Parts) -> Result<(), Problem> {
     let ends = ConnectionInfo { is_consul: true, ..connection_info(parts)? };
     check_host_and_origin(&ends, &parts.headers)?;
-    Caller::of(state, &ends, parts).await?.authorize(Permission::ReadAll, &parts.method)
+    Caller::of(state, &ends, parts).await?.admit(Permission::ReadAll, &parts.method)
 }
 
 /// Returns the request's connection details. Fails if the URL contains an access token.
@@ -380,17 +298,17 @@ async fn admit(
         // The web page explains how to authenticate, so serve it under any host name, as
         // unauthenticated.
         Err(_) if needs == Permission::Whoever => {
-            parts.extensions.insert(Caller::Nobody);
+            parts.extensions.insert(Caller::default());
             return Ok(());
         }
         meant => meant?,
     }
     let Some(operation) = operation else { return Ok(()) };
     let caller = match Caller::of(state, &ends, parts).await {
-        Err(_) if matches!(needs, Permission::Whoever | Permission::Host) => Caller::Nobody,
+        Err(_) if matches!(needs, Permission::Whoever | Permission::Host) => Caller::default(),
         caller => caller?,
     };
-    let authorized = caller.authorize(operation.needs, &parts.method);
+    let authorized = caller.admit(operation.needs, &parts.method);
     parts.extensions.insert(caller);
     authorized?;
     // The query and body of a proxied call belong to the target program, and are not validated
@@ -408,7 +326,11 @@ async fn admit(
 }
 
 /// Authenticates the bearer token in an `Authorization` header, and applies the token's rate limit.
-async fn bearer(state: &Front, authorization: &HeaderValue) -> Result<Caller, Problem> {
+async fn bearer(
+    state: &Front,
+    authorization: &HeaderValue,
+    peer: SocketAddr,
+) -> Result<access::Caller, Problem> {
     let authorization =
         authorization.to_str().ok().and_then(|authorization| authorization.split_once(' '));
     let token = authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
@@ -416,30 +338,15 @@ async fn bearer(state: &Front, authorization: &HeaderValue) -> Result<Caller, Pr
         let message = "the `Authorization` header must be `Bearer`, a space, and a token";
         return Err(invalid_token(Failure::new(Code::Refused, message)));
     };
-    if token.trim().starts_with(APP_TOKEN_PREFIX) {
-        return application(state, token.trim());
-    }
-    let token = token::check(&state.hosted.node, &state.tokens, token.trim())
-        .await
-        .map_err(invalid_token)?;
-    if let Some(rate) = token.rate {
-        let mut rates = state.rates.lock().unwrap_or_else(PoisonError::into_inner);
-        rates.admit(&token.id, rate, Instant::now()).map_err(|early| {
-            let wait_s = early.as_millis().div_ceil(1_000).max(1);
+    state.authenticator.bearer(token.trim(), peer).await.map_err(|rejection| match rejection {
+        Rejection::Failed(failure) => invalid_token(failure),
+        Rejection::TooFast(rate, wait) => {
+            let wait_s = wait.as_millis().div_ceil(1_000).max(1);
             let message = format!("the token is limited to {rate} requests: retry in {wait_s} s");
             Problem::new(StatusCode::TOO_MANY_REQUESTS, Code::Refused, message)
                 .with(header::RETRY_AFTER, HeaderValue::from(wait_s as u64))
-        })?;
-    }
-    Ok(Caller::Token(Arc::new(token)))
-}
-
-fn application(state: &Front, token: &str) -> Result<Caller, Problem> {
-    let message = "an application's token is valid only on its node, until its program stops";
-    let grant = state.apps.as_ref().and_then(|apps| apps.grant(token));
-    grant
-        .map(|grant| Caller::App(grant, token.into()))
-        .ok_or_else(|| invalid_token(Failure::new(Code::Refused, message)))
+        }
+    })
 }
 
 /// Returns the response to a confined application that exceeds its permissions.

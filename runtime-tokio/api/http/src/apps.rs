@@ -17,8 +17,7 @@ use super::extract::{Key, QueryParams, Segment};
 use super::keys::document;
 use super::problem::Problem;
 use super::{Front, documents};
-use quorate_control::protocol::app::{AppAnswer, AppAsk, NodeChange};
-use quorate_control::protocol::cluster::Ask;
+use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::{Reply, Request};
 
 /// Timeout of each cluster request, in milliseconds.
@@ -46,16 +45,8 @@ impl LogQuery {
     }
 }
 
-pub(super) async fn list(State(state): State<Front>) -> Answer {
-    all(&state, AppAsk::Status { name: None }).await
-}
-
 pub(super) async fn status(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
     one(&state, AppAsk::Status { name: Some(name) }).await
-}
-
-pub(super) async fn show(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
-    one(&state, AppAsk::Show { name }).await
 }
 
 /// Applies the definition in the body: either bare, or wrapped as [`show`] returns it.
@@ -81,30 +72,6 @@ pub(super) async fn apply(
 
 pub(super) async fn remove(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
     one(&state, AppAsk::Remove { name }).await
-}
-
-pub(super) async fn start(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
-    one(&state, AppAsk::Start { name }).await
-}
-
-pub(super) async fn stop(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
-    one(&state, AppAsk::Stop { name }).await
-}
-
-pub(super) async fn restart(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
-    one(&state, AppAsk::Restart { name }).await
-}
-
-pub(super) async fn roll_back(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
-    one(&state, AppAsk::Rollback { name }).await
-}
-
-pub(super) async fn plan_rebalance(State(state): State<Front>) -> Answer {
-    one(&state, AppAsk::Rebalance { dry_run: true }).await
-}
-
-pub(super) async fn rebalance(State(state): State<Front>) -> Answer {
-    one(&state, AppAsk::Rebalance { dry_run: false }).await
 }
 
 pub(super) async fn move_to(
@@ -155,37 +122,8 @@ pub(super) async fn follow_logs(
     Events::relay(state, caller, query.request(name, true), is_output).await
 }
 
-pub(super) async fn nodes(State(state): State<Front>) -> Answer {
-    all(&state, AppAsk::Nodes).await
-}
-
-pub(super) async fn cordon(State(state): State<Front>, Segment(node): Segment<String>) -> Answer {
-    one(&state, AppAsk::Node { node, change: NodeChange::Cordon }).await
-}
-
-pub(super) async fn uncordon(State(state): State<Front>, Segment(node): Segment<String>) -> Answer {
-    one(&state, AppAsk::Node { node, change: NodeChange::Uncordon }).await
-}
-
-pub(super) async fn drain(State(state): State<Front>, Segment(node): Segment<String>) -> Answer {
-    one(&state, AppAsk::Node { node, change: NodeChange::Drain }).await
-}
-
-pub(super) async fn transfer_leader(
-    State(state): State<Front>,
-    Segment(node): Segment<String>,
-) -> Answer {
-    let ask = Ask::TransferLeader { to: Some(node) };
-    let request = Request::Cluster { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) };
-    Ok(Json(documents(&state.run_request(request).await?).pop().into()))
-}
-
 fn request(ask: AppAsk) -> Request {
     Request::App { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) }
-}
-
-async fn all(state: &Front, ask: AppAsk) -> Answer {
-    Ok(Json(documents(&state.run_request(request(ask)).await?).into()))
 }
 
 async fn one(state: &Front, ask: AppAsk) -> Answer {

@@ -16,10 +16,11 @@ use serde::de::DeserializeOwned;
 use super::access::Caller;
 use super::events::Events;
 use super::extract::QueryParams;
-use super::keys::{MAX_DOCUMENT_BYTES, parse, read_body};
-use super::operation::{Build, Input, MatchedOperation, Replies};
+use super::keys::{parse, read_body};
+use super::memory::MAX_DOCUMENT_BYTES;
+use super::operation::{Input, MatchedOperation, Permission, Replies};
 use super::problem::Problem;
-use super::{Front, documents};
+use super::{Front, documents, lists, registry};
 
 impl Input {
     /// Parses the path's parameter.
@@ -51,14 +52,20 @@ pub(super) async fn run(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let (mut parts, body) = request.into_parts();
-    let command = parts.extensions.get::<MatchedOperation>().and_then(|it| it.operation.command);
-    let (build, replies): (Build, _) = command.expect("the table gives this route a command");
+    let matched = parts.extensions.get::<MatchedOperation>();
+    let command = matched.and_then(|it| Some((it.needs, it.operation.command?)));
+    let (needs, (build, replies)) = command.expect("the table gives this route a command");
     let QueryParams(Consent { yes }) = QueryParams::from_request_parts(&mut parts, &()).await?;
     let path = RawPathParams::from_request_parts(&mut parts, &()).await;
     let path = path.map_err(|error| Problem::usage(error.body_text()))?;
     let segment = path.iter().next().map(|(_, value)| value.to_owned()).unwrap_or_default();
     let body = read_body(body, MAX_DOCUMENT_BYTES).await?;
     let request = build(Input { segment, uri: parts.uri, body, yes })?;
+    // These permissions cover only the resources that a request names.
+    if let (Permission::Read | Permission::Write, Request::Cluster { ask, .. }) = (needs, &request)
+    {
+        registry::authorize(&state, &caller, ask).await?;
+    }
     let is_preview = match request.properties().confirmation {
         Some(Confirmation::Question(question)) if !yes => return Err(unconfirmed(question).into()),
         Some(Confirmation::AboutId(question, id)) if !yes => {
@@ -70,17 +77,16 @@ pub(super) async fn run(
         let is_event = |reply: &Reply| !matches!(reply, Reply::End | Reply::Failure(_));
         return Events::relay(state, caller, request, is_event).await;
     }
-    let is_report = matches!(request, Request::Doctor { .. });
-    let (all, ended) = state.collect(request).await;
-    // Failing checks are the report's content, not an error of the request.
-    ended.or_else(|failure| if is_report && !all.is_empty() { Ok(()) } else { Err(failure) })?;
+    if replies == Replies::List && !is_preview {
+        return lists::respond(&state, request).await;
+    }
+    let all = state.run_request(request).await?;
     let last = || documents(&all).pop().unwrap_or_else(|| serde_json::json!({}));
     Ok(match replies {
         _ if is_preview => {
             return Err(unconfirmed("Review `preview`.").with("preview", last()).into());
         }
-        Replies::One | Replies::Stream => Json(last()).into_response(),
-        Replies::List => Json(documents(&all)).into_response(),
+        Replies::One | Replies::List | Replies::Stream => Json(last()).into_response(),
         Replies::Bytes => {
             ([(header::CONTENT_TYPE, "application/octet-stream")], pieces(&all)).into_response()
         }

@@ -261,7 +261,7 @@ fn check_document(found: &Found<'_>, catalog: &Catalog, names: &Names) -> Docume
     let Instance { service: offers, state, why, .. } = found.instance;
     json!({
         "Node": node(found, names).1, "CheckID": format!("service:{}", found.id), "Name": "Service check",
-        "Status": state, "Notes": "", "Output": why, "ServiceID": found.id,
+        "Status": state, "Notes": "", "Output": quorate_app_host::quoted::conceal(why), "ServiceID": found.id,
         "ServiceName": found.service, "ServiceTags": offers.tags,
         "ModifyIndex": catalog.changed(Some(found.service)),
     })

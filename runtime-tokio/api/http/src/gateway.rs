@@ -47,7 +47,7 @@ pub(super) async fn call(
     body: Body,
 ) -> Result<Response, Problem> {
     let (service, path) = target(&uri)?;
-    if let Caller::App(grant, _) = &caller {
+    if let Some(grant) = caller.grant() {
         grant.check_call(&service).map_err(|why| confined(&why))?;
     }
     let text = |value: Option<HeaderValue>| {

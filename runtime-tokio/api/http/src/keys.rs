@@ -20,6 +20,7 @@ use super::Front;
 use super::blobs::{self, RequestedRange};
 use super::content::wants_document;
 use super::extract::{Key, Prefix, QueryParams, bytes};
+use super::memory::MAX_DOCUMENT_BYTES;
 use super::problem::Problem;
 use super::tags::{check_preconditions, is_unmodified, negotiated, tag_in, tag_of, tagged};
 use quorate_control::execute::nothing_at;
@@ -29,9 +30,6 @@ use quorate_control::writing;
 
 /// Timeout for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum size of a JSON request body, in bytes: enough for the largest transaction with every
-/// byte escaped.
-pub(super) const MAX_DOCUMENT_BYTES: usize = 8 << 20;
 /// Default and maximum number of keys per page.
 pub(super) const PAGE: usize = 1_000;
 /// Total size of values, in bytes, after which a page ends early.

@@ -6,14 +6,14 @@
 //!
 //! - `problem`: error responses.
 //! - `operation`: the description of an API operation.
-//! - `proxies`, `owner`, `rate` and `access`: authentication, rate limits and authorization.
+//! - `proxies`, `owner`, `memory` and `access`: authentication, and the calls to the shared access policy.
 //! - `extract`: the key or prefix that a request addresses.
 //! - `tags`: entity tags and conditional requests.
 //! - `content`: media types and encodings.
 //! - `hangup`: clients that stop sending.
 //! - `events`: streaming responses.
 //! - The handlers, one file per subject.
-//! - `command` and `bodies`: the one handler of the routes that only send a control request.
+//! - `command`, `lists` and `bodies`: the one handler of the routes that only send a control request.
 //! - `schemas` and `openapi`: the OpenAPI document.
 //! - `table`: all routes.
 //! - `router`: the middleware that every request passes through.
@@ -54,8 +54,10 @@ mod health;
 mod join_tokens;
 mod keys;
 mod listener;
+mod lists;
 mod locks;
 mod measure;
+mod memory;
 mod metrics;
 mod mirrors;
 mod openapi;
@@ -66,7 +68,6 @@ mod problem;
 mod proofs;
 mod proxies;
 mod pubsub;
-mod rate;
 mod registry;
 mod revisions;
 mod rollouts;
@@ -89,11 +90,11 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use quorate_app_host::Apps;
+use quorate_control::access::Authenticator;
 use quorate_control::date::now_ms;
 use quorate_control::execute::execute;
 use quorate_control::hosted::{Hosted, REPLY_QUEUE};
 use quorate_control::protocol::{Failure, Reply, Request};
-use quorate_control::token::Seen;
 use quorate_runtime_tokio::node::stores::FIRST;
 
 pub use access::Auth;
@@ -101,8 +102,7 @@ use calls::Calls;
 pub use cors::Origins;
 pub use listener::{Door, Listen};
 use measure::RequestStats;
-use rate::Rates;
-pub use table::openapi_document;
+pub use table::{commands, openapi_document};
 pub use tls::Certificate;
 
 /// A handle to the state shared by all HTTP handlers of one store. Clones share the state.
@@ -115,10 +115,7 @@ pub struct Shared {
     hosted: Arc<Hosted>,
     /// The store's name.
     store: String,
-    tokens: Seen,
-    /// The node's applications, whose tokens are valid for every store.
-    apps: Option<Apps>,
-    rates: std::sync::Mutex<Rates>,
+    authenticator: Authenticator,
     measured: RequestStats,
     /// The reverse proxy that forwards requests to service instances.
     calls: Option<Calls>,
@@ -146,11 +143,9 @@ impl Front {
             Calls::new(hosted.node.clone(), services.known()).with_zones(services.clone())
         });
         Front(Arc::new(Shared {
+            authenticator: Authenticator::new(hosted.node.clone(), apps),
             hosted: Arc::new(hosted),
             store: store.to_owned(),
-            tokens: Seen::default(),
-            apps,
-            rates: std::sync::Mutex::default(),
             measured: RequestStats::default(),
             calls,
             started_ms: now_ms(),

@@ -14,7 +14,6 @@ use hyper::server::conn::http1::{self, Parts};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -30,12 +29,12 @@ use super::problem::Problem;
 use super::store_routers::StoreRouters;
 use super::tls::{Certificate, Tls};
 use super::{Front, consul, router};
+use quorate_control::access::connections::{Connection, Connections};
+use quorate_control::access::log_handshake_failure;
 use quorate_control::hosted::Hosted;
 use quorate_control::protocol::{Code, Failure};
 use quorate_runtime_tokio::task;
 
-/// Maximum number of concurrent connections. Further clients receive a 503 with `Retry-After`.
-const MAX_CONNECTIONS: usize = 16_384;
 /// Timeout for receiving a request's headers, and for an idle connection between requests.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum length of a request's path and query, in bytes. Enough for two fully percent-encoded
@@ -163,7 +162,7 @@ async fn accept_all(
     stop: CancellationToken,
     tasks: TaskTracker,
 ) {
-    let room = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let room = Connections::new();
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         let (mut stream, peer) = match accepted {
             Ok(accepted) => accepted,
@@ -173,30 +172,32 @@ async fn accept_all(
                 continue;
             }
         };
-        let Ok(permit) = Arc::clone(&room).try_acquire_owned() else {
+        let Some(place) = room.admit().map(Arc::new) else {
             // The response fits in any socket buffer, so the write fails only if the client has
             // disconnected.
-            let _ = stream.try_write(&too_many_connections().to_raw_response());
+            let _ = stream.try_write(&too_many_connections(room.limit()).to_raw_response());
             let _ = stream.shutdown().await;
             continue;
         };
         let (routers, stop) = (routers.clone(), stop.clone());
         tasks.spawn(task::boxed(async move {
-            stop.run_until_cancelled(serve(stream, peer, routers)).await;
-            drop(permit);
+            let served = serve(stream, peer, Arc::clone(&place), routers);
+            stop.run_until_cancelled(place.run(served)).await;
         }));
+        tokio::task::yield_now().await;
     }
 }
 
 /// Serves one connection until it closes.
-async fn serve(stream: TcpStream, peer: SocketAddr, routers: Routers) {
+async fn serve(stream: TcpStream, peer: SocketAddr, place: Arc<Connection>, routers: Routers) {
     let Ok(here) = stream.local_addr() else { return };
     let _ = stream.set_nodelay(true);
-    let ends = ConnectionInfo::new(peer, here, routers.tls.is_some(), routers.auth);
+    let mut ends = ConnectionInfo::new(peer, here, routers.tls.is_some(), routers.auth);
+    ends.place = Some(place);
     let Some(tls) = &routers.tls else { return serve_requests(stream, ends, routers).await };
     match timeout(HEAD_TIMEOUT, tls.acceptor().accept(stream)).await {
         Ok(Ok(stream)) => serve_requests(stream, ends, routers).await,
-        Ok(Err(error)) => debug!(%peer, %error, "TLS handshake failed"),
+        Ok(Err(error)) => log_handshake_failure(peer, &error),
         Err(_) => debug!(%peer, "TLS handshake timed out"),
     }
 }
@@ -301,8 +302,8 @@ fn check_size_limits(request: &hyper::Request<Body>) -> Result<(), Problem> {
 }
 
 /// Returns the error for a client that connects when the connection limit has been reached.
-fn too_many_connections() -> Problem {
-    let message = format!("the limit of {MAX_CONNECTIONS} open connections has been reached");
+fn too_many_connections(limit: u64) -> Problem {
+    let message = format!("the limit of {limit} open connections has been reached");
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, Code::Refused, message)
         .with(header::RETRY_AFTER, HeaderValue::from_static("1"))
 }

@@ -19,6 +19,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use nix::sys::statvfs::statvfs;
+use quorate_control::access::budget;
 use quorate_control::backup_state::Backups;
 use quorate_control::report::{UNKEPT, panic_capsule};
 use quorate_control::stores::{Store, Writability, visit_all, writability};
@@ -463,6 +464,10 @@ fn requests(out: &mut Exposition, state: &Front) {
             out.sample(&[("route", route), ("reason", &status.to_string())], count);
         }
     }
+    let help = "Memory that the requests and responses of all listeners occupy";
+    out.gauge("quorate_request_memory_bytes", help).sample(&[], budget::used_bytes());
+    let help = "Memory for requests and responses, beyond which they are refused";
+    out.gauge("quorate_request_memory_limit_bytes", help).sample(&[], budget::limit_bytes());
 }
 
 /// Exports the cluster metrics. For a node outside a cluster, the only gauge with a sample is

@@ -133,7 +133,7 @@ impl Generator<'_> {
         for (status, description) in other_successes(id) {
             described["responses"][status] = json!({ "description": description });
         }
-        let body = match (self.requests.request(id), takes) {
+        let body = match (operation.request.map(|derive| derive(&mut self.requests)), takes) {
             (Some(schema), _) => Some((JSON, schema)),
             (None, Some(JSON)) => panic!("`{id}` has no schema for its body"),
             (None, takes) => {
@@ -157,11 +157,7 @@ impl Generator<'_> {
                 let note = "Available only to the user who owns the node, on the node's machine.";
                 described["description"] = json!(note);
             }
-            Permission::Read
-            | Permission::Write
-            | Permission::ReadAll
-            | Permission::WriteAll
-            | Permission::Call => {
+            _ => {
                 // The owner needs no token.
                 described["security"] = json!([{ "token": [] }, {}]);
             }
@@ -197,7 +193,7 @@ impl Generator<'_> {
             }
             _ => json!({ gives: {} }),
         };
-        match (self.responses.response(id), command) {
+        match (operation.response.map(|derive| derive(&mut self.responses)), command) {
             (Some(item), Some((_, Replies::List))) => {
                 content[JSON]["schema"] = json!({ "type": "array", "items": item });
             }

@@ -5,34 +5,12 @@ use axum::body::Bytes;
 use axum::http::Uri;
 use axum::routing::MethodRouter;
 use percent_encoding::percent_decode_str;
+pub(super) use quorate_control::access::Permission;
 use quorate_control::protocol::Request;
 
 use super::Front;
 use super::problem::Problem;
-
-/// The permission that an operation requires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Permission {
-    /// No authentication and no host check: the response reveals nothing that another site's page
-    /// must not see.
-    Nothing,
-    /// No authentication, but the `Host` and `Origin` checks apply, so that other sites' pages
-    /// cannot read the response. It may contain more for a caller who does authenticate.
-    Host,
-    /// No authentication required, but the response depends on the caller's identity.
-    Whoever,
-    /// Read access to keys. Each key is checked against the token's prefix.
-    Read,
-    Write,
-    /// Read access beyond individual keys. A token restricted to a prefix is not sufficient.
-    ReadAll,
-    /// Write access beyond individual keys. A token restricted to a prefix is not sufficient.
-    WriteAll,
-    /// Like `WriteAll`, for proxied calls. The query is passed to the program without validation.
-    Call,
-    /// Only the user who owns the node, on the node's machine.
-    Owner,
-}
+use super::schemas::Derive;
 
 /// A path with its handlers and operations.
 pub(super) struct Route {
@@ -73,6 +51,32 @@ pub(super) struct Operation {
     pub(super) gives: &'static str,
     /// The control request that it sends, if its handler is `command::run`.
     pub(super) command: Option<(Build, Replies)>,
+    /// The schema of its JSON body.
+    pub(super) request: Option<Derive>,
+    /// The schema of its JSON response. For a list of replies it is that of one.
+    pub(super) response: Option<Derive>,
+    /// The commands that do the same at the command line.
+    pub(super) cli: &'static [&'static str],
+    /// Whether clients repeat it as a matter of course, so that it gets no audit line.
+    pub(super) is_routine: bool,
+}
+
+impl Operation {
+    pub(super) const fn accepts(self, request: Derive) -> Operation {
+        Operation { request: Some(request), ..self }
+    }
+
+    pub(super) const fn returns(self, response: Derive) -> Operation {
+        Operation { response: Some(response), ..self }
+    }
+
+    pub(super) const fn cli(self, cli: &'static [&'static str]) -> Operation {
+        Operation { cli, ..self }
+    }
+
+    pub(super) const fn routine(self) -> Operation {
+        Operation { is_routine: true, ..self }
+    }
 }
 
 /// Converts an HTTP request into a control request.

@@ -1,38 +1,16 @@
 //! Determines whether a local TCP connection was opened by the user who owns the node.
 //!
-//! A user who can read the data directory already has full control through the control socket. TCP
-//! carries no peer credentials, but the kernel knows each socket's user, and a `sock_diag(7)` query
-//! returns it in microseconds. The fallback is the kernel's table of all connections, which takes
-//! milliseconds to read even when it is nearly empty. The portable variant asks `lsof`, which is slower
-//! still and sees only the processes of this user.
+//! A user who can read the data directory already has full control through the control socket. The
+//! portable variant asks `lsof`, which is slow and sees only the processes of this user.
 
-use std::fmt::Write;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use nix::unistd::geteuid;
 use quorate_platform::is_portable;
-use quorate_platform::socket::{Holder, holders, sock_diag};
+use quorate_platform::peer::{Socket, open_socket};
+use quorate_platform::socket::{Holder, holders};
 
 use super::proxies::{Process, process_named, process_of};
-
-/// `SOCK_DIAG_BY_FAMILY`: the netlink message type of a socket query and of its response.
-const BY_FAMILY: u16 = 20;
-const NLM_F_REQUEST: u16 = 1;
-/// The length of a netlink header, in bytes. The constants that follow are the offsets of the
-/// connection's endpoints, user and inode in the response.
-const HEADER: usize = 16;
-const ENDS_AT: usize = HEADER + 4;
-const USER_AT: usize = ENDS_AT + 48 + 12;
-const INODE_AT: usize = USER_AT + 4;
-
-/// The client's end of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Socket {
-    user: u32,
-    /// The socket's inode, or zero once the client has closed it. The kernel may then report user 0
-    /// regardless of who opened it.
-    inode: u64,
-}
 
 /// Returns the process at the `peer` end of a connection accepted at `here`, if it runs on this
 /// machine as this process's user or as root. Blocks during the lookup.
@@ -62,108 +40,6 @@ fn owners_process_among(holders: &[Holder]) -> Option<Process> {
     Some(kinds.find(|kind| *kind != Process::Client).unwrap_or(Process::Client))
 }
 
-/// Returns the socket at the `local` end of a connection to `remote`, if a process has it open.
-fn open_socket(local: SocketAddr, remote: SocketAddr) -> Option<Socket> {
-    query_sock_diag(local, remote)
-        .or_else(|| search_proc_net(local, remote))
-        .filter(|socket| socket.inode != 0)
-}
-
-/// Looks up a connection's socket with a `sock_diag` netlink query.
-fn query_sock_diag(local: SocketAddr, remote: SocketAddr) -> Option<Socket> {
-    let netlink = sock_diag()?;
-    let ends = ends(local, remote)?;
-    netlink.send(&diag_request(local.ip().to_canonical().is_ipv4(), &ends)).ok()?;
-    let mut answer = [0; 1024];
-    let length = netlink.recv(&mut answer).ok()?;
-    let answer = &answer[..length];
-    // Compare the endpoints: if the connection does not exist, the kernel returns the port's
-    // listening socket instead.
-    let is_it = answer.get(4..6)? == BY_FAMILY.to_ne_bytes()
-        && answer.get(ENDS_AT..ENDS_AT + ends.len())? == ends;
-    let number = |at: usize| Some(u32::from_ne_bytes(*answer.get(at..)?.first_chunk()?));
-    is_it.then_some(Socket { user: number(USER_AT)?, inode: number(INODE_AT)?.into() })
-}
-
-/// Builds a `struct inet_diag_req_v2` request with its netlink header.
-fn diag_request(is_v4: bool, ends: &[u8]) -> Vec<u8> {
-    const TCP: u8 = 6;
-    const ANY_STATE: u32 = u32::MAX;
-    let (inet, inet6) = (2, 10);
-    let mut message = Vec::from([0; 4]);
-    message.extend([BY_FAMILY.to_ne_bytes(), NLM_F_REQUEST.to_ne_bytes()].concat());
-    // The sequence number and the sender's port id.
-    message.extend([0; 8]);
-    message.extend([if is_v4 { inet } else { inet6 }, TCP, 0, 0]);
-    message.extend(ANY_STATE.to_ne_bytes());
-    message.extend(ends);
-    // Match any interface and any socket cookie.
-    message.extend([0; 4]);
-    message.extend([u8::MAX; 8]);
-    let length = u32::try_from(message.len()).expect("the message is less than 100 bytes long");
-    message[..4].copy_from_slice(&length.to_ne_bytes());
-    message
-}
-
-/// Encodes both ports and both addresses as in `struct inet_diag_sockid`.
-fn ends(local: SocketAddr, remote: SocketAddr) -> Option<Vec<u8>> {
-    let mut ends = [local.port().to_be_bytes(), remote.port().to_be_bytes()].concat();
-    let both = [local.ip().to_canonical(), remote.ip().to_canonical()];
-    if both[0].is_ipv4() != both[1].is_ipv4() {
-        return None;
-    }
-    for ip in both {
-        match ip {
-            IpAddr::V4(ip) => ends.extend([&ip.octets()[..], &[0; 12]].concat()),
-            IpAddr::V6(ip) => ends.extend(ip.octets()),
-        }
-    }
-    Some(ends)
-}
-
-/// Looks up a connection's socket in `/proc/net/tcp` and `/proc/net/tcp6`.
-fn search_proc_net(local: SocketAddr, remote: SocketAddr) -> Option<Socket> {
-    ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| {
-        let table = std::fs::read_to_string(table).ok()?;
-        let ends = [local, remote].map(spelled);
-        table.lines().skip(1).find_map(|line| parse_line(line, &ends))
-    })
-}
-
-/// Parses one line of a `/proc/net/tcp` table, returning its socket if the line describes this
-/// connection.
-fn parse_line(line: &str, ends: &[Vec<String>; 2]) -> Option<Socket> {
-    let mut fields = line.split_ascii_whitespace().skip(1);
-    let (local, remote) = (fields.next()?, fields.next()?);
-    let same = ends[0].iter().any(|end| end == local) && ends[1].iter().any(|end| end == remote);
-    // Skipped: state, queues, timer and retransmissions; then the timeout.
-    same.then(|| {
-        Some(Socket { user: fields.nth(4)?.parse().ok()?, inode: fields.nth(1)?.parse().ok()? })
-    })?
-}
-
-/// Returns the possible spellings of an address in the `/proc/net` tables, which print each 32-bit
-/// word in native byte order.
-fn spelled(end: SocketAddr) -> Vec<String> {
-    let words = |bytes: &[u8]| {
-        let mut text = String::new();
-        for word in bytes.chunks_exact(4) {
-            let word = u32::from_ne_bytes(word.try_into().expect("four bytes"));
-            write!(text, "{word:08X}").expect("writing to a String cannot fail");
-        }
-        write!(text, ":{:04X}", end.port()).expect("writing to a String cannot fail");
-        text
-    };
-    match end.ip() {
-        IpAddr::V4(ip) => vec![words(&ip.octets()), words(&ip.to_ipv6_mapped().octets())],
-        IpAddr::V6(ip) => {
-            let mut all = vec![words(&ip.octets())];
-            all.extend(ip.to_ipv4_mapped().map(|ip| words(&ip.octets())));
-            all
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream};
@@ -178,15 +54,6 @@ mod tests {
             let (accepted, peer) = listener.accept().unwrap();
             let here = accepted.local_addr().unwrap();
             assert_eq!(owners_process(peer, here), Some(Process::Client));
-            if !is_portable() {
-                let socket = search_proc_net(peer, here).unwrap();
-                assert_eq!(socket.user, geteuid().as_raw());
-                // The kernel may not support `sock_diag`. If it does, both lookups must agree.
-                assert!(query_sock_diag(peer, here).is_none_or(|told| told == socket));
-            }
-            // This connection does not exist, although its local port has a listener.
-            let (listens, other) = (listener.local_addr().unwrap(), "127.0.0.1:9".parse().unwrap());
-            assert_eq!(query_sock_diag(listens, other), None);
             assert_eq!(peer, client.local_addr().unwrap());
             drop(client);
             assert_eq!(owners_process(peer, here), None, "a closed socket has no user");

@@ -35,11 +35,11 @@ pub(super) async fn publish(
 ) -> Result<Json<Document>, Problem> {
     let subject: Subject = subject.parse().map_err(|wrong| Problem::usage(format!("{wrong}")))?;
     let mut app: Option<Name> = values(&query, "app")?.pop();
-    match &caller {
-        Caller::App(grant, _) if *app.get_or_insert_with(|| grant.app.clone()) == grant.app => {
+    match caller.grant() {
+        Some(grant) if *app.get_or_insert_with(|| grant.app.clone()) == grant.app => {
             grant.check_publish(&subject).map_err(|why| confined(&why))?;
         }
-        _ if app.is_some() && caller.partial().is_some() => {
+        _ if app.is_some() && caller.lease_owner().is_some() => {
             return Err(forbidden(
                 "a restricted token cannot publish as that application: remove `app`",
             ));
@@ -61,9 +61,9 @@ pub(super) async fn listen(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let mut subjects: Vec<Pattern> = values(&query, "subject")?;
-    match &caller {
-        Caller::App(grant, _) if subjects.is_empty() => subjects.extend(grant.subjects()),
-        Caller::App(grant, _) => subjects
+    match caller.grant() {
+        Some(grant) if subjects.is_empty() => subjects.extend(grant.subjects()),
+        Some(grant) => subjects
             .iter()
             .try_for_each(|it| grant.check_subscribe(it))
             .map_err(|why| confined(&why))?,

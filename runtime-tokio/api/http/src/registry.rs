@@ -20,16 +20,18 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Front;
-use super::access::Caller;
+use super::access::{Caller, forbidden};
 use super::content::wants_document;
 use super::extract::{Key, Prefix, QueryParams, bytes};
 use super::keys::{PAGE, document, read_body, stored};
 use super::problem::Problem;
 use super::tags::{check_preconditions, is_unmodified, negotiated, tagged};
+use quorate_control::access::{Denial, Permission, resource};
 use quorate_control::cluster::{self, page};
 use quorate_control::protocol::cluster::{
     Answer, Ask, FenceDoc, GivenDoc, KeyDoc, OpDoc, ReadDoc, SubjectDoc, TxnDoc,
 };
+use quorate_control::protocol::ranges::SelectDoc;
 use quorate_control::protocol::{Blob, Code, Failure, Reply};
 
 /// Timeout of each registry request, in milliseconds.
@@ -220,11 +222,25 @@ pub(super) async fn authorized_request(
     Ok(cluster_request(state, request).await?)
 }
 
-async fn authorize(state: &Front, caller: &Caller, request: &Ask) -> Result<(), Problem> {
+/// Checks that the caller may use every key, lock and lease in a request.
+pub(super) async fn authorize(
+    state: &Front,
+    caller: &Caller,
+    request: &Ask,
+) -> Result<(), Problem> {
+    if caller.is_owner() {
+        return Ok(());
+    }
+    if let Ask::Range { select: SelectDoc { keys, .. }, .. }
+    | Ask::DeleteRange { keys, .. }
+    | Ask::WatchRange { keys, .. } = request
+    {
+        caller.check(Permission::Known, &[resource(&keys.clone().try_into()?)])?;
+    }
     let (keys, leases) = referenced_keys_and_leases(request, caller);
     keys.into_iter().try_for_each(|key| caller.check_key(&key.0))?;
     for lease in leases {
-        owns(state, caller, lease).await?;
+        check_lease(state, caller, lease).await?;
     }
     Ok(())
 }
@@ -232,7 +248,7 @@ async fn authorize(state: &Front, caller: &Caller, request: &Ask) -> Result<(), 
 /// Records which prefix-restricted token a new lease was granted to. Lease ids are not secret, and
 /// revoking a lease releases its locks and keys, so such tokens may use only their own leases.
 pub(super) async fn note_owner(state: &Front, caller: &Caller, lease: u64) -> Result<(), Problem> {
-    let Some(id) = caller.partial() else { return Ok(()) };
+    let Some(id) = caller.lease_owner() else { return Ok(()) };
     let (value, given) = (Blob::from(id.as_bytes()), GivenDoc::default());
     let note = Ask::Put { key: lease_owner_key(lease), value, lease: Some(lease), given };
     cluster::of_program(&state.hosted, TIMEOUT_MS, note).await?;
@@ -245,20 +261,17 @@ pub(super) fn json_response(answer: Answer) -> Response {
     Json(document.expect("replies are always serializable")).into_response()
 }
 
-/// Checks that the caller may use a lease. A token restricted to a prefix may use only leases
-/// granted to it.
-async fn owns(state: &Front, caller: &Caller, lease: u64) -> Result<(), Problem> {
-    let Some(id) = caller.partial() else { return Ok(()) };
-    let note = Ask::Get { key: lease_owner_key(lease), read: ReadDoc::Linearizable };
-    match cluster_request(state, note).await {
-        Ok(Answer::Item(item)) if item.value.0 == id.as_bytes() => Ok(()),
-        Ok(_) | Err(Failure { code: Code::NotFound, .. }) => {
-            let message = format!(
-                "this token has no lease {lease}: the lease has ended, or was not granted to this token"
-            );
+/// Checks that the caller may use a lease.
+async fn check_lease(state: &Front, caller: &Caller, lease: u64) -> Result<(), Problem> {
+    let cluster = state.hosted.node.cluster().with_timeout(Duration::from_millis(TIMEOUT_MS));
+    let decided = Box::pin(caller.authorize_lease(&cluster, None, lease)).await;
+    match decided.map_err(|error| cluster::lookup_failure(&state.hosted, &error))? {
+        Ok(()) => Ok(()),
+        Err(denial @ Denial::ForeignLease) => {
+            let message = format!("this token has no lease {lease}: {}", caller.explain(denial));
             Err(Failure::new(Code::NotFound, message).into())
         }
-        Err(failure) => Err(failure.into()),
+        Err(denial) => Err(forbidden(caller.explain(denial))),
     }
 }
 
@@ -280,10 +293,15 @@ fn referenced_keys_and_leases<'a>(
     caller: &Caller,
 ) -> (Vec<&'a Blob>, BTreeSet<u64>) {
     // A confined singleton may fence its writes with its own lock.
-    let is_foreign = |name: &&Blob| !matches!(caller, Caller::App(grant, _) if name.0 == format!("{APPS}{}", grant.app).as_bytes());
+    let is_foreign = |name: &&Blob| {
+        caller.grant().is_none_or(|grant| name.0 != format!("{APPS}{}", grant.app).as_bytes())
+    };
     let (mut keys, mut leases) = (Vec::new(), BTreeSet::new());
     match request {
-        Ask::Grant { .. } => {}
+        Ask::Grant { .. } | Ask::GrantId { .. } | Ask::Range { .. } | Ask::WatchRange { .. } => {}
+        Ask::DeleteRange { fence, .. } => {
+            keys.extend(fence.iter().map(|fence| &fence.name).filter(is_foreign));
+        }
         Ask::Get { key, .. } | Ask::Name { name: key } | Ask::Release { name: key, .. } => {
             keys.push(key);
         }
@@ -390,7 +408,7 @@ mod tests {
             "otherwise": [{"delete": {"key": "d"}}, {"put": {"key": "e", "value": ""}}],
             "fence": {"name": "f", "token": 1}}"#;
         let request = Ask::Txn(serde_json::from_str(txn).unwrap());
-        let (mut keys, leases) = referenced_keys_and_leases(&request, &Caller::Owner);
+        let (mut keys, leases) = referenced_keys_and_leases(&request, &Caller::default());
         keys.sort();
         let keys: Vec<u8> = keys.iter().flat_map(|key| key.0.clone()).collect();
         assert_eq!((&keys[..], leases), (&b"abcdef"[..], BTreeSet::from([7])));

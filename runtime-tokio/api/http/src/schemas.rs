@@ -1,39 +1,19 @@
-//! The JSON Schemas of each operation's request and response, derived from the Rust types.
+//! Derives JSON Schemas from the Rust types of requests, responses and parameters.
 
 use std::borrow::Cow;
 
-use quorate_control::protocol::app::{AppAnswer, AppDoc, NodeDoc, OwnerDoc};
-use quorate_control::protocol::audit::AuditRecord;
-use quorate_control::protocol::backup::{BackupAnswer, BackupStatusDoc, CreatedDoc};
-use quorate_control::protocol::cluster::{Answer, ClusterDoc, HolderDoc, KeyDoc, ReadDoc, TxnDoc};
-use quorate_control::protocol::event::EventAnswer;
-use quorate_control::protocol::joining::{JoinRole, JoinTokenAnswer, JoinTokenDoc};
-use quorate_control::protocol::key::{DecisionDoc, KeyAnswer, KeysDoc, RotatedDoc};
-use quorate_control::protocol::mirror::{
-    self, EvictionDoc, GoingDoc, HeldDoc, MirrorAnswer, MirrorDoc, SideDoc,
-};
-use quorate_control::protocol::proof::{ProofDoc, RootDoc};
-use quorate_control::protocol::ranges::{LimitsDoc, UsageDoc};
-use quorate_control::protocol::rollout::{ReportDoc, RolloutAnswer, RolloutDoc};
-use quorate_control::protocol::scrub::ScrubReportDoc;
-use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer};
-use quorate_control::protocol::store::{PlanDoc, StoreAnswer, StoreDoc};
-use quorate_control::protocol::token::{TokenAnswer, TokenDoc};
-use quorate_control::protocol::zone::{ZoneAnswer, ZoneDoc};
-use quorate_control::protocol::{
-    CheckDoc, Code, ImportedDoc, ItemDoc, PeerDoc, Reply, StatusDoc, VersionDoc, WrittenDoc,
-};
+use quorate_control::protocol::Code;
+use quorate_control::protocol::cluster::ReadDoc;
+use quorate_control::protocol::joining::JoinRole;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::event::{Pattern, Subject};
-use quorate_core::apps::service::Registration;
 use quorate_core::apps::words::Name;
-use quorate_core::quorum::Succession;
 use schemars::generate::{Contract, SchemaSettings};
 use schemars::transform::{RecursiveTransform, ReplaceBoolSchemas};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-use super::{bodies, constraints, keys, locks, registry, typed};
+use super::constraints;
 
 /// The prefix of references to named schemas.
 pub(super) const COMPONENTS: &str = "#/components/schemas/";
@@ -42,7 +22,7 @@ pub(super) const COMPONENTS: &str = "#/components/schemas/";
 pub(super) struct Schemas(SchemaGenerator);
 
 /// A definition whose name may be left to the path.
-struct NewDefinition;
+pub(super) struct NewDefinition;
 
 impl JsonSchema for NewDefinition {
     fn schema_name() -> Cow<'static, str> {
@@ -57,11 +37,18 @@ impl JsonSchema for NewDefinition {
     }
 }
 
-fn list(item: Value) -> Value {
+/// Derives the schema of a request or a response.
+pub(super) type Derive = fn(&mut Schemas) -> Value;
+
+pub(super) fn of<T: JsonSchema>(schemas: &mut Schemas) -> Value {
+    schemas.of::<T>()
+}
+
+pub(super) fn list(item: Value) -> Value {
     Value::Object(Map::from_iter([("type".into(), "array".into()), ("items".into(), item)]))
 }
 
-fn object<const N: usize>(fields: [(&str, Value); N]) -> Value {
+pub(super) fn object<const N: usize>(fields: [(&str, Value); N]) -> Value {
     let required: Vec<&str> = fields.iter().map(|(name, _)| *name).collect();
     json!({ "type": "object", "required": required, "properties": Value::from_iter(fields) })
 }
@@ -93,12 +80,12 @@ impl Schemas {
         name == Some("Restore") || schema.unwrap_or(reference).get("required").is_some()
     }
 
-    fn of<T: JsonSchema>(&mut self) -> Value {
+    pub(super) fn of<T: JsonSchema>(&mut self) -> Value {
         self.0.subschema_for::<T>().to_value()
     }
 
     /// Returns the schema of one variant of a reply, without its tag.
-    fn variant<T: JsonSchema>(&mut self, name: &str) -> Value {
+    pub(super) fn variant<T: JsonSchema>(&mut self, name: &str) -> Value {
         let mut all = T::json_schema(&mut self.0).to_value();
         let tag = if T::schema_name() == "Reply" { "reply" } else { "answer" };
         let mut variants = all["oneOf"].as_array_mut().into_iter().flatten();
@@ -153,200 +140,5 @@ impl Schemas {
             ("listen", "subject") => self.of::<Vec<Pattern>>(),
             _ => constraints::query_parameter(id, name),
         }
-    }
-
-    /// Returns the schema of an operation's JSON body, if it has one.
-    pub(super) fn request(&mut self, id: &str) -> Option<Value> {
-        Some(match id {
-            "count" => self.of::<typed::Count>(),
-            "changeSet" => self.of::<typed::Members>(),
-            "batch" => self.of::<typed::Batch>(),
-            "txn" => self.of::<TxnDoc>(),
-            "grantLease" => self.of::<locks::Grant>(),
-            "campaign" => self.of::<locks::Campaign>(),
-            "registerInstance" => self.of::<Registration>(),
-            "applyApp" => self.of::<NewDefinition>(),
-            "invite" => self.of::<bodies::Invitation>(),
-            "join" => self.of::<bodies::Ticket>(),
-            "setAlias" => self.of::<bodies::Alias>(),
-            "sync" => self.of::<bodies::Sync>(),
-            "createStore" => self.of::<bodies::NewStore>(),
-            "pruneStore" => self.of::<bodies::Prune>(),
-            "sealStore" => self.of::<bodies::Seal>(),
-            "importKeys" => self.of::<bodies::Import>(),
-            "createToken" => self.of::<bodies::NewToken>(),
-            "addMember" => self.of::<bodies::NewMember>(),
-            "recoverCluster" => self.of::<bodies::Recovery>(),
-            "stepDown" => self.of::<bodies::StepDown>(),
-            "readRegistryRange" => self.of::<bodies::RangeRead>(),
-            "deleteRegistryRange" => self.of::<bodies::RangeDeletion>(),
-            "compactRegistry" => self.of::<bodies::Compaction>(),
-            "grantChosenLease" => self.of::<bodies::ChosenLease>(),
-            "setRegistryLimits" => self.of::<LimitsDoc>(),
-            "restoreApp" => self.of::<bodies::Restore>(),
-            "labelNode" => self.of::<bodies::Labels>(),
-            "setNodeWindow" => self.of::<bodies::Maintenance>(),
-            "followZone" => self.of::<bodies::Follow>(),
-            "witnessZone" => self.of::<bodies::Witness>(),
-            "trustOwner" => self.of::<bodies::Trust>(),
-            "createMirrorToken" => self.of::<bodies::MirrorToken>(),
-            "useMirror" => self.of::<bodies::UseMirror>(),
-            "rotateNodeKey" => self.of::<bodies::RotateKey>(),
-            "revokeNodeKey" => self.of::<bodies::RevokeKey>(),
-            "approveNodeKey" => self.of::<bodies::ApproveKey>(),
-            "retryRollout" => self.of::<bodies::WhichVersion>(),
-            "adoptMaintainers" => self.of::<Succession>(),
-            "renewMirrors" | "auditMirrors" => self.of::<bodies::WhichMirror>(),
-            _ => return None,
-        })
-    }
-
-    /// Returns the schema of an operation's JSON response, if it can have one. For a list of replies
-    /// it is that of one.
-    pub(super) fn response(&mut self, id: &str) -> Option<Value> {
-        let subjects =
-            [Schemas::of_stores, Schemas::of_cluster, Schemas::of_apps, Schemas::of_releases];
-        subjects.iter().find_map(|subject| subject(self, id))
-    }
-
-    fn of_stores(&mut self, id: &str) -> Option<Value> {
-        Some(match id {
-            "getKey" | "count" => self.of::<ItemDoc>(),
-            "putKey" | "deleteKey" | "changeSet" | "batch" => self.of::<WrittenDoc>(),
-            "listKeys" => self.of::<keys::KeyPage>(),
-            "heads" | "history" => object([("items", list(self.of::<VersionDoc>()))]),
-            "getRoot" | "publishRoot" => self.of::<RootDoc>(),
-            "proveKey" | "proveListing" => self.of::<ProofDoc>(),
-            "listStores" => object([("stores", list(self.of::<StoreDoc>()))]),
-            "createStore" => self.variant::<StoreAnswer>("created"),
-            "archiveStore" => self.variant::<StoreAnswer>("archived"),
-            "pruneStore" => self.of::<PlanDoc>(),
-            "sealStore" => self.variant::<StoreAnswer>("sealed"),
-            "encryptionStatus" => self.variant::<StoreAnswer>("status"),
-            "importKeys" => self.of::<ImportedDoc>(),
-            "status" => self.of::<StatusDoc>(),
-            "audit" => self.of::<AuditRecord>(),
-            "listPeers" => self.of::<PeerDoc>(),
-            "doctor" | "trustDisk" => self.of::<CheckDoc>(),
-            "scrub" => self.of::<ScrubReportDoc>(),
-            "invite" => self.variant::<Reply>("ticket"),
-            "join" => self.variant::<Reply>("joined"),
-            "removeNode" | "leave" => self.variant::<Reply>("removed"),
-            "listAliases" | "setAlias" => self.variant::<Reply>("name"),
-            "sync" => self.variant::<Reply>("synced"),
-            "listTokens" => self.of::<TokenDoc>(),
-            "createToken" => self.variant::<TokenAnswer>("created"),
-            "revokeToken" => self.variant::<TokenAnswer>("revoked"),
-            "listJoinTokens" => list(self.of::<JoinTokenDoc>()),
-            "createJoinToken" => self.variant::<JoinTokenAnswer>("created"),
-            "revokeJoinToken" => self.variant::<JoinTokenAnswer>("revoked"),
-            "backupSchedule" => self.of::<BackupStatusDoc>(),
-            "runBackup" | "createSnapshot" => self.of::<CreatedDoc>(),
-            "restoreBackup" => self.variant::<BackupAnswer>("restored"),
-            "listSnapshots" => self.variant::<BackupAnswer>("snapshots"),
-            "rotateStoreKey" | "removeAlias" | "dissolveCluster" | "openapi" => {
-                json!({ "type": "object" })
-            }
-            _ => return None,
-        })
-    }
-
-    fn of_cluster(&mut self, id: &str) -> Option<Value> {
-        Some(match id {
-            "getRegistryKey" => self.of::<KeyDoc>(),
-            "putRegistryKey" => self.variant::<Answer>("written"),
-            "deleteRegistryKey" => self.variant::<Answer>("deleted"),
-            "listRegistryKeys" => self.of::<registry::Page>(),
-            "txn" => self.variant::<Answer>("txn"),
-            "grantLease" | "grantChosenLease" => self.variant::<Answer>("granted"),
-            "readRegistryRange" => {
-                json!({ "anyOf": [self.of::<KeyDoc>(), self.variant::<Answer>("range")] })
-            }
-            "deleteRegistryRange" => self.variant::<Answer>("deleted_range"),
-            "registryLimits" | "setRegistryLimits" => self.of::<UsageDoc>(),
-            "keepLeaseAlive" => self.variant::<Answer>("renewed"),
-            "revokeLease" | "resign" | "compactRegistry" => self.variant::<Answer>("done"),
-            "holder" => self.variant::<Answer>("name"),
-            "campaign" => self.variant::<Answer>("held"),
-            "stepDown" => self.variant::<Answer>("stepped_down"),
-            "waitForLeader" => self.of::<HolderDoc>(),
-            "clusterStatus" => self.of::<ClusterDoc>(),
-            "initCluster" => self.variant::<Answer>("made"),
-            "addMember" | "promoteMember" => self.variant::<Answer>("seated"),
-            "removeMember" => self.variant::<Answer>("unseated"),
-            "upgradeCluster" => self.variant::<Answer>("upgraded"),
-            "recoverCluster" => self.variant::<Answer>("recovered"),
-            "transferLeader" => self.variant::<Answer>("transferred"),
-            _ => return None,
-        })
-    }
-
-    fn of_apps(&mut self, id: &str) -> Option<Value> {
-        Some(match id {
-            "listApps" => list(self.of::<AppDoc>()),
-            "appStatus" => self.of::<AppDoc>(),
-            "showApp" => self.variant::<AppAnswer>("defined"),
-            "appLogs" => list(self.variant::<AppAnswer>("said")),
-            "applyApp" | "removeApp" | "startApp" | "stopApp" | "restartApp" | "rollBackApp"
-            | "moveApp" | "restoreApp" => self.variant::<AppAnswer>("done"),
-            "planRebalance" | "rebalance" => self.variant::<AppAnswer>("rebalanced"),
-            "explainApp" => self.variant::<AppAnswer>("judged"),
-            "owner" => self.of::<OwnerDoc>(),
-            "listNodes" => list(self.of::<NodeDoc>()),
-            "cordonNode" | "uncordonNode" | "drainNode" | "labelNode" | "setNodeWindow" => {
-                self.of::<NodeDoc>()
-            }
-            "listZones" => list(self.of::<ZoneDoc>()),
-            "zoneStatus" => self.of::<ZoneDoc>(),
-            "inviteZone" => self.variant::<ZoneAnswer>("ticket"),
-            "promoteZone" | "followZone" | "witnessZone" | "partZone" => {
-                self.variant::<ZoneAnswer>("done")
-            }
-            "listServices" => object([("services", list(self.variant::<ServiceAnswer>("listed")))]),
-            "findInstances" => object([("instances", list(self.of::<InstanceDoc>()))]),
-            "registerInstance" | "deregisterInstance" => self.variant::<ServiceAnswer>("done"),
-            "findTargets" => list(object([
-                ("targets", list(self.of::<String>())),
-                (
-                    "labels",
-                    json!({ "type": "object", "additionalProperties": self.of::<String>() }),
-                ),
-            ])),
-            "publish" => self.variant::<EventAnswer>("published"),
-            _ => return None,
-        })
-    }
-
-    fn of_releases(&mut self, id: &str) -> Option<Value> {
-        Some(match id {
-            "rollouts" => self.of::<RolloutDoc>(),
-            "rollout" => {
-                json!({ "allOf": [self.of::<RolloutDoc>(), object([("reports", list(self.of::<ReportDoc>()))])] })
-            }
-            "rolloutCertificate" => self.variant::<RolloutAnswer>("certificate"),
-            "maintainers" | "adoptMaintainers" => self.variant::<RolloutAnswer>("maintainers"),
-            "holdRollouts" | "resumeRollouts" => self.variant::<RolloutAnswer>("held"),
-            "retryRollout" => self.variant::<RolloutAnswer>("retried"),
-            "markAway" | "markBack" => self.variant::<RolloutAnswer>("away"),
-            "mirror" => object([
-                ("mirror", self.of::<Option<MirrorDoc>>()),
-                ("owners", list(self.of::<mirror::OwnerDoc>())),
-                ("stores", list(self.of::<HeldDoc>())),
-            ]),
-            "planCollection" => object([("items", list(self.of::<GoingDoc>()))]),
-            "collect" => object([("items", list(self.of::<EvictionDoc>()))]),
-            "listEvictions" => self.of::<EvictionDoc>(),
-            "nodeKeys" => self.of::<KeysDoc>(),
-            "rotateNodeKey" => self.of::<RotatedDoc>(),
-            "revokeNodeKey" | "approveNodeKey" => self.of::<DecisionDoc>(),
-            "forgetNodeKey" => self.variant::<KeyAnswer>("forgotten"),
-            "deleteMirrored" | "leaveMirrors" => self.variant::<MirrorAnswer>("deleted"),
-            "trustOwner" | "distrustOwner" => self.variant::<MirrorAnswer>("trusted"),
-            "listMirrorTokens" => self.of::<mirror::GivenDoc>(),
-            "createMirrorToken" => self.variant::<MirrorAnswer>("token"),
-            "revokeMirrorTokens" => self.variant::<MirrorAnswer>("taken_back"),
-            "listMirrors" | "useMirror" | "renewMirrors" | "auditMirrors" => self.of::<SideDoc>(),
-            _ => return None,
-        })
     }
 }

@@ -61,7 +61,7 @@ pub(super) async fn register(
     let registration: Registration = document(body).await?;
     // An HTTP check is sent by the node itself, and other programs on its machine may trust such
     // requests.
-    if caller != Caller::Owner && matches!(registration.check, Some(Ready::Http { .. })) {
+    if !caller.is_owner() && matches!(registration.check, Some(Ready::Http { .. })) {
         let message = "with a token, `check` must be `tcp:PORT`: only the user who owns the node may register HTTP checks";
         return Err(Failure::new(Code::Usage, message).into());
     }

@@ -20,6 +20,7 @@ mod zones;
 use std::sync::LazyLock;
 
 use axum::Json;
+use serde_json::json;
 
 use super::openapi::{Header, document};
 use super::operation::{Permission, Route};
@@ -53,7 +54,8 @@ const HEADERS: &[Header] = &[
 const OPENAPI: &[Route] = &[Route {
     path: "/v1/openapi.json",
     handlers: || get(async || Json(openapi_document())),
-    operations: &[on("GET", "openapi", Permission::Nothing, "Get this OpenAPI document")],
+    operations: &[on("GET", "openapi", Permission::Nothing, "Get this OpenAPI document")
+        .returns(|_| json!({ "type": "object" }))],
 }];
 
 /// Returns the OpenAPI document of all routes.
@@ -61,6 +63,12 @@ const OPENAPI: &[Route] = &[Route {
 pub fn openapi_document() -> &'static serde_json::Value {
     static DOCUMENT: LazyLock<serde_json::Value> = LazyLock::new(|| document(routes(), HEADERS));
     &DOCUMENT
+}
+
+/// Returns the commands that have an operation.
+#[doc(hidden)]
+pub fn commands() -> impl Iterator<Item = &'static str> {
+    routes().flat_map(|route| route.operations).flat_map(|operation| operation.cli).copied()
 }
 
 /// Returns all routes.

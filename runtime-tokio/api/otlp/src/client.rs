@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
+use prost::Message;
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Identity};
 use tokio::runtime::Handle;
@@ -13,21 +14,60 @@ use crate::config::Config;
 
 /// Maximum size of a collector's response that is read, in bytes.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
+/// Maximum length of a collector's message that is quoted, in characters.
+const MAX_MESSAGE_CHARS: usize = 200;
 
 /// Sends requests on the node's runtime, since the batch processor's thread has none.
 #[derive(Debug)]
 pub(crate) struct Client {
     client: reqwest::Client,
     runtime: Handle,
-    /// The reason why the latest request failed.
-    cause: Arc<Mutex<Option<String>>>,
+    outcome: Arc<Mutex<Outcome>>,
+}
+
+/// What the OTLP exporter does not pass on about the latest request.
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    /// The reason why it failed, in whole or in part.
+    pub(crate) cause: Option<String>,
+    /// The number of spans that the collector has rejected, although the request succeeded.
+    pub(crate) rejected: u64,
+}
+
+/// OTLP's `ExportTraceServiceResponse`.
+#[derive(Message)]
+struct ExportResponse {
+    #[prost(message, optional, tag = 1)]
+    partial_success: Option<PartialSuccess>,
+}
+
+#[derive(Message)]
+struct PartialSuccess {
+    #[prost(uint64, tag = 1)]
+    rejected_spans: u64,
+    #[prost(string, tag = 2)]
+    error_message: String,
+}
+
+impl Outcome {
+    fn of_success(body: &[u8]) -> Outcome {
+        let partial = ExportResponse::decode(body).ok().and_then(|it| it.partial_success);
+        let Some(partial) = partial.filter(|it| it.rejected_spans > 0) else {
+            return Outcome::default();
+        };
+        let message: String =
+            partial.error_message.escape_debug().take(MAX_MESSAGE_CHARS).collect();
+        let cause = Some(format!("the collector rejected spans: {message}"));
+        Outcome { cause, rejected: partial.rejected_spans }
+    }
+
+    fn failed(cause: String) -> Outcome {
+        Outcome { cause: Some(cause), rejected: 0 }
+    }
 }
 
 impl Client {
-    pub(crate) fn new(
-        config: &Config,
-        cause: Arc<Mutex<Option<String>>>,
-    ) -> Result<Client, String> {
+    pub(crate) fn new(config: &Config, outcome: Arc<Mutex<Outcome>>) -> Result<Client, String> {
         // This fails only if a provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         // A redirect could take the headers, which hold credentials, to another host.
@@ -51,7 +91,7 @@ impl Client {
             builder = builder.identity(identity);
         }
         let client = builder.build().map_err(|error| root_cause(&error))?;
-        Ok(Client { client, runtime: Handle::current(), cause })
+        Ok(Client { client, runtime: Handle::current(), outcome })
     }
 }
 
@@ -61,10 +101,12 @@ impl HttpClient for Client {
         let result = self.runtime.spawn(send(self.client.clone(), request)).await?;
         // Without the URL, which may contain credentials.
         let result = result.map_err(|error| root_cause(&error.without_url()));
-        *self.cause.lock().unwrap_or_else(PoisonError::into_inner) = match &result {
-            Ok(response) if response.status().is_success() => None,
-            Ok(response) => Some(format!("the collector answered {}", response.status())),
-            Err(cause) => Some(cause.clone()),
+        *self.outcome.lock().unwrap_or_else(PoisonError::into_inner) = match &result {
+            Ok(response) if response.status().is_success() => Outcome::of_success(response.body()),
+            Ok(response) => {
+                Outcome::failed(format!("the collector answered {}", response.status()))
+            }
+            Err(cause) => Outcome::failed(cause.clone()),
         };
         Ok(result?)
     }

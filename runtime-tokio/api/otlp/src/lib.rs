@@ -28,7 +28,7 @@ use quorate_runtime_tokio::trace::{
 };
 use tracing::{info, warn};
 
-use client::Client;
+use client::{Client, Outcome};
 pub use config::Config;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -47,8 +47,7 @@ struct Progress {
     queued: AtomicUsize,
     exported: AtomicU64,
     dropped: AtomicU64,
-    /// The reason why the latest HTTP request failed. The OTLP exporter does not pass it on.
-    cause: Arc<Mutex<Option<String>>>,
+    outcome: Arc<Mutex<Outcome>>,
     error: Mutex<Option<String>>,
 }
 
@@ -66,7 +65,7 @@ impl Exporter {
         let progress = Arc::<Progress>::default();
         let exporter = opentelemetry_otlp::SpanExporter::builder()
             .with_http()
-            .with_http_client(Client::new(&config, Arc::clone(&progress.cause))?)
+            .with_http_client(Client::new(&config, Arc::clone(&progress.outcome))?)
             .with_protocol(Protocol::HttpBinary)
             .with_endpoint(config.endpoint.as_str())
             .with_timeout(config.timeout)
@@ -206,10 +205,11 @@ impl<E: SpanExporter> SpanExporter for Counting<E> {
         let (progress, spans) = (&*self.progress, batch.len());
         progress.queued.fetch_sub(spans, Ordering::Relaxed);
         let result = self.exporter.export(batch).await;
-        let counter = if result.is_ok() { &progress.exported } else { &progress.dropped };
-        counter.fetch_add(spans as u64, Ordering::Relaxed);
-        let cause = lock(&progress.cause).take();
-        let error = result.as_ref().err().map(|error| cause.unwrap_or_else(|| error.to_string()));
+        let Outcome { cause, rejected } = std::mem::take(&mut *lock(&progress.outcome));
+        let dropped = if result.is_ok() { rejected.min(spans as u64) } else { spans as u64 };
+        progress.dropped.fetch_add(dropped, Ordering::Relaxed);
+        progress.exported.fetch_add(spans as u64 - dropped, Ordering::Relaxed);
+        let error = cause.or_else(|| result.as_ref().err().map(ToString::to_string));
         let previous = std::mem::replace(&mut *lock(&progress.error), error.clone());
         match (previous, error) {
             (None, Some(error)) => warn!(error, "cannot export traces; spans are being dropped"),

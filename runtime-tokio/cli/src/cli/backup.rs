@@ -102,7 +102,7 @@ pub(super) fn retention(text: &str) -> Result<Retention, String> {
 pub(super) fn passphrase(file: Option<&Path>) -> Result<Option<Passphrase>, Failure> {
     let (text, from) = match (file, std::env::var_os(PASSPHRASE)) {
         (Some(file), _) => {
-            (input::read(file, MAX_PASSPHRASE_FILE_BYTES)?, file.display().to_string())
+            (input::read_secret(file, MAX_PASSPHRASE_FILE_BYTES)?, file.display().to_string())
         }
         (None, Some(text)) => (text.as_bytes().to_vec(), PASSPHRASE.to_owned()),
         (None, None) => return Ok(None),

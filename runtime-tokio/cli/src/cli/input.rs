@@ -4,10 +4,12 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStringExt;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use quorate_control::protocol::{Blob, Code, Failure};
 use quorate_platform::sys;
+use tracing::warn;
 
 /// Returns the raw bytes of an argument.
 pub(super) fn blob(text: OsString) -> Blob {
@@ -60,6 +62,20 @@ pub(super) fn read(file: &Path, max_bytes: u64) -> Result<Vec<u8>, Failure> {
         return Err(Failure::new(Code::Usage, message));
     }
     Ok(text)
+}
+
+/// Like [`read`], for a secret. Warns if all users of this machine can read the file.
+pub(super) fn read_secret(file: &Path, max_bytes: u64) -> Result<Vec<u8>, Failure> {
+    let allows = |path: &Path, bit: u32| path.metadata().is_ok_and(|it| it.mode() & bit != 0);
+    let is_exposed = |real: PathBuf| {
+        real.is_file()
+            && allows(&real, 0o004)
+            && real.ancestors().skip(1).all(|it| allows(it, 0o001))
+    };
+    if file.canonicalize().is_ok_and(is_exposed) {
+        warn!(file = %file.display(), "every user of this machine can read this secret: run `chmod o-r` on it");
+    }
+    read(file, max_bytes)
 }
 
 /// Converts an I/O error on `path` into a failure.

@@ -9,11 +9,12 @@ use quorate_control::failures::data_dir_failure;
 use quorate_control::keys::{file_failure, parse_node_id};
 use quorate_control::protocol::key::{DecisionDoc, KeyAnswer, KeyAsk, KeyDoc, KeysDoc, RotatedDoc};
 use quorate_control::protocol::{Blob, Failure, Request};
+use quorate_control::session::act_as_owner;
 use quorate_core::machine::NodeId;
 use quorate_platform::sys;
 use quorate_runtime_tokio::keys::protection::Protection;
 use quorate_runtime_tokio::keys::{file, to_did};
-use quorate_runtime_tokio::node::data_dir::{DataDir, DataDirError, node_id};
+use quorate_runtime_tokio::node::data_dir::{DataDir, DataDirError, node_id, restore_key};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 use serde_json::json;
 
@@ -95,6 +96,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let request = match command {
         KeyCommand::Protect { with, recovery_code_file } => {
+            act_as_owner(data)?;
             return protect(data, with, recovery_code_file.as_deref(), output);
         }
         KeyCommand::Status => KeyAsk::Status,
@@ -172,6 +174,10 @@ pub(super) fn id(
     as_did: bool,
     output: &mut Output,
 ) -> Result<(), Failure> {
+    if given.is_none() {
+        act_as_owner(data)?;
+        restore_key(data);
+    }
     let id = match given.map_or_else(|| node_id(data), Ok) {
         Err(DataDirError::Missing(_)) => {
             DataDir::open(data, true).map_err(|error| data_dir_failure(&error))?;

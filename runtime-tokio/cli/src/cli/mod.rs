@@ -187,7 +187,7 @@ fn is_missing_put_value(error: &clap::Error) -> bool {
 fn log_config(cli: &Cli) -> Result<log::LogConfig, Failure> {
     let up = match &cli.command {
         Command::Up(up) => Some(up.clone()),
-        Command::Mirror(MirrorCommand::Serve(serve)) => Some(serve.up()),
+        Command::Mirror(MirrorCommand::Serve(serve)) => Some(serve.0.clone()),
         _ => None,
     };
     let format = match &up {

@@ -320,9 +320,29 @@ impl Write for Output {
         self.out.write(bytes)
     }
 
+    /// Messages quote programs, peers and users, whose text must not control the terminal.
+    fn write_fmt(&mut self, text: std::fmt::Arguments<'_>) -> io::Result<()> {
+        match self.tty {
+            true => self.out.write_all(printable(&text.to_string()).as_bytes()),
+            false => self.out.write_fmt(text),
+        }
+    }
+
     fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
     }
+}
+
+/// Escapes control characters, except line breaks and tabs, in a form that is also valid in JSON.
+fn printable(text: &str) -> String {
+    let mut safe = String::with_capacity(text.len());
+    for char in text.chars() {
+        match char.is_control() && !matches!(char, '\n' | '\t') {
+            true => safe.push_str(&format!("\\u{:04x}", u32::from(char))),
+            false => safe.push(char),
+        }
+    }
+    safe
 }
 
 /// Prints a line on stdout, with the same error handling as [`Output`].
@@ -355,7 +375,7 @@ pub(super) async fn stdout_closed() {
 /// Prints a line on stderr.
 pub(super) fn note(line: &str) {
     // Ignore the error: a closed stderr must not affect the result.
-    let _ = sys::stderr().write_all(format!("{line}\n").as_bytes());
+    let _ = sys::stderr().write_all(format!("{}\n", printable(line)).as_bytes());
 }
 
 /// Prints a failure on stderr, as one line or as a JSON document. An empty message means that the

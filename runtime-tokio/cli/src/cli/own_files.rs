@@ -1,12 +1,10 @@
 //! Keeps commands from writing to the files of a data directory, whichever node it belongs to.
 
-mod paths;
-
 use std::path::Path;
 
 use quorate_control::protocol::{Code, Failure};
 
-pub(super) use paths::check;
+pub(super) use quorate_platform::own_files::check;
 
 /// Like [`check`], with the error as a command's failure.
 pub(super) fn refuse(path: &Path) -> Result<(), Failure> {

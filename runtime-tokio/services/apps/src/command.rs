@@ -15,6 +15,8 @@ use quorate_runtime_tokio::disk::open_files::with_the_usual_limit;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
 
+use crate::{environment, quoted};
+
 /// First argument of the process that switches to the user and executes the command.
 pub(crate) const RUNNER: &str = "--as-user";
 /// Maximum length of the output in an error, in bytes.
@@ -31,9 +33,10 @@ pub(crate) fn prepare(binary: &Path, definition: &Definition, words: &[String]) 
         .arg0("quorate")
         .arg(RUNNER)
         .arg(on_host(&definition.user).unwrap_or_default())
+        .arg(on_host(&definition.dir).as_deref().unwrap_or("/"))
         .args(words);
-    command.current_dir(on_host(&definition.dir).as_deref().unwrap_or("/")).process_group(0);
-    command.env_remove("NOTIFY_SOCKET").envs(&definition.env).stdin(Stdio::null());
+    command.current_dir("/").process_group(0).env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
+    environment::pass(&mut command, &definition.env);
     command
 }
 
@@ -74,7 +77,8 @@ impl Failure {
         let how =
             code.map_or("it was killed".to_owned(), |code| format!("it exited with code {code}"));
         let output = String::from_utf8_lossy(output);
-        let line = output.trim().lines().next_back().map(|line| format!(": {line}"));
+        let line =
+            output.trim().lines().next_back().map(|line| format!(": {}", quoted::mark(line)));
         Failure { code, message: how + &line.unwrap_or_default() }
     }
 }

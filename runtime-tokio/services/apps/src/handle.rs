@@ -54,6 +54,13 @@ impl Apps {
         self.local.tokens.check(token)
     }
 
+    /// Returns the user id of each confined application, and its access token while it runs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn confined_users(&self) -> Vec<(u32, Option<String>)> {
+        self.local.tokens.users()
+    }
+
     /// Returns this node's open replicas of an application's databases.
     #[must_use]
     pub fn databases(&self, app: &Name) -> Vec<Database> {

@@ -46,6 +46,7 @@ mod backend;
 mod checks;
 mod command;
 mod databases;
+mod environment;
 pub mod events;
 mod follow;
 mod framing;
@@ -58,8 +59,11 @@ mod partitions;
 #[doc(hidden)]
 pub mod planted;
 mod presence;
+mod private;
 mod probe;
 mod program;
+#[doc(hidden)]
+pub mod quoted;
 pub mod registry;
 mod ring;
 mod runner;
@@ -159,8 +163,15 @@ impl Host<'_> {
         let (identity, folder) = (node.tls_identity(), data.join(DIR));
         let streams = Streams::new(identity.clone(), rooms.clone());
         let (paused, damage) = Default::default();
-        let node_context =
-            NodeContext { node: node.clone(), identity, rooms, folder, paused, damage };
+        let node_context = NodeContext {
+            node: node.clone(),
+            identity,
+            rooms,
+            folder,
+            paused,
+            damage,
+            closed_pass: std::sync::Arc::default(),
+        };
         let runner = Runner::new(node_context.clone(), streams.clone(), guard);
         let apps = Apps { node, streams, local: runner.local.clone(), node_context };
         let task = task::spawn(runner.serve(url, stop.clone()));

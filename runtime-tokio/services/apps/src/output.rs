@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, PipeReader, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
@@ -187,7 +188,7 @@ fn unstamped(line: &[u8]) -> (u64, &[u8]) {
 }
 
 fn open(folder: &Path) -> (Option<File>, u64) {
-    let file = File::options().create(true).append(true).open(folder.join(NEWER)).ok();
+    let file = File::options().create(true).append(true).mode(0o600).open(folder.join(NEWER)).ok();
     let size = file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |meta| meta.len());
     (file, size)
 }

@@ -18,7 +18,7 @@ use quorate_runtime_tokio::task;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -76,7 +76,7 @@ impl Program {
         databases: Vec<Database>,
         probe: Option<Probe>,
     ) -> io::Result<Program> {
-        std::fs::create_dir_all(folder)?;
+        crate::private::create(folder)?;
         let until = until.map(|until| LeaseDeadline {
             until,
             kill_margin_ns: backend::kill_margin_ns(&spec.env),
@@ -159,6 +159,36 @@ impl Program {
     }
 }
 
+/// A database, and how far its replicas may lag.
+type LaggingDatabase = Arc<(Database, Mutex<Lag>)>;
+
+fn with_lags(
+    databases: Vec<Database>,
+    archive: Option<&Database>,
+    max_lag_ms: u64,
+) -> Vec<LaggingDatabase> {
+    let with_lag = |database| {
+        // The files must not lag behind the rows that refer to them.
+        let lag_ms = if archive == Some(&database) { 0 } else { max_lag_ms };
+        Arc::new((database, Mutex::new(Lag::new(lag_ms * 1_000))))
+    };
+    databases.into_iter().map(with_lag).collect()
+}
+
+/// Replicates a commit, and then tells the watchdog whether it may return.
+async fn answer_sync(
+    number: u64,
+    database: Option<LaggingDatabase>,
+    answers: mpsc::Sender<WatchdogCommand>,
+) {
+    let may = match database.as_deref() {
+        Some((database, lag)) => database.commit(lag).await.is_ok(),
+        None => false,
+    };
+    // The program may have exited.
+    let _ = answers.send(WatchdogCommand::Synced(number, may)).await;
+}
+
 /// Sends commands to the watchdog and records its messages, until it has exited.
 async fn supervise(
     (mut child, binary): (tokio::process::Child, PathBuf),
@@ -174,12 +204,7 @@ async fn supervise(
 ) {
     let env = spec.env.clone();
     let archive = spec.files.as_ref().and(databases.last().cloned());
-    let with_lag = |database| {
-        // The files must not lag behind the rows that refer to them.
-        let lag_ms = if archive.as_ref() == Some(&database) { 0 } else { spec.max_lag_ms };
-        Arc::new((database, Mutex::new(Lag::new(lag_ms * 1_000))))
-    };
-    let databases: Vec<_> = databases.into_iter().map(with_lag).collect();
+    let databases = with_lags(databases, archive.as_ref(), spec.max_lag_ms);
     let (read, mut guard) = stream.into_split();
     let mut words = BufReader::new(read).lines();
     send_command(&mut guard, WatchdogCommand::Start(Box::new(spec))).await;
@@ -187,6 +212,8 @@ async fn supervise(
     let (synced, mut answers) = mpsc::channel(MAX_QUEUED_ANSWERS);
     // These tasks are aborted when the program exits, even if their commits are still unanswered.
     let mut syncs = JoinSet::new();
+    let mut checks = archive.as_ref().map(Database::directory_checks);
+    let mut check_reply = None::<oneshot::Sender<_>>;
     loop {
         tokio::select! {
             biased;
@@ -196,22 +223,27 @@ async fn supervise(
                 if let Ok(WatchdogEvent::Syncs(number, at)) = word {
                     let (database, synced) = (databases.get(at).cloned(), synced.clone());
                     while syncs.try_join_next().is_some() {}
-                    syncs.spawn(task::boxed(async move {
-                        let may = match database.as_deref() {
-                            Some((database, lag)) => database.commit(lag).await.is_ok(),
-                            None => false,
-                        };
-                        let _ = synced.send(WatchdogCommand::Synced(number, may)).await;
-                    }));
+                    syncs.spawn(task::boxed(answer_sync(number, database, synced)));
                     continue;
                 }
+                if let Ok(WatchdogEvent::Started(_)) = word {
+                    // The directories have been made equal to the archive.
+                    let damage = archive.as_ref().map(Database::directory_damage);
+                    damage.iter().for_each(|it| it.repaired(it.last_id()));
+                }
                 note.send_modify(|status| match word {
+                    // The scrubber may have stopped waiting.
+                    Ok(WatchdogEvent::Verified(verified)) => drop(check_reply.take().map(|it| it.send(verified))),
                     Ok(WatchdogEvent::Started(id)) => status.started = Some(id),
                     Ok(WatchdogEvent::Ready) => status.ready = true,
                     Ok(WatchdogEvent::Ended(how)) => status.ended = Some(how),
                     Ok(WatchdogEvent::Files(text)) => archive.iter().for_each(|it| it.report_files(&text)),
                     Ok(WatchdogEvent::Syncs(..)) | Err(_) => {}
                 });
+            }
+            Some((index, reply)) = async { checks.as_mut()?.recv().await }, if check_reply.is_none() => {
+                check_reply = Some(reply);
+                send_command(&mut guard, WatchdogCommand::Verify(index)).await;
             }
             Some(answer) = answers.recv() => send_command(&mut guard, answer).await,
             Ok(()) = stop_rx.changed() => {

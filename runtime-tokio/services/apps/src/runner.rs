@@ -331,7 +331,7 @@ impl Runner {
         match event {
             agent::Event::Report { app, report } => {
                 if let Some(report) = &report {
-                    let why = (!report.why.is_empty()).then_some(report.why.as_str());
+                    let why = (!report.why.is_empty()).then(|| crate::quoted::conceal(&report.why));
                     info!(%app, state = ?report.state, token = report.token, why, "application");
                     if report.state == State::Ready {
                         // An application that started without services may have been given one

@@ -7,8 +7,9 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use crate::databases::damage::{Damage, DamageReporter};
-use crate::databases::scrub::DatabasePart;
+use crate::databases::scrub::{ClosedReplica, DatabasePart};
 use crate::handle::Apps;
+use crate::registry::Registry;
 use crate::zones::StandbyScrubber;
 
 /// A replica that does not answer in this time is skipped.
@@ -49,10 +50,10 @@ impl Part {
 }
 
 impl Apps {
-    /// Verifies about a megabyte of this node's open replicas and their histories, and starts the
+    /// Verifies about a megabyte of this node's replicas, histories and directories, and starts the
     /// repair of what is damaged. A pass starts with the cursor `(String::new(), 0)`.
     pub async fn scrub(&self, (name, index): (String, u64)) -> Scrubbed {
-        let mut parts = self.parts().into_iter().skip_while(|(it, _)| *it < name);
+        let mut parts = self.parts().await.into_iter().skip_while(|(it, _)| *it < name);
         let Some((current, part)) = parts.next() else { return Scrubbed::default() };
         let following = parts.next().map(|(name, _)| (name, 0));
         drop(parts);
@@ -82,8 +83,14 @@ impl Apps {
     }
 
     /// Returns the parts, sorted by their names in a cursor.
-    fn parts(&self) -> Vec<(String, Part)> {
+    async fn parts(&self) -> Vec<(String, Part)> {
         let mut parts = Vec::new();
+        // A node without a cluster has no applications.
+        let view = Registry::new(self.node.cluster()).heard().await.unwrap_or_default();
+        for (_, app) in view.apps().filter(|(name, _)| self.databases(name).is_empty()) {
+            let closed = ClosedReplica::parts(&self.node_context, &app.definition);
+            parts.extend(closed.into_iter().map(|(name, it)| (name, Part::Database(it))));
+        }
         for database in self.local.databases.borrow().values().flatten() {
             parts.extend(database.parts().into_iter().map(|(name, it)| (name, Part::Database(it))));
         }

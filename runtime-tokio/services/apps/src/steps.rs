@@ -38,7 +38,7 @@ use crate::ring::{RingSocket, address};
 use crate::services::offers::Offers;
 use crate::support::check_platform;
 use crate::tokens::Tokens;
-use crate::{backend, command};
+use crate::{backend, command, environment, quoted};
 
 /// Interval between readiness checks while a program is starting.
 const READINESS_INTERVAL: Duration = Duration::from_millis(50);
@@ -110,6 +110,7 @@ impl Steps {
     /// Kills the processes that a previous run of this node left without a watchdog, because they
     /// have no lease.
     pub(crate) async fn kill_leftovers(&self) {
+        crate::private::close_all(&self.folder);
         for folder in backend::unsupervised_apps(&self.folder) {
             let ended = async {
                 group::kill_all(&folder).await;
@@ -139,6 +140,7 @@ impl Steps {
         match step {
             Step::Start => {
                 self.offers.begin(app, definition);
+                self.tokens.set_user(definition);
                 match definition.confine.clone() {
                     Some(confinement) => self.tokens.issue(Grant { app: app.clone(), confinement }),
                     None => self.tokens.revoke(app),
@@ -268,16 +270,21 @@ impl Steps {
 
     /// Runs a hook on behalf of the program that has the fencing token `token`.
     pub(crate) fn run_hook(&mut self, definition: &Definition, token: u64, invocation: Invocation) {
+        self.tokens.set_user(definition);
         let (hooks, hook) = (definition.hooks.clone().unwrap_or_default(), invocation.hook);
         let mut command = command::prepare(&self.guard, definition, hooks.command(hook));
-        command.envs(self.environment(token, definition)).env("QUORATE_REASON", &invocation.reason);
-        command.env("QUORATE_FROM", invocation.from.to_string());
-        command.env("QUORATE_TO", invocation.to.map(|it| it.to_string()).unwrap_or_default());
+        environment::pass(&mut command, self.environment(token, definition));
+        let details = [
+            ("QUORATE_REASON", quoted::reveal(&invocation.reason)),
+            ("QUORATE_FROM", invocation.from.to_string()),
+            ("QUORATE_TO", invocation.to.map(|it| it.to_string()).unwrap_or_default()),
+        ];
+        environment::pass(&mut command, details);
         let (app, agent) = (definition.name.clone(), self.tell.clone());
         let work = async move {
             let result =
                 command::run(command, hooks.within).await.map_err(|failure| failure.message);
-            info!(%app, hook = hook.key(), error = result.as_ref().err(), "a hook has run");
+            info!(%app, hook = hook.key(), error = result.as_ref().err().map(|why| quoted::conceal(why)), "a hook has run");
             let _ = agent.send(Command::HookEnded { app, invocation, result }).await;
         };
         self.hooks

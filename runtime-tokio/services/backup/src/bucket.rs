@@ -1,13 +1,16 @@
 //! A repository in an S3-compatible object store, configured by the standard `AWS_` environment variables.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::path::Path;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
+
+mod http;
 
 use crate::error::Error;
 use crate::layout::Object;
@@ -21,6 +24,9 @@ const MAX_ERROR_CHARS: usize = 600;
 #[derive(Clone, Debug)]
 pub struct Bucket {
     client: Arc<AmazonS3>,
+    /// A bucket with Object Lock needs a checksum with each upload, and some servers refuse one.
+    checksummed: Arc<AmazonS3>,
+    needs_checksum: Arc<AtomicBool>,
     url: String,
     prefix: Path,
 }
@@ -37,6 +43,12 @@ fn without_xml(text: &str) -> String {
         (Some(start), Some(code), None) => format!("{}{code}", &text[..start]),
         _ => text.to_owned(),
     }
+}
+
+/// Removes the user and the password from a URL. Requests are signed instead, and errors quote it.
+fn without_credentials(url: &str) -> String {
+    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + 3));
+    format!("{scheme}{}", rest.rsplit('@').next().unwrap_or(rest))
 }
 
 impl Bucket {
@@ -57,10 +69,12 @@ impl Bucket {
             retry_timeout: patience,
             ..RetryConfig::default()
         };
+        let needs_checksum = Arc::<AtomicBool>::default();
         // Not every S3-compatible server implements bulk deletion.
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(bucket)
             .with_retry(retry)
+            .with_http_connector(http::Connector(Arc::clone(&needs_checksum)))
             .with_config(Key::DisableBulkDelete, "true");
         let is_set = |key| builder.get_config_value(&key).is_some_and(|value| !value.is_empty());
         // The library falls back to the EC2 metadata service, which hangs for minutes on other machines.
@@ -80,23 +94,23 @@ impl Bucket {
             ));
         }
         for key in [Key::S3Endpoint, Key::Endpoint] {
-            match builder.get_config_value(&key) {
-                Some(endpoint) if endpoint.starts_with("http://") => {
-                    builder = builder.with_config(Key::Client(ClientConfigKey::AllowHttp), "true");
-                }
-                Some(endpoint) if !endpoint.starts_with("https://") => {
-                    let why =
-                        format!("the endpoint `{endpoint}` must start with https:// or http://");
-                    return Err(usage(&why));
-                }
-                _ => {}
+            let Some(endpoint) = builder.get_config_value(&key) else { continue };
+            let endpoint = without_credentials(&endpoint);
+            if endpoint.starts_with("http://") {
+                builder = builder.with_config(Key::Client(ClientConfigKey::AllowHttp), "true");
+            } else if !endpoint.starts_with("https://") {
+                let why = format!("the endpoint `{endpoint}` must start with https:// or http://");
+                return Err(usage(&why));
             }
+            builder = builder.with_config(key, endpoint);
         }
         // This fails only if a provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
+        let checksummed = builder.clone().with_checksum_algorithm(Checksum::SHA256).build();
+        let checksummed = Arc::new(checksummed.map_err(|error| usage(&error))?);
         let client = Arc::new(builder.build().map_err(|error| usage(&error))?);
         let prefix = Path::parse(prefix).map_err(|error| usage(&error))?;
-        Ok(Bucket { client, url, prefix })
+        Ok(Bucket { client, checksummed, needs_checksum, url, prefix })
     }
 
     fn path(&self, name: &str) -> Path {
@@ -140,8 +154,15 @@ impl Bucket {
     ///
     /// Fails if the request does.
     pub async fn put(&self, name: &str, object: Vec<u8>) -> Result<(), Error> {
-        let put = self.client.put(&self.path(name), object.into()).await;
-        put.map(drop).map_err(|error| self.failed(&error))
+        let path = self.path(name);
+        let payload = PutPayload::from(object);
+        if !self.needs_checksum.load(Ordering::Relaxed) {
+            match self.client.put(&path, payload.clone()).await {
+                Err(_) if self.needs_checksum.load(Ordering::Relaxed) => {}
+                put => return put.map(drop).map_err(|error| self.failed(&error)),
+            }
+        }
+        self.checksummed.put(&path, payload).await.map(drop).map_err(|error| self.failed(&error))
     }
 
     /// Deletes an object, if it exists.
@@ -185,6 +206,12 @@ impl Bucket {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn an_endpoint_loses_its_password() {
+        assert_eq!(super::without_credentials("https://me:a@b/c@s3.example"), "https://s3.example");
+        assert_eq!(super::without_credentials("me:secret@host:9000"), "host:9000");
+    }
+
     #[test]
     fn an_error_document_is_reduced_to_its_code_and_message() {
         let xml = "403: <?xml?>\n<Error><Code>Denied</Code><Message>No</Message><Id>7</Id></Error>";

@@ -13,7 +13,6 @@ use quorate_control::protocol::{
     BatchChange, Blob, Code, Failure, ItemDoc, Reply, Request, ValueDoc, VersionDoc,
 };
 use quorate_control::session::Session;
-use quorate_runtime_tokio::node::content::ContentError;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
@@ -105,9 +104,7 @@ impl Store {
 
     /// Logs the reason, which an error number cannot carry.
     fn errno(&mut self, failure: Failure) -> Errno {
-        // A full disk has the same code as a failing one.
-        let full = [ContentError::Full.to_string(), nix::errno::Errno::ENOSPC.desc().to_owned()];
-        let is_full = full.iter().any(|reason| failure.message.contains(reason));
+        let is_full = failure.detail.contains_key(quorate_control::failures::DISK_FULL);
         if self.reported != failure.message {
             warn!("a file operation has failed: {}", failure.message);
             self.reported = failure.message;

@@ -12,11 +12,12 @@
 //! While the index is invalid we hold none of its locks, because SQLite 3.31 needs all slots to
 //! rebuild it.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use quorate_platform::fs::{self, File, OpenOptions, Permissions};
 use quorate_replication::tail::WalIndexState;
 
 use crate::error::{Error, IoContext};
@@ -154,9 +155,15 @@ impl Attached {
             return Ok(());
         };
         let temporary = with_suffix(&self.log_path, ".tmp");
+        // What cannot be removed makes the creation fail.
+        let _ = fs::remove_file(&temporary);
         let write = |mut deleted: &File| {
-            let mut copy = File::create(&temporary)?;
-            copy.set_permissions(deleted.metadata()?.permissions())?;
+            let mut copy = fs::create_new(&temporary)?;
+            let original = deleted.metadata()?;
+            copy.set_permissions(Permissions::from_mode(original.mode() & 0o777))?;
+            if copy.metadata()?.uid() == 0 {
+                fchown(&copy, Some(original.uid()), Some(original.gid()))?;
+            }
             deleted.rewind()?;
             io::copy(&mut deleted, &mut copy)?;
             copy.sync_all()?;
@@ -272,7 +279,7 @@ impl Attached {
             return Ok(true);
         }
         let (Some(index), Some(_)) = (&self.index, self.slot) else { return Ok(false) };
-        let file = OpenOptions::new().read(true).write(true).open(&self.log_path)?;
+        let file = fs::open_with(OpenOptions::new().read(true).write(true), &self.log_path)?;
         if log::start(&file)?.is_none_or(|start| start.log != position.log) {
             return Ok(false);
         }

@@ -1,10 +1,11 @@
 //! Prepares a backup file of a database for use by a program.
 
-use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::SystemTime;
+
+use quorate_platform::fs::{self, File};
 
 use crate::copy::checkpoint_wal;
 use crate::error::{Error, IoContext};
@@ -40,7 +41,7 @@ fn copy(from: &Path, to: &Path) -> Result<(), Error> {
         real => real.doing("open", from)?,
     };
     let before = file_versions(&real);
-    let file = File::open(&real).doing("open", from)?;
+    let file = fs::open(&real).doing("open", from)?;
     if locks::is_held(&file, &locks::ALL).doing("inspect", from)? {
         return Err(Error::Locked { path: from.to_owned(), what: "a program has it open" });
     }
@@ -51,7 +52,7 @@ fn copy(from: &Path, to: &Path) -> Result<(), Error> {
     // The newest commits are in the WAL, and its index may be the only evidence of some of them.
     for end in ["-wal", "-shm"] {
         let (sidecar, to) = (with_suffix(&real, end), with_suffix(to, end));
-        match File::open(&sidecar) {
+        match fs::open(&sidecar) {
             Ok(file) => drop(put(&file, &to).doing("write", &to)?),
             // A file left by an earlier attempt would be mistaken for part of this database.
             Err(error) if error.kind() == io::ErrorKind::NotFound => drop(fs::remove_file(to)),
@@ -98,7 +99,5 @@ fn file_versions(path: &Path) -> [Option<(u64, SystemTime)>; 2] {
 fn put(from: &File, to: &Path) -> io::Result<File> {
     // Remove any existing file first, so that a symbolic link is not followed.
     let _ = fs::remove_file(to);
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).create_new(true).mode(0o600);
-    pace::copy(from, options.open(to)?)
+    pace::copy(from, fs::create_new(to)?)
 }

@@ -6,9 +6,10 @@
 //! within the retention period needs are removed.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::io::BufReader;
 use std::time::Duration;
+
+use quorate_platform::fs;
 
 use crate::error::{Error, IoContext};
 use crate::folder::{Folder, To, now_ms};
@@ -83,7 +84,7 @@ impl Folder {
                 path: item.path.clone(),
                 what: error.to_string(),
             };
-            let file = File::open(&item.path).doing("open", &item.path)?;
+            let file = fs::open(&item.path).doing("open", &item.path)?;
             let mut change = Decoder::new(BufReader::new(file)).map_err(bad)?;
             while let Some(number) = change.page(&mut data).map_err(bad)? {
                 pages.insert(number, data.clone());

@@ -9,10 +9,10 @@
 //! into the database, as SQLite would do, and any difference from the folder becomes a new change.
 //! Data that exists only on this machine is therefore not lost.
 
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_platform::fs::{self, File};
 use quorate_replication::Position;
 
 use crate::error::{Error, IoContext};

@@ -4,9 +4,10 @@
 //! receiver stores them, and applies them just before the final change. So a transfer starts at
 //! once, needs no space on the sender, and resumes after its last segment.
 
-use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
+
+use quorate_platform::fs::{self, File};
 
 use crate::image::file_page;
 use crate::ltx::{Decoder, Encoder, Header, Packing};
@@ -28,7 +29,7 @@ pub struct Draft {
 impl Draft {
     /// Starts with the checksums of the other replica, and the recent ones of the file at `path`.
     pub fn new(path: &Path, theirs: Pages, now: Pages) -> io::Result<Draft> {
-        Ok(Draft { file: File::open(path)?, theirs, now, done: 0 })
+        Ok(Draft { file: fs::open(path)?, theirs, now, done: 0 })
     }
 
     /// Returns the next segment. Pages that no longer match their checksums are left out.

@@ -9,13 +9,13 @@
 //!
 //! A file gets its final name only once it is complete and durable.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use quorate_replication::Position;
+
+use quorate_platform::fs::{self, File};
 
 use crate::change::Change;
 use crate::error::{Error, IoContext};
@@ -42,7 +42,7 @@ impl Folder {
     pub fn open(path: &Path) -> Result<Folder, Error> {
         for level in [0, 1, SNAPSHOTS] {
             let level = plan::level(path, level);
-            DirBuilder::new().recursive(true).mode(0o700).create(&level).doing("create", &level)?;
+            fs::create_private_dir_all(&level).doing("create", &level)?;
             // Remove the temporary files of unfinished writes.
             for entry in fs::read_dir(&level).doing("read", &level)? {
                 let path = entry.doing("read", &level)?.path();
@@ -105,19 +105,14 @@ impl Folder {
         let path = directory.join(plan::name(header.first, header.last));
         let temp_path = path.with_extension("ltx.tmp");
         let write = || {
-            let file = OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&temp_path)?;
+            let file = fs::create(&temp_path)?;
             let file =
                 fill(BufWriter::with_capacity(1 << 16, PacedFile::new(file)))?.into_inner()?;
             // Litestream takes the capture time from the file's modification time.
             file.file().set_modified(UNIX_EPOCH + Duration::from_millis(header.at_ms))?;
             file.finish()?;
             fs::rename(&temp_path, &path)?;
-            File::open(&directory)?.sync_all()
+            fs::open(&directory)?.sync_all()
         };
         let written = write();
         if written.is_err() {
@@ -161,8 +156,7 @@ impl Folder {
         // Remove any existing file, so that a symbolic link is not followed and no mode is
         // inherited.
         let _ = fs::remove_file(path);
-        let file =
-            OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
+        let file = fs::create_new(path);
         let mut image = Image::new(Some(file.doing("write", path)?));
         for item in plan {
             image.apply(&item.path, path)?;
@@ -195,7 +189,7 @@ impl Folder {
         let set = || {
             if let Some(txid) = txid {
                 let temp_path = path.with_extension("tmp");
-                let mut file = File::create(&temp_path)?;
+                let mut file = fs::create(&temp_path)?;
                 writeln!(file, "{txid}")?;
                 file.sync_all()?;
                 fs::rename(&temp_path, &path)?;
@@ -204,7 +198,7 @@ impl Folder {
             {
                 return Err(error);
             }
-            File::open(&self.path)?.sync_all()
+            fs::open(&self.path)?.sync_all()
         };
         set().doing("write", &path)
     }
@@ -213,5 +207,5 @@ impl Folder {
 /// Makes the directory entry of `path` durable.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     let above = path.parent().filter(|above| !above.as_os_str().is_empty());
-    File::open(above.unwrap_or(Path::new(".")))?.sync_all()
+    fs::open(above.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -1,8 +1,9 @@
 //! Verifies the files of a folder, and removes the states that damage has made unreachable.
 
-use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
+
+use quorate_platform::fs::{self, File};
 
 use crate::error::{Error, IoContext};
 use crate::folder::Folder;
@@ -40,7 +41,7 @@ impl FolderCheck {
         while bytes < u64::from(VERIFY_BYTES) {
             let Some((path, mut change)) = self.open.take() else {
                 let Some(ChangeFile { path, .. }) = self.remaining.pop() else { break };
-                match File::open(&path).and_then(|file| Decoder::new(BufReader::new(file))) {
+                match fs::open(&path).and_then(|file| Decoder::new(BufReader::new(file))) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     Err(error) => return Err(bad_change(&path, error)),
                     Ok(change) => self.open = Some((path, change)),

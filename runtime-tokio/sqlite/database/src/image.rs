@@ -1,11 +1,11 @@
 //! The state of a database as changes are applied: its page checksums, and optionally a file with
 //! the pages.
 
-use std::fs::File;
 use std::io::{self, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use quorate_platform::fs::{self, File};
 use quorate_replication::Position;
 
 use crate::error::{Error, IoContext};
@@ -41,7 +41,7 @@ impl Image {
             path: path.to_owned(),
             what: error.to_string(),
         };
-        let file = File::open(path).doing("open", path)?;
+        let file = fs::open(path).doing("open", path)?;
         let mut change = Decoder::new(BufReader::with_capacity(1 << 16, file)).map_err(bad)?;
         let header = change.header();
         if header.is_whole() {

@@ -10,7 +10,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 /// such as virtual tables and constraints, is not checked.
 #[must_use]
 pub fn find_corruption(path: &Path) -> Option<String> {
-    match quick_check(path) {
+    match quick_check(&quorate_platform::fs::canonicalize(path).ok()?) {
         // Only findings about pages have this heading.
         Ok(report) => {
             let defects = report.strip_prefix("*** in database main ***")?;
@@ -28,7 +28,9 @@ fn quick_check(path: &Path) -> rusqlite::Result<String> {
     // `immutable` keeps SQLite from locking the file and from creating a WAL beside it.
     let bytes = path.as_os_str().as_encoded_bytes().iter();
     let escaped: String = bytes.map(|byte| format!("%{byte:02X}")).collect();
-    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY
+        | OpenFlags::SQLITE_OPEN_URI
+        | OpenFlags::SQLITE_OPEN_NOFOLLOW;
     let connection = Connection::open_with_flags(format!("file:{escaped}?immutable=1"), flags)?;
     // The quick check compares no keys, so any collation will do.
     connection.collation_needed(|connection, name| connection.create_collation(name, str::cmp))?;

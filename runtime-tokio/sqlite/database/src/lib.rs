@@ -35,6 +35,7 @@ mod attached;
 mod backup;
 pub mod capture;
 mod change;
+mod closed;
 mod compaction;
 pub mod copy;
 mod draft;
@@ -62,6 +63,8 @@ mod survey;
 
 pub use backup::copy_backup;
 pub use capture::{Capture, Change, Reach};
+#[doc(hidden)]
+pub use closed::PartialChecksum;
 pub use compaction::Retention;
 pub use copy::Copy;
 pub use draft::Draft;

@@ -1,10 +1,11 @@
 //! An open file that detects when its path has been replaced, and the names of a database's sidecar
 //! files.
 
-use std::fs::{self, File, Metadata, OpenOptions};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+use quorate_platform::fs::{self, File, Metadata, OpenOptions};
 
 use crate::error::{Error, IoContext};
 use crate::locks::{self, LockOp, lock};
@@ -24,7 +25,7 @@ impl Opened {
     /// Opens the file at `path`, or returns `None` if it does not exist. Exclusive locks require
     /// `writable`.
     pub(crate) fn open(path: &Path, writable: bool) -> io::Result<Option<Opened>> {
-        match OpenOptions::new().read(true).write(writable).open(path) {
+        match fs::open_with(OpenOptions::new().read(true).write(writable), path) {
             Ok(file) => {
                 let id = id(&file.metadata()?);
                 Ok(Some(Opened { file, id }))

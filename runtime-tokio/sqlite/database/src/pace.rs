@@ -3,9 +3,10 @@
 //! One fsync of a whole database delays every other fsync on the disk for seconds, including those
 //! of the cluster's log.
 
-use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
+
+use quorate_platform::fs::{self, File};
 
 /// Maximum number of bytes that are written between two fsyncs.
 const MAX_UNSYNCED_BYTES: usize = 8 << 20;
@@ -71,7 +72,7 @@ pub(crate) fn copy(from: &File, to: File) -> io::Result<File> {
 /// on. If it does not, the cached bytes are verified.
 pub fn evict_part(path: &Path, offset: u64) {
     #[cfg(target_os = "linux")]
-    if let (Ok(file), Ok(offset)) = (File::open(path), offset.try_into()) {
+    if let (Ok(file), Ok(offset)) = (fs::open(path), offset.try_into()) {
         use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
         let length = nix::libc::off_t::from(crate::sums::VERIFY_BYTES);

@@ -1,9 +1,10 @@
 //! Selects the files of a folder that lead to a given state.
 
 use std::fmt;
-use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+
+use quorate_platform::fs;
 
 use crate::error::{Error, IoContext};
 use crate::ltx::{Decoder, Header};
@@ -44,7 +45,7 @@ pub(crate) struct ChangeFile {
 impl ChangeFile {
     pub(crate) fn header(&self) -> Result<Header, Error> {
         let mut head = Vec::new();
-        let file = File::open(&self.path).doing("open", &self.path)?;
+        let file = fs::open(&self.path).doing("open", &self.path)?;
         file.take(100).read_to_end(&mut head).doing("read", &self.path)?;
         let bad = |error: io::Error| Error::BadChange {
             path: self.path.clone(),

@@ -1,9 +1,10 @@
 //! Prepares a database for replication: creates an empty one, or switches one to WAL mode.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+
+use quorate_platform::fs::{self, File, OpenOptions};
 
 use crate::error::{Error, IoContext};
 use crate::folder::sync_parent;
@@ -26,7 +27,7 @@ pub fn create_empty(path: &Path) -> Result<(), Error> {
         return Err(Error::Damaged { path: path.to_owned(), what });
     }
     let mut options = OpenOptions::new();
-    drop(options.append(true).create(true).mode(0o644).open(path).doing("create", path)?);
+    drop(fs::open_with(options.append(true).create(true).mode(0o600), path).doing("create", path)?);
     let file = open_exclusive(path)?.ok_or_else(|| Error::Missing(path.to_owned()))?;
     let write = || {
         if file.metadata()?.len() == 0 {
@@ -93,7 +94,7 @@ pub(crate) fn header_in_wal_mode(file: &File, path: &Path) -> Result<DatabaseHea
 /// truncated or zeroed.
 fn has_hot_journal(path: &Path) -> io::Result<bool> {
     let mut first = [0];
-    match File::open(sidecar(path, "-journal")) {
+    match fs::open(sidecar(path, "-journal")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         journal => Ok(journal?.read(&mut first)? == 1 && first != [0]),
     }

@@ -1,10 +1,11 @@
 //! Recovery of the WAL of a database that no program has open: determines which frames are
 //! committed, and checkpoints them.
 
-use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+use quorate_platform::fs::{self, File};
 
 use crate::error::{Error, IoContext};
 use crate::folder::sync_parent;

@@ -6,11 +6,12 @@
 //! applied again, which yields the same pages. No other process can open the database until it is
 //! [handed](crate::Capture::follow) to a program.
 
-use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Read};
 use std::mem;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+use quorate_platform::fs::{self, File, Metadata, OpenOptions};
 
 use crate::error::{Error, IoContext};
 use crate::folder::sync_parent;
@@ -82,9 +83,7 @@ impl Replica {
         }
         let above = path.parent().unwrap_or(Path::new("/"));
         fs::create_dir_all(above).doing("create", above)?;
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(true).mode(0o600);
-        drop(options.open(path).doing("create", path)?);
+        drop(fs::create(path).doing("create", path)?);
         remove_wal(path).and_then(|()| sync_parent(path)).doing("create", path)?;
         Ok(Replica {
             path: path.to_owned(),
@@ -230,10 +229,12 @@ impl Replica {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
-            let from = File::open(&self.path)?;
+            let from = fs::open(&self.path)?;
             let mode = from.metadata()?.mode() & 0o777;
-            let to =
-                OpenOptions::new().write(true).create_new(true).mode(mode).open(&unfinished)?;
+            let to = fs::open_no_follow(
+                OpenOptions::new().write(true).create_new(true).mode(mode),
+                &unfinished,
+            )?;
             pace::copy(&from, to)?;
             fs::rename(&unfinished, name)?;
             sync_parent(name)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_replication::files::{self, Chunk, Entry, Tree};
-use rusqlite::{Connection, Params, Row, params};
+use rusqlite::{Connection, OpenFlags, Params, Row, params};
 
 /// The size of every chunk but a file's last, in bytes.
 pub(crate) const CHUNK_BYTES: usize = 128 << 10;
@@ -45,8 +45,16 @@ fn encode(entry: &Entry) -> Vec<u8> {
 impl Archive {
     /// Opens the archive, and creates its tables if the database is empty.
     pub(crate) fn open(path: &Path) -> Result<Archive, String> {
-        let connection = Connection::open(path)
-            .map_err(|error| format!("cannot open {}: {error}", path.display()))?;
+        let failed =
+            |error: &dyn std::fmt::Display| format!("cannot open {}: {error}", path.display());
+        // The program may be able to write to the archive's directory.
+        let real = match quorate_platform::fs::canonicalize(path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => path.to_owned(),
+            real => real.map_err(|error| failed(&error))?,
+        };
+        let flags = OpenFlags::default() | OpenFlags::SQLITE_OPEN_NOFOLLOW;
+        let connection =
+            Connection::open_with_flags(real, flags).map_err(|error| failed(&error))?;
         let (path, chunks) = (path.to_owned(), BTreeMap::new());
         let archive =
             Archive { path, connection, chunks, garbage: Vec::new(), uncommitted_bytes: 0 };

@@ -1,21 +1,24 @@
 //! Keeps the archive equal to the directories of one run of a program.
 
-use std::fs::{self, File};
-use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, Instant};
 
+use quorate_platform::fs;
 use quorate_replication::files::capture::{Scope, Tracker};
 use quorate_replication::files::startup::{Action, Situation, rereads_all};
 use quorate_replication::files::{Path, Tree};
 
-use crate::archive::Archive;
+use crate::archive::{Archive, CHUNK_BYTES};
 use crate::config::{Config, Progress};
 use crate::extract::Extraction;
 use crate::memo::Memo;
 use crate::quarantine::Quarantine;
 use crate::root::Root;
 use crate::source::{Local, Source};
+use crate::verify::{Verified, is_damaged};
 use crate::watch::Watcher;
+
+/// The number of chunks that one call verifies.
+const VERIFY_CHUNKS: usize = (1_usize << 20).div_ceil(CHUNK_BYTES);
 
 /// How long a capture that did not settle is reported.
 const REPORT_FOR: Duration = Duration::from_secs(10);
@@ -28,16 +31,10 @@ const REPORT_FOR: Duration = Duration::from_secs(10);
 pub fn create_archive(config: &Config) -> Result<(), String> {
     let (path, draft) = (&config.archive, config.archive.with_added_extension("restoring"));
     let failed = |error| format!("cannot create {}: {error}", path.display());
-    let file = File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&draft)
-        .map_err(failed)?;
+    let file = fs::create(&draft).map_err(failed)?;
     Archive::open(&draft)?.set_importer(config.has_files().then_some(&config.node))?;
     file.sync_all().and_then(|()| fs::rename(&draft, path)).map_err(failed)?;
-    path.parent().map_or(Ok(()), |it| File::open(it)?.sync_all()).map_err(failed)
+    path.parent().map_or(Ok(()), |it| fs::open(it)?.sync_all()).map_err(failed)
 }
 
 /// The only writer of a file archive. After an error it must be dropped.
@@ -121,13 +118,48 @@ impl Archiver {
         is_atomic: bool,
         progress: Progress<'_>,
     ) -> Result<(), String> {
-        let mut source =
-            Source { local: &mut self.local, archive: Some(&mut self.archive), progress };
+        let mut source = Source {
+            local: &mut self.local,
+            archive: Some(&mut self.archive),
+            tree: Some(&self.tree),
+            progress,
+        };
         let capture = self.tracker.capture(&mut source, &self.tree, scope)?;
+        self.local.history.keep_pending(&self.tracker);
         if let Some(path) = capture.unsettled {
             self.unsettled = Some((path, Instant::now()));
         }
         self.archive.publish(&mut self.tree, capture.entries, is_atomic)
+    }
+
+    /// Compares about a megabyte of the files with the archive. `index` counts their chunks. The next
+    /// [`start`](Self::start) restores a damaged file.
+    #[doc(hidden)]
+    pub fn verify(&mut self, index: u64) -> Verified {
+        let chunks = self.tree.iter().flat_map(|(path, entry)| {
+            (0..entry.chunks().len()).map(move |chunk| (path, entry, chunk))
+        });
+        let mut verified = Verified::default();
+        let mut damaged = None;
+        for (next, (path, entry, chunk)) in
+            (index + 1..).zip(chunks.skip(index as usize).take(VERIFY_CHUNKS))
+        {
+            verified.bytes += entry.stamp.length.min(CHUNK_BYTES as u64);
+            verified.next = Some(next);
+            // A file that cannot be opened has changed, and a notification follows.
+            let found =
+                self.local.root(path).locate(path).and_then(|at| is_damaged(&at, entry, chunk));
+            if found.unwrap_or(false) && !self.tracker.is_pending(path) {
+                damaged = Some(path.clone());
+                break;
+            }
+        }
+        if let Some(entry) = damaged.as_ref().and_then(|path| self.tree.get_mut(path)) {
+            // A start reads only the files whose stamps differ.
+            entry.stamp.changed_ns = 0;
+        }
+        verified.damaged = damaged.map(|path| self.local.real(&path));
+        verified
     }
 
     /// Frees some of the space of deleted files. Returns whether more may be left.

@@ -72,7 +72,8 @@ impl Extraction<'_> {
     pub(crate) fn repair(&mut self, key: &Path, tree: &Tree) -> Result<(), String> {
         let mut links = BTreeMap::new();
         for (path, entry) in tree.range(below(key)).filter(|(_, it)| !it.chunks().is_empty()) {
-            let mut source = Source { local: self.local, archive: None, progress: self.progress };
+            let mut source =
+                Source { local: self.local, archive: None, tree: None, progress: self.progress };
             if !source.read(path, Some(entry), false)?.is_some_and(|it| is_damaged(&it, entry)) {
                 continue;
             }
@@ -101,7 +102,8 @@ impl Extraction<'_> {
     /// Removes the local entries whose contents differ from the archive's, and returns the others.
     fn remove_outdated(&mut self, key: &Path, tree: &Tree) -> Result<Tree, String> {
         let remembered = self.remembered;
-        let mut source = Source { local: self.local, archive: None, progress: self.progress };
+        let mut source =
+            Source { local: self.local, archive: None, tree: None, progress: self.progress };
         let mut found =
             Tracker::new(vec![key.clone()]).capture(&mut source, remembered, Scope::All)?.entries;
         for (path, entry) in remembered.range(below(key)) {

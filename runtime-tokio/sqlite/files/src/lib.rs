@@ -15,6 +15,7 @@ mod archive;
 mod archiver;
 mod config;
 mod extract;
+mod history;
 mod memo;
 #[cfg(target_os = "linux")]
 mod mounts;
@@ -24,6 +25,7 @@ mod root;
 mod source;
 #[cfg(all(test, target_os = "linux"))]
 mod tests;
+mod verify;
 #[cfg(target_os = "linux")]
 mod watch;
 #[cfg(not(target_os = "linux"))]
@@ -34,3 +36,5 @@ pub use archiver::{Archiver, create_archive};
 pub use config::{Config, Progress};
 pub use quarantine::latest_quarantine;
 pub use root::create_directory;
+#[doc(hidden)]
+pub use verify::Verified;

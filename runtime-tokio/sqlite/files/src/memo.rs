@@ -47,6 +47,10 @@ impl Memo {
             postcard::to_allocvec(&(boot(), generation, entries)).expect("entries can be encoded");
         bytes.extend(*blake3::hash(&bytes).as_bytes());
         let (path, draft) = (state.join(FILE), state.join(FILE).with_extension("tmp"));
+        if path.is_dir() {
+            // It cannot be read either, so the directories have just been compared in full.
+            let _ = fs::remove_dir_all(&path);
+        }
         let written = fs::write(&draft, bytes).and_then(|()| fs::rename(&draft, &path));
         written.map_err(|error| format!("cannot write {}: {error}", path.display()))
     }

@@ -10,10 +10,11 @@ use std::time::UNIX_EPOCH;
 
 use nix::libc::{EACCES, EBADMSG, EINVAL, EIO, ELOOP, ENOENT, ENOTDIR, ENXIO};
 use quorate_replication::files::capture::{Change, Directories};
-use quorate_replication::files::{Chunk, Contents, Entry, Path, below};
+use quorate_replication::files::{Chunk, Contents, Entry, Path, Tree, below};
 
 use crate::archive::{Archive, CHUNK_BYTES};
 use crate::config::{Config, Progress};
+use crate::history::History;
 use crate::owners::Owners;
 use crate::root::{Location, Root, nanoseconds, path_of, stamp};
 use crate::watch::{Watcher, await_notifications};
@@ -37,6 +38,7 @@ pub(crate) struct Local {
     pub(crate) warnings: BTreeMap<Path, &'static str>,
     /// Whether files are read even if their stamps are unchanged.
     pub(crate) rereads: bool,
+    pub(crate) history: History,
     /// The times of the last two polls. A change whose notification was lost came after the first.
     polled_ns: [i64; 2],
 }
@@ -55,6 +57,7 @@ impl Local {
             watcher: None,
             warnings,
             rereads: false,
+            history: History::default(),
             polled_ns: [i64::MAX; 2],
         })
     }
@@ -89,10 +92,16 @@ impl Local {
     }
 }
 
+fn modified_ns(file: &fs::Metadata) -> i64 {
+    nanoseconds(file.mtime(), file.mtime_nsec())
+}
+
 pub(crate) struct Source<'a> {
     pub(crate) local: &'a mut Local,
     /// Where chunks are stored. Without it they are only hashed.
     pub(crate) archive: Option<&'a mut Archive>,
+    /// The archived entries, while changes are being captured.
+    pub(crate) tree: Option<&'a Tree>,
     pub(crate) progress: Progress<'a>,
 }
 
@@ -121,6 +130,11 @@ impl Source<'_> {
             return Ok(None);
         } else if let Some(known) = known.filter(is_current) {
             known.contents.clone()
+        } else if metadata.nlink() == 1
+            && let Some(contents) =
+                self.local.history.contents(path, stamp(&metadata), modified_ns(&metadata))
+        {
+            contents.clone()
         } else {
             let file = at.open()?;
             metadata = file.metadata()?;
@@ -150,11 +164,7 @@ impl Source<'_> {
                 .local
                 .owners
                 .names([metadata.uid(), metadata.gid()], self.local.config.numeric_owners),
-            modified_ns: if is_file {
-                nanoseconds(metadata.mtime(), metadata.mtime_nsec())
-            } else {
-                0
-            },
+            modified_ns: if is_file { modified_ns(&metadata) } else { 0 },
             link: if is_file && metadata.nlink() > 1 { metadata.ino() } else { 0 },
             stamp: stamp(&metadata),
         }))
@@ -209,12 +219,18 @@ impl Directories for Source<'_> {
         let Some(watcher) = &mut local.watcher else { return Ok(Some(Vec::new())) };
         local.polled_ns =
             [local.polled_ns[1], UNIX_EPOCH.elapsed().map_or(0, |it| it.as_nanos() as i64)];
-        let mut changes =
-            watcher.poll().map_err(|error| format!("cannot watch `files`: {error}"))?;
+        let mut changes = watcher
+            .poll(&mut local.history)
+            .map_err(|error| format!("cannot watch `files`: {error}"))?;
         for root in &mut local.roots {
             if root.follow_replacement()? {
                 changes = None;
             }
+        }
+        match (&changes, self.tree) {
+            (None, _) => local.history.note_gap(),
+            (Some(_), Some(tree)) => local.history.prepare(tree),
+            (Some(_), None) => {}
         }
         if let Some(changes) = &mut changes {
             changes.retain(|(path, _)| !local.config.excludes(&local.real(path)));

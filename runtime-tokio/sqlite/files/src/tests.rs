@@ -141,3 +141,34 @@ fn a_file_that_is_damaged_after_a_clean_stop_is_restored() {
     let quarantined = pair.sh("a", "echo $(find ../quarantine -type f -printf '%f\\n' | sort)");
     assert_eq!(quarantined, "big hard short");
 }
+
+#[test]
+fn only_a_write_replicates_new_contents() {
+    let pair = Pair::new();
+    pair.run(
+        "a",
+        "mkdir d; for name in mode moved d/below copied saved; do echo good > $name; done",
+    );
+    // A write through a name that is not watched is as silent as damage.
+    let damage = "for name in mode moved d/below; do
+        ln $name ../other; touch -r $name ../time; echo evil > ../other; touch -r ../time ../other; rm ../other
+    done";
+    let mut archiver = pair.start("a");
+    for script in [
+        damage,
+        "chmod 600 mode; mv moved renamed",
+        "mv d e",
+        "touch -r copied ../time; echo next > copied; touch -r ../time copied; chmod 600 copied",
+        // The new file may get the inode of the old one.
+        "touch -r saved ../time; mv saved ../gone; rm ../gone; echo next > t; touch -r ../time t; mv t new",
+    ] {
+        pair.sh("a", script);
+        archiver.capture(Scope::Closed, &mut |_, _| Ok(())).unwrap();
+    }
+    drop(archiver);
+    pair.start("b");
+    assert_eq!(
+        pair.sh("b", "echo $(cat mode renamed e/below copied new)"),
+        "good good good next next"
+    );
+}

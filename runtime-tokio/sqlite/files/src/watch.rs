@@ -13,6 +13,7 @@ use nix::sys::inotify::{AddWatchFlags as Mask, InitFlags, Inotify, WatchDescript
 use quorate_replication::files::capture::Change;
 use quorate_replication::files::{Path, join};
 
+use crate::history::History;
 use crate::mounts::Mounts;
 use crate::root::path_of;
 
@@ -54,7 +55,10 @@ impl Watcher {
     }
 
     /// Returns the queued changes, or `None` if some may be missing.
-    pub(crate) fn poll(&mut self) -> io::Result<Option<Vec<(Path, Change)>>> {
+    pub(crate) fn poll(
+        &mut self,
+        history: &mut History,
+    ) -> io::Result<Option<Vec<(Path, Change)>>> {
         // A busy program could keep the queue from ever being empty.
         let mut left = rustix::io::ioctl_fionread(&self.inotify)? as usize;
         let (mut changes, mut is_complete) = (Vec::new(), !self.mounts.has_new()?);
@@ -82,10 +86,24 @@ impl Watcher {
                 let path = event
                     .name
                     .map_or_else(|| directory.clone(), |it| join(directory, it.as_bytes()));
+                note(history, event.mask, event.cookie, &path);
                 changes.push((path, change));
             }
         }
         Ok(is_complete.then_some(changes))
+    }
+}
+
+fn note(history: &mut History, mask: Mask, cookie: u32, path: &Path) {
+    let is_directory = mask.contains(Mask::IN_ISDIR);
+    if mask.intersects(Mask::IN_MODIFY | Mask::IN_CLOSE_WRITE | Mask::IN_CREATE) {
+        history.note_write(path);
+    } else if mask.contains(Mask::IN_MOVED_FROM) {
+        history.note_move_from(path, cookie, is_directory);
+    } else if mask.contains(Mask::IN_MOVED_TO) {
+        history.note_move_to(path, cookie);
+    } else if mask.contains(Mask::IN_ATTRIB) && !is_directory {
+        history.note_metadata(path);
     }
 }
 

@@ -19,7 +19,10 @@ impl Watcher {
         match *self {}
     }
 
-    pub(crate) fn poll(&mut self) -> io::Result<Option<Vec<(Path, Change)>>> {
+    pub(crate) fn poll(
+        &mut self,
+        _: &mut crate::history::History,
+    ) -> io::Result<Option<Vec<(Path, Change)>>> {
         match *self {}
     }
 }

@@ -18,14 +18,14 @@
 //! the node counts as a replica that has every acknowledged commit.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::fs::{self, File, Metadata};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nix::libc;
+use quorate_platform::fs::{self, File, Metadata};
 
 use crate::commit::{Approval, Commit, Syncer};
 use crate::system::{Call, Gate, Held};
@@ -68,7 +68,7 @@ impl Database {
     fn open(path: &Path) -> io::Result<Database> {
         // SQLite follows a symbolic link to the database and puts the WAL next to its target.
         let path = fs::canonicalize(path)?;
-        let main = Opened::new(File::open(&path)?)?;
+        let main = Opened::new(fs::open(&path)?)?;
         let mut wal_path = path.into_os_string();
         wal_path.push("-wal");
         Ok(Database {
@@ -96,14 +96,13 @@ impl Database {
             _ => return Ok(false),
         }
         // The program may have fewer privileges, so it must not be able to redirect our writes.
-        let mut options = File::options();
-        options.read(true).write(true).custom_flags(libc::O_NOFOLLOW);
-        let wal = Opened::new(options.open(&self.wal_path)?)?;
+        let wal = fs::open_no_follow(File::options().read(true).write(true), &self.wal_path)?;
+        let wal = Opened::new(wal)?;
         if wal.id != id(file) {
             return Err(io::Error::other("the WAL was replaced"));
         }
         // With `synchronous=OFF`, nothing else makes a new WAL's name durable.
-        self.wal_path.parent().map(|directory| File::open(directory)?.sync_all()).transpose()?;
+        self.wal_path.parent().map(|directory| fs::open(directory)?.sync_all()).transpose()?;
         (self.wal, self.last_commit) = (Some(wal), None);
         Ok(true)
     }

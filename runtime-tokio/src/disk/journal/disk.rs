@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::disk::files;
+use crate::disk::{damage, files};
 
 /// File name suffix of the segments in a directory.
 const SUFFIX: &str = ".journal";
@@ -111,7 +111,9 @@ impl Disk for Directory {
 
     fn remove(&mut self, file: u64) -> io::Result<()> {
         self.open.take_if(|(open, _)| *open == file);
-        files::remove(&self.path_of(file))
+        let path = self.path_of(file);
+        damage::clear_obstacle(&path)?;
+        files::remove(&path)
     }
 
     fn name(&self, file: u64) -> String {

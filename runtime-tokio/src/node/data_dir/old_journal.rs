@@ -146,6 +146,11 @@ impl OldJournal {
         let marker = path.join(STARTED_FILE);
         let seal_path = path.join(SEAL_FILE);
         let (mut seal_file, mut found) = SealFile::open(seal_path.clone());
+        // A copy of the seal agrees with a copy of the journal, however old both are.
+        if !found.is_original && found.seal.has_other_copies() {
+            warn!(file = %seal_path.display(), "the journal's seal is a copy, so the journal may be old");
+            self.note_as(DistrustReason::Lost)?;
+        }
         let mut store =
             |next, seal| seal_file.write(next, seal).map_err(|error| io_at(&seal_path, error));
         let mut journal = match Journal::open(&dir) {

@@ -458,27 +458,26 @@ impl StoreReconciler {
         (actions, open.members) = node.query(poll).await?;
         open.reconciled = actions.is_none();
         for action in actions.into_iter().flatten() {
-            // The next reconciliation repeats a write that fails.
             match action {
                 Action::Command(command) => node.command(command).await?,
-                Action::Invite(changes) => drop(timeout(WRITTEN_WITHIN, node.write(changes)).await),
+                Action::Invite(changes) => attempt("invite a member", node.write(changes)).await,
                 Action::MeetMirror(main) => {
                     node.connect_to(vec![at_endpoint(&main, store)]).await?;
                 }
                 Action::RemoveMirror(mirror) => {
                     let removed = node.write(vec![Change::Remove { node: mirror }]);
-                    drop(timeout(WRITTEN_WITHIN, removed).await);
+                    attempt("remove a mirror", removed).await;
                 }
                 Action::Approve { invite, replaces, source } => {
                     let Some(chain) = self.node.key_chain_at(source).await? else { continue };
                     let invitation = invite.map(|node| Change::Invite { node });
                     let changes =
                         invitation.into_iter().chain([Change::NewKey { replaces, chain }]);
-                    drop(timeout(WRITTEN_WITHIN, node.write(changes.collect())).await);
+                    attempt("approve a key", node.write(changes.collect())).await;
                 }
                 Action::RecordEnd { member, height } => {
                     let recorded = declared::end(&self.node, store, member, height);
-                    drop(timeout(WRITTEN_WITHIN, recorded).await);
+                    attempt("record a member's last write", recorded).await;
                 }
             }
         }
@@ -565,4 +564,13 @@ fn link(name: &Path, target: &Path) -> io::Result<()> {
 fn at_endpoint(main: &Contact, store: &Hash) -> Contact {
     let (listener, _) = rooms::split(&main.address);
     Contact { node: main.node, address: format!("{listener}/{}", endpoint_of(store)) }
+}
+
+/// Makes a change to a store's members. The next reconciliation repeats one that fails.
+async fn attempt<T, E: std::fmt::Display>(what: &str, write: impl Future<Output = Result<T, E>>) {
+    match timeout(WRITTEN_WITHIN, write).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => warn!(%error, "cannot {what} in a secondary store; retrying"),
+        Err(_) => warn!("cannot {what} in a secondary store in time; retrying"),
+    }
 }

@@ -63,7 +63,7 @@ impl Instance {
         let cause =
             self.check_error.clone().or_else(|| self.monitor.problem(&self.definition.health));
         match (cause, self.probation) {
-            (Some(cause), _) => format!("its last health check failed: {cause}"),
+            (Some(cause), _) => format!("{}: {cause}", crate::record::FAILED_CHECK),
             (None, Some(_)) if self.health.failures() > 0 => {
                 format!("restarted after a failure: {}", self.last_failure)
             }

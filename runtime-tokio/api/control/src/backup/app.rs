@@ -1,6 +1,5 @@
 //! Restores application databases: as files for a new cluster, or through `app restore` for a running one.
 
-use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,6 +10,7 @@ use quorate_backup::{Contents, FileOwner, Part};
 use quorate_core::apps::record::{self, App, View};
 use quorate_core::apps::restore::consent::{Afterwards, Refusal, admit_app};
 use quorate_core::apps::words::Name;
+use quorate_platform::fs::{self, Entry};
 use tokio::sync::mpsc;
 
 use super::registry::SavedRegistry;
@@ -66,7 +66,10 @@ impl SavedDatabase<'_> {
         let directory = path.parent().unwrap_or(Path::new("/"));
         let created = directory.ancestors().take_while(|above| !above.exists()).count();
         fs::create_dir_all(directory).map_err(at(directory))?;
-        let temporary = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(directory);
+        // The program's user may be able to rename the directory meanwhile.
+        let entry = Entry::of(path).map_err(at(directory))?;
+        let beside = entry.path().parent().unwrap_or(directory);
+        let temporary = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(beside);
         let (file, temporary) = temporary.map_err(at(directory))?.into_parts();
         let (file, label) = (Arc::new(file), format!("restoring database `{}`", self.name));
         let (mut reader, mut done) = (source.repository.read(self.part), 0);
@@ -79,9 +82,9 @@ impl SavedDatabase<'_> {
         let target = path.to_owned();
         let publish = move || {
             file.sync_all()?;
-            temporary.persist(&target)?;
+            temporary.persist(entry.path())?;
             let mut changed = target.ancestors().skip(1).take(created + 1);
-            changed.try_for_each(|directory| File::open(directory)?.sync_all())
+            changed.try_for_each(|directory| fs::open(directory)?.sync_all())
         };
         blocking(publish).await.map_err(at(path))?;
         Ok(self.set_owners(path, created))
@@ -107,7 +110,7 @@ pub(super) fn check_vacant(path: &Path) -> Result<(), Failure> {
     for suffix in ["", "-wal", "-journal"] {
         let mut name = path.as_os_str().to_owned();
         name.push(suffix);
-        if fs::symlink_metadata(&name).is_ok() {
+        if Path::new(&name).symlink_metadata().is_ok() {
             let name = name.to_string_lossy();
             return Err(refused(format!(
                 "{name} already exists, and a restore never overwrites a database: move the file \

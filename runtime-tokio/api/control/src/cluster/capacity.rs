@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use quorate_core::registry::Level;
+use quorate_platform::limits::memory_bytes;
 use quorate_runtime_tokio::node::cluster::{Role, Status, Usage};
 
 use crate::hosted::Hosted;
@@ -24,6 +25,15 @@ pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
 fn check_quota(bytes: u64, usage: Usage) -> CheckDoc {
     let percent = bytes.saturating_mul(100) / usage.quota.bytes.max(1);
     let finding = format!("the registry uses {percent} % of its quota");
+    let held = bytes.saturating_add(usage.history_bytes);
+    if let Some(memory) = memory_bytes().filter(|memory| held > memory / 2) {
+        let (held, memory) = (held >> 20, memory >> 20);
+        let finding = format!(
+            "the registry and its history take {held} MiB of this node's {memory} MiB: add memory, \
+             or lower `quorate reg limits --quota SIZE --history-size SIZE`"
+        );
+        return CheckDoc::warn("quota", finding);
+    }
     if percent < WARN_PERCENT {
         return CheckDoc::pass("quota", finding);
     }

@@ -1,6 +1,7 @@
 //! A member's repairs and timing, in `cluster status` and `quorate doctor`.
 
 use quorate_app_host::registry::Registry;
+use quorate_core::hooks::PARTING_PERCENT;
 use quorate_runtime_tokio::node::cluster::{Condition, Repair};
 use quorate_units::format_millis_exact;
 
@@ -12,6 +13,9 @@ use crate::protocol::cluster::{ClusterDoc, TimingDoc};
 const STAGGER_US: u64 = 120_000;
 /// The round trips of an election, and of the renewal that follows it.
 const ROUND_TRIPS: u64 = 4;
+/// The part of a `ttl` for which a holder can wait for a leader. It renews after a third, leaves 10 %
+/// for the clocks' drift, and begins to stop its program before that.
+const WAITING_PERCENT: u64 = 100 - 34 - 10 - PARTING_PERCENT as u64;
 
 /// Adds the repairs and the timing to a status.
 pub(super) fn annotate(doc: &mut ClusterDoc, condition: &Condition) {
@@ -51,8 +55,7 @@ async fn timing(hosted: &Hosted, condition: &Condition) -> CheckDoc {
     );
     let outage_us =
         election_timeout_us + heartbeat_us + STAGGER_US + ROUND_TRIPS * round_trip_us.unwrap_or(0);
-    // A holder renews after a third of its lease, and stops before the end: half is left to wait.
-    let least_ms = (2 * outage_us).div_ceil(100_000) * 100;
+    let least_ms = (outage_us * 100 / WAITING_PERCENT).div_ceil(100_000) * 100;
     let view = Registry::new(hosted.node.cluster()).heard().await.ok();
     let apps = view.iter().flat_map(|view| view.apps());
     let short = apps.filter(|(_, app)| app.runs() && app.definition.ttl.0 < least_ms);

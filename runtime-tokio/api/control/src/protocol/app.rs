@@ -344,7 +344,7 @@ impl InstanceDoc {
     /// Returns whether the instance is still ready, but has failed its last health check.
     #[must_use]
     pub fn fails_health_check(&self) -> bool {
-        self.state == State::Ready && self.why.starts_with("its last health check failed")
+        self.state == State::Ready && self.why.starts_with(quorate_core::apps::record::FAILED_CHECK)
     }
 }
 

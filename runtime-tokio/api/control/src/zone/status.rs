@@ -77,8 +77,9 @@ fn warning(view: &View, name: &Name, zone: &Zone, lease: Option<Duration>) -> Op
             ),
             Some(_) => format!(
                 "no node in this zone has a complete replica yet, so this zone cannot be \
-                 promoted. If the primary zone is permanently lost, run `quorate app remove \
-                 {name}` and apply the definition again to continue from the files in this zone"
+                 promoted: its files are incomplete or damaged. If the primary zone is permanently \
+                 lost, run `quorate app remove {name}`, and restore a backup with `quorate backup \
+                 restore --app {name}`. Applying the definition instead uses the files as they are"
             ),
         });
     };

@@ -1,7 +1,6 @@
 //! The metrics of applications, their databases, their nodes and their zones. Every cluster member
 //! exports the whole cluster's, so they remain available when a node dies.
 
-use axum::http::Method;
 use quorate_control::protocol::app::{AppDoc, InstanceDoc, NodeDoc};
 use quorate_control::protocol::zone::ZoneDoc;
 use quorate_control::report::Overview;
@@ -124,7 +123,7 @@ const OF_ZONES: &[Metric<ZoneDoc, Option<f64>>] = &[
 /// their names and placement are not public.
 pub(super) async fn export(out: &mut Exposition, state: &Front, caller: &Caller) {
     let mut overview = Overview::read(&state.hosted).await;
-    let may_read = caller.authorize(Permission::ReadAll, &Method::GET).is_ok();
+    let may_read = caller.authorize(Permission::ReadAll, &[]).is_ok();
     let help =
         "Whether the metrics of applications are omitted because the scrape has no valid token";
     out.gauge("quorate_app_metrics_withheld", help)

@@ -16,7 +16,7 @@ use std::sync::LazyLock;
 
 use axum::Extension;
 use axum::extract::State;
-use axum::http::{HeaderName, HeaderValue, Method, header};
+use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use quorate_core::hash::Hash;
 use serde::Deserialize;
@@ -83,7 +83,7 @@ pub(super) async fn full_page(
     prefix: Result<Prefix, Problem>,
     QueryParams(after): QueryParams<AfterQuery>,
 ) -> Result<Response, Problem> {
-    let (title, body) = match caller.authorize(Permission::ReadAll, &Method::GET) {
+    let (title, body) = match caller.authorize(Permission::ReadAll, &[]) {
         Ok(()) => render(&state, &caller, prefix?, after).await?,
         Err(_) => ("Sign in".to_owned(), locked(ends.here.port())),
     };

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::http::Method;
 use quorate_runtime_tokio::node::cluster::{NameView, Query, Read, Request as ClusterRequest};
 use quorate_runtime_tokio::node::read::{Item, Keys, Snapshot, Version, VersionChange};
 use quorate_runtime_tokio::node::stores::{FIRST, Opened};
@@ -105,7 +104,7 @@ impl View {
         let status = node.quick_status().await.map_err(node_failure)?;
         let snapshot = node.snapshot().await.map_err(node_failure)?;
         let undecided = status.conflicts;
-        let owns = *caller == Caller::Owner;
+        let owns = caller.is_owner();
         let mut conflicts = conflicts(state).await?;
         let mut secondaries = Vec::new();
         for store in stores(state).await {
@@ -150,7 +149,7 @@ impl View {
             mirrors,
             mirror_status: keeps,
             is_owner: owns,
-            writes: caller.authorize(Permission::Write, &Method::PUT).is_ok(),
+            writes: caller.authorize(Permission::Write, &[]).is_ok(),
         })
     }
 

@@ -1,8 +1,12 @@
 //! The routes of backups and join tokens.
 
+use quorate_control::protocol::backup::{BackupAnswer, BackupStatusDoc, CreatedDoc};
+use quorate_control::protocol::joining::{JoinTokenAnswer, JoinTokenDoc};
+
 use super::common::on;
 use crate::operation::{Operation, Permission, Route};
 use crate::routing::{delete, get, post};
+use crate::schemas::{list, of};
 use crate::{backups, join_tokens};
 
 pub(super) const ROUTES: &[Route] = &[
@@ -17,6 +21,7 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::Owner,
                 "Download a backup of everything, as one unencrypted file",
             )
+            .cli(&["backup create"])
         }],
     },
     Route {
@@ -38,6 +43,8 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::Owner,
                 "Restore the unencrypted backup file in the body",
             )
+            .returns(|it| it.variant::<BackupAnswer>("restored"))
+            .cli(&["backup restore"])
         }],
     },
     Route {
@@ -49,27 +56,35 @@ pub(super) const ROUTES: &[Route] = &[
                 "backupSchedule",
                 Permission::ReadAll,
                 "Get the backup schedule and the latest backup",
-            ),
-            on("POST", "runBackup", Permission::Owner, "Run the scheduled backup now"),
+            )
+            .returns(of::<BackupStatusDoc>),
+            on("POST", "runBackup", Permission::Owner, "Run the scheduled backup now")
+                .returns(of::<CreatedDoc>),
         ],
     },
     Route {
         path: "/v1/join-tokens",
         handlers: || get(join_tokens::list).merge(post(join_tokens::create)),
         operations: &[
-            on("GET", "listJoinTokens", Permission::Owner, "List the join tokens"),
+            on("GET", "listJoinTokens", Permission::Owner, "List the join tokens")
+                .returns(|it| list(it.of::<JoinTokenDoc>()))
+                .cli(&["join-token list"]),
             Operation {
                 query: &[
                     ("expires", "Time until the token expires, such as `30m`; `1d` by default"),
                     ("role", "Cluster role: `voter`, `learner` (the default) or `none`"),
                 ],
                 ..on("POST", "createJoinToken", Permission::Owner, "Create a reusable join token")
+                    .returns(|it| it.variant::<JoinTokenAnswer>("created"))
+                    .cli(&["join-token create"])
             },
         ],
     },
     Route {
         path: "/v1/join-tokens/{id}",
         handlers: || delete(join_tokens::revoke),
-        operations: &[on("DELETE", "revokeJoinToken", Permission::Owner, "Revoke a join token")],
+        operations: &[on("DELETE", "revokeJoinToken", Permission::Owner, "Revoke a join token")
+            .returns(|it| it.variant::<JoinTokenAnswer>("revoked"))
+            .cli(&["join-token revoke"])],
     },
 ];

@@ -4,8 +4,11 @@
 //! the nodes, and both may contain secrets. Tokens are handed out for data, and must not grant that.
 
 use quorate_control::protocol::Request;
-use quorate_control::protocol::app::{AppAsk, NodeChange};
+use quorate_control::protocol::app::{AppAnswer, AppAsk, AppDoc, NodeChange, NodeDoc, OwnerDoc};
+use quorate_control::protocol::backup::{BackupAnswer, CreatedDoc};
+use quorate_control::protocol::cluster::{Answer, Ask};
 
+use super::cluster::cluster;
 use super::common::{
     EVENTS, KEY, TIMEOUT_MS, change, commands, confirmed, listing, on, read, with,
 };
@@ -13,6 +16,7 @@ use crate::bodies::{Labels, Maintenance, Restore};
 use crate::operation::{Operation, Permission, Route};
 use crate::problem::Problem;
 use crate::routing::{delete, get, post, put};
+use crate::schemas::{NewDefinition, list, of};
 use crate::{apps, backups};
 
 const LOGS: &[(&str, &str)] = &[
@@ -25,16 +29,19 @@ fn app(ask: AppAsk) -> Request {
 }
 
 pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/apps",
-        handlers: || get(apps::list),
-        operations: &[on(
-            "GET",
-            "listApps",
-            Permission::ReadAll,
-            "List all applications with their status",
+    commands(
+        "/v1/apps",
+        &[listing(
+            read(
+                "listApps",
+                Permission::ReadAll,
+                "List all applications with their status",
+                |_| Ok(app(AppAsk::Status { name: None })),
+            )
+            .returns(of::<AppDoc>)
+            .cli(&["app list"]),
         )],
-    },
+    ),
     Route {
         path: "/v1/apps/{name}",
         handlers: || get(apps::status).merge(put(apps::apply)).merge(delete(apps::remove)),
@@ -44,7 +51,9 @@ pub(super) const ROUTES: &[Route] = &[
                 "appStatus",
                 Permission::ReadAll,
                 "Get an application's state, instances, database replicas and latest moves",
-            ),
+            )
+            .returns(of::<AppDoc>)
+            .cli(&["app status"]),
             with(
                 r#"{ "run": ["/opt/shop/server"], "ready": "tcp:8080" }"#,
                 on(
@@ -52,26 +61,32 @@ pub(super) const ROUTES: &[Route] = &[
                     "applyApp",
                     Permission::Owner,
                     "Create or update an application from its definition",
-                ),
+                )
+                .accepts(of::<NewDefinition>)
+                .returns(|it| it.variant::<AppAnswer>("done"))
+                .cli(&["app apply"]),
             ),
             on(
                 "DELETE",
                 "removeApp",
                 Permission::Owner,
                 "Stop an application and delete its definition; its data remains",
-            ),
+            )
+            .returns(|it| it.variant::<AppAnswer>("done"))
+            .cli(&["app remove"]),
         ],
     },
-    Route {
-        path: "/v1/apps/{name}/definition",
-        handlers: || get(apps::show),
-        operations: &[on(
-            "GET",
+    commands(
+        "/v1/apps/{name}/definition",
+        &[read(
             "showApp",
             Permission::Owner,
             "Get an application's definition, in a form that `applyApp` accepts",
-        )],
-    },
+            |it| Ok(app(AppAsk::Show { name: it.segment()? })),
+        )
+        .returns(|it| it.variant::<AppAnswer>("defined"))
+        .cli(&["app show"])],
+    ),
     Route {
         path: "/v1/apps/{name}/logs",
         handlers: || get(apps::logs),
@@ -84,6 +99,8 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::Owner,
                 "Get the last lines of an application's output",
             )
+            .returns(|it| list(it.variant::<AppAnswer>("said")))
+            .cli(&["app logs"])
         }],
     },
     Route {
@@ -104,13 +121,17 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/apps/{name}/snapshots",
         handlers: || get(backups::snapshots).merge(post(backups::snapshot)),
         operations: &[
-            on("GET", "listSnapshots", Permission::Owner, "List an application's snapshots"),
+            on("GET", "listSnapshots", Permission::Owner, "List an application's snapshots")
+                .returns(|it| it.variant::<BackupAnswer>("snapshots"))
+                .cli(&["app snapshot list"]),
             on(
                 "POST",
                 "createSnapshot",
                 Permission::Owner,
                 "Take a snapshot of an application now",
-            ),
+            )
+            .returns(of::<CreatedDoc>)
+            .cli(&["app snapshot create"]),
         ],
     },
     Route {
@@ -128,56 +149,64 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::Owner,
                 "Download a database as an SQLite file",
             )
+            .cli(&["app snapshot export"])
         }],
     },
-    Route {
-        path: "/v1/apps/{name}/start",
-        handlers: || post(apps::start),
-        operations: &[on("POST", "startApp", Permission::Owner, "Start a stopped application")],
-    },
-    Route {
-        path: "/v1/apps/{name}/stop",
-        handlers: || post(apps::stop),
-        operations: &[on(
-            "POST",
-            "stopApp",
-            Permission::Owner,
-            "Stop an application until it is started again",
-        )],
-    },
-    Route {
-        path: "/v1/apps/{name}/restart",
-        handlers: || post(apps::restart),
-        operations: &[on("POST", "restartApp", Permission::Owner, "Restart an application")],
-    },
-    Route {
-        path: "/v1/apps/{name}/rollback",
-        handlers: || post(apps::roll_back),
-        operations: &[on(
+    commands(
+        "/v1/apps/{name}/start",
+        &[change("POST", "startApp", "Start a stopped application", |it| {
+            Ok(app(AppAsk::Start { name: it.segment()? }))
+        })
+        .returns(|it| it.variant::<AppAnswer>("done"))
+        .cli(&["app start"])],
+    ),
+    commands(
+        "/v1/apps/{name}/stop",
+        &[change("POST", "stopApp", "Stop an application until it is started again", |it| {
+            Ok(app(AppAsk::Stop { name: it.segment()? }))
+        })
+        .returns(|it| it.variant::<AppAnswer>("done"))
+        .cli(&["app stop"])],
+    ),
+    commands(
+        "/v1/apps/{name}/restart",
+        &[change("POST", "restartApp", "Restart an application", |it| {
+            Ok(app(AppAsk::Restart { name: it.segment()? }))
+        })
+        .returns(|it| it.variant::<AppAnswer>("done"))
+        .cli(&["app restart"])],
+    ),
+    commands(
+        "/v1/apps/{name}/rollback",
+        &[change(
             "POST",
             "rollBackApp",
-            Permission::Owner,
             "Return an application to its previous definition",
-        )],
-    },
-    Route {
-        path: "/v1/rebalance",
-        handlers: || get(apps::plan_rebalance).merge(post(apps::rebalance)),
-        operations: &[
-            on(
-                "GET",
+            |it| Ok(app(AppAsk::Rollback { name: it.segment()? })),
+        )
+        .returns(|it| it.variant::<AppAnswer>("done"))
+        .cli(&["app rollback"])],
+    ),
+    commands(
+        "/v1/rebalance",
+        &[
+            read(
                 "planRebalance",
                 Permission::ReadAll,
                 "List the moves that `rebalance` would make",
-            ),
-            on(
+                |_| Ok(app(AppAsk::Rebalance { dry_run: true })),
+            )
+            .returns(|it| it.variant::<AppAnswer>("rebalanced")),
+            change(
                 "POST",
                 "rebalance",
-                Permission::Owner,
                 "Move singletons to nodes with less load, one at a time",
-            ),
+                |_| Ok(app(AppAsk::Rebalance { dry_run: false })),
+            )
+            .returns(|it| it.variant::<AppAnswer>("rebalanced"))
+            .cli(&["app rebalance"]),
         ],
-    },
+    ),
     Route {
         path: "/v1/apps/{name}/move",
         handlers: || post(apps::move_to),
@@ -189,6 +218,8 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::Owner,
                 "Request a move of an application to another node",
             )
+            .returns(|it| it.variant::<AppAnswer>("done"))
+            .cli(&["app move"])
         }],
     },
     Route {
@@ -202,81 +233,96 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::ReadAll,
                 "Get the node that owns a key of a ring, with its address and fencing token",
             )
+            .returns(of::<OwnerDoc>)
+            .cli(&["app owner"])
         }],
     },
-    Route {
-        path: "/v1/nodes",
-        handlers: || get(apps::nodes),
-        operations: &[on(
-            "GET",
-            "listNodes",
-            Permission::ReadAll,
-            "List the nodes that run applications",
+    commands(
+        "/v1/nodes",
+        &[listing(
+            read("listNodes", Permission::ReadAll, "List the nodes that run applications", |_| {
+                Ok(app(AppAsk::Nodes))
+            })
+            .returns(of::<NodeDoc>)
+            .cli(&["node list"]),
         )],
-    },
-    Route {
-        path: "/v1/nodes/{node}/cordon",
-        handlers: || post(apps::cordon),
-        operations: &[on(
-            "POST",
-            "cordonNode",
-            Permission::Owner,
-            "Stop scheduling new instances on a node",
-        )],
-    },
-    Route {
-        path: "/v1/nodes/{node}/uncordon",
-        handlers: || post(apps::uncordon),
-        operations: &[on(
+    ),
+    commands(
+        "/v1/nodes/{node}/cordon",
+        &[change("POST", "cordonNode", "Stop scheduling new instances on a node", |it| {
+            Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Cordon }))
+        })
+        .returns(of::<NodeDoc>)
+        .cli(&["node cordon"])],
+    ),
+    commands(
+        "/v1/nodes/{node}/uncordon",
+        &[change(
             "POST",
             "uncordonNode",
-            Permission::Owner,
             "Resume scheduling on a drained or cordoned node",
-        )],
-    },
-    Route {
-        path: "/v1/nodes/{node}/drain",
-        handlers: || post(apps::drain),
-        operations: &[on(
+            |it| Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Uncordon })),
+        )
+        .returns(of::<NodeDoc>)
+        .cli(&["node uncordon"])],
+    ),
+    commands(
+        "/v1/nodes/{node}/drain",
+        &[change(
             "POST",
             "drainNode",
-            Permission::Owner,
             "Move all instances off a node, and wait until they are ready elsewhere",
-        )],
-    },
-    Route {
-        path: "/v1/nodes/{node}/transfer-leader",
-        handlers: || post(apps::transfer_leader),
-        operations: &[on(
-            "POST",
-            "transferLeader",
-            Permission::Owner,
-            "Make a voter the cluster's leader",
-        )],
-    },
+            |it| Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Drain })),
+        )
+        .returns(of::<NodeDoc>)
+        .cli(&["node drain"])],
+    ),
+    commands(
+        "/v1/nodes/{node}/transfer-leader",
+        &[change("POST", "transferLeader", "Make a voter the cluster's leader", |it| {
+            Ok(cluster(Ask::TransferLeader { to: Some(it.segment) }))
+        })
+        .returns(|it| it.variant::<Answer>("transferred"))
+        .cli(&["cluster transfer-leader"])],
+    ),
     commands(
         "/v1/apps/{name}/placement",
-        &[listing(read(
-            "explainApp",
-            Permission::ReadAll,
-            "Get each node's score for an application",
-            |it| Ok(app(AppAsk::Explain { name: it.segment()? })),
-        ))],
+        &[listing(
+            read(
+                "explainApp",
+                Permission::ReadAll,
+                "Get each node's score for an application",
+                |it| Ok(app(AppAsk::Explain { name: it.segment()? })),
+            )
+            .returns(|it| it.variant::<AppAnswer>("judged"))
+            .cli(&["app explain"]),
+        )],
     ),
     commands(
         "/v1/apps/{name}/restore",
-        &[confirmed(change(
-            "POST",
-            "restoreApp",
-            "Restore a database; unless confirmed, fail with a preview",
-            |it| {
-                let Restore { database, at_ms, from } = it.body()?;
-                if at_ms.is_some() == from.is_some() {
-                    return Err(Problem::usage("give either `at_ms` or `from`"));
-                }
-                Ok(app(AppAsk::Restore { name: it.segment()?, database, at_ms, from, yes: it.yes }))
-            },
-        ))],
+        &[confirmed(
+            change(
+                "POST",
+                "restoreApp",
+                "Restore a database; unless confirmed, fail with a preview",
+                |it| {
+                    let Restore { database, at_ms, from } = it.body()?;
+                    if at_ms.is_some() == from.is_some() {
+                        return Err(Problem::usage("give either `at_ms` or `from`"));
+                    }
+                    Ok(app(AppAsk::Restore {
+                        name: it.segment()?,
+                        database,
+                        at_ms,
+                        from,
+                        yes: it.yes,
+                    }))
+                },
+            )
+            .accepts(of::<Restore>)
+            .returns(|it| it.variant::<AppAnswer>("done"))
+            .cli(&["app restore"]),
+        )],
     ),
     commands(
         "/v1/nodes/{node}/labels",
@@ -286,13 +332,19 @@ pub(super) const ROUTES: &[Route] = &[
                 node: it.segment,
                 change: NodeChange::Label { add, remove, capacity },
             }))
-        })],
+        })
+        .accepts(of::<Labels>)
+        .returns(of::<NodeDoc>)
+        .cli(&["node label"])],
     ),
     commands(
         "/v1/nodes/{node}/window",
         &[change("PUT", "setNodeWindow", "Set or remove a node's maintenance window", |it| {
             let Maintenance { window } = it.body()?;
             Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Window { window } }))
-        })],
+        })
+        .accepts(of::<Maintenance>)
+        .returns(of::<NodeDoc>)
+        .cli(&["node window"])],
     ),
 ];

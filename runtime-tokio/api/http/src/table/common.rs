@@ -31,9 +31,22 @@ pub(super) const fn on(
     needs: Permission,
     summary: &'static str,
 ) -> Operation {
-    let (about, query): (&[_], &[_]) = (&[], &[]);
-    let (takes, example, gives) = (None, None, "application/json");
-    Operation { method, id, needs, summary, about, query, takes, example, gives, command: None }
+    Operation {
+        method,
+        id,
+        needs,
+        summary,
+        about: &[],
+        query: &[],
+        takes: None,
+        example: None,
+        gives: "application/json",
+        command: None,
+        request: None,
+        response: None,
+        cli: &[],
+        is_routine: false,
+    }
 }
 
 /// Adds a JSON request body, with an example, to an operation.

@@ -2,15 +2,19 @@
 //! proof of absence reveals the name of another key.
 
 use quorate_control::protocol::Request;
+use quorate_control::protocol::proof::{ProofDoc, RootDoc};
 
 use super::common::{KEY, change, commands, on, read};
 use crate::operation::{Operation, Permission, Route};
 use crate::proofs;
 use crate::routing::get;
+use crate::schemas::of;
 
 const PROVE_KEY: &[Operation] = &[Operation {
     about: KEY,
     ..on("GET", "proveKey", Permission::ReadAll, "Get a proof of a key's value or of its absence")
+        .returns(of::<ProofDoc>)
+        .cli(&["proof get"])
 }];
 
 pub(super) const ROUTES: &[Route] = &[
@@ -19,13 +23,17 @@ pub(super) const ROUTES: &[Route] = &[
         &[
             read("getRoot", Permission::ReadAll, "Get the store's signed Merkle root", |_| {
                 Ok(Request::Root { publish: false })
-            }),
+            })
+            .returns(of::<RootDoc>)
+            .cli(&["proof root"]),
             change(
                 "POST",
                 "publishRoot",
                 "Publish this node's signature on the root, so that other nodes add it to proofs",
                 |_| Ok(Request::Root { publish: true }),
-            ),
+            )
+            .returns(of::<RootDoc>)
+            .cli(&["proof publish"]),
         ],
     ),
     Route {
@@ -48,6 +56,8 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::ReadAll,
                 "Get a proof of all keys with a prefix, and of their values",
             )
+            .returns(of::<ProofDoc>)
+            .cli(&["proof list"])
         }],
     },
 ];

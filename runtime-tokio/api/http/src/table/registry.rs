@@ -1,8 +1,11 @@
 //! The routes of the cluster's registry: keys, transactions, leases and locks.
 
+use quorate_control::protocol::cluster::{Answer, KeyDoc, TxnDoc};
+
 use super::common::{EVENTS, KEY, LIST_QUERY, WATCH_QUERY, on, with};
 use crate::operation::{Operation, Permission, Route};
 use crate::routing::{delete, get, post, put};
+use crate::schemas::of;
 use crate::{locks, registry, revisions};
 
 const READ: (&str, &str) = (
@@ -30,17 +33,23 @@ const REGISTRY_KEY: &[Operation] = &[
             Permission::Read,
             "Get the value of a registry key; the ETag is its revision",
         )
+        .returns(of::<KeyDoc>)
+        .cli(&["reg get"])
     },
     Operation {
         about: KEY,
         query: &[LEASE, FENCE],
         takes: Some("application/octet-stream"),
         ..on("PUT", "putRegistryKey", Permission::Write, "Set a registry key to the request body")
+            .returns(|it| it.variant::<Answer>("written"))
+            .cli(&["reg put"])
     },
     Operation {
         about: KEY,
         query: &[FENCE],
         ..on("DELETE", "deleteRegistryKey", Permission::Write, "Delete a registry key")
+            .returns(|it| it.variant::<Answer>("deleted"))
+            .cli(&["reg delete"])
     },
 ];
 const LOCK: &[Operation] = &[
@@ -52,6 +61,7 @@ const LOCK: &[Operation] = &[
             Permission::Read,
             "Get the holder of a lock or election, and the number of waiting candidates",
         )
+        .returns(|it| it.variant::<Answer>("name"))
     },
     Operation {
         about: NAME,
@@ -62,7 +72,10 @@ const LOCK: &[Operation] = &[
                 "campaign",
                 Permission::Write,
                 "Wait to acquire a lock, and return the fencing token",
-            ),
+            )
+            .accepts(of::<locks::Campaign>)
+            .returns(|it| it.variant::<Answer>("held"))
+            .cli(&["leader", "lock"]),
         )
     },
     Operation {
@@ -72,6 +85,7 @@ const LOCK: &[Operation] = &[
             ("lease", "A waiting candidate's lease, to leave the queue"),
         ],
         ..on("DELETE", "resign", Permission::Write, "Release a lock, or stop waiting for it")
+            .returns(|it| it.variant::<Answer>("done"))
     },
 ];
 
@@ -105,6 +119,8 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::Read,
                 "List registry keys in key order, one page at a time",
             )
+            .returns(of::<registry::Page>)
+            .cli(&["reg list"])
         }],
     },
     Route {
@@ -118,7 +134,10 @@ pub(super) const ROUTES: &[Route] = &[
                 "txn",
                 Permission::Write,
                 "Run a transaction: `then` if every comparison holds, and `otherwise` if not",
-            ),
+            )
+            .accepts(of::<TxnDoc>)
+            .returns(|it| it.variant::<Answer>("txn"))
+            .cli(&["reg cas", "reg txn"]),
         )],
     },
     Route {
@@ -126,20 +145,28 @@ pub(super) const ROUTES: &[Route] = &[
         handlers: || post(locks::grant),
         operations: &[with(
             r#"{ "ttl_ms": 10000 }"#,
-            on("POST", "grantLease", Permission::Write, "Grant a new lease"),
+            on("POST", "grantLease", Permission::Write, "Grant a new lease")
+                .accepts(of::<locks::Grant>)
+                .returns(|it| it.variant::<Answer>("granted"))
+                .cli(&["reg lease grant"]),
         )],
     },
     Route {
         path: "/v1/registry/leases/{lease}",
         handlers: || post(locks::keep_alive).merge(delete(locks::revoke)),
         operations: &[
-            on("POST", "keepLeaseAlive", Permission::Write, "Renew a lease for its full TTL"),
+            on("POST", "keepLeaseAlive", Permission::Write, "Renew a lease for its full TTL")
+                .returns(|it| it.variant::<Answer>("renewed"))
+                .cli(&["reg lease keep-alive"])
+                .routine(),
             on(
                 "DELETE",
                 "revokeLease",
                 Permission::Write,
                 "Revoke a lease, deleting its keys and releasing its locks",
-            ),
+            )
+            .returns(|it| it.variant::<Answer>("done"))
+            .cli(&["reg lease revoke"]),
         ],
     },
     Route {
@@ -170,6 +197,7 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::Read,
                 "Stream the current registry keys, then every change; event ids are revisions",
             )
+            .cli(&["reg watch"])
         }],
     },
 ];

@@ -1,13 +1,16 @@
 //! The routes of rollouts.
 
 use quorate_control::protocol::Request;
-use quorate_control::protocol::rollout::RolloutAsk;
+use quorate_control::protocol::rollout::{ReportDoc, RolloutAnswer, RolloutAsk, RolloutDoc};
+use quorate_core::quorum::Succession;
+use serde_json::json;
 
 use super::common::{change, commands, giving, on, read};
 use crate::bodies::WhichVersion;
 use crate::operation::{Operation, Permission, Replies, Route};
 use crate::rollouts;
 use crate::routing::get;
+use crate::schemas::{list, object, of};
 
 fn rollout(ask: RolloutAsk) -> Request {
     Request::Rollout { ask }
@@ -17,7 +20,7 @@ pub(super) const ROUTES: &[Route] = &[
     Route {
         path: "/v1/rollouts",
         handlers: || get(rollouts::status),
-        operations: &[on("GET", "rollouts", Permission::ReadAll, "Get this node's rollout status")],
+        operations: &[on("GET", "rollouts", Permission::ReadAll, "Get this node's rollout status").returns(of::<RolloutDoc>).cli(&["rollout status"])],
     },
     Route {
         path: "/v1/rollouts/{version}",
@@ -27,7 +30,7 @@ pub(super) const ROUTES: &[Route] = &[
             "rollout",
             Permission::ReadAll,
             "Get the rollout status of one version, with all nodes' reports",
-        )],
+        ).returns(|it| json!({ "allOf": [it.of::<RolloutDoc>(), object([("reports", list(it.of::<ReportDoc>()))])] }))],
     },
     commands(
         "/v1/rollout/watch",
@@ -35,7 +38,7 @@ pub(super) const ROUTES: &[Route] = &[
             Replies::Stream,
             read("watchRollouts", Permission::ReadAll, "Stream votes, quorums and actions", |_| {
                 Ok(rollout(RolloutAsk::Watch))
-            }),
+            }).cli(&["rollout watch"]),
         )],
     ),
     commands(
@@ -51,7 +54,7 @@ pub(super) const ROUTES: &[Route] = &[
                         version: it.query::<WhichVersion>()?.version,
                     }))
                 },
-            )
+            ).returns(|it| it.variant::<RolloutAnswer>("certificate")).cli(&["rollout certificate"])
         }],
     ),
     commands(
@@ -59,42 +62,42 @@ pub(super) const ROUTES: &[Route] = &[
         &[
             read("maintainers", Permission::ReadAll, "Get the current maintainers", |_| {
                 Ok(rollout(RolloutAsk::Maintainers))
-            }),
+            }).returns(|it| it.variant::<RolloutAnswer>("maintainers")).cli(&["rollout maintainers"]),
             change(
                 "PUT",
                 "adoptMaintainers",
                 "Adopt new maintainers, whom a quorum has signed",
                 |it| Ok(rollout(RolloutAsk::Adopt { succession: it.body()? })),
-            ),
+            ).accepts(of::<Succession>).returns(|it| it.variant::<RolloutAnswer>("maintainers")),
         ],
     ),
     commands(
         "/v1/rollout/hold",
         &[change("POST", "holdRollouts", "Pause rollouts on this node", |_| {
             Ok(rollout(RolloutAsk::Hold))
-        })],
+        }).returns(|it| it.variant::<RolloutAnswer>("held")).cli(&["rollout hold"])],
     ),
     commands(
         "/v1/rollout/resume",
         &[change("POST", "resumeRollouts", "Resume rollouts on this node", |_| {
             Ok(rollout(RolloutAsk::Resume))
-        })],
+        }).returns(|it| it.variant::<RolloutAnswer>("held")).cli(&["rollout resume"])],
     ),
     commands(
         "/v1/rollout/retry",
         &[change("POST", "retryRollout", "Run a failed release again", |it| {
             Ok(rollout(RolloutAsk::Retry { version: it.body::<WhichVersion>()?.version }))
-        })],
+        }).accepts(of::<WhichVersion>).returns(|it| it.variant::<RolloutAnswer>("retried")).cli(&["rollout retry"])],
     ),
     commands(
         "/v1/rollout/away/{node}",
         &[
             change("PUT", "markAway", "Stop waiting for a node's reports", |it| {
                 Ok(rollout(RolloutAsk::Away { node: it.segment, away: true }))
-            }),
+            }).returns(|it| it.variant::<RolloutAnswer>("away")).cli(&["rollout away"]),
             change("DELETE", "markBack", "Wait for a node's reports again", |it| {
                 Ok(rollout(RolloutAsk::Away { node: it.segment, away: false }))
-            }),
+            }).returns(|it| it.variant::<RolloutAnswer>("away")).cli(&["rollout back"]),
         ],
     ),
 ];

@@ -1,8 +1,14 @@
 //! The routes of service discovery, proxied calls and events.
 
+use quorate_control::protocol::event::EventAnswer;
+use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer};
+use quorate_core::apps::service::Registration;
+use serde_json::json;
+
 use super::common::{EVENTS, on, with};
 use crate::operation::{Operation, Permission, Route};
 use crate::routing::{delete, get, patch, post, put};
+use crate::schemas::{list, object, of};
 use crate::{gateway, pubsub, services};
 
 const SERVICE_FILTERS: &[(&str, &str)] = &[
@@ -20,9 +26,9 @@ const INSTANCE: &[Operation] = &[
             "registerInstance",
             Permission::WriteAll,
             "Register a service instance; with `ttl` instead of `check`, it expires unless registered again in time",
-        ),
+        ).accepts(of::<Registration>).returns(|it| it.variant::<ServiceAnswer>("done")).cli(&["service register"]).routine(),
     ),
-    on("DELETE", "deregisterInstance", Permission::WriteAll, "Deregister a service instance"),
+    on("DELETE", "deregisterInstance", Permission::WriteAll, "Deregister a service instance").returns(|it| it.variant::<ServiceAnswer>("done")).cli(&["service deregister"]),
 ];
 const fn call_operation(method: &'static str, id: &'static str) -> Operation {
     let summary = "Proxy the request to an instance of the service named by the first path segment";
@@ -40,7 +46,9 @@ pub(super) const ROUTES: &[Route] = &[
     Route {
         path: "/v1/services",
         handlers: || get(services::list),
-        operations: &[on("GET", "listServices", Permission::ReadAll, "List all services")],
+        operations: &[on("GET", "listServices", Permission::ReadAll, "List all services")
+            .returns(|it| object([("services", list(it.variant::<ServiceAnswer>("listed")))]))
+            .cli(&["service list"])],
     },
     Route {
         path: "/v1/services/{service}/instances",
@@ -53,6 +61,8 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::ReadAll,
                 "List the instances of a service, with their addresses and health",
             )
+            .returns(|it| object([("instances", list(it.of::<InstanceDoc>()))]))
+            .cli(&["service find"])
         }],
     },
     Route {
@@ -72,6 +82,7 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::ReadAll,
                 "Stream all service instances, then every change",
             )
+            .cli(&["service watch"])
         }],
     },
     Route {
@@ -85,6 +96,15 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::ReadAll,
                 "List targets for Prometheus HTTP service discovery (`http_sd`)",
             )
+            .returns(|it| {
+                list(object([
+                    ("targets", list(it.of::<String>())),
+                    (
+                        "labels",
+                        json!({ "type": "object", "additionalProperties": it.of::<String>() }),
+                    ),
+                ]))
+            })
         }],
     },
     Route {
@@ -107,6 +127,9 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::Write,
                 "Publish the request body as an event to a subject",
             )
+            .returns(|it| it.variant::<EventAnswer>("published"))
+            .cli(&["event publish"])
+            .routine()
         }],
     },
     Route {
@@ -124,6 +147,7 @@ pub(super) const ROUTES: &[Route] = &[
                 Permission::Read,
                 "Subscribe to the events published to these subjects from now on",
             )
+            .cli(&["event listen"])
         }],
     },
 ];

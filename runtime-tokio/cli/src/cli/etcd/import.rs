@@ -226,6 +226,14 @@ impl Importer {
         for (kind, item) in
             response.events.into_iter().filter_map(|event| Some((event.kind, event.kv?)))
         {
+            // Each of etcd's revisions has an event, but some versions drop a compacted deletion.
+            if item.mod_revision > self.revision + 1 {
+                let message = format!(
+                    "etcd left revision {} out of its watch, because it was compacted",
+                    self.revision + 1
+                );
+                return Err(Failure::new(Code::Stale, message));
+            }
             self.revision = item.mod_revision;
             self.add(item.key.clone(), (kind != DELETE).then_some(item)).await?;
         }

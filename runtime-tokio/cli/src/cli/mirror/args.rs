@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 use quorate_units::parse_size;
 
-use crate::cli::settings::flags::{MirrorFlags, Up};
-use crate::cli::settings::mirror::parse_quota;
+use crate::cli::settings::flags::Serve;
+use crate::cli::settings::values::quota as parse_quota;
 
 #[derive(Clone, Debug, Subcommand)]
 #[allow(clippy::large_enum_variant, reason = "only one value exists per process")]
@@ -111,21 +111,6 @@ pub(in crate::cli) struct Until {
     /// Evict until at most this much is stored [default: 80% of the quota]
     #[arg(long = "until", value_name = "SIZE", value_parser = parse_size)]
     pub(super) low: Option<u64>,
-}
-
-#[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct Serve {
-    #[command(flatten)]
-    up: Up,
-    #[command(flatten)]
-    flags: MirrorFlags,
-}
-
-impl Serve {
-    /// Returns the flags as those of a node that is a mirror.
-    pub(in crate::cli) fn up(&self) -> Up {
-        Up { mirror: Some(self.flags.clone()), ..self.up.clone() }
-    }
 }
 
 #[cfg(test)]

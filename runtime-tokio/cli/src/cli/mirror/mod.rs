@@ -19,7 +19,7 @@ pub(super) async fn run(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let request = match command {
-        MirrorCommand::Serve(serve) => return up::run(data, serve.up(), output).await,
+        MirrorCommand::Serve(serve) => return up::run(data, serve.0, output).await,
         MirrorCommand::Status { owner, store } => MirrorAsk::Status { owner, store },
         MirrorCommand::Trust { node, quota, remove } => {
             MirrorAsk::Trust { node, quota_bytes: quota, trusted: !remove }

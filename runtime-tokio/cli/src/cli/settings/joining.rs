@@ -5,77 +5,23 @@ use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
 use quorate_control::joining::{JoinConfig, Secret};
-use quorate_control::names;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::bootstrap::MAX_SEEDS;
-use toml::{Spanned, Value};
 
-use super::flags::{Up, host_and_optional_port, host_and_port};
-use super::{File, Resolver, Setting};
+use super::resolver::Resolver;
+use super::table;
+use super::values::{host_and_port, hosts};
 use crate::cli::input;
 
 /// Maximum size of a secret file, in bytes.
 const MAX_SECRET_BYTES: u64 = 4 << 10;
-/// Maximum number of voters that `--bootstrap` starts with.
-const MAX_BOOTSTRAP: usize = 7;
-
-const JOIN: Setting = Setting {
-    name: "join",
-    variable: "QUORATE_JOIN",
-    flag: "--join",
-    default: None,
-    check: |list| {
-        hosts(list).try_for_each(|host| host_and_optional_port(host).map(drop))?;
-        Ok(list.to_owned())
-    },
-};
-const BOOTSTRAP: Setting = Setting {
-    name: "bootstrap",
-    variable: "QUORATE_BOOTSTRAP",
-    flag: "--bootstrap",
-    default: None,
-    check: |count| match count.parse() {
-        Ok(1..=MAX_BOOTSTRAP) => Ok(count.to_owned()),
-        _ => Err(format!("it must be a number of hosts from 1 to {MAX_BOOTSTRAP}")),
-    },
-};
-const SECRET_FILE: Setting = Setting {
-    name: "secret_file",
-    variable: "QUORATE_SECRET_FILE",
-    flag: "--secret-file",
-    default: None,
-    check: |path| Ok(path.to_owned()),
-};
-// `QUORATE_NAME` is what `quorate lock` passes to its command.
-const NODE_NAME: Setting = Setting {
-    name: "node_name",
-    variable: "QUORATE_NODE_NAME",
-    flag: "--node-name",
-    default: None,
-    check: |name| names::validate(name).map(|()| name.to_owned()).map_err(|why| why.message),
-};
-
-fn hosts(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(str::trim).filter(|host| !host.is_empty())
-}
 
 /// Reads the settings. Hosts without a port get the port of `listen`.
-pub(super) fn config(
-    found: &mut Resolver<'_>,
-    up: &Up,
-    file: &File,
-    listen: &str,
-) -> Result<JoinConfig, Failure> {
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
-    let in_file = |value: &Option<Spanned<Value>>| {
-        let value = value.as_ref()?;
-        let values = value.get_ref().as_array().map(|all| all.iter().map(text).collect());
-        Some((value.span().start, values.unwrap_or_else(|| vec![text(value.get_ref())])))
-    };
-    let lists = found.all(&JOIN, up.join.clone(), in_file(&file.join))?;
-    let bootstrap = found.one(&BOOTSTRAP, up.bootstrap.clone(), in_file(&file.bootstrap))?;
-    let path = found.path(&SECRET_FILE, up.secret_file.as_ref(), in_file(&file.secret_file))?;
-    let name = found.one(&NODE_NAME, up.node_name.clone(), in_file(&file.node_name))?;
+pub(super) fn config(found: &mut Resolver<'_>, listen: &str) -> Result<JoinConfig, Failure> {
+    let lists = found.all(&table::JOIN)?;
+    let bootstrap = found.optional(&table::BOOTSTRAP)?;
+    let path = found.path(&table::SECRET_FILE);
+    let name = found.optional(&table::NODE_NAME)?;
     let port = listen.rsplit(':').next().filter(|port| *port != "0").unwrap_or("4470");
     let seeds: BTreeSet<String> =
         lists.iter().flat_map(|list| hosts(list)).map(|host| with_port(host, port)).collect();
@@ -85,7 +31,7 @@ pub(super) fn config(
         .map(|path| format!("--secret-file {} does not exist", path.display()));
     let secret = path.filter(|_| missing_secret.is_none()).map(|path| {
         let invalid = |why| usage(format!("--secret-file {}: {why}", path.display()));
-        Secret::parse(&input::read(&path, MAX_SECRET_BYTES)?).map_err(invalid)
+        Secret::parse(&input::read_secret(&path, MAX_SECRET_BYTES)?).map_err(invalid)
     });
     let config = JoinConfig {
         seeds: seeds.into_iter().collect(),
@@ -95,7 +41,7 @@ pub(super) fn config(
         name: name.clone().or_else(host_name),
     };
     let count = config.seeds.len();
-    match (&config.secret, bootstrap.and_then(|count| count.parse::<usize>().ok())) {
+    match (&config.secret, bootstrap) {
         (_, Some(expected)) if expected != count => Err(usage(format!(
             "--bootstrap {expected} needs exactly {expected} different hosts in --join, this one \
              included, but {count} are given"

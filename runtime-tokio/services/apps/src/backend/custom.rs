@@ -22,7 +22,7 @@ pub(super) struct Custom<'a>(pub(super) &'a Definition, pub(super) &'a Commands)
 
 /// Adds a line to the application's log.
 fn log(line: &str) {
-    let _ = writeln!(io::stderr(), "{line}");
+    let _ = writeln!(io::stderr(), "{}", crate::quoted::reveal(line));
 }
 
 impl Custom<'_> {

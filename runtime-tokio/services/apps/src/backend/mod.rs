@@ -39,7 +39,7 @@ pub(crate) mod wrapper;
 
 use std::collections::BTreeMap;
 use std::env;
-use std::ffi::{CString, OsStr, OsString};
+use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::net::UnixDatagram;
@@ -48,10 +48,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use nix::sys::signal::Signal;
-use nix::unistd::{Uid, User, dup2_stdin, getppid};
+use nix::unistd::{dup2_stdin, getppid};
 use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
 use quorate_platform::process::{set_name, signal_on_parent_death};
+use quorate_platform::users::{self, Account};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 
@@ -130,15 +131,15 @@ pub(crate) fn is_proxy(process: i32) -> bool {
 
 /// Executes the program, or runs as the proxy for its unit or container. `guard` is the process ID
 /// of the parent watchdog.
-pub(crate) fn run(program: &OsStr, args: impl Iterator<Item = OsString>, guard: i32) -> ExitCode {
-    match task().filter(|_| program == PROXY_ARG) {
+pub(crate) fn run(program: Command, guard: i32) -> ExitCode {
+    match task().filter(|_| program.get_program() == PROXY_ARG) {
         Some(mut task) => {
             let inherited = |name: &str| Some((name.to_owned(), env::var(name).ok()?));
             let of_gate = [wrapper::SOCKET, wrapper::SECRET].into_iter().filter_map(inherited);
             task.definition.env.extend(of_gate);
             run_proxy(&task, guard)
         }
-        None => process::exec_program(program, args),
+        None => process::exec_program(program),
     }
 }
 
@@ -151,9 +152,8 @@ pub(crate) async fn exec_in_container(
 }
 
 /// Looks up a user of this machine by name or ID.
-pub(crate) fn find_user(name: &str) -> Result<User, String> {
-    let by_id = || name.parse().map_or(Ok(None), |id| User::from_uid(Uid::from_raw(id)));
-    let user = User::from_name(name).and_then(|user| user.map_or_else(by_id, |it| Ok(Some(it))));
+pub(crate) fn find_user(name: &str) -> Result<Account, String> {
+    let user = users::find(name);
     user.map_err(|error| format!("cannot look up the user `{name}`: {error}"))?.ok_or_else(|| {
         format!(
             "there is no user `{name}` on this machine: create it with `useradd --system {name}`, \
@@ -200,7 +200,8 @@ impl Task {
 
     /// Records on disk that the unit or container may be running from now on.
     fn write_marker(&self) -> io::Result<()> {
-        fs::write(self.marker_path(), serde_json::to_vec(self)?)
+        // It has the environment, which may contain secrets.
+        quorate_platform::fs::write(self.marker_path(), serde_json::to_vec(self)?)
     }
 
     /// Removes the record, once the unit or container is gone.

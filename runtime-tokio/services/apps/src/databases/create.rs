@@ -73,7 +73,7 @@ impl BackgroundTasks<'_> {
         if path.parent().is_some_and(|directory| !directory.exists()) {
             return Err("its directory does not exist either".to_owned());
         }
-        if path.metadata().is_ok_and(|file| file.len() > 0) {
+        if quorate_platform::fs::metadata(&path).is_ok_and(|file| file.len() > 0) {
             return Ok(());
         }
         blocking(move || match files {

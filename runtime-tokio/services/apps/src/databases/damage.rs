@@ -1,11 +1,12 @@
 //! The damage that this node has found in its applications' files.
 
 use std::collections::VecDeque;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use quorate_core::apps::words::Name;
+use quorate_platform::fs;
 use tokio::sync::watch;
 use tracing::{info, warn};
 

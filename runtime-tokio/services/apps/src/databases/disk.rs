@@ -1,7 +1,6 @@
 //! The primitive operations on a database file and its state files. The decisions are made in
 //! [`quorate_core::replication::local`].
 
-use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -15,6 +14,7 @@ use quorate_core::replication::local::{
 use quorate_database::{
     Capture, Error, Gathered, Pages, Replica, checksum_after, evict_part, find_corruption,
 };
+use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::FILE_NAME;
 
 use super::damage::{DamageReporter, is_damage};
@@ -53,7 +53,7 @@ fn stamp(path: &Path) -> Option<Stamp> {
 }
 
 fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
-    let file = File::open(path)?;
+    let file = fs::open(path)?;
     let metadata = file.metadata()?;
     let nanos = |time: io::Result<SystemTime>| {
         let since = time.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
@@ -152,7 +152,7 @@ impl DatabaseDisk {
     fn apply_staged(&mut self) -> Result<(), String> {
         let path = staged::path(&self.folder);
         let failed = |error| Error::Io { doing: "read", path: path.clone(), error };
-        let mut file = match File::open(&path) {
+        let mut file = match fs::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             file => BufReader::new(file.map_err(|error| self.note_damage(&failed(error)))?),
         };
@@ -223,7 +223,7 @@ impl Disk for DatabaseDisk {
     }
 
     fn sync_directory(&mut self) -> Result<(), String> {
-        File::open(&self.folder).and_then(|folder| folder.sync_all()).map_err(error_text)
+        fs::open(&self.folder).and_then(|folder| folder.sync_all()).map_err(error_text)
     }
 
     fn has_log(&self) -> bool {
@@ -267,7 +267,7 @@ impl Disk for DatabaseDisk {
     fn create_sentinel(&mut self) -> Result<(), String> {
         self.remove_sentinel()?;
         let sentinel = self.beside("-shm");
-        File::create_new(&sentinel).map_err(error_text)?;
+        fs::create_new(&sentinel).map_err(error_text)?;
         // Any user who may write to the database must be able to write to this file too.
         self.copy_ownership(&sentinel)
     }
@@ -367,7 +367,7 @@ impl Disk for DatabaseDisk {
 
     fn apply_fetched(&mut self, checksum: u64) -> Result<u64, String> {
         let path = mark::fetched(&self.folder, checksum);
-        let file = File::open(&path).map_err(|error| {
+        let file = fs::open(&path).map_err(|error| {
             self.has_found_damage |=
                 error.kind() == io::ErrorKind::NotFound || is_damage(&error, &path);
             format!("cannot open {}: {error}", path.display())
@@ -412,7 +412,7 @@ impl Disk for DatabaseDisk {
     }
 
     fn fsync_wal(&mut self) -> Result<(), String> {
-        match File::open(self.beside("-wal")) {
+        match fs::open(self.beside("-wal")) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             wal => wal.and_then(|wal| wal.sync_data()).map_err(error_text),
         }
@@ -472,7 +472,7 @@ mod tests {
             let overwrite = |path: &Path| {
                 commit(path);
                 let time = UNIX_EPOCH + std::time::Duration::from_secs(seconds.into());
-                File::open(path).unwrap().set_modified(time).unwrap();
+                fs::open(path).unwrap().set_modified(time).unwrap();
             };
             assert_eq!(verdict(stopped, overwrite), Some(Change::Replaced));
         }

@@ -118,9 +118,12 @@ impl FileThread {
                 let _ = reply.send(filled);
             }
             Job::Scrub(index, reply) => {
-                if index == 0 {
-                    self.disk.check_state_files(&self.damage)?;
-                    staged::remove_if_abandoned(&self.disk.folder).map_err(error_text)?;
+                // The replica works on without these, for example while descriptors have run out.
+                if index == 0
+                    && let Err(error) = self.scrub_small_files()
+                {
+                    let _ = reply.send(Err(error));
+                    return Ok(());
                 }
                 self.disk.evict(index);
                 let scrubbed = file.scrub(self, index);
@@ -136,6 +139,11 @@ impl FileThread {
             }
         }
         Ok(())
+    }
+
+    fn scrub_small_files(&mut self) -> Result<(), String> {
+        self.disk.check_state_files(&self.damage)?;
+        staged::remove_if_abandoned(&self.disk.folder).map_err(error_text)
     }
 
     fn tell_edge(

@@ -7,7 +7,6 @@
 //! DATA/apps/NAME/past/DB/timeline   the periods for which its states are valid
 //! ```
 
-use std::fs::{self, File};
 use std::future::pending;
 use std::path::Path;
 use std::time::Duration;
@@ -19,6 +18,7 @@ use quorate_core::replication::Position;
 use quorate_core::replication::local::ReplicaMachine;
 use quorate_core::replication::timeline::{CHECK_INTERVAL_MS, Check, Recorder, Timeline};
 use quorate_database::{Folder, Gathered, Past, Retention};
+use quorate_platform::fs;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::{Cluster, Read};
 use tokio::task::spawn_blocking;
@@ -161,10 +161,7 @@ impl BackgroundTasks<'_> {
             if free < size + all / RESERVE_DIVISOR {
                 return Err("less than a tenth of the disk would remain free".to_owned());
             }
-            let mut options = File::options();
-            let gathered =
-                options.read(true).write(true).create(true).truncate(true).open(&scratch_path);
-            let gathered = gathered.and_then(|file| {
+            let gathered = fs::create(&scratch_path).and_then(|file| {
                 fs::remove_file(&scratch_path)?;
                 Gathered::among(&database, theirs, Some(&now), file)
             });

@@ -1,10 +1,10 @@
 //! Verifies a replica's log before it is replayed.
 
-use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use quorate_core::replication::Record;
+use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::{Storage, StorageError};
 use quorate_runtime_tokio::net::frame::decode;
 

@@ -17,11 +17,11 @@
 //!
 //! A state file has one line of text, and a second one with its checksum.
 
-use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use quorate_core::replication::local::{AppliedMark, State, StateFile};
+use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::Storage;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -159,14 +159,14 @@ fn get<T>(
 
 fn put(folder: &Path, name: &str, text: &str) -> io::Result<()> {
     let (temp_path, path) = (folder.join(format!("{name}.tmp")), folder.join(name));
-    let mut file = File::create(&temp_path)?;
+    let mut file = fs::create(&temp_path)?;
     file.write_all(format!("{text}\n{}", checksum_line(text)).as_bytes())?;
     file.sync_all()?;
     if path.is_dir() {
         remove(&path)?;
     }
     fs::rename(temp_path, path)?;
-    File::open(folder)?.sync_all()
+    fs::open(folder)?.sync_all()
 }
 
 /// Replaces a file atomically and durably.
@@ -206,7 +206,7 @@ pub(super) fn discard_log(folder: &Path, keep: &[StateFile]) -> io::Result<()> {
     }
     drop(Storage::open(folder).map_err(io::Error::other)?);
     fs::rename(path(folder, StateFile::Reset), path(folder, StateFile::Promised))?;
-    File::open(folder)?.sync_all()
+    fs::open(folder)?.sync_all()
 }
 
 /// Returns the path of the file for the fetched pages that lead to `checksum`.

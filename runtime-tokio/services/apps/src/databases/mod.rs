@@ -98,6 +98,8 @@ pub(crate) struct NodeContext {
     /// The directories of the replicas that must stay closed, whichever handle has opened them.
     pub(crate) paused: watch::Sender<Vec<PathBuf>>,
     pub(crate) damage: DamageLog,
+    /// The scrubber's progress in the database of a stopped application.
+    pub(crate) closed_pass: Arc<std::sync::Mutex<quorate_database::PartialChecksum>>,
 }
 
 /// Identifies a database, with its settings and its paths on this node.
@@ -184,6 +186,8 @@ pub struct Database {
     /// A pending restore, applied before the database is next given to a program.
     pending_restore: PendingRestore,
     history_pass: scrub::HistoryPass,
+    /// For a file archive, the way to the watchdog that replicates its directories.
+    watchdog: watch::Sender<Option<tokio::sync::mpsc::Sender<scrub::DirectoryCheck>>>,
 }
 
 impl PartialEq for Database {
@@ -205,6 +209,20 @@ async fn run_job<T>(jobs: &Sender<Job>, job: impl FnOnce(Reply<T>) -> Job) -> Re
 pub(crate) fn path_of(folder: &Path, app: &Name, path: &str) -> PathBuf {
     // An absolute `path` replaces the prefix.
     folder.join(app.as_str()).join("files").join(path)
+}
+
+/// Refuses a database's `path` if it names one of the node's own files, which a replica would replace.
+pub(crate) fn check_path(folder: &Path, path: &Path) -> Result<(), String> {
+    let leaves_its_start = path.components().any(|part| part == std::path::Component::ParentDir);
+    if path.starts_with(folder) && !leaves_its_start {
+        return Ok(());
+    }
+    // The data directory may be named in another way.
+    let real = |path: &Path| path.ancestors().find_map(|it| it.canonicalize().ok());
+    if real(path).zip(real(folder)).is_some_and(|(path, folder)| path.starts_with(folder)) {
+        return Ok(());
+    }
+    quorate_platform::own_files::check(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Returns the environment variables that give a program the paths of its databases.
@@ -259,6 +277,7 @@ impl Database {
             handles: watch::Sender::new(()),
             pending_restore: PendingRestore::default(),
             history_pass: Arc::default(),
+            watchdog: watch::Sender::new(None),
         };
         let (context, handles) = (database.context.subscribe(), database.handles.subscribe());
         let (spec, registered) = (Arc::clone(&database.spec), database.registered.subscribe());

@@ -3,13 +3,12 @@
 //! A program may run as a different user than the node. The primary reports its owner and mode, and
 //! each replica stores and applies them, so that the program can open the file after a failover.
 
-use std::fs::{self, File, Metadata, Permissions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::OFlag;
 use quorate_core::apps::record::FileOwner;
+use quorate_platform::fs::{self, File, Metadata, Permissions};
 use tracing::warn;
 
 use super::mark::{self, CREATED, OWNERSHIP};
@@ -67,8 +66,7 @@ pub(super) fn describe(folder: &Path, path: &Path) -> Vec<FileOwner> {
 /// Opens `path` without following a symbolic link, because the program's user may be able to write
 /// to the directory.
 fn open(path: &Path) -> io::Result<File> {
-    let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
-    File::options().read(true).custom_flags(flags.bits()).open(path)
+    fs::open_no_follow(File::options().read(true), path)
 }
 
 /// Sets the owner and mode of a file or directory.
@@ -142,7 +140,7 @@ mod tests {
     fn only_the_database_and_directories_of_our_own_are_changed() {
         let home = tempfile::tempdir().unwrap();
         let (folder, path) = (home.path(), home.path().join("theirs/ours/main.db"));
-        fs::create_dir(folder.join("theirs")).unwrap();
+        fs::create_dir_all(folder.join("theirs")).unwrap();
         let before = describe(folder, &folder.join("theirs"))[0].mode;
         create_directories(folder, &path).unwrap();
         fs::write(&path, "").unwrap();

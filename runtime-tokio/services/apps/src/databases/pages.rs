@@ -5,7 +5,6 @@
 //! Most of a large difference is sent ahead as a [`Draft`], if the request ends with
 //! [`ACCEPTS_DRAFTS`]. Earlier versions take that for the checksum of one more page.
 
-use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +14,7 @@ use bytes::Bytes;
 use nix::sys::statvfs::statvfs;
 use quorate_core::replication::{Change, History};
 use quorate_database::{Draft, Gathered, PacedFile, Pages, ltx, replica};
+use quorate_platform::fs;
 use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::net::frame::{decode, encode};
 use quorate_runtime_tokio::net::streams::Stream;
@@ -160,13 +160,13 @@ pub(crate) async fn fetch(
         receive_change(&mut transfer, (&temp_path, path), received, &report).await?;
         let folder = folder.to_owned();
         let keep = move || {
-            let header = replica::check(BufReader::new(File::open(&temp_path)?))?;
+            let header = replica::check(BufReader::new(fs::open(&temp_path)?))?;
             if header.checksum != stand.position.checksum {
                 let what = "the pages that the peer sent do not match its announced checksum";
                 return Err(io::Error::other(what));
             }
             fs::rename(&temp_path, &file)?;
-            File::open(folder)?.sync_all()
+            fs::open(folder)?.sync_all()
         };
         spawn_blocking(keep).await??;
         Ok((Change { stand, body: Bytes::new() }, history))
@@ -230,7 +230,7 @@ async fn receive_change(
     let mut chunk = transfer.read(ltx::HEADER).await?;
     let (size, to) = (admit(&chunk, path)?, to.to_owned());
     // A cancelled transfer may still write to its own file.
-    let create = move || mark::remove(&to).and_then(|()| File::create_new(&to));
+    let create = move || mark::remove(&to).and_then(|()| fs::create_new(&to));
     let mut file = PacedFile::new(spawn_blocking(create).await??);
     while !chunk.is_empty() {
         let before = received / MB;
@@ -307,9 +307,7 @@ pub(super) async fn serve(
     let scratch_path = folder.join(format!("sent-{}", REQUESTS.fetch_add(1, Ordering::Relaxed)));
     let path = path.to_owned();
     let gather = move || {
-        let mut options = File::options();
-        let file =
-            options.read(true).write(true).create(true).truncate(true).open(&scratch_path)?;
+        let file = fs::create(&scratch_path)?;
         fs::remove_file(&scratch_path)?;
         Gathered::among(&path, theirs, Some(&now), file)
     };

@@ -1,9 +1,10 @@
 //! Quarantined databases, which are stored next to the database that replaced them as
 //! `main.db.aside-…`.
 
-use std::fs::{self, DirEntry, File};
 use std::io;
 use std::path::{Path, PathBuf};
+
+use quorate_platform::fs::{self, DirEntry};
 
 /// Maximum number of quarantined files per database. The oldest are deleted.
 const MAX_QUARANTINED: usize = 4;
@@ -68,7 +69,7 @@ pub(crate) fn replace(path: &Path, new: &Path) -> io::Result<Option<PathBuf>> {
         let _ = fs::remove_file(quarantined);
         return Err(error);
     }
-    File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()?;
+    fs::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()?;
     Ok(exists.then_some(quarantined))
 }
 

@@ -8,7 +8,6 @@
 //! node takes the application's lock, closes its replica, installs the file, and makes itself the
 //! only member of the in-sync set. The other replicas quarantine their files and copy the new one.
 
-use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,6 +18,7 @@ use quorate_core::apps::replicas::better_node_for_restore;
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::replication::local;
 use quorate_database::{Folder, To, copy_backup};
+use quorate_platform::fs::{self, Permissions};
 use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::node::cluster::WriteOptions;
 use quorate_runtime_tokio::node::leadership::{Campaign, Guard};
@@ -283,8 +283,8 @@ fn install(
         Source::File(from) => {
             ownership::copy(from, prepared)?;
             // Backups are often read-only.
-            let mode = std::fs::metadata(prepared)?.permissions().mode() | 0o600;
-            std::fs::set_permissions(prepared, Permissions::from_mode(mode))?;
+            let mode = fs::metadata(prepared)?.permissions().mode() | 0o600;
+            fs::set_permissions(prepared, Permissions::from_mode(mode))?;
         }
         Source::Time(_) => {}
     }
@@ -293,6 +293,6 @@ fn install(
 
 fn remove(file: &Path) {
     for end in ["", "-wal", "-shm"] {
-        let _ = std::fs::remove_file(quarantine::with_suffix(file, end));
+        let _ = fs::remove_file(quarantine::with_suffix(file, end));
     }
 }

@@ -2,12 +2,16 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_database::{Error, Folder, FolderCheck};
+use quorate_core::apps::definition::Definition;
+use quorate_core::replication::local::expected_checksum;
+use quorate_database::{Error, Folder, FolderCheck, PartialChecksum};
+use quorate_files::Verified;
 use quorate_runtime_tokio::disk::storage::FILE_NAME;
+use tokio::sync::{mpsc, oneshot};
 
-use super::damage::DamageReporter;
+use super::damage::{DamageReporter, is_damage};
 use super::job::Job;
-use super::{Database, OpenReplica, blocking, error_text, run_job};
+use super::{Database, DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, run_job};
 
 /// Number of bytes of a log that one call verifies.
 const LOG_BYTES: u64 = 1 << 20;
@@ -20,18 +24,35 @@ pub(crate) enum DatabasePart {
     Replica(Database),
     Log(Database),
     History(Database),
+    /// The file of an application that is stopped.
+    Closed(ClosedReplica),
+    /// The directories whose archive this is.
+    Directories(Database),
 }
+
+pub(crate) struct ClosedReplica {
+    node_context: NodeContext,
+    spec: Arc<DatabaseSpec>,
+}
+
+/// The number of bytes that were read and the index at which to continue, or why nothing was.
+pub(crate) type Progress = Result<(u64, Option<u64>), String>;
+
+/// A request to the watchdog of a running program, to verify its directories from an index on. The
+/// reply has the damaged file, if it has met one.
+pub(crate) type DirectoryCheck = (u64, oneshot::Sender<Verified>);
 
 impl DatabasePart {
     pub(crate) fn damage(&self) -> DamageReporter {
         match self {
             DatabasePart::Replica(it) | DatabasePart::Log(it) => it.spec.damage(&it.node_context),
+            DatabasePart::Closed(it) => it.spec.damage(&it.node_context),
+            DatabasePart::Directories(it) => it.directory_damage(),
             DatabasePart::History(it) => it.spec.history_damage(&it.node_context),
         }
     }
 
-    /// Returns the number of bytes read, and the index at which to continue.
-    pub(crate) async fn scrub(&self, index: u64) -> Result<(u64, Option<u64>), String> {
+    pub(crate) async fn scrub(&self, index: u64) -> Progress {
         match self {
             DatabasePart::Replica(it) => {
                 run_job(&it.now()?.jobs, |reply| Job::Scrub(index, reply)).await
@@ -53,7 +74,80 @@ impl DatabasePart {
                 let (pass, damage) = (Arc::clone(&it.history_pass), self.damage());
                 blocking(move || scrub_history(&folder, &pass, index, &damage)).await
             }
+            DatabasePart::Closed(ClosedReplica { node_context, spec }) => {
+                let partial = Arc::clone(&node_context.closed_pass);
+                let spec = Arc::clone(spec);
+                let damage = self.damage();
+                blocking(move || scrub_closed(&spec, &partial, index, &damage)).await
+            }
+            DatabasePart::Directories(it) => {
+                let Some(watchdog) = it.watchdog.borrow().clone() else { return Ok((0, None)) };
+                let (reply, verified) = oneshot::channel();
+                watchdog.try_send((index, reply)).map_err(error_text)?;
+                let verified = verified.await.map_err(error_text)?;
+                if let Some(file) = &verified.damaged {
+                    self.damage().found(file, "its contents differ from the archive's");
+                }
+                Ok((verified.bytes, verified.next))
+            }
         }
+    }
+}
+
+/// Repairing needs the other replicas, so damage is only reported.
+fn scrub_closed(
+    spec: &DatabaseSpec,
+    pass: &Mutex<PartialChecksum>,
+    index: u64,
+    damage: &DamageReporter,
+) -> Progress {
+    let mut partial = pass.lock().unwrap_or_else(PoisonError::into_inner);
+    // After a restart, the sum of the earlier pages is lost.
+    if u64::from(partial.pages) != index {
+        *partial = PartialChecksum::default();
+    }
+    let read = partial.advance(&spec.path);
+    if let Err(Error::Io { error, path, .. }) = &read
+        && error.kind() != std::io::ErrorKind::NotFound
+        && !is_damage(error, path)
+    {
+        return Err(format!("cannot read {}: {error}", path.display()));
+    }
+    // Afterwards, so that a migration that has begun meanwhile is noticed.
+    let expected = expected_checksum(&spec.disk());
+    if let (Ok(bytes @ 1..), Some(_)) = (&read, expected) {
+        return Ok((*bytes, Some(partial.pages.into())));
+    }
+    let total = std::mem::take(&mut *partial).total();
+    if expected.is_some_and(|expected| read.is_err() || total != expected) {
+        let what = "it was damaged while its application was stopped. Start the application to \
+                    repair it, and do not migrate it before";
+        damage.found(&spec.path, what);
+    }
+    Ok((0, None))
+}
+
+impl ClosedReplica {
+    /// Returns the parts for the databases of an application whose replicas are not open here.
+    pub(crate) fn parts(
+        node_context: &NodeContext,
+        definition: &Definition,
+    ) -> Vec<(String, DatabasePart)> {
+        let specs = definition
+            .database
+            .keys()
+            .filter_map(|name| DatabaseSpec::of(node_context, definition, name));
+        let part = |spec: DatabaseSpec| {
+            let name = format!("{}/database/{}/closed", spec.app, spec.name);
+            (
+                name,
+                DatabasePart::Closed(ClosedReplica {
+                    node_context: node_context.clone(),
+                    spec: Arc::new(spec),
+                }),
+            )
+        };
+        specs.filter(|spec| spec.folder.exists()).map(part).collect()
     }
 }
 
@@ -62,7 +156,7 @@ fn scrub_history(
     pass: &HistoryPass,
     index: u64,
     damage: &DamageReporter,
-) -> Result<(u64, Option<u64>), String> {
+) -> Progress {
     let mut pass = pass.lock().unwrap_or_else(PoisonError::into_inner);
     let check = pass.take().filter(|_| index > 0).map_or_else(|| FolderCheck::new(folder), Ok);
     match check.and_then(|check| pass.insert(check).step()) {
@@ -84,7 +178,21 @@ impl Database {
         if !self.spec.retention.is_zero() {
             parts.push((format!("{name}/past"), DatabasePart::History(self.clone())));
         }
+        if self.watchdog.borrow().as_ref().is_some_and(|it| !it.is_closed()) {
+            parts.push((format!("{name}/files"), DatabasePart::Directories(self.clone())));
+        }
         parts.push((name, DatabasePart::Replica(self.clone())));
         parts
+    }
+
+    /// Returns the scrubber's requests about the directories of this archive, while its program runs.
+    pub(crate) fn directory_checks(&self) -> mpsc::Receiver<DirectoryCheck> {
+        let (sender, receiver) = mpsc::channel(1);
+        self.watchdog.send_replace(Some(sender));
+        receiver
+    }
+
+    pub(crate) fn directory_damage(&self) -> DamageReporter {
+        self.node_context.damage.reporter(&self.spec.app, &self.spec.folder.join("files"))
     }
 }

@@ -1,19 +1,21 @@
 //! The task that keeps one replica open. It starts the replication state machine and the file
 //! thread, restarts them after a failure, and shuts them down cleanly.
 
-use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
 use quorate_core::apps::record::{CopyReport, encode};
 use quorate_core::hash::Hash;
 use quorate_core::replication::local::{
     self, Disk, Loaded, ReplicaCommand, ReplicaFile, ReplicaProgress, StateFile, Status,
 };
 use quorate_core::replication::{Config, Registered};
+use quorate_platform::fs::{self, File, TryLockError};
 use quorate_platform::sys::{channel, spawn_thread};
 use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage, StorageError};
 use quorate_runtime_tokio::host::{Settings, Setup};
@@ -28,6 +30,7 @@ use super::background::BackgroundTasks;
 use super::file::{FileReport, FileThread};
 use super::host::{ReplicaCodec, ReplicaEdge};
 use super::job::Job;
+use super::probe::has_less_space;
 use super::{DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, log_check};
 use crate::RETRY;
 use crate::presence::EphemeralKeys;
@@ -36,6 +39,8 @@ use crate::presence::EphemeralKeys;
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
 /// Interval between attempts to lock a directory that another task has locked.
 const LOCK_POLL: Duration = Duration::from_millis(20);
+/// A disk with fewer free bytes is probably the cause of a failure.
+const FULL_BELOW_BYTES: u128 = 16 << 20;
 
 /// Counts the openings of all replicas, so that a status also differs from that of an earlier
 /// handle to the same database.
@@ -60,7 +65,7 @@ pub(super) struct ReplicaTask {
 /// directory or the database.
 pub(super) async fn lock(folder: &Path) -> io::Result<File> {
     fs::create_dir_all(folder)?;
-    let lock = File::open(folder)?;
+    let lock = fs::open(folder)?;
     loop {
         match lock.try_lock() {
             Ok(()) => return Ok(lock),
@@ -104,8 +109,12 @@ impl ReplicaTask {
             if self.is_dropped() {
                 return;
             }
+            let locking = async {
+                crate::private::create(&self.node_context.folder.join(self.spec.app.as_str()))?;
+                lock(&self.spec.folder).await
+            };
             let locked = tokio::select! {
-                locked = lock(&self.spec.folder) => locked.map(Arc::new).map_err(error_text),
+                locked = locking => locked.map(Arc::new).map_err(error_text),
                 () = self.until_unwanted() => continue,
             };
             let result = match &locked {
@@ -124,7 +133,7 @@ impl ReplicaTask {
                 last.clone_from(&why);
             }
             let edited = self.spec.disk().has(StateFile::Offline);
-            let why = with_hint(&why);
+            let why = format!("{why}.{} The node retries every second", hint(&self.spec.path));
             self.report(Some(CopyReport { why, failed: true, edited, ..CopyReport::default() }));
             let _ = timeout(REOPEN_DELAY, self.until_unwanted()).await;
             if locked.is_ok() && self.is_dropped() {
@@ -168,6 +177,7 @@ impl ReplicaTask {
 
     async fn load(&self) -> Result<Loaded, String> {
         let DatabaseSpec { folder, path, copies, .. } = &*self.spec;
+        super::check_path(&self.node_context.folder, path)?;
         if path.is_symlink() {
             // SQLite would put its WAL next to the link's target.
             let path = path.display();
@@ -313,18 +323,17 @@ fn room_of(spec: &DatabaseSpec) -> String {
     format!("db-{}", &hash[..32])
 }
 
-/// Appends a suggested fix to an error message, for operating system errors that do not include
-/// one.
-fn with_hint(why: &str) -> String {
-    let is = |errno: nix::errno::Errno| why.contains(&format!("(os error {})", errno as i32));
-    let hint = if is(nix::errno::Errno::ENOSPC) || is(nix::errno::Errno::EDQUOT) {
+/// Suggests a fix if the disk of the database at `path` is full, or cannot be written.
+fn hint(path: &Path) -> &'static str {
+    let Some(directory) = path.ancestors().skip(1).find(|it| it.exists()) else { return "" };
+    let is_closed = |it| matches!(access(it, AccessFlags::W_OK), Err(Errno::EACCES | Errno::EROFS));
+    if has_less_space(directory, FULL_BELOW_BYTES) {
         " Free some space on that disk."
-    } else if is(nix::errno::Errno::EACCES) || is(nix::errno::Errno::EROFS) {
+    } else if is_closed(path) || is_closed(directory) {
         " The node's user must be able to write to the database and to its directory."
     } else {
         ""
-    };
-    format!("{why}.{hint} The node retries every second")
+    }
 }
 
 /// Runs `work` on a thread of its own, which holds `lock` until it ends.
@@ -347,8 +356,10 @@ mod tests {
 
     #[test]
     fn only_a_full_disk_gets_the_hint_about_space() {
-        let full = io::Error::from_raw_os_error(nix::errno::Errno::ENOSPC as i32);
-        assert!(with_hint(&format!("cannot write main.db: {full}")).contains("Free some space"));
-        assert!(!with_hint("main.db is not in WAL mode").contains("space"));
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(hint(&directory.path().join("new/main.db")), "");
+        assert!(
+            has_less_space(directory.path(), u128::MAX) && !has_less_space(directory.path(), 0)
+        );
     }
 }

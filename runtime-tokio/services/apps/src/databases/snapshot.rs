@@ -3,9 +3,7 @@
 //! The pages are read while the program keeps running. The file thread then rereads the few that
 //! changed in the meantime, and only that step delays commits.
 
-use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +11,7 @@ use std::time::Duration;
 use quorate_core::apps::record::FileOwner;
 use quorate_core::apps::replicas::Replicas;
 use quorate_database::{Gathered, Pages, Replica};
+use quorate_platform::fs::{self, File};
 use tokio::time::timeout;
 
 use super::all::Context;
@@ -166,7 +165,7 @@ impl SnapshotFile {
 }
 
 fn create(path: &Path) -> Result<File, String> {
-    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(path);
+    let file = fs::create_new(path);
     file.map_err(|error| format!("cannot create {}: {error}", path.display()))
 }
 

@@ -3,12 +3,12 @@
 //! It outlives a transfer, and the next one requests only what the replica lacks once these segments
 //! are applied. So they must be applied before any fetched change.
 
-use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_database::{PacedFile, Pages};
+use quorate_platform::fs::{self, File};
 
 use super::damage::is_damage;
 use super::mark;
@@ -55,7 +55,7 @@ impl Staged {
     /// Applies the intact segments of earlier transfers to `pages`, and drops the rest.
     pub(super) fn resume(folder: &Path, pages: &mut Pages) -> io::Result<Staged> {
         let path = path(folder);
-        let mut file = match File::options().read(true).write(true).open(&path) {
+        let mut file = match fs::open_with(File::options().read(true).write(true), &path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound || is_damage(&error, &path) => {
                 return mark::remove(&path).map(|()| Staged { path, file: None, bytes: 0 });
             }
@@ -81,7 +81,7 @@ impl Staged {
         let mut file = match self.file.take() {
             Some(file) => file,
             None => {
-                let file = File::create_new(&self.path)?;
+                let file = fs::create_new(&self.path)?;
                 file.lock()?;
                 PacedFile::new(file)
             }

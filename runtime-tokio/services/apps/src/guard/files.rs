@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::SigSet;
 use quorate_core::replication::files::capture::Scope;
-use quorate_files::{Archiver, Config};
+use quorate_files::{Archiver, Config, Verified};
 use quorate_gate::{CommitGate, Databases};
 use tokio::sync::mpsc;
 
@@ -28,6 +28,8 @@ pub(super) enum FileEvent {
     Ready,
     /// Progress or a warning for the operator, or empty.
     Status(String),
+    /// The result of [`FileThread::verify`].
+    Verified(Verified),
     /// The thread has closed the archive.
     Ended(Result<(), String>),
 }
@@ -35,12 +37,13 @@ pub(super) enum FileEvent {
 enum Request {
     /// Reply once the replicas have every closed file.
     Barrier(SyncSender<()>),
+    Verify(u64),
     Stop,
 }
 
 /// The watchdog's handle to the thread.
 pub(super) struct FileThread {
-    /// Holds at most one request per gate, and the requests to stop.
+    /// Holds at most one request per gate, one of the scrubber, and the requests to stop.
     requests: Sender<Request>,
     events: mpsc::Receiver<FileEvent>,
     is_cancelled: Arc<AtomicBool>,
@@ -83,6 +86,11 @@ impl FileThread {
             drop(requests.send(Request::Barrier(reply)));
             done.recv().map_err(io::Error::other)
         }
+    }
+
+    /// Has the thread compare a part of the directories with the archive.
+    pub(super) fn verify(&self, index: u64) {
+        drop(self.requests.send(Request::Verify(index)));
     }
 
     /// Ends the thread, after a last capture if it `may_finish`.
@@ -156,6 +164,9 @@ fn run(
             Ok(Request::Barrier(reply)) => {
                 archiver.capture(Scope::Closed, &mut reporter.progress())?;
                 let _ = reply.send(());
+            }
+            Ok(Request::Verify(index)) => {
+                reporter.send(FileEvent::Verified(archiver.verify(index)));
             }
             Err(RecvTimeoutError::Timeout) => {}
             Ok(Request::Stop) | Err(_) => return archiver.stop(&mut reporter.progress()),

@@ -33,6 +33,7 @@ mod backup;
 mod files;
 mod gate_socket;
 pub(crate) mod group;
+mod notify;
 mod processes;
 mod syncs;
 mod user;
@@ -44,12 +45,13 @@ use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use nix::sys::signal::Signal;
 use nix::unistd::getppid;
 use quorate_core::apps::process::{Limits, StopSignal};
 pub(crate) use quorate_platform::clock::boot_ns;
+use quorate_platform::fs::Entry;
 use quorate_platform::process::{PROC_SELF_EXE, signal_on_parent_death};
 use serde::{Deserialize, Serialize};
 
@@ -77,6 +79,8 @@ pub(crate) enum WatchdogCommand {
     Until(u64),
     /// Let the blocked commit with this number proceed (`true`) or fail (`false`).
     Synced(u64, bool),
+    /// Verify a part of the replicated directories, from this index on.
+    Verify(u64),
     /// Stop the program gracefully.
     Stop,
     /// Kill the program.
@@ -96,6 +100,8 @@ pub(crate) enum WatchdogEvent {
     Syncs(u64, usize),
     /// The progress of the replication of its directories, a warning, or nothing.
     Files(String),
+    /// The reply to [`WatchdogCommand::Verify`]. After damage, the program is restarted.
+    Verified(quorate_files::Verified),
     /// All of the program's processes have exited. Describes how the program ended.
     Ended(String),
 }
@@ -148,7 +154,10 @@ pub fn run_if_asked() -> Option<ExitCode> {
 /// Executes the program that the arguments name. They start with the watchdog's process ID.
 fn exec_program(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let guard = args.next().and_then(|id| id.to_str()?.parse::<i32>().ok());
-    let switched = user::switch();
+    let Some(program) = args.next() else { return ExitCode::FAILURE };
+    let mut command = Command::new(program);
+    command.args(args);
+    let switched = user::Account::passed().and_then(|account| user::switch(account, &mut command));
     let bound = signal_on_parent_death(Signal::SIGKILL);
     // The watchdog may have died before the parent-death signal was set.
     if bound.is_err() || guard != Some(getppid().as_raw()) {
@@ -161,16 +170,20 @@ fn exec_program(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     if let Err(why) = switched {
         return backend::refuse(&why);
     }
-    let Some(program) = args.next() else { return ExitCode::FAILURE };
-    backend::run(&program, args, getppid().as_raw())
+    backend::run(command, getppid().as_raw())
 }
 
 /// Executes a hook, a health check or a backend's command. The arguments start with the user, which
-/// is empty for the node's own.
+/// is empty for the node's own, and the working directory.
 fn exec_command(mut args: impl Iterator<Item = OsString>) -> ExitCode {
-    let (Some(name), Some(program)) = (args.next(), args.next()) else { return ExitCode::FAILURE };
-    let mut command = std::process::Command::new(&program);
-    let switched = user::assume(name.into_string().ok().filter(|it| !it.is_empty()), &mut command);
+    let [Some(name), Some(directory), Some(program)] = [(); 3].map(|()| args.next()) else {
+        return ExitCode::FAILURE;
+    };
+    let mut command = Command::new(&program);
+    let entered = Entry::inside(&directory).and_then(|it| env::set_current_dir(it.path()));
+    let switched = entered
+        .map_err(|error| format!("cannot enter {}: {error}", directory.display()))
+        .and_then(|()| user::assume(name.to_str().filter(|it| !it.is_empty()), &mut command));
     let _ = signal_on_parent_death(Signal::SIGKILL);
     // Its orphans can then be found after a timeout.
     let _ = quorate_platform::process::adopt_orphans();

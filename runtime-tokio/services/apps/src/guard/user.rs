@@ -2,29 +2,26 @@
 //! its child then switches to that user.
 
 use std::env;
-use std::ffi::CString;
-use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{
-    DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, fchown,
-};
+use std::os::unix::fs::{MetadataExt, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use nix::fcntl::OFlag;
-use nix::unistd::{AccessFlags, Gid, Uid, access, geteuid, setgid, setuid};
+use nix::unistd::{AccessFlags, access, geteuid};
+use quorate_platform::fs::{self, File};
+use quorate_platform::users;
 use serde::{Deserialize, Serialize};
-use tokio::net::UnixDatagram;
 
-use super::{Spec, boot_ns};
+use super::Spec;
 use crate::backend::{ACCOUNT, find_user};
+use crate::{environment, private};
 
 /// A user of this machine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Account {
     name: String,
-    uid: u32,
+    pub(super) uid: u32,
     gid: u32,
     home: PathBuf,
     /// The databases that the user must be able to write.
@@ -36,44 +33,40 @@ impl Account {
     /// the program runs as the node's user.
     pub(super) fn prepare(spec: &Spec) -> Result<Option<Account>, String> {
         spec.confined_user.iter().try_for_each(|user| check_unprivileged(user))?;
-        let Some(name) = &spec.user else { return Ok(None) };
-        let user = find_user(name)?;
-        if user.uid == geteuid() {
+        let Some(account) = Account::find(spec.user.as_deref())? else { return Ok(None) };
+        give(spec, (account.uid, account.gid))?;
+        Ok(Some(Account { databases: spec.databases.clone(), ..account }))
+    }
+
+    fn find(name: Option<&str>) -> Result<Option<Account>, String> {
+        let Some(name) = name else { return Ok(None) };
+        let users::Account { name, uid, gid, home, .. } = find_user(name)?;
+        if uid == geteuid().as_raw() {
             return Ok(None);
         }
         if !geteuid().is_root() {
             return Err(format!("only a node that runs as root can start it as the user `{name}`"));
         }
-        let (uid, gid, databases) = (user.uid.as_raw(), user.gid.as_raw(), spec.databases.clone());
-        let account = Account { name: user.name, uid, gid, home: user.dir, databases };
-        give(spec, (uid, gid))?;
-        Ok(Some(account))
+        Ok(Some(Account { name, uid, gid, home, databases: Vec::new() }))
     }
 
     /// Makes the watchdog's child switch to this user.
     pub(super) fn pass_to(&self, command: &mut Command) -> io::Result<()> {
-        /// The node's credentials for its collector and its backups.
-        const SECRETS: [&str; 6] = [
-            "QUORATE_BACKUP_PASSPHRASE",
-            "OTEL_EXPORTER_OTLP_HEADERS",
-            "OTEL_EXPORTER_OTLP_TRACES_HEADERS",
-            "AWS_ACCESS_KEY_ID",
-            "AWS_SECRET_ACCESS_KEY",
-            "AWS_SESSION_TOKEN",
-        ];
-        for name in SECRETS {
-            command.env_remove(name);
-        }
         command.env(ACCOUNT, serde_json::to_string(self)?);
-        command.env("HOME", &self.home).env("USER", &self.name).env("LOGNAME", &self.name);
         Ok(())
+    }
+
+    /// Returns the account that the watchdog has passed to this process, if any.
+    pub(super) fn passed() -> Result<Option<Account>, String> {
+        let Ok(account) = env::var(ACCOUNT) else { return Ok(None) };
+        serde_json::from_str(&account).map_err(|error| error.to_string())
     }
 }
 
 fn check_unprivileged(user: &str) -> Result<(), String> {
     let name = user.split_once(':').map_or(user, |(name, _)| name);
-    let uid = name.parse().map(Uid::from_raw).or_else(|_| find_user(name).map(|it| it.uid))?;
-    if uid.is_root() || uid == geteuid() {
+    let uid = name.parse().or_else(|_| find_user(name).map(|it| it.uid))?;
+    if uid == 0 || uid == geteuid().as_raw() {
         return Err(format!(
             "it cannot be confined, because the user `{name}` controls the node: set another `user`"
         ));
@@ -86,6 +79,10 @@ fn check_unprivileged(user: &str) -> Result<(), String> {
 pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), String> {
     let failed =
         |path: &Path, error| format!("cannot give {} to the user {uid}: {error}", path.display());
+    // The working directory is the application's own.
+    private::close_all(Path::new(".."));
+    let admitted = fs::open(".").and_then(|own| users::admit(&own, uid, gid));
+    admitted.map_err(|error| failed(Path::new("the application's directory"), error))?;
     for (_, path) in spec.files.iter().flat_map(|files| &files.directories) {
         let directory = quorate_files::create_directory(path)?;
         if directory.metadata().is_ok_and(|it| it.uid() == 0) {
@@ -94,8 +91,7 @@ pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), String> {
         }
     }
     let give_one = |path: &Path| {
-        let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
-        let file = match File::options().read(true).custom_flags(flags.bits()).open(path) {
+        let file = match fs::open_no_follow(File::options().read(true), path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             file => file?,
         };
@@ -110,25 +106,25 @@ pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), String> {
     spec.owned.iter().try_for_each(|path| give_one(path).map_err(|error| failed(path, error)))
 }
 
-/// Switches this process to the user that the watchdog has passed, if any. That clears the
-/// parent-death signal.
-pub(super) fn switch() -> Result<(), String> {
-    let Ok(account) = env::var(ACCOUNT) else { return Ok(()) };
-    switch_to(serde_json::from_str(&account).map_err(|error| error.to_string())?)
-}
-
 /// Switches this process to `user`, if there is one, in order to execute `command`.
-pub(super) fn assume(user: Option<String>, command: &mut Command) -> Result<(), String> {
-    let Some(account) = Account::prepare(&Spec { user, ..Spec::default() })? else { return Ok(()) };
-    account.pass_to(command).map_err(|error| error.to_string())?;
-    command.env_remove(ACCOUNT);
-    switch_to(account)
+pub(super) fn assume(user: Option<&str>, command: &mut Command) -> Result<(), String> {
+    switch(Account::find(user)?, command)
 }
 
-fn switch_to(Account { name, uid, gid, databases, .. }: Account) -> Result<(), String> {
-    let (uid, gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
-    let switched = set_groups(&name, gid).and_then(|()| setgid(gid)).and_then(|()| setuid(uid));
+/// Switches this process to `account`, if there is one, and gives `command` its environment.
+/// Switching clears the parent-death signal.
+pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<(), String> {
+    environment::apply(command, account.is_some());
+    let Some(Account { name, uid, gid, home, databases }) = account else { return Ok(()) };
+    let switched = users::switch_to(&name, uid, gid);
     switched.map_err(|error| format!("cannot switch to the user `{name}`: {error}"))?;
+    let defaults =
+        [("HOME", home.as_os_str()), ("USER", name.as_ref()), ("LOGNAME", name.as_ref())];
+    for (variable, value) in defaults {
+        if command.get_envs().all(|(defined, _)| defined != variable) {
+            command.env(variable, value);
+        }
+    }
     // SQLite creates the WAL next to the database, and would only report "unable to open".
     for directory in databases.iter().filter_map(|database| database.parent()) {
         let is_closed = |path: &&Path| access(*path, AccessFlags::X_OK).is_err();
@@ -146,39 +142,4 @@ fn switch_to(Account { name, uid, gid, databases, .. }: Account) -> Result<(), S
         }
     }
     Ok(())
-}
-
-#[cfg(target_os = "linux")]
-fn set_groups(name: &str, gid: Gid) -> nix::Result<()> {
-    nix::unistd::initgroups(&CString::new(name).map_err(|_| nix::Error::EINVAL)?, gid)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn set_groups(name: &str, _: Gid) -> nix::Result<()> {
-    CString::new(name).map_err(|_| nix::Error::EINVAL).and(Err(nix::Error::ENOSYS))
-}
-
-/// The path of a socket that only one user may write to, outside the node's private directory. It
-/// is removed when this is dropped.
-#[derive(Debug)]
-pub(super) struct UserSocket(pub(super) PathBuf);
-
-impl UserSocket {
-    pub(super) fn bind(account: &Account) -> io::Result<(UserSocket, UnixDatagram)> {
-        let directory = format!("/tmp/quorate-notify-{}-{}", std::process::id(), boot_ns());
-        DirBuilder::new().mode(0o700).create(&directory)?;
-        let path = UserSocket(Path::new(&directory).join("notify"));
-        let socket = UnixDatagram::bind(&path.0)?;
-        fs::set_permissions(&path.0, Permissions::from_mode(0o600))?;
-        chown(&path.0, Some(account.uid), None)?;
-        fs::set_permissions(&directory, Permissions::from_mode(0o711))?;
-        Ok((path, socket))
-    }
-}
-
-impl Drop for UserSocket {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
-        let _ = self.0.parent().map(fs::remove_dir);
-    }
 }

@@ -1,7 +1,8 @@
 //! The watchdog's main loop, from the start command until all of the program's processes have
 //! exited.
 
-use std::fs::{self, File, TryLockError};
+use std::ffi::OsStr;
+use std::fs::{File, TryLockError};
 use std::future::pending;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -14,21 +15,22 @@ use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::Pid;
+use quorate_platform::fs::Entry;
 use quorate_platform::is_portable;
 use quorate_platform::process::{Sentinel, adopt_orphans, own_executable, set_name};
-use quorate_platform::socket::ShortPath;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{UnixDatagram, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 use super::files::FileEvent;
+use super::notify::{Notify, receive_ready};
 use super::processes::Processes;
 use super::syncs::{SyncEvent, Syncs};
-use super::user::{Account, UserSocket};
+use super::user::Account;
 use super::{PROGRAM, Spec, WatchdogCommand, WatchdogEvent, boot_ns, group};
-use crate::{backend, output};
+use crate::{backend, environment, output, quoted};
 
 /// Maximum sleep between two reads of the boot clock, which keeps running during a suspend while
 /// timers do not.
@@ -37,8 +39,6 @@ const MAX_SLEEP: Duration = Duration::from_millis(200);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum wait for the last output line of a program that has exited.
 const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum length of a Unix socket path, in bytes.
-const MAX_PATH_BYTES: usize = 100;
 /// Variables that a service manager sets for the node, and that the program must not inherit.
 const NOT_INHERITED: [&str; 6] =
     ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "LISTEN_FDS", "LISTEN_PID", "INVOCATION_ID"];
@@ -66,10 +66,7 @@ struct RunningProgram {
     /// The program's process ID, which is also its process group ID.
     id: Pid,
     last_line: Receiver<String>,
-    notify: Option<UnixDatagram>,
-    /// Keeps the path of `notify` valid, if the real one is too long.
-    _short_path: Option<ShortPath>,
-    _user_socket: Option<UserSocket>,
+    notify: Option<Notify>,
     /// A connection that is closed when the program is executed.
     begins: Option<UnixStream>,
     has_begun: bool,
@@ -127,6 +124,9 @@ async fn guard() -> io::Result<()> {
                 Some(WatchdogCommand::Synced(number, may)) => {
                     syncs.iter_mut().for_each(|syncs| syncs.answer(number, may));
                 }
+                Some(WatchdogCommand::Verify(index)) => {
+                    syncs.iter().flat_map(|it| &it.files).for_each(|files| files.verify(index));
+                }
                 Some(WatchdogCommand::Kill) => processes.kill(),
                 Some(WatchdogCommand::Stop | WatchdogCommand::Start(_)) => processes.terminate(),
                 None => {
@@ -148,6 +148,14 @@ async fn guard() -> io::Result<()> {
                 },
                 SyncEvent::Files(FileEvent::Status(text)) => {
                     let _ = send(&mut node, &WatchdogEvent::Files(text)).await;
+                }
+                SyncEvent::Files(FileEvent::Verified(verified)) => {
+                    if let Some(file) = &verified.damaged {
+                        file_error = Some(format!("{} is damaged, and is restored from the archive", file.display()));
+                        processes.terminate();
+                        kill_at.get_or_insert_with(grace_ends);
+                    }
+                    let _ = send(&mut node, &WatchdogEvent::Verified(verified)).await;
                 }
                 SyncEvent::Files(FileEvent::Ended(result)) => {
                     file_error = result.err();
@@ -219,13 +227,16 @@ async fn finish(program: &RunningProgram, spec: &Spec, reason: String) -> String
     let last = program.last_line.recv_timeout(LAST_LINE_TIMEOUT).unwrap_or_default();
     let explains = (backend::uses_proxy(&spec.env) || !program.has_begun)
         && reason.ends_with(&format!(" {}", backend::REFUSED));
+    let output = quoted::mark(&last);
     match last.is_empty() {
         true => reason,
-        false if explains => last,
+        false if explains && !program.has_begun => last,
+        // A unit or container can exit with that code by itself.
+        false if explains => output,
         false if !spec.databases.is_empty() && last.contains("database is locked") => {
-            format!("{reason}: {last}. {LOCKED_HINT}")
+            format!("{reason}: {output}. {LOCKED_HINT}")
         }
-        false => format!("{reason}: {last}"),
+        false => format!("{reason}: {output}"),
     }
 }
 
@@ -320,13 +331,14 @@ fn start(spec: &Spec, setup: &Setup, lock: &File) -> io::Result<RunningProgram> 
     let ((output_reader, mut output_writer), (mut begins, child_socket)) =
         (io::pipe()?, StdStream::pair()?);
     io::Write::write_all(&mut output_writer, warning.as_bytes())?;
+    let directory = Entry::inside(spec.dir.as_deref().unwrap_or("/"))?;
     let mut command = Command::new(own_executable());
     command
         .arg0("quorate")
         .arg(PROGRAM)
         .arg(std::process::id().to_string())
         .args(&spec.run)
-        .current_dir(spec.dir.as_deref().unwrap_or("/"))
+        .current_dir(directory.path())
         .stdin(OwnedFd::from(child_socket))
         .stdout(output_writer.try_clone()?)
         .stderr(output_writer)
@@ -335,22 +347,14 @@ fn start(spec: &Spec, setup: &Setup, lock: &File) -> io::Result<RunningProgram> 
         command.env_remove(name);
     }
     account.iter().try_for_each(|account| account.pass_to(&mut command))?;
-    command.envs(&spec.env);
-    let (mut notify, mut short_path, mut user_socket) = (None, None, None);
-    if let Some(account) = account.as_ref().filter(|_| spec.notify) {
-        let (path, socket) = UserSocket::bind(account)?;
-        command.env("NOTIFY_SOCKET", &path.0);
-        (notify, user_socket) = (Some(socket), Some(path));
-    } else if spec.notify {
-        let _ = fs::remove_file("notify");
-        notify = Some(UnixDatagram::bind("notify")?);
-        let path = std::env::current_dir()?.join("notify");
-        if path.as_os_str().len() <= MAX_PATH_BYTES {
-            command.env("NOTIFY_SOCKET", path);
-        } else {
-            let short = short_path.insert(ShortPath::to(Path::new("."))?);
-            command.env("NOTIFY_SOCKET", short.shared("notify"));
-        }
+    let notify = spec.notify.then(|| Notify::bind(account.as_ref())).transpose()?;
+    let mut variables: Vec<(&str, &OsStr)> =
+        spec.env.iter().map(|(name, value)| (name.as_str(), value.as_ref())).collect();
+    variables.extend(notify.iter().map(|it| ("NOTIFY_SOCKET", it.path.as_os_str())));
+    if backend::uses_proxy(&spec.env) {
+        command.envs(variables);
+    } else {
+        environment::pass(&mut command, variables);
     }
     let child = match syncs {
         Some(syncs) => syncs.spawn(command)?,
@@ -373,8 +377,6 @@ fn start(spec: &Spec, setup: &Setup, lock: &File) -> io::Result<RunningProgram> 
         id,
         last_line: output::record(output_reader),
         notify,
-        _short_path: short_path,
-        _user_socket: user_socket,
         has_begun: false,
         begins: Some(UnixStream::from_std(begins)?),
         _sentinel: sentinel,
@@ -411,15 +413,5 @@ async fn next_sync(syncs: &mut Option<Syncs>) -> SyncEvent {
     match next {
         Some(next) => next,
         None => pending().await,
-    }
-}
-
-/// Receives the program's next notification, and returns whether it reports readiness.
-async fn receive_ready(notify: Option<&UnixDatagram>) -> bool {
-    let Some(notify) = notify else { return pending().await };
-    let mut buffer = [0; 4_096];
-    match notify.recv(&mut buffer).await {
-        Ok(length) => buffer[..length].split(|byte| *byte == b'\n').any(|line| line == b"READY=1"),
-        Err(_) => pending().await,
     }
 }

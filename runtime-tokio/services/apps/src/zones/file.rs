@@ -9,12 +9,12 @@
 //! DATA/apps/NAME/zone/DB/fetched-SUM.ltx  a received change, until applied; redone after a crash
 //! ```
 
-use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_core::apps::zone::standby::LocalFile;
 use quorate_core::replication::local::{Disk, StandbyDisk, StandbyFile};
+use quorate_platform::fs;
 
 use crate::databases::disk::DatabaseDisk;
 use crate::databases::error_text;
@@ -44,7 +44,7 @@ fn parent(folder: &Path) -> &Path {
 }
 
 fn sync_parent(folder: &Path) -> io::Result<()> {
-    File::open(parent(folder))?.sync_all()
+    fs::open(parent(folder))?.sync_all()
 }
 
 /// Durably removes a directory with its contents, if it exists.

@@ -2,8 +2,8 @@
 //! request at a time. [`StandbyFile`] decides what happens to each file.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::PathBuf;
-use std::{fs, io};
 
 use quorate_core::apps::definition::{Database, Definition};
 use quorate_core::apps::record::encode;
@@ -15,6 +15,7 @@ use quorate_core::replication::Position;
 use quorate_core::replication::local::{StandbyDisk, StandbyFile};
 use quorate_core::supervisor::protocol::{Ownership, RequestKind, ZoneRequest, ZoneResponse};
 use quorate_core::supervisor::{Output, Task};
+use quorate_platform::fs;
 use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::task;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -25,7 +26,7 @@ use super::transport::{PAGES_TIMEOUT, exchange};
 use crate::databases::damage::{DamageLog, DamageReporter};
 use crate::databases::disk::DatabaseDisk;
 use crate::databases::ownership::apply_ownership;
-use crate::databases::{blocking, error_text, pages, path_of, until_closed};
+use crate::databases::{blocking, check_path, error_text, pages, path_of, until_closed};
 
 /// The subdirectory of an application's directory that marks its databases as standby replicas.
 const DIR: &str = "zone";
@@ -257,8 +258,10 @@ impl Worker {
     async fn open(&mut self, definition: &Definition) -> Result<(), String> {
         self.files.clear();
         self.ownership.clear();
+        crate::private::create(&self.apps.join(self.app.as_str())).map_err(error_text)?;
         let mut files = SortedMap::new();
         for (name, database) in &definition.database {
+            check_path(&self.apps, &path_of(&self.apps, &self.app, &database.path))?;
             let mut disk = self.disk(name, database);
             until_closed(&own_folder(&disk)).await?;
             let damage = self.damage.clone();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quorate_control::protocol::token::Rate;
+use crate::protocol::token::Rate;
 
 /// Maximum number of tokens tracked at once, equal to the maximum number of tokens in a store.
 const MAX_BUSY: usize = 4_096;

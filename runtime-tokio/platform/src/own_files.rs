@@ -48,7 +48,11 @@ const NAMES: [&str; 32] = [
 const PREFIXES: [&str; 2] = ["log.", "journal."];
 
 /// Fails if `path`, which need not exist, leads to or into one of a data directory's own files.
-pub(crate) fn check(path: &Path) -> io::Result<()> {
+///
+/// # Errors
+///
+/// The error names the file and its data directory.
+pub fn check(path: &Path) -> io::Result<()> {
     let mut links_left = MAX_LINKS;
     follow(&mut PathBuf::new(), &std::path::absolute(path)?, &mut links_left)
 }

@@ -1,0 +1,246 @@
+//! What all network listeners share: who the caller is, what [the policy](quorate_access) lets it do,
+//! and how much of the node it may occupy. The control socket admits only the owner.
+
+pub mod budget;
+pub mod connections;
+mod leases;
+pub mod output;
+mod rate;
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+pub use quorate_access::{Denial, Permission, Resource};
+use quorate_access::{Principal, Trail, authorize, trail};
+use quorate_app_host::{APP_TOKEN_PREFIX, Apps};
+use quorate_core::apps::confinement::Grant;
+use quorate_core::registry::kv::Keys;
+use quorate_runtime_tokio::Node;
+use tracing::{info, warn};
+
+use super::audit::{self, Initiator};
+use super::hosted::Hosted;
+use super::protocol::token::{Rate, TokenDoc};
+use super::protocol::{Code, Failure};
+use super::token::{self, Seen};
+use rate::Rates;
+
+/// Maximum number of refused handshakes and logins that are logged in each `REFUSAL_WINDOW`.
+const MAX_LOGGED_REFUSALS: u32 = 10;
+const REFUSAL_WINDOW: Duration = Duration::from_secs(60);
+
+/// The authenticated sender of a request. The default has not authenticated.
+#[derive(Clone, Debug, Default)]
+pub struct Caller(Identity);
+
+#[derive(Clone, Debug, Default)]
+enum Identity {
+    Owner,
+    Token(Arc<TokenDoc>),
+    App(Arc<App>),
+    #[default]
+    Anonymous,
+}
+
+struct App {
+    grant: Arc<Grant>,
+    prefix: String,
+    token: String,
+}
+
+/// Omits the token.
+impl std::fmt::Debug for App {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.grant.fmt(f)
+    }
+}
+
+/// Returns the policy's form of some registry keys.
+#[must_use]
+pub fn resource(keys: &Keys) -> Resource<'_> {
+    match keys {
+        Keys::One(key) => Resource::Name(key),
+        Keys::Range { start, end } => Resource::Range { start, end: end.as_deref() },
+    }
+}
+
+impl Caller {
+    /// The node's user or root, or a client of a listener that trusts all.
+    pub const OWNER: Caller = Caller(Identity::Owner);
+
+    fn principal(&self) -> Principal<'_> {
+        match &self.0 {
+            Identity::Owner => Principal::Owner,
+            Identity::Token(token) => Principal::Token {
+                id: &token.id,
+                prefix: &token.prefix.0,
+                reads: !token.write_only,
+                writes: !token.read_only,
+            },
+            Identity::App(app) => Principal::App { prefix: &app.prefix },
+            Identity::Anonymous => Principal::Anonymous,
+        }
+    }
+
+    /// Checks that the caller may perform an operation that needs `permission` on `resources`.
+    pub fn authorize(
+        &self,
+        permission: Permission,
+        resources: &[Resource<'_>],
+    ) -> Result<(), Denial> {
+        authorize(self.principal(), permission, resources)
+    }
+
+    /// Returns the message for a denial.
+    #[must_use]
+    pub fn explain(&self, denial: Denial) -> String {
+        denial.explain(self.principal())
+    }
+
+    /// Audits a request that the policy has denied. `operation` is its id in the OpenAPI document.
+    pub async fn audit_denial(&self, hosted: &Hosted, from: Initiator, operation: &'static str) {
+        if trail(self.principal(), Permission::Known, true) == Trail::Record {
+            audit::denied(hosted, from.by(self.actor()), operation).await;
+        }
+    }
+
+    /// Audits a request that has succeeded. `describe` returns what it has changed.
+    pub fn audit_success(&self, permission: Permission, describe: impl FnOnce() -> String) {
+        if trail(self.principal(), permission, false) == Trail::Line && audit::within_rate_limit() {
+            info!(change = "write", whom = describe(), actor = self.actor(), "audit: done");
+        }
+    }
+
+    fn actor(&self) -> String {
+        match &self.0 {
+            Identity::Owner => "owner".to_owned(),
+            Identity::Token(token) => format!("token {}", token.id),
+            Identity::App(app) => format!("app {}", app.grant.app),
+            Identity::Anonymous => "anonymous".to_owned(),
+        }
+    }
+
+    #[must_use]
+    pub fn is_owner(&self) -> bool {
+        matches!(self.0, Identity::Owner)
+    }
+
+    #[must_use]
+    pub fn is_anonymous(&self) -> bool {
+        matches!(self.0, Identity::Anonymous)
+    }
+
+    /// Returns the caller's access token, if it has one.
+    #[must_use]
+    pub fn token(&self) -> Option<&TokenDoc> {
+        if let Identity::Token(token) = &self.0 { Some(token) } else { None }
+    }
+
+    /// Returns the caller's permissions, if it is a confined application.
+    #[must_use]
+    pub fn grant(&self) -> Option<&Grant> {
+        if let Identity::App(app) = &self.0 { Some(&app.grant) } else { None }
+    }
+
+    /// Returns the prefix of the keys and names that the caller may use.
+    #[must_use]
+    pub fn prefix(&self) -> &[u8] {
+        self.principal().prefix()
+    }
+
+    /// Returns the name under which the caller's leases are recorded, if it has a prefix.
+    #[must_use]
+    pub fn lease_owner(&self) -> Option<&str> {
+        self.principal().lease_owner()
+    }
+}
+
+/// Why a token is not accepted.
+#[derive(Debug)]
+pub enum Rejection {
+    /// With [`Code::Refused`] the token is invalid. Otherwise the node could not verify it.
+    Failed(Failure),
+    /// The token has exceeded its rate, and must wait this long.
+    TooFast(Rate, Duration),
+}
+
+/// Verifies the tokens of one store, and applies their rate limits.
+#[derive(Debug)]
+pub struct Authenticator {
+    node: Node,
+    tokens: Seen,
+    /// The node's applications, whose tokens are valid for every store.
+    apps: Option<Apps>,
+    rates: Mutex<Rates>,
+}
+
+impl Authenticator {
+    #[must_use]
+    pub fn new(node: Node, apps: Option<Apps>) -> Authenticator {
+        Authenticator { node, tokens: Seen::default(), apps, rates: Mutex::default() }
+    }
+
+    /// Returns the bearer of a token that `peer` has presented.
+    pub async fn bearer(&self, presented: &str, peer: SocketAddr) -> Result<Caller, Rejection> {
+        let caller = match presented.starts_with(APP_TOKEN_PREFIX) {
+            true => self.application(presented),
+            false => {
+                let token = token::check(&self.node, &self.tokens, presented).await;
+                token.map(|token| Caller(Identity::Token(Arc::new(token))))
+            }
+        };
+        let caller = caller.inspect_err(|why| log_refusal("a token", peer, why));
+        let caller = caller.map_err(Rejection::Failed)?;
+        if let Some(TokenDoc { id, rate: Some(rate), .. }) = caller.token() {
+            let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
+            let admitted = rates.admit(id, *rate, Instant::now());
+            admitted.map_err(|wait| Rejection::TooFast(*rate, wait))?;
+        }
+        Ok(caller)
+    }
+
+    /// Returns the confined application that has this token.
+    pub fn application(&self, token: &str) -> Result<Caller, Failure> {
+        let Some(grant) = self.apps.as_ref().and_then(|apps| apps.grant(token)) else {
+            let message =
+                "an application's token is valid only on its node, until its program stops";
+            return Err(Failure::new(Code::Refused, message));
+        };
+        let app = App { prefix: grant.prefix(), grant, token: token.to_owned() };
+        Ok(Caller(Identity::App(Arc::new(app))))
+    }
+
+    /// Checks that the caller's token has not been revoked or expired. A stream calls this before
+    /// each message.
+    pub async fn revalidate(&self, caller: &Caller) -> Result<(), Failure> {
+        match &caller.0 {
+            Identity::Token(token) => {
+                token::check_again(&self.node, &self.tokens, &token.id).await.map(drop)
+            }
+            Identity::App(app) => self.application(&app.token).map(drop),
+            Identity::Owner | Identity::Anonymous => Ok(()),
+        }
+    }
+}
+
+/// Logs that a handshake or a login is refused, unless too many have been lately.
+pub fn log_refusal(what: &str, peer: SocketAddr, cause: &dyn Display) {
+    static WINDOW: Mutex<Option<(Instant, u32)>> = Mutex::new(None);
+    let mut window = WINDOW.lock().unwrap_or_else(PoisonError::into_inner);
+    let ended = window.take_if(|(began, _)| began.elapsed() >= REFUSAL_WINDOW);
+    let unlogged = ended.and_then(|(_, count)| count.checked_sub(MAX_LOGGED_REFUSALS));
+    let (_, count) = window.get_or_insert_with(|| (Instant::now(), 0));
+    *count = count.saturating_add(1);
+    if *count <= MAX_LOGGED_REFUSALS {
+        warn!(%peer, %cause, unlogged = unlogged.filter(|it| *it > 0), "refused {what}");
+    }
+}
+
+/// Logs a failed TLS handshake, unless the client has merely checked that the port is open.
+pub fn log_handshake_failure(peer: SocketAddr, error: &std::io::Error) {
+    if error.kind() == std::io::ErrorKind::InvalidData {
+        log_refusal("a TLS handshake", peer, error);
+    }
+}

@@ -1,0 +1,31 @@
+//! Keeps each application's directory private. A program with its own user is admitted to its
+//! directory only, so opening the data directory to one program discloses nothing of the others.
+
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use quorate_platform::fs::{self, Permissions};
+use tracing::warn;
+
+/// The mode bits of users who are neither the owner nor admitted.
+const OTHERS: u32 = 0o007;
+
+/// Creates an application's directory, unless it exists.
+pub(crate) fn create(directory: &Path) -> io::Result<()> {
+    directory.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::create_private_dir_all(directory)
+}
+
+/// Closes the directories in `apps` that an earlier version or a restore has left open.
+pub(crate) fn close_all(apps: &Path) {
+    for entry in fs::read_dir(apps).into_iter().flatten().flatten() {
+        let path = entry.path();
+        let is_open = |it: fs::Metadata| it.is_dir() && it.permissions().mode() & OTHERS != 0;
+        if fs::metadata(&path).is_ok_and(is_open)
+            && let Err(error) = fs::set_permissions(&path, Permissions::from_mode(0o700))
+        {
+            warn!(directory = %path.display(), %error, "cannot make the directory private");
+        }
+    }
+}

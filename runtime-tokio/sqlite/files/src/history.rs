@@ -1,0 +1,94 @@
+//! What the notifications say about the contents of files.
+//!
+//! A `chmod` or a rename must not replicate damage that a file has taken since it was archived. So a
+//! file to which nothing can have written keeps its archived contents, and is not read. In doubt it
+//! is read: an inode number, a length and a time can all recur.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code))]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_replication::files::capture::Tracker;
+use quorate_replication::files::{Contents, Entry, Path, Stamp, Tree, below, split};
+
+/// The notifications whose changes have not been captured yet.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    /// The paths that were created or written to, or have come from such a path or from outside.
+    written: BTreeSet<Path>,
+    /// The paths whose metadata has changed, or that were renamed to something else.
+    touched: BTreeSet<Path>,
+    /// The cookie of the last rename, if what it moves is unwritten.
+    unwritten_move: Option<u32>,
+    /// Notifications from a renamed directory have its old path until it is scanned.
+    has_moved_directory: bool,
+    is_incomplete: bool,
+    /// The archived files at and below the touched paths, by device and inode number.
+    candidates: BTreeMap<(u64, u64), Entry>,
+}
+
+impl History {
+    pub(crate) fn note_write(&mut self, path: &Path) {
+        self.written.insert(path.clone());
+    }
+
+    pub(crate) fn note_metadata(&mut self, path: &Path) {
+        self.touched.insert(path.clone());
+    }
+
+    pub(crate) fn note_move_from(&mut self, path: &Path, cookie: u32, is_directory: bool) {
+        self.unwritten_move = (!self.is_written(path)).then_some(cookie);
+        self.has_moved_directory |= is_directory;
+        self.touched.insert(path.clone());
+    }
+
+    pub(crate) fn note_move_to(&mut self, path: &Path, cookie: u32) {
+        if self.unwritten_move.take() != Some(cookie) {
+            self.note_write(path);
+        }
+    }
+
+    /// Notes that notifications were lost.
+    pub(crate) fn note_gap(&mut self) {
+        self.is_incomplete = true;
+    }
+
+    fn is_written(&self, path: &[u8]) -> bool {
+        let mut above = std::iter::successors(Some(path), |path| Some(split(path)?.0));
+        self.is_incomplete
+            || (self.has_moved_directory && !self.written.is_empty())
+            || above.any(|path| self.written.contains(path))
+    }
+
+    /// Looks up the touched paths in the archive.
+    pub(crate) fn prepare(&mut self, archive: &Tree) {
+        let at_and_below =
+            |path: &Path| archive.get_key_value(path).into_iter().chain(archive.range(below(path)));
+        // A file with several names may have been written through another one.
+        let is_unwritten = |(path, entry): &(&Path, &Entry)| {
+            matches!(entry.contents, Contents::File(_)) && entry.link == 0 && !self.is_written(path)
+        };
+        let unwritten = self.touched.iter().flat_map(at_and_below).filter(is_unwritten);
+        self.candidates = unwritten.map(|(_, entry)| (entry.stamp.file, entry.clone())).collect();
+    }
+
+    /// Returns the archived contents of the file at `path`, if it cannot have been written to.
+    pub(crate) fn contents(
+        &self,
+        path: &[u8],
+        stamp: Stamp,
+        modified_ns: i64,
+    ) -> Option<&Contents> {
+        let archived = self.candidates.get(&stamp.file)?;
+        let is_same = archived.stamp.length == stamp.length && archived.modified_ns == modified_ns;
+        (is_same && !self.is_written(path)).then_some(&archived.contents)
+    }
+
+    /// Forgets what has been captured.
+    pub(crate) fn keep_pending(&mut self, tracker: &Tracker) {
+        self.written.retain(|path| tracker.is_pending(path));
+        self.touched.retain(|path| tracker.is_pending(path));
+        self.is_incomplete &= tracker.has_pending();
+        self.has_moved_directory &= tracker.has_pending();
+        self.candidates.clear();
+    }
+}
