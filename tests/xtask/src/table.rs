@@ -35,6 +35,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("semver",         Nightly, Static, audit::semver,          ""),
     suite("installed",      Nightly, Static, install::and_run,       ""),
     suite("clients",        Nightly, Timing, clients::packages,      "BINARY"),
+    suite("access",         Nightly, Timing, e2e::access,            "BINARY [--update]"),
     suite("damage",         Nightly, Timing, e2e::damage,            "BINARY [OPTION...]"),
     suite("etcd",           Nightly, Timing, e2e::etcd,              "BINARY [TEST...]"),
     suite("traces",         Nightly, Timing, e2e::traces,            "BINARY [EARLIER_BINARY...]"),

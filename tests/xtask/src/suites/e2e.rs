@@ -33,6 +33,18 @@ pub(crate) fn backup(cx: &Context) -> Result {
     Ok(())
 }
 
+/// The access policy, the memory budget, and links in a program's directories.
+pub(crate) fn access(cx: &Context) -> Result {
+    let binary = cx.binary()?;
+    let options = &cx.input.args;
+    cmd!(cx.sh, "python3 tests/e2e/access/access_policy.py {binary} {options...}").run()?;
+    cmd!(cx.sh, "python3 tests/e2e/access/access_memory.py {binary}").run()?;
+    let is_root = cmd!(cx.sh, "id -u").read()? == "0";
+    tools::require(is_root, "only root can run a program as another user")?;
+    tools::programs(cx, &["sqlite3"], "sqlite3")?;
+    Ok(cmd!(cx.sh, "python3 tests/e2e/access/access_links.py {binary}").run()?)
+}
+
 /// By default, a sample of the cases for each kind of file: all of them take hours.
 pub(crate) fn damage(cx: &Context) -> Result {
     let binary = cx.binary()?;

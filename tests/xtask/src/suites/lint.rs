@@ -24,7 +24,7 @@ pub(crate) fn clippy(cx: &Context) -> Result {
     Ok(cmd!(cx.sh, "cargo clippy {scope...} --test '*' -- -D warnings").run()?)
 }
 
-/// Python, JavaScript, cycles between Rust modules, and the form of planted bugs.
+/// Python, JavaScript, cycles between Rust modules, the form of planted bugs, and the use of `std::fs`.
 pub(crate) fn scripts(cx: &Context) -> Result {
     let sh = &cx.sh;
     let cache = cx.target.join("lint");
@@ -44,6 +44,8 @@ pub(crate) fn scripts(cx: &Context) -> Result {
     let found = search.ignore_status().read()?;
     let advice = "write each planted bug as a statement of its own: bug!(name => wrong);";
     ensure(found.is_empty(), format!("{advice}\n{found}"))?;
+
+    cmd!(sh, "python3 tests/lint/links.py").run()?;
 
     let tsc = tools::typescript(cx)?.join(".bin/tsc");
     cmd!(
