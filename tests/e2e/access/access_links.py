@@ -41,6 +41,8 @@ class Site:
         self.clean = (self.private / "clean.db").rename(root / "clean.db")
         self.intact = self.private_state()
         self.nodes = [cleanup.enter_context(Node(binary, root / name, "--apps")).start() for name in ("a", "b")]
+        for node in self.nodes:
+            node.data.chmod(0o711)
         form_cluster(self.nodes)
         self.nodes[0].retry("cluster", "upgrade")
         (root / "shop.toml").write_text(

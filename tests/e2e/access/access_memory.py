@@ -37,7 +37,7 @@ REQUESTS = {
     "http": [
         Request("http", "PUT", "/v1/registry/keys/big/0", VALUE),
         Request("http", "GET", "/v1/registry/keys?prefix=big/"),
-        as_json("http", "/v1/registry/range", {"keys": {"prefix": "big/"}}),
+        as_json("http", "/v1/registry/range", {"select": {"keys": {"prefix": "big/"}}}),
         as_json("http", "/v1/registry/txn", {"then": [{"get": {"key": "a"}}] * 50_000}),
         as_json("http", "/v1/registry/txn", {"then": [{"get": {"key": "big/0"}}] * 64}),
         Request("http", "POST", "/v1/stores/main/batch", b"[" + b"{}," * 5_000_000 + b"{}]"),

@@ -45,7 +45,7 @@ ETCD_BODIES: dict[str, object] = {
 }
 HTTP_BODIES: dict[str, object] = {
     "/v1/registry/txn": {"then": [{"put": {"key": KEY, "value": "1"}}]},
-    "/v1/registry/range": {"keys": {"prefix": KEY}},
+    "/v1/registry/range": {"select": {"keys": {"prefix": KEY}}},
     "/v1/registry/range/delete": {"keys": {"prefix": KEY}},
     "/v1/registry/compact": {"revision": 1},
     "/v1/registry/leases": {"ttl_ms": 60000},
@@ -99,6 +99,9 @@ def is_admitted(node: Guarded, request: Request, token: str) -> bool:
         response = connection.getresponse()
         if response.status in (401, 403):
             return False
+        if response.status == 400:
+            # That is etcd's answer to a request without a token.
+            return b"user name is empty" not in response.read()
         # etcd refuses a watch or a renewal inside its stream.
         is_stream = request.path in ("/v3/watch", "/v3/lease/keepalive")
         return not (is_stream and re.search(rb'"canceled":true|"error"', response.readline()))

@@ -302,7 +302,10 @@ fn referenced_keys_and_leases<'a>(
         Ask::DeleteRange { fence, .. } => {
             keys.extend(fence.iter().map(|fence| &fence.name).filter(is_foreign));
         }
-        Ask::Get { key, .. } | Ask::Name { name: key } | Ask::Release { name: key, .. } => {
+        Ask::Get { key, .. }
+        | Ask::Name { name: key }
+        | Ask::WaitLeader { name: key }
+        | Ask::Release { name: key, .. } => {
             keys.push(key);
         }
         Ask::KeepAlive { lease } | Ask::Revoke { lease } => leases.extend([*lease]),

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::common::{TIMEOUT_MS, change, commands, confirmed, read};
 use crate::bodies::{NewMember, Recovery, StepDown};
-use crate::operation::Permission::ReadAll;
+use crate::operation::Permission::{Read, ReadAll};
 use crate::operation::{Operation, Route};
 use crate::schemas::of;
 
@@ -112,7 +112,7 @@ pub(super) const ROUTES: &[Route] = &[
             query: &[("name", "The name of the election (required)")],
             ..read(
                 "waitForLeader",
-                ReadAll,
+                Read,
                 "Wait up to ten seconds until an election has a leader",
                 |it| {
                     #[derive(serde::Deserialize)]
