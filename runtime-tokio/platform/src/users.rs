@@ -96,6 +96,13 @@ pub fn act_as_owner(data: &Path) -> io::Result<Option<String>> {
     let id = directory.uid().to_string();
     let (name, gid) = find(&id)?.map_or((id, directory.gid()), |it| (it.name, it.gid));
     switch_to(&name, directory.uid(), gid)?;
+    if let Err(error) = fs::metadata(data) {
+        let message = format!(
+            "`{name}` cannot reach it ({error}). Run the command where the node runs, such as in its \
+             container, or let that user enter the directories above"
+        );
+        return Err(io::Error::new(error.kind(), message));
+    }
     Ok(Some(name))
 }
 

@@ -6,7 +6,7 @@
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 
 use quorate_machine::{Cx, Events, Input, Machine, Time, earliest};
@@ -546,7 +546,9 @@ impl Instance {
                 }
                 activation::Event::Failed { step, why } => {
                     self.prerequisite_failed = step < Step::Start || step == Step::Address;
-                    let ready = &self.definition.ready;
+                    let ready = self.definition.ready.to_string();
+                    // A URL's query may contain a secret.
+                    let ready = ready.split('?').next().unwrap_or_default();
                     self.failure = Some(match (step, &self.check_error) {
                         (Step::Ready, Some(cause)) => {
                             format!("{why} (`ready = \"{ready}\"`): {cause}")

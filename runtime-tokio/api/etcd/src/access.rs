@@ -126,9 +126,16 @@ impl Access {
             }
             _ => client.identify(backend).await?,
         };
-        client.place.authenticated();
+        if let Err(full) = client.place.authenticated() {
+            log_refusal("an etcd client", client.peer, &full);
+            return Err(Status::resource_exhausted(full.to_string()));
+        }
         let written = (!caller.is_owner()).then(Arc::default);
         Ok(Access { caller, peer: client.peer, written })
+    }
+
+    pub(crate) fn is_confined(&self) -> bool {
+        self.caller.grant().is_some()
     }
 
     /// Checks that the token has not been revoked or expired. A stream calls this before each response.

@@ -102,9 +102,13 @@ pub(crate) async fn time_to_live(
 
 pub(crate) async fn list(
     backend: &Arc<Backend>,
-    _: &Access,
+    access: &Access,
     _: Empty,
 ) -> Result<LeaseLeasesResponse, Status> {
+    // It could revoke those that have no keys. Their random ids protect them.
+    if access.is_confined() {
+        return Err(errors::permission_denied());
+    }
     let (state, mut leases) = (backend.read(Read::Linearizable).await?, Vec::<LeaseId>::new());
     loop {
         let after = lease_id(leases.last().map_or(0, |last| last.id));

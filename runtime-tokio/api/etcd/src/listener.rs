@@ -174,8 +174,8 @@ async fn accept_all(
                 continue;
             }
         };
-        let (Ok(here), Some(place)) = (stream.local_addr(), room.admit()) else { continue };
-        let client = Arc::new(Client::new(peer, here, place));
+        let Ok(here) = stream.local_addr() else { continue };
+        let client = Arc::new(Client::new(peer, here, room.admit()));
         let stats = Arc::clone(&backend.hosted.etcd);
         stats.connections.fetch_add(1, Ordering::Relaxed);
         let acceptor = tls.as_mut().map(ServerTls::acceptor);

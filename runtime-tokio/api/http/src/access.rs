@@ -100,6 +100,9 @@ impl ConnectionInfo {
     }
 }
 
+/// The paths that a listener serves even when it is full.
+const PROBES: [&str; 3] = ["/livez", "/readyz", "/metrics"];
+
 /// A request's sender, whose denials are HTTP errors.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Caller(access::Caller);
@@ -120,7 +123,14 @@ impl Caller {
             None if ends.is_from_owner(request).await => access::Caller::OWNER,
             None => return Ok(Caller::default()),
         };
-        ends.place.iter().for_each(|place| place.authenticated());
+        if let Some(Err(full)) = ends.place.as_ref().map(|place| place.authenticated())
+            && !PROBES.contains(&request.uri.path())
+        {
+            access::log_refusal("an HTTP client", ends.peer, &full);
+            let status = StatusCode::SERVICE_UNAVAILABLE;
+            let problem = Problem::new(status, Code::Refused, full.to_string());
+            return Err(problem.with(header::RETRY_AFTER, HeaderValue::from_static("1")));
+        }
         Ok(Caller(caller))
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use hyper::server::conn::http1::{self, Parts};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -164,7 +164,7 @@ async fn accept_all(
 ) {
     let room = Connections::new();
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
-        let (mut stream, peer) = match accepted {
+        let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 warn!(%error, "cannot accept an HTTP connection");
@@ -172,13 +172,7 @@ async fn accept_all(
                 continue;
             }
         };
-        let Some(place) = room.admit().map(Arc::new) else {
-            // The response fits in any socket buffer, so the write fails only if the client has
-            // disconnected.
-            let _ = stream.try_write(&too_many_connections(room.limit()).to_raw_response());
-            let _ = stream.shutdown().await;
-            continue;
-        };
+        let place = Arc::new(room.admit());
         let (routers, stop) = (routers.clone(), stop.clone());
         tasks.spawn(task::boxed(async move {
             let served = serve(stream, peer, Arc::clone(&place), routers);
@@ -299,13 +293,6 @@ fn check_size_limits(request: &hyper::Request<Body>) -> Result<(), Problem> {
         return Err(Problem::new(status, Code::Usage, message));
     }
     Ok(())
-}
-
-/// Returns the error for a client that connects when the connection limit has been reached.
-fn too_many_connections(limit: u64) -> Problem {
-    let message = format!("the limit of {limit} open connections has been reached");
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, Code::Refused, message)
-        .with(header::RETRY_AFTER, HeaderValue::from_static("1"))
 }
 
 /// Returns the error for a client that starts a request and does not finish its headers in time.

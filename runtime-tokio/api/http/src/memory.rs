@@ -14,8 +14,9 @@ use super::problem::Problem;
 /// Maximum size of a JSON request body, in bytes: enough for the largest transaction with every
 /// byte escaped.
 pub(super) const MAX_DOCUMENT_BYTES: usize = 8 << 20;
-/// A longer value is streamed to the disk, or refused.
-const MAX_BUFFERED_VALUE_BYTES: usize = 2 << 20;
+/// A longer value is charged as much as one of this length, because it is copied less often: it goes
+/// to a blob as it arrives, and at most 2 MiB of it are buffered.
+const MAX_CHARGED_VALUE_BYTES: usize = 800 << 10;
 /// The copies of a body between the socket and the log.
 const COPIES: usize = 5;
 
@@ -32,7 +33,7 @@ pub(super) struct Charge(Arc<Mutex<Result<Reservation, Exhausted>>>);
 impl Charge {
     /// Reserves memory for a body. One of unknown length is counted as it arrives.
     pub(super) fn of(body: Body, is_value: bool) -> Result<(Body, Charge), Exhausted> {
-        let limit = if is_value { MAX_BUFFERED_VALUE_BYTES } else { MAX_DOCUMENT_BYTES };
+        let limit = if is_value { MAX_CHARGED_VALUE_BYTES } else { MAX_DOCUMENT_BYTES };
         let length = body.size_hint().exact().map(|it| usize::try_from(it).unwrap_or(usize::MAX));
         let mut reservation = Reservation::new(true);
         reservation.resize(COPIES * length.unwrap_or(0).min(limit))?;

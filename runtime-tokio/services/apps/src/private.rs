@@ -10,6 +10,8 @@ use tracing::warn;
 
 /// The mode bits of users who are neither the owner nor admitted.
 const OTHERS: u32 = 0o007;
+/// The mode bits that let everyone pass through a directory.
+const PASSAGE: u32 = 0o011;
 
 /// Creates an application's directory, unless it exists.
 pub(crate) fn create(directory: &Path) -> io::Result<()> {
@@ -18,7 +20,14 @@ pub(crate) fn create(directory: &Path) -> io::Result<()> {
 }
 
 /// Closes the directories in `apps` that an earlier version or a restore has left open.
+/// `apps` itself can be passed through, whatever the node's umask.
 pub(crate) fn close_all(apps: &Path) {
+    let mode = fs::metadata(apps).map_or(PASSAGE, |it| it.permissions().mode());
+    if mode & PASSAGE != PASSAGE
+        && let Err(error) = fs::set_permissions(apps, Permissions::from_mode(mode | PASSAGE))
+    {
+        warn!(directory = %apps.display(), %error, "cannot let programs enter the directory");
+    }
     for entry in fs::read_dir(apps).into_iter().flatten().flatten() {
         let path = entry.path();
         let is_open = |it: fs::Metadata| it.is_dir() && it.permissions().mode() & OTHERS != 0;

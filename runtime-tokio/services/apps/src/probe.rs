@@ -73,6 +73,8 @@ impl Probe {
             Ready::Tcp(port) => self.tcp(port, deadline, FORWARDING.min(within / 2)).await,
             Ready::Http { address, path } => {
                 let result = self.http(&address, &path, deadline).await;
+                // The query may contain a secret.
+                let path = path.split_once('?').map_or(path.as_str(), |(path, _)| path);
                 result.map_err(|cause| format!("http://{address}{path} {cause}"))
             }
         };

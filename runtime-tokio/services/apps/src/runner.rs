@@ -12,7 +12,9 @@ use quorate_core::apps::words::Name;
 use quorate_core::client::Response;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Events, Input, Machine, NodeId, Time};
-use quorate_core::supervisor::{Command, Config, Event, Output, Supervisor, Task, ZoneReply};
+use quorate_core::supervisor::{
+    Command, Config, Event, Notice, Output, Supervisor, Task, ZoneReply,
+};
 use quorate_runtime_tokio::clock::Clock;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::net::streams::Streams;
@@ -291,8 +293,7 @@ impl Runner {
                 }
             }
             Event::Published(id) => drop(self.publications.remove(&id)),
-            Event::Notice(app, notice) if notice.is_warning() => warn!(%app, "{notice}"),
-            Event::Notice(app, notice) => info!(%app, "{notice}"),
+            Event::Notice(app, notice) => log_notice(&app, &notice),
             Event::Stopped => self.has_stopped = true,
         }
     }
@@ -372,5 +373,14 @@ impl Runner {
             }
             other => unreachable!("the supervisor handles {other:?} itself"),
         }
+    }
+}
+
+fn log_notice(app: &Name, notice: &Notice) {
+    let text = crate::quoted::conceal(&notice.to_string());
+    if notice.is_warning() {
+        warn!(%app, "{text}");
+    } else {
+        info!(%app, "{text}");
     }
 }

@@ -198,8 +198,14 @@ impl Steps {
         spec.files = directories(&self.folder, self.node.id(), definition);
         spec.databases = databases.iter().map(|it| it.path().to_owned()).collect();
         spec.owned = databases.iter().flat_map(Database::owned_paths).collect();
+        // The archive may have been the first to need a directory that it shares with a database.
+        let is_shared = |path: &PathBuf| spec.databases.iter().any(|it| it.starts_with(path));
+        spec.owned.extend(archive.iter().flat_map(Database::owned_paths).filter(is_shared));
         databases.extend(archive);
         let folder = self.folder.join(app.as_str());
+        if definition.user.is_some() {
+            crate::private::close_all(&self.folder);
+        }
         if definition.mode == Mode::Ring {
             let address = address(self.node.address(), &definition.ready);
             match RingSocket::open(&folder, (app.clone(), run), address, self.tell.clone()) {

@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::disk::Directory;
 use super::seal::SealFile;
 use super::segment::{self, HEADER_BYTES, RECORD_HEADER_BYTES};
+use crate::disk::damage::is_unreadable;
 use crate::disk::files;
 
 /// What the writer of a journal shares with its scrubber.
@@ -82,6 +83,10 @@ impl Monitor {
             Ok(reached) => {
                 let next = if reached.position < end { reached } else { next_segment };
                 Verified { next, bytes: reached.offset - from.offset, damaged: None }
+            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound && !is_unreadable(&error) => {
+                tracing::warn!(%error, file = %path.display(), "cannot scrub this file");
+                Verified { next: next_segment, bytes: 0, damaged: None }
             }
             Err(_) => {
                 let mut layout = self.layout();

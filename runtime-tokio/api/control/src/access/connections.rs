@@ -2,9 +2,10 @@
 //!
 //! A listener takes only a part of the process's file descriptors, so that the control socket, the
 //! peers and the disk have the rest. When it is full, a new connection replaces the oldest one that
-//! has never authenticated, so that idle connections cannot keep out probes and clients.
+//! has never authenticated. Some places are kept for those, so that probes are always answered.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -15,9 +16,14 @@ use tokio_util::sync::CancellationToken;
 const MAX_CONNECTIONS: u64 = 16_384;
 /// A listener takes the limit on open files divided by this number. A node has up to three.
 const FILES_DIVISOR: u64 = 4;
+/// The machine's memory for each connection, in bytes. One that watches takes a quarter of that.
+const MEMORY_PER_CONNECTION: u64 = 256 << 10;
 /// The machine's memory for each connection that has not authenticated, in bytes. Its buffers take
 /// at most an eighth of that.
 const MEMORY_PER_STRANGER: u64 = 1 << 20;
+
+/// The places beyond the limit, which no connection keeps by authenticating.
+const PROBE_PLACES: u64 = 16;
 
 /// The open connections of a listener.
 #[derive(Debug)]
@@ -44,44 +50,56 @@ pub struct Connection {
     closed: CancellationToken,
 }
 
+/// A listener has as many authenticated connections as it may.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Full {
+    limit: u64,
+}
+
+impl fmt::Display for Full {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the limit of {} open connections has been reached: close some", self.limit)?;
+        if self.limit < MAX_CONNECTIONS {
+            f.write_str(", or give the node more memory or open files (`LimitNOFILE`)")?;
+        }
+        Ok(())
+    }
+}
+
+impl std::error::Error for Full {}
+
 impl Connections {
     /// Returns an empty set, with the limits for this process.
     #[must_use]
     pub fn new() -> Arc<Connections> {
         let files = open_files_limit().unwrap_or(u64::MAX) / FILES_DIVISOR;
-        let max_strangers = memory_bytes().unwrap_or(u64::MAX) / MEMORY_PER_STRANGER;
-        Connections::with_limits(files.min(MAX_CONNECTIONS), max_strangers)
+        let memory = memory_bytes().unwrap_or(u64::MAX);
+        let limit = files.min(memory / MEMORY_PER_CONNECTION).min(MAX_CONNECTIONS);
+        Connections::with_limits(limit, memory / MEMORY_PER_STRANGER)
     }
 
     fn with_limits(limit: u64, max_strangers: u64) -> Arc<Connections> {
         Arc::new(Connections { limit, max_strangers, state: Mutex::default() })
     }
 
-    /// Returns the maximum number of connections.
+    /// Admits a connection. The caller should then yield, so that a replaced connection is closed
+    /// before the next one is accepted.
     #[must_use]
-    pub fn limit(&self) -> u64 {
-        self.limit
-    }
-
-    /// Admits a connection, unless all places are taken by authenticated ones. The caller should then
-    /// yield, so that a replaced connection is closed before the next one is accepted.
-    #[must_use]
-    pub fn admit(self: &Arc<Connections>) -> Option<Connection> {
+    pub fn admit(self: &Arc<Connections>) -> Connection {
         let mut state = self.state();
         let strangers = state.strangers.len() as u64;
-        if strangers + state.authenticated >= self.limit || strangers >= self.max_strangers {
-            state.strangers.pop_first()?.1.cancel();
+        let is_full = strangers + state.authenticated >= self.limit + PROBE_PLACES;
+        if (is_full || strangers >= self.max_strangers)
+            && let Some((_, oldest)) = state.strangers.pop_first()
+        {
+            oldest.cancel();
         }
         state.last_id += 1;
         let id = state.last_id;
         let closed = CancellationToken::new();
         state.strangers.insert(id, closed.clone());
-        Some(Connection {
-            all: Arc::clone(self),
-            id,
-            is_authenticated: AtomicBool::new(false),
-            closed,
-        })
+        Connection { all: Arc::clone(self), id, is_authenticated: AtomicBool::new(false), closed }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -91,15 +109,20 @@ impl Connections {
 
 impl Connection {
     /// Records that a request has authenticated, so that this connection is not replaced.
-    pub fn authenticated(&self) {
+    /// Fails if other connections have taken all places. The request should then be refused.
+    pub fn authenticated(&self) -> Result<(), Full> {
         if self.is_authenticated.load(Ordering::Relaxed) {
-            return;
+            return Ok(());
         }
         let mut state = self.all.state();
+        if state.authenticated >= self.all.limit {
+            return Err(Full { limit: self.all.limit });
+        }
         if state.strangers.remove(&self.id).is_some() {
             state.authenticated += 1;
             self.is_authenticated.store(true, Ordering::Relaxed);
         }
+        Ok(())
     }
 
     /// Runs `serve` until it ends, or until another connection replaces this one.
@@ -122,18 +145,14 @@ mod tests {
 
     #[test]
     fn only_a_connection_that_never_authenticated_is_replaced() {
-        let all = Connections::with_limits(3, 10);
-        let [first, second, third] = [(); 3].map(|()| all.admit().unwrap());
-        first.authenticated();
-        let fourth = all.admit().unwrap();
-        let closed = [&first, &second, &third].map(|it| it.closed.is_cancelled());
-        assert_eq!(closed, [false, true, false]);
-        for connection in [&second, &third, &fourth] {
-            connection.authenticated();
-        }
-        drop(second);
-        assert!(all.admit().is_none());
+        let all = Connections::with_limits(2, 100);
+        let [first, second, third] = [(); 3].map(|()| all.admit());
+        assert!(first.authenticated().and(third.authenticated()).is_ok());
+        let probes: Vec<Connection> = (0..PROBE_PLACES).map(|_| all.admit()).collect();
+        let closed = [&first, &second, &third, &probes[0]].map(|it| it.closed.is_cancelled());
+        assert_eq!(closed, [false, true, false, false]);
+        assert_eq!(probes[0].authenticated(), Err(Full { limit: 2 }));
         drop(first);
-        assert!(all.admit().is_some());
+        assert_eq!(probes[0].authenticated(), Ok(()));
     }
 }

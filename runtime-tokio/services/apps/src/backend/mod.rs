@@ -155,8 +155,9 @@ pub(crate) async fn exec_in_container(
 pub(crate) fn find_user(name: &str) -> Result<Account, String> {
     let user = users::find(name);
     user.map_err(|error| format!("cannot look up the user `{name}`: {error}"))?.ok_or_else(|| {
+        let account = name.parse::<u32>().map_or(name.to_owned(), |id| format!("--uid {id} NAME"));
         format!(
-            "there is no user `{name}` on this machine: create it with `useradd --system {name}`, \
+            "there is no user `{name}` on this machine: create it with `useradd --system {account}`, \
              or change `user`"
         )
     })

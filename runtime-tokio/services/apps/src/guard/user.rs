@@ -3,8 +3,8 @@
 
 use std::env;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, chown, fchown};
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Spec;
 use crate::backend::{ACCOUNT, find_user};
-use crate::{environment, private};
+use crate::environment;
 
 /// A user of this machine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,7 +33,9 @@ impl Account {
     /// the program runs as the node's user.
     pub(super) fn prepare(spec: &Spec) -> Result<Option<Account>, String> {
         spec.confined_user.iter().try_for_each(|user| check_unprivileged(user))?;
-        let Some(account) = Account::find(spec.user.as_deref())? else { return Ok(None) };
+        let Some(account) = Account::find(spec.user.as_deref())? else {
+            return admit_owner(spec).map(|()| None);
+        };
         give(spec, (account.uid, account.gid))?;
         Ok(Some(Account { databases: spec.databases.clone(), ..account }))
     }
@@ -45,7 +47,9 @@ impl Account {
             return Ok(None);
         }
         if !geteuid().is_root() {
-            return Err(format!("only a node that runs as root can start it as the user `{name}`"));
+            return Err(format!(
+                "only a node that runs as root can start it as the user `{name}`, and root must own that node's data directory"
+            ));
         }
         Ok(Some(Account { name, uid, gid, home, databases: Vec::new() }))
     }
@@ -61,6 +65,22 @@ impl Account {
         let Ok(account) = env::var(ACCOUNT) else { return Ok(None) };
         serde_json::from_str(&account).map_err(|error| error.to_string())
     }
+}
+
+/// Lets the owner of the program's files reach them. A program that starts as root may give them to
+/// another user, and then switch to that user itself.
+fn admit_owner(spec: &Spec) -> Result<(), String> {
+    if !geteuid().is_root() {
+        return Ok(());
+    }
+    let directories = spec.files.iter().flat_map(|files| &files.directories).map(|(_, path)| path);
+    let paths = spec.databases.iter().chain(directories).map(PathBuf::as_path);
+    let mut found = [Path::new("files")].into_iter().chain(paths).flat_map(fs::metadata);
+    let Some(file) = found.find(|file| file.uid() != 0) else { return Ok(()) };
+    let admitted = fs::open(".").and_then(|own| users::admit(&own, file.uid(), file.gid()));
+    admitted.map_err(|error| {
+        format!("cannot admit the user {} to the application's directory: {error}", file.uid())
+    })
 }
 
 fn check_unprivileged(user: &str) -> Result<(), String> {
@@ -80,7 +100,6 @@ pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), String> {
     let failed =
         |path: &Path, error| format!("cannot give {} to the user {uid}: {error}", path.display());
     // The working directory is the application's own.
-    private::close_all(Path::new(".."));
     let admitted = fs::open(".").and_then(|own| users::admit(&own, uid, gid));
     admitted.map_err(|error| failed(Path::new("the application's directory"), error))?;
     for (_, path) in spec.files.iter().flat_map(|files| &files.directories) {
@@ -116,6 +135,14 @@ pub(super) fn assume(user: Option<&str>, command: &mut Command) -> Result<(), St
 pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<(), String> {
     environment::apply(command, account.is_some());
     let Some(Account { name, uid, gid, home, databases }) = account else { return Ok(()) };
+    // Servers open `/dev/stdout` again, which only the pipe's owner may do.
+    for output in [io::stdout().as_fd(), io::stderr().as_fd()] {
+        let given = output.try_clone_to_owned().map(File::from).and_then(|file| {
+            let is_pipe = file.metadata()?.file_type().is_fifo();
+            if is_pipe { fchown(&file, Some(uid), None) } else { Ok(()) }
+        });
+        given.map_err(|error| format!("cannot give its output to the user `{name}`: {error}"))?;
+    }
     let switched = users::switch_to(&name, uid, gid);
     switched.map_err(|error| format!("cannot switch to the user `{name}`: {error}"))?;
     let defaults =
