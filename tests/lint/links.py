@@ -15,9 +15,7 @@ GUARDED = [
 ]
 # Its types may be named: they open nothing.
 TYPES = r"(?:File|FileTimes|Metadata)\b"
-FORBIDDEN = re.compile(
-    rf"\b(?:std|tokio)::fs\b(?!::{TYPES};)|\bFile::(?:open|create\w*)\(|\)\s*\.open\(&?[\w.]*path\)"
-)
+FORBIDDEN = re.compile(rf"\b(?:std|tokio)::fs\b(?!::{TYPES};)|\bFile::(?:open|create\w*)\(|\)\s*\.open\(&?[\w.]*path\)")
 
 
 def main() -> int:

@@ -132,9 +132,14 @@ pub fn write(path: impl AsRef<Path>, contents: impl AsRef<[u8]>) -> io::Result<(
 
 /// Returns the metadata of the file that `path` leads to.
 pub fn metadata(path: impl AsRef<Path>) -> io::Result<Metadata> {
-    match Entry::resolve(path.as_ref(), LastLink::Follow)? {
-        Entry { directory: None, path } => unchecked::metadata(path),
-        entry => unchecked::symlink_metadata(entry.path()),
+    match Entry::resolve(path.as_ref(), LastLink::Follow) {
+        Ok(Entry { directory: None, path }) => unchecked::metadata(path),
+        Ok(entry) => unchecked::symlink_metadata(entry.path()),
+        // A commit must not fail for lack of a descriptor. This reads nothing of the file's contents.
+        Err(error) if error.raw_os_error() == Some(nix::errno::Errno::EMFILE as i32) => {
+            unchecked::metadata(path)
+        }
+        Err(error) => Err(error),
     }
 }
 

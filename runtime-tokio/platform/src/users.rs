@@ -76,6 +76,7 @@ fn set_groups(_: &str, _: Gid) -> io::Result<()> {
 /// that user and returns its name. Files that root created there would stop that user's node.
 ///
 /// A directory that already has files of root is used by a node that runs as root, and is left to it.
+/// See [`is_shared_with_root`].
 ///
 /// # Errors
 ///
@@ -88,9 +89,7 @@ pub fn act_as_owner(data: &Path) -> io::Result<Option<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         directory => directory?,
     };
-    let is_roots = |name: &&str| data.join(name).symlink_metadata().is_ok_and(|it| it.uid() == 0);
-    let written = ["identity.key", "log.redb", "instance", "journal", "apps"];
-    if directory.uid() == 0 || written.iter().any(is_roots) {
+    if directory.uid() == 0 || is_shared_with_root(data) {
         return Ok(None);
     }
     let id = directory.uid().to_string();
@@ -104,6 +103,14 @@ pub fn act_as_owner(data: &Path) -> io::Result<Option<String>> {
         return Err(io::Error::new(error.kind(), message));
     }
     Ok(Some(name))
+}
+
+/// Returns whether the data directory `data` belongs to another user than root, but has root's files.
+#[must_use]
+pub fn is_shared_with_root(data: &Path) -> bool {
+    let is_roots = |name: &&str| data.join(name).symlink_metadata().is_ok_and(|it| it.uid() == 0);
+    let written = ["identity.key", "log.redb", "instance", "journal", "apps"];
+    fs::metadata(data).is_ok_and(|it| it.uid() != 0) && written.iter().any(is_roots)
 }
 
 /// Lets one user pass through a private directory, without listing it.

@@ -411,7 +411,14 @@ impl Cluster {
     pub async fn life(&self) -> Result<watch::Receiver<ClusterView>, ClusterError> {
         match &self.external {
             Some(external) => external.submit(|requests| (requests.life(), None)),
-            None => Ok(self.handle.with_edge(|edge, _| edge.requests().life()).await?),
+            None => {
+                let cluster = self.status().await?.cluster;
+                let life = self.handle.with_edge(move |edge, _| {
+                    edge.requests().note_restored(cluster);
+                    edge.requests().life()
+                });
+                Ok(life.await?)
+            }
         }
     }
 }

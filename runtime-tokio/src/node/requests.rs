@@ -162,6 +162,14 @@ impl Requests {
         self.watches.remove(&watch).map(|_| Command::Unwatch(watch))
     }
 
+    /// Notes the cluster that the journal has restored, for which there is no event.
+    pub(super) fn note_restored(&self, cluster: Option<ClusterId>) {
+        let view = *self.life.borrow();
+        if view.cluster.is_none() && view.health != Health::Outside {
+            self.update_view(|life| life.cluster = cluster);
+        }
+    }
+
     /// Subscribes to this node's view of its cluster.
     pub(super) fn life(&self) -> watch::Receiver<ClusterView> {
         self.life.subscribe()

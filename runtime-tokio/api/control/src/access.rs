@@ -4,12 +4,11 @@
 pub mod budget;
 pub mod connections;
 mod leases;
-pub mod output;
 mod rate;
 
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 pub use quorate_access::{Denial, Permission, Resource};
@@ -30,6 +29,9 @@ use rate::Rates;
 /// Maximum number of refused handshakes and logins that are logged in each `REFUSAL_WINDOW`.
 const MAX_LOGGED_REFUSALS: u32 = 10;
 const REFUSAL_WINDOW: Duration = Duration::from_secs(60);
+
+/// The tokens' use of their rate limits, by node and token. All listeners share it.
+static RATES: LazyLock<Mutex<Rates>> = LazyLock::new(Mutex::default);
 
 /// The authenticated sender of a request. The default has not authenticated.
 #[derive(Clone, Debug, Default)]
@@ -108,8 +110,12 @@ impl Caller {
 
     /// Audits a request that has succeeded. `describe` returns what it has changed.
     pub fn audit_success(&self, permission: Permission, describe: impl FnOnce() -> String) {
-        if trail(self.principal(), permission, false) == Trail::Line && audit::within_rate_limit() {
-            info!(change = "write", whom = describe(), actor = self.actor(), "audit: done");
+        if trail(self.principal(), permission, false) != Trail::Line {
+            return;
+        }
+        let actor = self.actor();
+        if audit::within_rate_limit(&actor) {
+            info!(change = "write", whom = describe(), actor, "audit: done");
         }
     }
 
@@ -173,13 +179,12 @@ pub struct Authenticator {
     tokens: Seen,
     /// The node's applications, whose tokens are valid for every store.
     apps: Option<Apps>,
-    rates: Mutex<Rates>,
 }
 
 impl Authenticator {
     #[must_use]
     pub fn new(node: Node, apps: Option<Apps>) -> Authenticator {
-        Authenticator { node, tokens: Seen::default(), apps, rates: Mutex::default() }
+        Authenticator { node, tokens: Seen::default(), apps }
     }
 
     /// Returns the bearer of a token that `peer` has presented.
@@ -194,8 +199,9 @@ impl Authenticator {
         let caller = caller.inspect_err(|why| log_refusal("a token", peer, why));
         let caller = caller.map_err(Rejection::Failed)?;
         if let Some(TokenDoc { id, rate: Some(rate), .. }) = caller.token() {
-            let mut rates = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
-            let admitted = rates.admit(id, *rate, Instant::now());
+            let key = format!("{}/{id}", self.node.id().short());
+            let mut rates = RATES.lock().unwrap_or_else(PoisonError::into_inner);
+            let admitted = rates.admit(&key, *rate, Instant::now());
             admitted.map_err(|wait| Rejection::TooFast(*rate, wait))?;
         }
         Ok(caller)

@@ -5,7 +5,7 @@ mod events;
 pub(crate) mod files;
 mod replication;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -246,7 +246,7 @@ pub fn written(method: &str, path: &str) {
 }
 
 fn line(Audit { action, subject, frequent }: Audit, failure: Option<&Failure>) {
-    if frequent && !within_rate_limit() {
+    if frequent && !within_rate_limit("") {
         return;
     }
     // Fields are quoted, so that a caller's text cannot forge a line.
@@ -312,21 +312,26 @@ pub(super) fn examine(hosted: &Hosted) -> Option<CheckDoc> {
 }
 
 /// Start of the current one-second rate limit window for lock and key changes, and the number of
-/// changes in it.
-static RATE_WINDOW: Mutex<Option<(Instant, u32)>> = Mutex::new(None);
+/// changes that each actor has made in it.
+static RATE_WINDOW: Mutex<Option<(Instant, BTreeMap<String, u32>)>> = Mutex::new(None);
 
 /// Counts a lock or key change, and returns whether it is within the rate limit and gets its own
-/// audit line.
-pub(super) fn within_rate_limit() -> bool {
-    let mut often = RATE_WINDOW.lock().unwrap_or_else(PoisonError::into_inner);
-    let (began, count) = often.get_or_insert_with(|| (Instant::now(), 0));
-    if began.elapsed() >= Duration::from_secs(1) {
+/// audit line. Each actor has its own limit, so that a busy one does not hide the others.
+pub(super) fn within_rate_limit(actor: &str) -> bool {
+    let mut window = RATE_WINDOW.lock().unwrap_or_else(PoisonError::into_inner);
+    let ended = window.take_if(|(began, _)| began.elapsed() >= Duration::from_secs(1));
+    for (actor, count) in ended.into_iter().flat_map(|(_, counts)| counts) {
         let untold = count.saturating_sub(MAX_FREQUENT_PER_SECOND);
-        (*began, *count) = (Instant::now(), 0);
         if untold > 0 {
-            info!(untold, "audit: further lock and key changes were not logged individually");
+            let actor = Some(actor).filter(|it| !it.is_empty());
+            info!(
+                untold,
+                actor, "audit: further lock and key changes were not logged individually"
+            );
         }
     }
+    let (_, counts) = window.get_or_insert_with(|| (Instant::now(), BTreeMap::new()));
+    let count = counts.entry(actor.to_owned()).or_default();
     *count += 1;
     *count <= MAX_FREQUENT_PER_SECOND
 }

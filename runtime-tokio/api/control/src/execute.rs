@@ -17,8 +17,8 @@ use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::read::Keys;
 use quorate_runtime_tokio::node::watch::{Update, WatchError};
 
-use super::access::output;
 use super::audit;
+use super::concealment;
 use super::failures::{node_failure, write_failure};
 use super::hosted::{Hosted, Replies, send};
 use super::ids::full_id;
@@ -40,7 +40,7 @@ pub type Executing = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub fn execute(hosted: Arc<Hosted>, request: Request, replies: Replies) -> Executing {
     // The future may be moved to another task.
     let work = audit::inherit(execute_and_audit(hosted, request, replies));
-    Box::pin(output::scope(output::is_concealed(), work))
+    Box::pin(concealment::scope(concealment::is_concealed(), work))
 }
 
 async fn execute_and_audit(hosted: Arc<Hosted>, request: Request, replies: Replies) {
@@ -48,7 +48,7 @@ async fn execute_and_audit(hosted: Arc<Hosted>, request: Request, replies: Repli
     let done = audit::around(&hosted, audited, perform(&hosted, request, &replies)).await;
     let last = match done {
         Ok(()) => Reply::End,
-        Err(failure) => Reply::Failure(output::filter(failure)),
+        Err(failure) => Reply::Failure(concealment::filter(failure)),
     };
     // Sending fails only if the client has disconnected.
     let _ = replies.send(last).await;

@@ -16,8 +16,8 @@ use quorate_runtime_tokio::node::stores::Stores;
 use quorate_runtime_tokio::rollout::Rollout;
 use tokio::sync::mpsc;
 
-use super::access::output::filter_reply;
 use super::backup_state::Backups;
+use super::concealment::filter_reply;
 use super::joining_state::Joining;
 use super::protocol::ranges::EtcdDoc;
 use super::protocol::{Code, Failure, Reply};

@@ -18,6 +18,8 @@ pub mod audit;
 pub mod backup;
 pub mod backup_state;
 pub mod cluster;
+#[doc(hidden)]
+pub mod concealment;
 pub mod date;
 mod doctor;
 pub mod event;

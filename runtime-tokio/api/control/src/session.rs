@@ -343,6 +343,11 @@ pub fn act_as_owner(data: &Path) -> Result<(), Failure> {
     })?;
     if let Some(user) = switched {
         info!(user, "running as the data directory's owner; `chown -R root` it to run as root");
+    } else if quorate_platform::users::is_shared_with_root(data) {
+        tracing::warn!(
+            "the data directory has files of root and of another user, who could mislead a process \
+             of root: `chown -R` it to the user of its node"
+        );
     }
     Ok(())
 }

@@ -31,8 +31,9 @@ use super::owner::owners_process;
 use super::problem::Problem;
 use super::proxies::{Process, is_relayed};
 use quorate_control::access::connections::Connection;
-use quorate_control::access::{self, Denial, Rejection, Resource, output};
+use quorate_control::access::{self, Denial, Rejection, Resource};
 use quorate_control::audit::Initiator;
+use quorate_control::concealment;
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::token::token_in;
 
@@ -219,7 +220,7 @@ pub(super) async fn check(
         (Ok(()), None) => next.run(Request::from_parts(parts, body)).await,
         (Ok(()), Some(operation)) => {
             let served = serve(&caller, operation, parts, body, next);
-            let served = output::scope(!caller.is_owner(), served);
+            let served = concealment::scope(!caller.is_owner(), served);
             // Only the owner can make the changes that get a record.
             match (operation.needs == Permission::Owner).then(initiator).flatten() {
                 Some(initiator) => {

@@ -240,7 +240,9 @@ impl Runner {
         }
         events.0.into_iter().for_each(|event| self.perform(event));
         if may_change_services {
-            self.steps.offers.reconcile(self.supervisor.view());
+            let view = self.supervisor.view();
+            self.steps.offers.reconcile(view);
+            self.steps.tokens.retain_users(|app| view.app(app).is_some());
         }
     }
 

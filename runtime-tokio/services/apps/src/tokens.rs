@@ -50,9 +50,18 @@ impl Tokens {
         let uid =
             name.and_then(|name| name.parse().ok().or_else(|| Some(find_user(name).ok()?.uid)));
         self.users.send_modify(|all| match uid {
-            Some(uid) => drop(all.insert(definition.name.clone(), uid)),
-            None => drop(all.remove(&definition.name)),
+            Some(uid) => _ = all.insert(definition.name.clone(), uid),
+            None => _ = all.remove(&definition.name),
         });
+    }
+
+    /// Forgets the users of the applications that have been removed and have stopped.
+    pub(crate) fn retain_users(&self, exists: impl Fn(&Name) -> bool) {
+        let is_gone = |app: &&Name| !exists(app) && self.of(app).is_none();
+        let gone: Vec<Name> = self.users.borrow().keys().filter(is_gone).cloned().collect();
+        for app in gone {
+            self.users.send_modify(|all| _ = all.remove(&app));
+        }
     }
 
     /// Returns the users of the confined applications, each with its current token.

@@ -105,6 +105,16 @@ impl SealFile {
         (SealFile { path, boot, written: None, synced_at: Instant::now() }, found)
     }
 
+    /// Makes a copied seal count as the original.
+    pub(crate) fn adopt(path: PathBuf) -> io::Result<()> {
+        let (mut file, found) = SealFile::open(path);
+        match Contents::read(&file.path) {
+            Ok(contents) if !found.is_original => file.recreate(contents),
+            // The next start replaces one that is missing or damaged.
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn path(&self) -> &Path {
         &self.path
     }

@@ -59,6 +59,12 @@ pub struct OldJournal {
     sealed: Option<(Found, Arc<Monitor>)>,
 }
 
+/// Accepts the journal's seal in the data directory at `path`, even if it is a copy.
+pub(super) fn adopt_seal(path: &Path) -> Result<(), DataDirError> {
+    let seal = path.join(SEAL_FILE);
+    SealFile::adopt(seal.clone()).map_err(|error| io_at(&seal, error))
+}
+
 impl OldJournal {
     pub(crate) fn of(path: &Path) -> Result<OldJournal, DataDirError> {
         let file = path.join(OLD_JOURNAL_FILE);

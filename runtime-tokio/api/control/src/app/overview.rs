@@ -45,7 +45,7 @@ impl Overview {
             let mut doc = health::assess(&view, &names, &members, (name, app));
             restoring::annotate(&cluster, &mut doc).await;
             doc.moves = moves.of(name);
-            apps.push((crate::access::output::filter(doc), moves.totals(name)));
+            apps.push((crate::concealment::filter(doc), moves.totals(name)));
         }
         let newer = view.unread().filter(|name| view.app(name).is_none());
         apps.extend(newer.map(|name| (unreadable_app_status(name), Totals::default())));

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, chown};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use quorate_core::audit::{DAY_MS, Day};
@@ -142,10 +142,11 @@ impl Files {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
-        let (file, owner) = (options.create(true).open(&path)?, self.data.metadata()?.uid());
+        let file = quorate_platform::fs::open_with(options.create(true), &path)?;
+        let owner = self.data.metadata()?.uid();
         // A command may run as root while the node runs as another user.
         if file.metadata()?.uid() != owner {
-            [&directory, &path].into_iter().for_each(|it| drop(chown(it, Some(owner), None)));
+            [&directory, &path].into_iter().for_each(|it| drop(lchown(it, Some(owner), None)));
         }
         [&directory, &self.data].into_iter().try_for_each(|it| File::open(it)?.sync_all())?;
         Ok(file)

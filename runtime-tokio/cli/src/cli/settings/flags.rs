@@ -9,9 +9,6 @@ use super::ConfigFile;
 use super::setting::{Declaration, Kind};
 use super::table::{MIRROR, OF_MIRROR, OF_NODE};
 
-/// The address value that disables a listener.
-pub(in crate::cli) const OFF: &str = "off";
-
 /// The flags of `quorate up`. Each can also be set in the settings file or the environment.
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct Up {

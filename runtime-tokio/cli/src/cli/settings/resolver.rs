@@ -122,7 +122,10 @@ impl<'a> Resolver<'a> {
                 value.to_str().ok_or_else(|| "it is not UTF-8".to_owned()).and_then(setting.parse);
             parsed.map_err(|why| {
                 let name = setting.declaration.name();
-                Failure::new(Code::Usage, format!("{origin}: {name} `{}`: {why}", value.display()))
+                let value = value.to_string_lossy();
+                // In a URL, a password may precede it.
+                let shown = value.rsplit_once('@').map_or(&*value, |(_, host)| host);
+                Failure::new(Code::Usage, format!("{origin}: {name} `{shown}`: {why}"))
             })
         };
         values.iter().map(parse).collect()

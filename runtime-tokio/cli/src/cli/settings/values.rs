@@ -13,11 +13,12 @@ use quorate_http::{Auth, Origins};
 use quorate_runtime_tokio::node::cluster::TimingBounds;
 pub(super) use quorate_runtime_tokio::rollout::settings::parse_duration as duration;
 
-use super::flags::OFF;
 pub(super) use crate::cli::backup::retention;
 use crate::cli::etcd::EtcdUrl;
 use crate::cli::log::Format;
 
+/// The value that disables a listener or a task.
+pub(in crate::cli) const OFF: &str = "off";
 /// Minimum size of the flight recorder, in bytes.
 const MIN_RECORDER_BYTES: u64 = 100_000;
 /// Maximum number of voters that `--bootstrap` starts with.

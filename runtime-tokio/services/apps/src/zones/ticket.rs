@@ -14,7 +14,7 @@ const PREFIX: &str = "quoratezone1";
 
 /// A zone ticket: a line of text that lets another cluster become a standby zone for an
 /// application. Its holder can read the databases and take the application over.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ZoneTicket {
     /// The application's name.
     pub app: Name,
@@ -42,6 +42,12 @@ impl std::str::FromStr for ZoneTicket {
         let rest = rest.ok_or("this is not a zone ticket: `quorate zone invite APP` prints one")?;
         let pass = from_text(rest).and_then(|bytes| postcard::from_bytes(&bytes).ok());
         pass.ok_or_else(|| "the ticket is incomplete or mistyped: copy all of it again".to_owned())
+    }
+}
+
+impl std::fmt::Debug for ZoneTicket {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ZoneTicket").field("app", &self.app).finish_non_exhaustive()
     }
 }
 
