@@ -6,6 +6,7 @@
 
 mod bugs;
 #[path = "../../../runtime-tokio/platform/src/own_files.rs"]
+#[expect(unreachable_pub, reason = "it is public in its own package")]
 mod own_files;
 mod recording;
 

@@ -76,10 +76,9 @@ fn warning(view: &View, name: &Name, zone: &Zone, lease: Option<Duration>) -> Op
                  {name}` shows which nodes are eligible"
             ),
             Some(_) => format!(
-                "no node in this zone has a complete replica yet, so this zone cannot be \
-                 promoted: its files are incomplete or damaged. If the primary zone is permanently \
-                 lost, run `quorate app remove {name}`, and restore a backup with `quorate backup \
-                 restore --app {name}`. Applying the definition instead uses the files as they are"
+                "no node in this zone has a complete replica yet, so this zone cannot be promoted. If the \
+                 primary zone is permanently lost, run `quorate app remove {name}` and restore a backup. \
+                 Applying the definition instead uses this zone's incomplete or damaged files"
             ),
         });
     };
