@@ -411,6 +411,33 @@ async fn a_restored_voter_does_not_participate_until_it_is_added_again() {
     hung(members[2].cluster().put("k", "new", WriteOptions::default())).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_restarted_member_knows_its_clusters_id() {
+    let mut members = cluster(1).await;
+    let before = members[0].cluster().life().await.unwrap().borrow().cluster;
+    members[0].stop().await;
+    members[0].restart().await;
+    let after = members[0].cluster().life().await.unwrap().borrow().cluster;
+    assert!(before.is_some());
+    assert_eq!(after, before);
+}
+
+#[tokio::test]
+async fn a_journal_that_is_put_back_with_its_seal_is_not_trusted() {
+    let mut members = cluster(3).await;
+    let backup = tempfile::tempdir().unwrap();
+    hung(members[2].cluster().put("k", "old", WriteOptions::default())).await.unwrap();
+    members[2].stop().await;
+    let path = members[2].dir.path().to_owned();
+    copy(&path, backup.path());
+    members[2].restart().await;
+    hung(members[2].cluster().put("k", "new", WriteOptions::default())).await.unwrap();
+    members[2].stop().await;
+    copy(&backup.path().join("journal"), &path.join("journal"));
+    std::fs::copy(backup.path().join("journal.seal"), path.join("journal.seal")).unwrap();
+    assert!(DataDir::open(&path, false).unwrap().old_journal.is_noted());
+}
+
 /// A rollback of a whole disk image is undetectable locally, so the node votes until a peer returns
 /// one of its lost entries.
 #[tokio::test]

@@ -42,6 +42,7 @@ pub(crate) fn access(cx: &Context) -> Result {
     let is_root = cmd!(cx.sh, "id -u").read()? == "0";
     tools::require(is_root, "only root can run a program as another user")?;
     tools::programs(cx, &["sqlite3"], "sqlite3")?;
+    cmd!(cx.sh, "python3 tests/e2e/access/access_programs.py {binary}").run()?;
     Ok(cmd!(cx.sh, "python3 tests/e2e/access/access_links.py {binary}").run()?)
 }
 
