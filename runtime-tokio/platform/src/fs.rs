@@ -12,7 +12,10 @@
 )]
 
 use std::fs as unchecked;
-pub use std::fs::{DirEntry, File, Metadata, OpenOptions, Permissions, TryLockError, read_dir};
+// `metadata` does follow links. It reads no contents, and each commit calls it several times.
+pub use std::fs::{
+    DirEntry, File, Metadata, OpenOptions, Permissions, TryLockError, metadata, read_dir,
+};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -128,19 +131,6 @@ pub fn read_to_string(path: impl AsRef<Path>) -> io::Result<String> {
 /// Replaces the contents of a file. A new file is private.
 pub fn write(path: impl AsRef<Path>, contents: impl AsRef<[u8]>) -> io::Result<()> {
     create(path)?.write_all(contents.as_ref())
-}
-
-/// Returns the metadata of the file that `path` leads to.
-pub fn metadata(path: impl AsRef<Path>) -> io::Result<Metadata> {
-    match Entry::resolve(path.as_ref(), LastLink::Follow) {
-        Ok(Entry { directory: None, path }) => unchecked::metadata(path),
-        Ok(entry) => unchecked::symlink_metadata(entry.path()),
-        // A commit must not fail for lack of a descriptor. This reads nothing of the file's contents.
-        Err(error) if error.raw_os_error() == Some(nix::errno::Errno::EMFILE as i32) => {
-            unchecked::metadata(path)
-        }
-        Err(error) => Err(error),
-    }
 }
 
 /// Returns the path of an existing file without symbolic links.

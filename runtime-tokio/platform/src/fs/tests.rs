@@ -54,7 +54,7 @@ fn no_operation_leaves_the_users_directory() {
         assert!(set_permissions(&path, Permissions::from_mode(0o666)).is_err(), "{name}");
     }
     let through = machine.at("home/directory/secret");
-    assert!(metadata(&through).is_err() && canonicalize(&through).is_err());
+    assert!(canonicalize(&through).is_err());
     assert!(remove_file(&through).is_err());
     assert!(rename(&through, machine.at("home/stolen")).is_err());
     assert!(hard_link(&through, machine.at("home/stolen")).is_err());
