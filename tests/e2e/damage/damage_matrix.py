@@ -34,12 +34,6 @@ class Case(NamedTuple):
         return "/".join(self)
 
 
-def is_the_programs_change(case: Case) -> bool:
-    """On the running primary, the kernel reports these like the program's own changes, so they are replicated."""
-    is_in_use = (case.kind, case.state, case.role) == ("upload", "running", "primary")
-    return is_in_use and case.damage in ("truncated", "deleted", "unreadable")
-
-
 def plan(options: argparse.Namespace) -> list[Case]:
     dice = random.Random(options.seed)
     cases = []
@@ -47,7 +41,6 @@ def plan(options: argparse.Namespace) -> list[Case]:
         for state in STATES:
             matching = [Case(kind, damage, state, role) for role in ROLES]
             matching = [case for case in matching if any(re.search(it, str(case)) for it in options.filter or [""])]
-            matching = [case for case in matching if not is_the_programs_change(case)]
             cases += matching if options.all_roles or not matching else [dice.choice(matching)]
     dice.shuffle(cases)
     if options.per_kind:
@@ -64,6 +57,9 @@ def victim(site: Site, role: str, dice: random.Random) -> Member:
 def run_case(site: Site, case: Case, dice: random.Random) -> str:
     """Returns the damaged file, or nothing if the node has none of this kind in this state."""
     node = victim(site, case.role, dice)
+    if (case.kind, case.state) == ("upload", "running") and node is site.primary():
+        # The kernel would report this script's change like one of the program, and it would be replicated.
+        return ""
     puts = PUTS_FOR_WAL if case.kind in ("wal", "store-wal") else 1
     site.provoke(case.kind, node)
     if case.damage == "older":
