@@ -532,7 +532,7 @@ pub async fn trust_once_whole(node: Node, data: PathBuf) {
 ///
 /// Fails on a file system error.
 pub fn trust_journal(path: &Path) -> Result<(), DataDirError> {
-    old_journal::adopt_seal(path)?;
+    old_journal::accept_seal(path)?;
     OldJournal::of(path)?.clear()
 }
 

@@ -214,7 +214,7 @@ class Site:
 
         def check() -> bool:
             assert node.text("id") == node.id, "it has another identity"
-            assert node.json("status")["backup"]["last"], "it has forgotten its backup"
+            assert node.json("status").get("backup", {}).get("last"), "it has forgotten its backup"
             assert node.data.name in (node.data / "services.json").read_text(), "it has forgotten its service"
             assert self.owner.id[:10] in node.run("mirror", "token", "--list"), "it has forgotten its token"
             for store, kind in zip(STORES, ("blob", "store-blob"), strict=True):

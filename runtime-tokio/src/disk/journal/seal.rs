@@ -27,6 +27,9 @@ use crate::disk::files;
 const MAGIC: [u8; 8] = *b"quorSEL\x01";
 const FILE_BYTES: usize = 512;
 
+/// The identity of a copy that the operator trusts, until the node next writes it. No file has it.
+const ACCEPTED_COPY: (u64, u64) = (0, 0);
+
 /// A write syncs the file if that has not happened for so long.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -70,6 +73,8 @@ pub(crate) struct Found {
     pub(crate) next: u64,
     /// Whether this is the file that the node last wrote, and not a copy.
     pub(crate) is_original: bool,
+    /// Whether it is a copy that the operator trusts.
+    pub(crate) is_accepted: bool,
 }
 
 #[derive(Debug)]
@@ -85,7 +90,7 @@ impl SealFile {
     /// Reads the file at `path`. One that is missing or damaged is replaced by the next write.
     pub(crate) fn open(path: PathBuf) -> (SealFile, Found) {
         let boot = fs::read("/proc/sys/kernel/random/boot_id").ok().map(|id| crc32fast::hash(&id));
-        let without = |seal| Found { seal, next: 0, is_original: false };
+        let without = |seal| Found { seal, next: 0, is_original: false, is_accepted: false };
         let found = match Contents::read(&path) {
             Ok(contents) => {
                 let is_current = contents.is_closed || boot.is_some() && contents.boot == boot;
@@ -94,6 +99,7 @@ impl SealFile {
                     next: contents.next,
                     is_original: fs::metadata(&path)
                         .is_ok_and(|it| identity(&it) == contents.identity),
+                    is_accepted: contents.identity == ACCEPTED_COPY,
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => without(Seal::EMPTY),
@@ -105,11 +111,14 @@ impl SealFile {
         (SealFile { path, boot, written: None, synced_at: Instant::now() }, found)
     }
 
-    /// Makes a copied seal count as the original.
-    pub(crate) fn adopt(path: PathBuf) -> io::Result<()> {
-        let (mut file, found) = SealFile::open(path);
+    /// Records in a copied seal that the operator trusts it.
+    pub(crate) fn accept_copy(path: PathBuf) -> io::Result<()> {
+        let (file, found) = SealFile::open(path);
         match Contents::read(&file.path) {
-            Ok(contents) if !found.is_original => file.recreate(contents),
+            Ok(contents) if !found.is_original => {
+                let accepted = Contents { identity: ACCEPTED_COPY, ..contents };
+                files::replace(&file.path, |_| Ok(accepted.encode()))
+            }
             // The next start replaces one that is missing or damaged.
             _ => Ok(()),
         }

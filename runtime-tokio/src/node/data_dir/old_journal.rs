@@ -60,9 +60,9 @@ pub struct OldJournal {
 }
 
 /// Accepts the journal's seal in the data directory at `path`, even if it is a copy.
-pub(super) fn adopt_seal(path: &Path) -> Result<(), DataDirError> {
+pub(super) fn accept_seal(path: &Path) -> Result<(), DataDirError> {
     let seal = path.join(SEAL_FILE);
-    SealFile::adopt(seal.clone()).map_err(|error| io_at(&seal, error))
+    SealFile::accept_copy(seal.clone()).map_err(|error| io_at(&seal, error))
 }
 
 impl OldJournal {
@@ -153,7 +153,7 @@ impl OldJournal {
         let seal_path = path.join(SEAL_FILE);
         let (mut seal_file, mut found) = SealFile::open(seal_path.clone());
         // A copy of the seal agrees with a copy of the journal, however old both are.
-        if !found.is_original && found.seal.has_other_copies() {
+        if !found.is_original && !found.is_accepted && found.seal.has_other_copies() {
             warn!(file = %seal_path.display(), "the journal's seal is a copy, so the journal may be old");
             self.note_as(DistrustReason::Lost)?;
         }
