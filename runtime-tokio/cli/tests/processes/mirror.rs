@@ -328,7 +328,7 @@ async fn a_mirrored_store_with_a_corrupt_log_is_fetched_again() {
     serve(&mut mirror, &[]);
     owner.until("the mirror has it again", |_| owner.run(&["sync", &mirror.id]).code == 0).await;
     assert!(store.join("log.damaged").exists(), "the corrupt log must be retained");
-    // The reception, which signs the receipt, learns of the entries after the store has them.
+    // An audit needs a receipt for some entries, and one just after `sync` may have none.
     let is_counted = |_: &_| !owner.run(&["mirror", "renew"]).ok().contains("had 0 entries");
     owner.until("the receipt has the entries", is_counted).await;
     let audited = owner.run(&["mirror", "audit"]).ok();
