@@ -1,7 +1,7 @@
 //! Who may do what, on every listener.
 //!
 //! A listener authenticates the sender, and translates its request into a [`Permission`] and the
-//! [`Resource`]s that it names. [`authorize`] decides, and [`trail`] says what the audit log keeps.
+//! [`Resource`]s that it names. [`authorize`] decides, and [`trail`] selects what is audited.
 //! A listener has no rules of its own.
 #![no_std]
 #![deny(missing_docs)]

@@ -92,7 +92,7 @@ pub fn open_with(options: &OpenOptions, path: impl AsRef<Path>) -> io::Result<Fi
     }
 }
 
-/// Like [`open_with`], but fails if the file is a symbolic link, whoever controls it.
+/// Like [`open_with`], but fails if the file is a symbolic link, even one of root.
 pub fn open_no_follow(options: &OpenOptions, path: impl AsRef<Path>) -> io::Result<File> {
     Entry::of(path)?.open(options)
 }

@@ -34,7 +34,7 @@ pub(crate) struct Client {
     peer: SocketAddr,
     here: SocketAddr,
     pub(crate) place: Connection,
-    /// The user who has opened it, if it is local. Looked up once, and only beside confined programs.
+    /// The uid of a local client. It is looked up once, and only if the node has confined programs.
     user: OnceCell<Option<u32>>,
 }
 

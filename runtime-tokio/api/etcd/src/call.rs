@@ -108,6 +108,7 @@ impl Requests {
 pub(crate) async fn drain(mut body: Incoming) {
     let discard =
         async { while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {} };
+    // The call has its answer already, so a timeout only ends the reading.
     let _ = timeout(DRAIN_TIMEOUT, discard).await;
 }
 

@@ -4,7 +4,7 @@
 //!
 //! - [`proto`]: the messages. `json`: their JSON form. `errors`: etcd's error texts.
 //! - `decode`, `call` and `reply`: requests and replies in either encoding.
-//! - `backend`: what all calls share. `access`: who has sent a call.
+//! - `backend`: the state that all calls share. `access`: authentication and authorization.
 //! - The services: `kv`, `watch`, `lease`, `election` (with locks) and `cluster`.
 //! - `routes`, `tls` and `listener`: the server.
 //! - [`client`]: the other direction, for imports and for `registry`, which keeps the registry in etcd.

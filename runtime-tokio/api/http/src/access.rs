@@ -179,7 +179,7 @@ impl Caller {
         }
     }
 
-    /// Returns the span in which log lines show who has made a change.
+    /// Returns a tracing span that adds the caller to log lines.
     fn span(&self) -> Span {
         match (self.token(), self.grant()) {
             (Some(token), _) => {

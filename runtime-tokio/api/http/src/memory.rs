@@ -58,7 +58,7 @@ impl Charge {
         resized.inspect_err(|exhausted| *state = Err(*exhausted))
     }
 
-    /// Fails if the body was cut off for lack of memory.
+    /// Fails if reading the body was aborted because the budget was exhausted.
     pub(super) fn finish(self) -> Result<(), Exhausted> {
         self.resize(0)
     }

@@ -82,7 +82,7 @@ impl Resolver {
         match openat2(AT_FDCWD, path, how) {
             Ok(directory) => Ok(directory.into()),
             Err(error @ (Errno::ENOENT | Errno::ENOTDIR)) => Err(error.into()),
-            // The path has a link, or the system lacks this call.
+            // The path contains a symbolic link, or the kernel has no `openat2`.
             Err(_) => handle(self.entry(path, LastLink::Follow)?.path(), OFlag::O_DIRECTORY),
         }
     }

@@ -83,7 +83,7 @@ impl History {
         (is_same && !self.is_written(path)).then_some(&archived.contents)
     }
 
-    /// Forgets what has been captured.
+    /// Drops the records of changes that `tracker` no longer has pending.
     pub(crate) fn keep_pending(&mut self, tracker: &Tracker) {
         self.written.retain(|path| tracker.is_pending(path));
         self.touched.retain(|path| tracker.is_pending(path));

@@ -168,7 +168,7 @@ impl SealFile {
         let Some((file, contents)) = &self.written else { return Ok(true) };
         let (open, contents) = (file.metadata()?, *contents);
         let is_same = fs::metadata(&self.path).is_ok_and(|it| files::is_same_file(&it, &open));
-        // Running out of descriptors, for example, says nothing about the file.
+        // A transient error, such as `EMFILE`, is not damage.
         let is_intact = Contents::read(&self.path)
             .map_or_else(|error| !crate::disk::damage::is_unreadable(&error), |it| it == contents);
         if is_same && is_intact {

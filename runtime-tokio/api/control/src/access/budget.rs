@@ -83,7 +83,7 @@ impl Reservation {
             let limit = match self.is_authenticated {
                 true if bytes <= SMALL_BYTES => *limit,
                 true => limit / 4 * 3,
-                // More than large requests can take, so that logins go on beside them.
+                // Above the limit for large requests, so that those cannot block logins.
                 false => limit / 8 * 7,
             };
             let add = |used: usize| used.checked_add(more).filter(|sum| *sum <= limit);
