@@ -137,6 +137,13 @@ pub enum Command {
         /// Success, or the reason for the failure.
         result: Result<(), String>,
     },
+    /// The host has checked whether the program could start on this node.
+    Inspected {
+        /// The application's name.
+        app: Name,
+        /// What would prevent that.
+        obstacles: Vec<String>,
+    },
 }
 
 /// A request from the agent to its host.
@@ -355,6 +362,9 @@ impl Agent {
                 self.with_instance(cx, &app, out, |it, _| {
                     it.hooks.on_result(now, &invocation, result);
                 });
+            }
+            Command::Inspected { app, obstacles } => {
+                self.with_instance(cx, &app, out, |it, _| it.obstacles = obstacles);
             }
             Command::Stop => self.stopping = true,
         }

@@ -178,6 +178,9 @@ pub struct Definition {
     /// The replicated directories. See [`files`](crate::files).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<String>,
+    /// Names and paths in `files` that are not replicated, such as caches. `*` stands for any text.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exclude: Vec<String>,
     /// Where the databases and directories are copied outside the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<Snapshots>,
@@ -357,6 +360,7 @@ impl Definition {
             health: Checks::new(),
             hooks: None,
             files: Vec::new(),
+            exclude: Vec::new(),
             snapshots: None,
             max_lag: None,
             service: BTreeMap::new(),
@@ -592,7 +596,10 @@ fn wrong(why: impl Into<String>) -> Result<(), Wrong> {
 pub(crate) fn is_path(path: &str) -> bool {
     let is_name = |part: &str| !part.is_empty() && part != "." && part != "..";
     let below = path.strip_prefix('/').unwrap_or(path);
-    below.split('/').all(is_name) && path.len() <= MAX_PATH_BYTES && !path.contains('\0')
+    below.split('/').all(is_name)
+        && path.len() <= MAX_PATH_BYTES
+        && !path.contains('\0')
+        && !path.starts_with("~/")
 }
 
 /// The former name of [`Constraints`].

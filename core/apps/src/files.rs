@@ -3,7 +3,7 @@
 
 use alloc::format;
 
-use crate::definition::{Database, Definition, is_path};
+use crate::definition::{Database, Definition, MAX_LISTED, is_path};
 use crate::words::{Mode, Name, Wrong};
 
 /// The name of the database that has an application's `files`.
@@ -35,7 +35,7 @@ impl Definition {
         if self.files.is_empty() {
             return;
         }
-        for path in self.files.iter_mut().filter(|path| path.len() > 1) {
+        for path in self.files.iter_mut().chain(&mut self.exclude).filter(|path| path.len() > 1) {
             path.truncate(path.trim_end_matches('/').len());
         }
         let mut archive = Database::at(format!(".{ARCHIVE}/archive.db"));
@@ -44,7 +44,30 @@ impl Definition {
         self.database.entry(ARCHIVE.parse().expect("it is a valid name")).or_insert(archive);
     }
 
+    fn check_exclusions(&self) -> Result<(), Wrong> {
+        if self.exclude.len() > MAX_LISTED {
+            return Err(Wrong(format!("`exclude` can have at most {MAX_LISTED} entries")));
+        }
+        for pattern in &self.exclude {
+            let contains = |directory: &str| {
+                pattern.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))
+            };
+            let is_inside = self.files.iter().any(|it| !pattern.contains('/') || contains(it));
+            let why = if !is_path(pattern) || pattern.contains("**") || pattern.contains(['?', '['])
+            {
+                "is not a name or a path in which only `*` is special, such as \"*.tmp\""
+            } else if !is_inside {
+                "is not inside an entry of `files`: begin it with that entry, or give only a name"
+            } else {
+                continue;
+            };
+            return Err(Wrong(format!("`exclude`: `{}` {why}", pattern.escape_debug())));
+        }
+        Ok(())
+    }
+
     pub(crate) fn check_files(&self) -> Result<(), Wrong> {
+        self.check_exclusions()?;
         let wrong = |why: &str| Err(Wrong(format!("`files`{why}")));
         if self.files.is_empty() {
             return Ok(());

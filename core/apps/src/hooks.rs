@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::words::{Mode, Span, Wrong, check_command};
 
-/// Delay before a hook that has refused a move is run again, in milliseconds.
+/// Delay before a failed `before_move` or `after_move` is run again, in milliseconds.
 pub const RETRY_MS: u64 = 10_000;
-/// How long the failure of any other hook is reported, in milliseconds.
+/// How long the failure of `misplaced` is reported, in milliseconds.
 const REPORT_MS: u64 = 600_000;
 
 /// An application's hooks. Each is a command with its arguments, or empty.
@@ -28,7 +28,7 @@ pub struct Hooks {
     /// Runs on the old node before a planned move, which waits until it succeeds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub before_move: Vec<String>,
-    /// Runs on the new node once the program is ready, also after a failover.
+    /// Runs on the new node once the program is ready, also after a failover, until it succeeds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub after_move: Vec<String>,
     /// Runs when the program's node is no longer eligible for it.
@@ -134,10 +134,14 @@ pub(crate) struct HookRunner {
     is_misplaced: bool,
     target: Option<NodeId>,
     consent: Consent,
+    /// The node that the program came from, until `after_move` has succeeded.
+    unannounced: Option<NodeId>,
+    announcement: Consent,
     /// Each hook's last failure, and until when it is reported.
     failures: SortedMap<Hook, (String, Time)>,
 }
 
+/// The progress of a hook that is run until it succeeds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Consent {
     #[default]
@@ -147,6 +151,21 @@ enum Consent {
     Given,
 }
 
+impl Consent {
+    /// Returns whether the hook is due, and if so notes that it runs.
+    fn ask(&mut self, now: Time) -> bool {
+        let is_due = *self == Consent::Unasked || self.retry().is_some_and(|at| at <= now);
+        if is_due {
+            *self = Consent::AskedAt(now);
+        }
+        is_due
+    }
+
+    fn retry(self) -> Option<Time> {
+        if let Consent::RefusedUntil(until) = self { Some(until) } else { None }
+    }
+}
+
 impl HookRunner {
     /// Returns the hooks that are due.
     pub(crate) fn poll(&mut self, hooks: &Hooks, seen: Observation) -> Vec<Invocation> {
@@ -154,13 +173,27 @@ impl HookRunner {
         let invoke = |hook, from, to, reason| Invocation { hook, at: now, from, to, reason };
         let mut due = Vec::new();
         self.failures.retain(|_, (_, until)| is_up && now < *until);
+        if self.last_ready < seen.elsewhere || hooks.after_move.is_empty() {
+            self.unannounced = None;
+        }
         self.last_ready = self.last_ready.max(seen.elsewhere);
         if is_up
             && self.last_ready < Some((seen.token, me))
             && let Some((_, from)) =
                 self.last_ready.replace((seen.token, me)).filter(|it| it.1 != me)
         {
-            due.push(invoke(Hook::AfterMove, from, Some(me), String::new()));
+            self.unannounced = Some(from);
+        }
+        match self.unannounced.filter(|_| is_up) {
+            Some(from) if self.announcement.ask(now) => {
+                due.push(invoke(Hook::AfterMove, from, Some(me), String::new()));
+            }
+            Some(_) => {}
+            // Stopping the program cancels a running hook.
+            None => {
+                self.announcement = Consent::Unasked;
+                self.failures.remove(&Hook::AfterMove);
+            }
         }
         let misplaced = seen.misplaced.filter(|_| is_up);
         if !core::mem::replace(&mut self.is_misplaced, misplaced.is_some()) {
@@ -172,9 +205,7 @@ impl HookRunner {
             self.consent = Consent::Unasked;
             self.failures.remove(&Hook::BeforeMove);
         }
-        let may_retry = matches!(self.consent, Consent::RefusedUntil(until) if until <= now);
-        if target.is_some() && (self.consent == Consent::Unasked || may_retry) {
-            self.consent = Consent::AskedAt(now);
+        if target.is_some() && self.consent.ask(now) {
             due.push(invoke(Hook::BeforeMove, me, target, String::new()));
         }
         due.retain(|it| !hooks.command(it.hook).is_empty());
@@ -182,12 +213,20 @@ impl HookRunner {
     }
 
     pub(crate) fn on_result(&mut self, now: Time, of: &Invocation, result: Result<(), String>) {
-        if of.hook == Hook::BeforeMove {
-            if self.consent != Consent::AskedAt(of.at) || self.target != of.to {
-                return;
+        let refusal = Consent::RefusedUntil(now.after_ms(RETRY_MS));
+        let outcome = if result.is_ok() { Consent::Given } else { refusal };
+        let asked = Consent::AskedAt(of.at);
+        match of.hook {
+            Hook::BeforeMove if self.consent == asked && self.target == of.to => {
+                self.consent = outcome;
             }
-            let refusal = Consent::RefusedUntil(now.after_ms(RETRY_MS));
-            self.consent = if result.is_ok() { Consent::Given } else { refusal };
+            Hook::AfterMove if self.announcement == asked => {
+                self.announcement = outcome;
+                self.unannounced.take_if(|_| result.is_ok());
+                bug!(failed_announcement_is_forgotten => self.unannounced = None);
+            }
+            Hook::BeforeMove | Hook::AfterMove => return,
+            Hook::Misplaced => {}
         }
         match result {
             Ok(()) => self.failures.remove(&of.hook),
@@ -200,9 +239,8 @@ impl HookRunner {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let retry =
-            if let Consent::RefusedUntil(until) = self.consent { Some(until) } else { None };
-        self.failures.values().map(|(_, until)| *until).chain(retry).min()
+        let retries = [self.consent, self.announcement].into_iter().filter_map(Consent::retry);
+        self.failures.values().map(|(_, until)| *until).chain(retries).min()
     }
 
     /// Returns a warning for the operator, or an empty string.
@@ -214,6 +252,12 @@ impl HookRunner {
                 Span(RETRY_MS)
             ),
             _ if self.blocks_move() => "the move is waiting for `hooks.before_move`".into(),
+            Some((Hook::AfterMove, (why, _))) => {
+                format!(
+                    "`hooks.after_move` has failed, and is retried every {}: {why}",
+                    Span(RETRY_MS)
+                )
+            }
             Some((hook, (why, _))) => format!("`hooks.{}` has failed: {why}", hook.key()),
             None => String::new(),
         }

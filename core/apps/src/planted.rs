@@ -52,6 +52,7 @@ quorate_machine::bugs! {
     who_goes_wakes_nobody in services: "a service's revision does not increase when one of its instances is removed"
     short_outages_add_up in applications: "a virtual IP's fault timer is not reset when the fault clears"
     far_windows_set_no_timer in placement: "a placer sets no timer for a maintenance window that opens in more than an hour"
+    failed_announcement_is_forgotten in applications: "a failed `after_move` hook is never run again"
     partition_location_is_not_recorded in ring: "a program gets a transferred directory whose new location is not in the registry"
     silent_releases_erase_the_word in ring: "releasing a partition without a note erases the previous note"
     stale_replicas_attest in zones: "a replica that has left the in-sync set attests to another zone that it has every commit"

@@ -58,7 +58,10 @@ pub const FAILED_CHECK: &str = "its last health check failed";
 
 /// The feature of a node that can decode the [`settings`](crate::settings) of a definition.
 pub const SETTINGS: &str = "settings";
-/// The features of this version.
+/// The feature of a node that can decode `exclude`.
+#[doc(hidden)]
+pub const EXCLUSIONS: &str = "exclude";
+/// The features that every version with this key has.
 pub const FEATURES: [&str; 1] = [SETTINGS];
 const FEATURES_SUFFIX: &str = "/features";
 
@@ -290,6 +293,9 @@ pub struct Details {
     pub checks: BTreeMap<Name, CheckStatus>,
     /// A warning about a hook, or empty.
     pub hook: String,
+    /// On a standby: what would keep the program from starting there.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub obstacles: Vec<String>,
     /// The progress or failure of a ring's incoming directories, or empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub transfer: String,

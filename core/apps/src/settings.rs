@@ -12,7 +12,7 @@ use quorate_machine::NodeId;
 
 use crate::backend::Backend;
 use crate::definition::{Definition, is_path};
-use crate::record::{SETTINGS, View};
+use crate::record::{EXCLUSIONS, SETTINGS, View};
 use crate::words::{Mode, Span, Wrong};
 
 /// Maximum `max_lag`, in milliseconds.
@@ -102,12 +102,25 @@ impl Definition {
     ///
     /// Names the setting, and the nodes that may not support it.
     pub fn check_supported(&self, view: &View, unreachable: &[NodeId]) -> Result<(), Wrong> {
-        let Some(key) = self.new_setting() else { return Ok(()) };
+        let excludes = |it: &Definition| (!it.exclude.is_empty()).then_some("exclude");
+        self.check_feature(view, unreachable, SETTINGS, Definition::new_setting)?;
+        self.check_feature(view, unreachable, EXCLUSIONS, excludes)
+    }
+
+    /// `setting` returns the key for which a definition needs `feature`.
+    fn check_feature(
+        &self,
+        view: &View,
+        unreachable: &[NodeId],
+        feature: &str,
+        setting: fn(&Definition) -> Option<&'static str>,
+    ) -> Result<(), Wrong> {
+        let Some(key) = setting(self) else { return Ok(()) };
         // All members were checked when the first such definition was applied. An outage must not
         // prevent later changes.
-        let is_first = view.apps().all(|(_, app)| app.definition.new_setting().is_none());
+        let is_first = view.apps().all(|(_, app)| setting(&app.definition).is_none());
         let unknown = unreachable.iter().filter(|node| is_first && !view.is_up(**node));
-        let causes: Vec<String> = (view.lacking(SETTINGS))
+        let causes: Vec<String> = (view.lacking(feature))
             .map(|node| format!("{} runs an older version", node.short()))
             .chain(unknown.map(|node| format!("{} is unreachable", node.short())))
             .collect();
@@ -154,6 +167,26 @@ mod tests {
             r#""stop_within":"10s","place":{},"size":1,"database":{"main":{"path":"a","copies":2}}}"#
         );
         assert_eq!(encoded, released);
+    }
+
+    #[test]
+    fn exclusions_lie_in_files_and_need_a_feature_of_their_own() {
+        let with =
+            |pattern| read(PROCESS, &format!(r#""files":["/srv/a"],"exclude":["{pattern}"]"#));
+        for wrong in ["/srv/ab/x", "cache/x", "/srv/a", "**/x", "?.tmp", ""] {
+            assert!(with(wrong).unwrap_err().contains("`exclude`"), "{wrong}");
+        }
+        assert!(read(PROCESS, r#""exclude":["x"]"#).is_err());
+        let node = NodeId([1; 32]);
+        let mut view = View::default();
+        view.take(Key::Up(node).text().as_bytes(), Some(b"{}"));
+        for pattern in ["*.tmp", "cache/", "/srv/a/*/log"] {
+            let definition = with(pattern).unwrap();
+            view.take(features_key(node).as_bytes(), Some(&encode(&FEATURES)));
+            assert!(definition.check_supported(&view, &[]).is_err());
+            view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, EXCLUSIONS])));
+            assert_eq!(definition.check_supported(&view, &[]), Ok(()));
+        }
     }
 
     #[test]

@@ -17,6 +17,8 @@ use quorate_machine::{NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::record::{App, Report, State, View};
+use crate::strategy::Strategy;
+use crate::update::Trial;
 use crate::words::{Id, Mode, Name};
 
 #[cfg(test)]
@@ -278,13 +280,25 @@ impl History {
     }
 
     /// Counts the restarts, and returns the nodes whose instance has become ready.
-    fn observe_reports(&mut self, Revision { view, name, .. }: &Revision<'_>) -> Vec<NodeId> {
+    fn observe_reports(&mut self, Revision { view, name, app, .. }: &Revision<'_>) -> Vec<NodeId> {
+        let is_on_trial =
+            Trial::of(view, name).is_some_and(|it| it.policy.strategy == Strategy::BlueGreen);
         let (before, mut arrivals) = (core::mem::take(&mut self.reports), Vec::new());
         for (node, report) in view.reports(name) {
             let previous = before.get(&node);
-            let observed = Observed::new(report, previous);
+            let mut observed = Observed::new(report, previous);
+            // The new version of a blue-green update serves nobody until it has passed its trial.
+            if is_on_trial && report.state == State::Ready && report.build == app.build {
+                observed.state = State::Starting;
+            }
+            let was_withheld = previous
+                .is_some_and(|it| (it.state, it.since_ms) == (State::Starting, report.since_ms));
+            if was_withheld && report.state == State::Ready && report.build != app.build {
+                observed.state = State::Starting;
+            }
             self.totals.restarts += u64::from(previous.map_or(0, |it| observed.failures_since(it)));
-            if report.state == State::Ready && previous.is_none_or(|it| it.state != State::Ready) {
+            if observed.state == State::Ready && previous.is_none_or(|it| it.state != State::Ready)
+            {
                 arrivals.push(node);
             }
             self.reports.insert(node, observed);

@@ -89,7 +89,7 @@ mod upgrade;
 mod watches;
 
 use applying::Compacting;
-pub use backup::{InvalidState, MAX_REVISION, first_revision_after_restore};
+pub use backup::{InvalidState, MAX_REVISION, first_revision_after_restore, short_first_revision};
 use dedup::Deduplicator;
 pub use guard::{Guard, Loss};
 use leading::Leading;

@@ -11,6 +11,9 @@ pub const DAY_MS: u64 = 86_400_000;
 /// Maximum retention in days, which bounds the size of a summary.
 pub const MAX_RETENTION_DAYS: u64 = 3_650;
 
+/// The retention counts from the day with records that has this rank, newest first.
+const TRUSTED_DAY: usize = 3;
+
 /// A day, counted from the Unix epoch.
 pub type Day = u64;
 /// The digest of each day that has records.
@@ -33,12 +36,12 @@ impl Index {
         self.0.remove(&day);
     }
 
-    /// Returns the first day to retain. The newest record limits it too, so that a clock that is
-    /// ahead deletes nothing by itself.
+    /// Returns the first day to retain. It counts from the third newest day with records, because a
+    /// node whose clock is ahead writes records too, perhaps across midnight.
     #[must_use]
     pub fn horizon(&self, today: Day, retention_days: u64) -> Day {
-        let newest = self.0.last_key_value().map_or(0, |(day, _)| *day);
-        today.min(newest).saturating_sub(retention_days)
+        let newest = self.0.range(..=today).rev().take(TRUSTED_DAY);
+        newest.last().map_or(0, |(day, _)| day.saturating_sub(retention_days))
     }
 
     /// Returns the digests of the days from `horizon` on.
@@ -120,7 +123,11 @@ mod tests {
         let mut index = Index::default();
         index.insert(100, 1);
         assert_eq!(index.horizon(9_000, 90), 10);
-        index.insert(9_000, 2);
-        assert_eq!(index.horizon(101, 90), 11);
+        for day in [8_999, 9_000, 101, 102] {
+            index.insert(day, 2);
+            assert_eq!(index.horizon(day, 90), 10);
+        }
+        index.insert(103, 3);
+        assert_eq!(index.horizon(103, 90), 11);
     }
 }

@@ -2,7 +2,7 @@
 //! replicated like any other.
 //!
 //! - [`capture`] reads what has changed in the directories of a running program. Each of the
-//!   program's commits waits for that.
+//!   program's commits and fsyncs waits for that.
 //! - [`startup`] decides whether the archive or the local directory counts when the program starts.
 
 use alloc::collections::BTreeMap;
@@ -13,6 +13,8 @@ use core::ops::Range;
 use serde::{Deserialize, Serialize};
 
 pub mod capture;
+#[doc(hidden)]
+pub mod patterns;
 pub mod startup;
 
 /// A path with `/` between its components. The first component identifies the replicated directory.

@@ -40,6 +40,7 @@ quorate_machine::bugs! {
     repeated_time_is_missed in replication: "a restore to the last few seconds uses an old state from when the clock was ahead"
     capture_ignores_concurrent_changes in replication: "a directory's capture is published although its files changed while they were read"
     overflow_is_not_rescanned in replication: "a directory is not scanned after its change notifications were lost"
+    fsync_skips_large_open_files in replication: "an fsync returns before a large file that is still open has been captured"
     corrupt_migration_is_adopted in replication: "a file that was migrated offline replaces the other replicas although it has a corrupt page"
     damage_is_adopted_at_switchover in replication: "a page that went bad under a running program is replicated as a new change when the program stops"
     manual_write_hides_later_damage in replication: "after one manual write, any file counts as the program's after a crash"

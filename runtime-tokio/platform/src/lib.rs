@@ -59,3 +59,10 @@ fn has_subreapers() -> bool {
 fn has_subreapers() -> bool {
     false
 }
+
+/// Returns the machine's host name, without its domain.
+#[must_use]
+pub fn host_name() -> Option<String> {
+    let name = nix::unistd::gethostname().ok()?.into_string().ok()?;
+    name.split('.').next().filter(|name| !name.is_empty()).map(ToOwned::to_owned)
+}

@@ -433,3 +433,10 @@ fn open(dir: &Path) -> Result<Storage, MirrorError> {
         opened => opened.map_err(failed),
     }
 }
+
+/// Returns the address of `store` at the mirror that listens at `mirror`.
+#[doc(hidden)]
+#[must_use]
+pub fn replica_address(mirror: &str, store: &quorate_store::hash::Hash) -> String {
+    format!("{mirror}/{}", crate::node::keep::endpoint_of(store))
+}

@@ -129,7 +129,9 @@ impl<S> fmt::Debug for Rooms<S> {
 }
 
 /// Splits an address into the network address and the endpoint name, which is usually empty.
-pub(crate) fn split(addr: &str) -> (&str, &str) {
+#[doc(hidden)]
+#[must_use]
+pub fn split(addr: &str) -> (&str, &str) {
     addr.split_once('/').unwrap_or((addr, ""))
 }
 

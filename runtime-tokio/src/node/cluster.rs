@@ -247,6 +247,15 @@ impl Cluster {
     ///
     /// Returns [`ClusterError::Refused`] with the cluster's error, or [`ClusterError::Stopped`].
     pub async fn request(&self, request: Request) -> Result<Reply, ClusterError> {
+        match self.request_once(request.clone()).await {
+            Err(error) if self.has_raised_level_for(&error).await => {
+                self.request_once(request).await
+            }
+            result => result,
+        }
+    }
+
+    async fn request_once(&self, request: Request) -> Result<Reply, ClusterError> {
         let span = trace::child(span_name(&request));
         let receiver = self.enqueue(request, self.timeout_ms(), span.as_ref()).await?;
         let result = receiver.await.map_err(|_| ClusterError::Stopped)?;

@@ -20,6 +20,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 
 use super::data_dir::Unlocked;
+use super::read::{ENDS, THEFTS};
 use super::{Node, NodeError};
 use crate::host::wall;
 use crate::keys::file::{self, KeyFile, KeyFileError};
@@ -251,7 +252,13 @@ impl Node {
             (_, revocations) = self.plan_decision(node, plan).await?;
         }
         let revoke = |(key, height)| Change::Revoke { key, height };
-        self.write(revocations.into_iter().map(revoke).collect()).await?;
+        // The secondary stores follow this, on whichever nodes they are.
+        let theft = |(key, _): &(NodeId, u64)| {
+            let value = since?.0.to_string().into();
+            Some(Change::Put { key: format!("{ENDS}{THEFTS}/{key}").into(), value })
+        };
+        let thefts: Vec<Change> = revocations.iter().filter_map(theft).collect();
+        self.write(revocations.into_iter().map(revoke).chain(thefts).collect()).await?;
         self.decision(node, move |members| members.is_revoked(&node)).await
     }
 

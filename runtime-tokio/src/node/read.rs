@@ -28,9 +28,13 @@ use super::{Node, NodeError};
 /// nodes write such a key concurrently and the lowest value wins, so these keys are not reported as
 /// conflicts.
 pub(crate) const ENDS: &str = ".quorate/ends/";
+/// Takes the place of a store's ID below [`ENDS`] for the times after which keys were stolen.
+pub(crate) const THEFTS: &str = "since";
 
 /// Maximum number of keys or entries whose bodies are read from the record log in one batch.
 const PAGE: usize = 256;
+/// Maximum size of the values in a page of several items, in bytes.
+const PAGE_BYTES: usize = 1 << 20;
 
 /// A value of any of the store's types.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -317,13 +321,13 @@ impl Snapshot {
     }
 
     /// Returns the next page of items in the range `keys` after the key `after`, up to a few
-    /// hundred. An empty page marks the end.
+    /// hundred, and fewer if they are large. An empty page marks the end.
     ///
     /// # Errors
     ///
     /// Fails if the node has stopped, or if the requested data is corrupt on disk.
     pub async fn page(&self, keys: &Keys, after: Option<&[u8]>) -> Result<Vec<Item>, NodeError> {
-        self.items(self.reads(keys, after, PAGE)).await
+        Ok(self.rows_within(self.reads(keys, after, PAGE), PAGE_BYTES).await?.into_items())
     }
 
     /// Returns up to `limit` keys that have conflicting concurrent writes, in key order.

@@ -114,6 +114,18 @@ impl Node {
         Ok(self.was_suspect() && !self.handle.peek(|machine| machine.status().writable).await?)
     }
 
+    /// Returns whether the log was damaged at startup, and may still lack records that peers have.
+    #[doc(hidden)]
+    pub async fn lacks_records(&self) -> Result<bool, NodeError> {
+        Ok(self.about.damaged_at_start > 0 && self.is_recovering().await?)
+    }
+
+    /// Returns whether the writes in progress reach the disk within `limit`. Queries wait for them.
+    #[doc(hidden)]
+    pub async fn is_disk_responsive(&self, limit: std::time::Duration) -> bool {
+        tokio::time::timeout(limit, self.handle.query(|_, _| ())).await.is_ok()
+    }
+
     /// Returns the host's metrics. This does not wait for the disk, so it is suitable as a liveness
     /// check.
     ///

@@ -205,7 +205,7 @@ impl Rows {
         self.reads.all.is_empty()
     }
 
-    fn into_items(mut self) -> Vec<Item> {
+    pub(super) fn into_items(mut self) -> Vec<Item> {
         let values = Bytes::from(std::mem::take(&mut self.values));
         let mut items = Vec::with_capacity(self.reads.all.len());
         for (at, read) in self.reads.all.iter().enumerate() {
@@ -377,7 +377,7 @@ impl Snapshot {
         let mut of_entries = wanted.chunk_by(|one, other| one.place == other.place).peekable();
         while of_entries.peek().is_some() {
             let (mut now, mut to_load, mut read_bytes) = (Vec::new(), Vec::new(), 0);
-            while read_bytes < READ_BYTES
+            while read_bytes < READ_BYTES.min(most_bytes)
                 && let Some(of_entry) = of_entries.next()
             {
                 if of_entry[0].at < rows.reads.all.len() {

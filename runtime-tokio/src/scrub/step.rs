@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::node::stores::Stores;
 
 /// The remedy for a store of which no other node has an open copy.
-pub(super) const RESTORE: &str = "no other node can supply it: restore this store from a backup";
+pub(super) const RESTORE: &str = "no running copy can supply it: copy this store's directory from a node that has it, or restore the store from a backup";
 
 /// A place in a unit. The default is its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,11 +3,12 @@
 //!
 //! - A capture shows the directory as it was at one instant since the commit began.
 //! - If it reports that the directory did not settle, it has every entry that stayed in place.
+//! - An fsync returns only once the archive has what was written to its file, however large.
 
 use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{Cx, Effects, Input, Machine, Never, Time};
 use quorate_core::replication::files::capture::{Change, Directories, Scope, Tracker};
-use quorate_core::replication::files::{Contents, Entry, Path, Tree, below, join, split};
+use quorate_core::replication::files::{Contents, Entry, Path, Stamp, Tree, below, join, split};
 use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Plan, Rng, SimTime, System, scenarios};
 use serde::{Deserialize, Serialize};
@@ -22,7 +23,7 @@ const ROOT: &[u8] = b"r";
 /// Maximum number of queued notifications.
 const MAX_QUEUED: usize = 12;
 
-/// The program makes `changes`, and commits. Another thread then makes a change before
+/// The program makes `changes`, and fsyncs a file or commits. Another thread then makes a change before
 /// `busy_percent` of the capture's system calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Commit {
@@ -71,10 +72,12 @@ impl FileSystem {
         let is_related = from == to || below(&from).contains(&to) || below(&to).contains(&from);
         self.take(&to);
         let file = Contents::File(vec![[self.rng.next_u64() as u8; 32]]);
+        let length = 1 << self.rng.below(40);
+        let stamp = Stamp { file: (0, self.rng.next_u64()), length, changed_ns: 0 };
         let new = match self.rng.below(6) {
             0 | 1 if !is_related => self.take(&from),
             2 | 3 => [(from.clone(), Entry::default())].into(),
-            4 | 5 => [(from.clone(), Entry { contents: file, ..Entry::default() })].into(),
+            4 | 5 => [(from.clone(), Entry { contents: file, stamp, ..Entry::default() })].into(),
             _ => Tree::new(),
         };
         for (path, entry) in new {
@@ -82,6 +85,17 @@ impl FileSystem {
             self.notify(&path, &entry);
             self.tree.insert(path, entry);
         }
+    }
+
+    /// Writes to a file that stays open, and returns its inode.
+    fn write(&mut self) -> Option<(u64, u64)> {
+        let path = self.pick();
+        let entry = self.tree.get_mut(&path).filter(|it| !it.is_directory())?;
+        entry.contents = Contents::File(vec![[self.rng.next_u64() as u8; 32]]);
+        if split(&path).is_some_and(|(parent, _)| self.watched.contains(parent)) {
+            self.queue.push((path, Change::Written));
+        }
+        Some(entry.stamp.file)
     }
 
     fn interleave(&mut self) {
@@ -135,6 +149,9 @@ impl Machine for Primary {
         let Primary { files, tracker, archive } = self;
         (files.rng, files.busy_percent) = (Rng::new(seed.into()), busy_percent);
         (0..changes).for_each(|_| files.change());
+        if let Some(file) = files.write() {
+            tracker.flush(file, None);
+        }
         files.states = vec![files.tree.clone()];
         let capture =
             tracker.capture(files, archive, Scope::Closed).expect("simulated I/O succeeds");
@@ -148,7 +165,7 @@ impl Machine for Primary {
         };
         fx.emit(match capture.unsettled {
             _ if files.tree.iter().any(is_missing) => {
-                Err("a capture must have every file that was closed before the commit")
+                Err("a capture must have every file that was closed before the commit, or is being fsynced")
             }
             Some(_) => Ok(UNSETTLED),
             None if !files.states.contains(archive) => {

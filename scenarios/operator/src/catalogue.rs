@@ -141,6 +141,7 @@ const CASUAL: &[&str] = &[
     "app list",
     "app status",
     "app show shop",
+    "app check shop",
     "app explain shop",
     "app owner shop key",
     "app logs shop",

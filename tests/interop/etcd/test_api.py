@@ -166,9 +166,8 @@ class Limits(Case):
         node.start()
         self.refused(9, "cluster init", node.gateway().put, "key")
         node.run("cluster", "init")
-        self.refused(9, "cluster upgrade", node.gateway().put, "key")
-        self.refused(9, "cluster upgrade", node.gateway().items)
-        self.assertIn("cluster upgrade", node.run("doctor"))
+        node.gateway().put("key")
+        self.assertIn("feature level 3, the highest", node.run("doctor"))
 
     def test_bad_input(self):
         (node,) = self.servers.cluster()

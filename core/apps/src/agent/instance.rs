@@ -8,6 +8,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use quorate_machine::{Cx, Events, Input, Machine, Time, earliest};
 
@@ -73,6 +74,8 @@ pub(crate) struct Instance {
     handover_run: Option<u64>,
     monitor: Monitor,
     pub(super) hooks: HookRunner,
+    /// What would keep the program from starting on this node.
+    pub(super) obstacles: Vec<String>,
 }
 
 /// The state of this node's campaign for the application's lock.
@@ -135,6 +138,7 @@ impl Instance {
             handover_run: None,
             monitor: Monitor::default(),
             hooks: HookRunner::default(),
+            obstacles: Vec::new(),
         }
     }
 

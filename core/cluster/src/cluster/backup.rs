@@ -22,6 +22,10 @@ use crate::registry::{Item, Registry};
 /// Revisions stay below this, so that JSON parsers that use doubles read them exactly.
 pub const MAX_REVISION: u64 = 1 << 53;
 
+/// The rate at which [`short_first_revision`] grows, and the time from which it counts: 2020.
+const REVISIONS_PER_MS: u64 = 100;
+const EPOCH_MS: u64 = 1_577_836_800_000;
+
 /// Sentinel join index that marks a restore as not yet committed.
 const UNFINISHED: u64 = u64::MAX;
 
@@ -41,6 +45,19 @@ pub fn first_revision_after_restore(revision: u64, taken: WallTime, now: WallTim
     // A new machine's clock may not be set yet.
     let now_us = now.max(taken).0.checked_mul(1_000)?;
     let first = now_us.max(revision.checked_add(elapsed_us)?).checked_add(2 * GENERATION)?;
+    (first <= MAX_REVISION - GENERATION).then_some(first)
+}
+
+/// Like [`first_revision_after_restore`], but with 14 digits until about 2050, which is all that Lua's
+/// JSON encoder keeps. It assumes that no cluster averages 100,000 entries a second.
+///
+/// It is lower than what earlier versions chose, so it is not for a backup that they may have restored.
+#[doc(hidden)]
+#[must_use]
+pub fn short_first_revision(revision: u64, taken: WallTime, now: WallTime) -> Option<u64> {
+    let elapsed = now.0.saturating_sub(taken.0).checked_mul(REVISIONS_PER_MS)?;
+    let by_clock = now.max(taken).0.saturating_sub(EPOCH_MS).checked_mul(REVISIONS_PER_MS)?;
+    let first = by_clock.max(revision.checked_add(elapsed)?).checked_add(2 * GENERATION)?;
     (first <= MAX_REVISION - GENERATION).then_some(first)
 }
 

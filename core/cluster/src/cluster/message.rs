@@ -29,10 +29,22 @@ pub use seal::Seal;
 pub struct ClusterId(pub [u8; 16]);
 
 impl ClusterId {
+    /// The end of every id that this version draws. Earlier versions drew all bytes at random.
+    const MARK: [u8; 4] = [0x6c, 0x76, 0x6c, 0x33];
+
     pub(super) fn random(cx: &Cx) -> ClusterId {
         let mut id = ClusterId([0; 16]);
         rand_core::Rng::fill_bytes(&mut cx.random("cluster id"), &mut id.0);
+        id.0[16 - ClusterId::MARK.len()..].copy_from_slice(&ClusterId::MARK);
         id
+    }
+
+    /// Returns whether the cluster raises its feature level when a request needs that. One that an
+    /// earlier version has founded waits for the operator, who may want to go back to that version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn raises_its_level(&self) -> bool {
+        self.0.ends_with(&ClusterId::MARK)
     }
 }
 

@@ -67,7 +67,10 @@ impl Log {
     /// Resets the election timer to the election timeout plus one heartbeat interval and the
     /// jitter.
     pub(super) fn schedule_campaign(&mut self, step: &LogStep<'_>) {
-        let timeout = step.cx.now.after_us(self.timing.election_us);
+        // The only voter has nobody to wait for.
+        let is_alone = self.entries.members().voters.iter().eq([&step.cx.me]);
+        let timing = if is_alone { self.base_timing } else { self.timing };
+        let timeout = step.cx.now.after_us(timing.election_us);
         let free_at = self.bound.map_or(timeout, |bound| bound.until.max(timeout));
         self.campaign_at = Some(free_at.after_us(self.base_timing.heartbeat_us + self.jitter_us));
     }
@@ -86,6 +89,10 @@ impl Log {
         if !self.entries.members().leads(&step.cx.me) || self.is_blank() || outdated {
             // This node cannot campaign. It has no leader until another node wins an election.
             (self.leader, self.campaign_at) = (None, None);
+        } else if self.delays.as_ref().is_some_and(|it| !it.may_campaign(step.cx.now)) {
+            self.leader = None;
+            self.campaign_at =
+                Some(step.cx.now.after_us(self.timing.heartbeat_us + self.jitter_us));
         } else if self.alive(step.cx.now) {
             self.start_pre_vote(step);
         } else {
@@ -225,6 +232,7 @@ impl Log {
         self.leader = None;
         self.promised = ballot;
         step.fx.persist(Record::Promised(ballot));
+        self.delays.iter_mut().for_each(|delays| delays.on_prepare(now));
         let until = now.after_us(self.timing.election_us);
         self.role = ElectionRole::Preparing(Preparing {
             ballot,
@@ -322,6 +330,9 @@ impl Log {
         ballot: Ballot,
         promise: Promise,
     ) {
+        if from == step.cx.me {
+            self.delays.iter_mut().for_each(|delays| delays.on_prepared(step.cx.now));
+        }
         let ElectionRole::Preparing(preparing) = &mut self.role else { return };
         if preparing.ballot != ballot || !self.entries.members().voters.contains(&from) {
             return;

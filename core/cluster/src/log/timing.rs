@@ -21,6 +21,9 @@ pub const DRIFT_PERCENT: u64 = 5;
 const HOLD_US: u64 = 5_000_000;
 const MAX_HOLD_US: u64 = 64 * HOLD_US;
 
+/// Maximum time for which a node with a stalled disk does not campaign, in microseconds.
+const MAX_ABSTENTION_US: u64 = 5_000_000;
+
 /// Time without a needless election after which the backoff ends, in microseconds.
 const CALM_US: u64 = 3_600_000_000;
 
@@ -119,6 +122,10 @@ pub(super) struct Delays {
     /// The timeout that other members need, and until when that counts.
     requested: (u64, Time),
     paths: SortedMap<NodeId, Path>,
+    /// When this node began to store its promise to itself, until that is durable.
+    promising_since: Option<Time>,
+    /// Until when this node leaves campaigning to others, because its disk is too slow.
+    abstains_until: Time,
     /// The longest round trip that the leader has reported.
     pub(super) reported_round_trip_us: Option<u64>,
 }
@@ -146,6 +153,8 @@ impl Delays {
             needless_elections: 0,
             requested: (0, Time::ZERO),
             paths: SortedMap::new(),
+            promising_since: None,
+            abstains_until: Time::ZERO,
             reported_round_trip_us: None,
         }
     }
@@ -199,6 +208,24 @@ impl Delays {
     /// Records that this node gives up its leadership because `timeout_us` was exceeded.
     pub(super) fn on_timed_out(&mut self, timeout_us: u64, now: Time) {
         self.timed_out = Some((now, timeout_us));
+    }
+
+    /// Records that this node begins to store a ballot of its own.
+    pub(super) fn on_prepare(&mut self, now: Time) {
+        self.promising_since = Some(now);
+        self.abstains_until = now.after_us(MAX_ABSTENTION_US);
+    }
+
+    /// Records that the ballot is durable. If that took too long for an election, the others have
+    /// elected a leader with a lower ballot, which this one now deposes. It must not do so again.
+    pub(super) fn on_prepared(&mut self, now: Time) {
+        let Some(since) = self.promising_since.take() else { return };
+        let took_us = now.since_us(since).min(MAX_ABSTENTION_US);
+        self.abstains_until = if took_us > self.outage_us() { now.after_us(took_us) } else { now };
+    }
+
+    pub(super) fn may_campaign(&self, now: Time) -> bool {
+        now >= self.abstains_until
     }
 
     /// Records the timeout that another member needs.
@@ -299,6 +326,18 @@ mod tests {
         let mut delays = local();
         (100..5_000).step_by(40).for_each(|sent| delays.on_reply(VOTER, at(sent), at(5_000)));
         assert_eq!(delays.timeout_us(at(5_000)), TimingBounds::MIN_US);
+    }
+
+    #[test]
+    fn a_candidate_whose_disk_stalled_lets_the_others_go_first() {
+        let mut delays = local();
+        delays.on_prepare(at(1_000));
+        delays.on_prepared(at(1_010));
+        assert!(delays.may_campaign(at(1_010)));
+        delays.on_prepare(at(2_000));
+        assert!(!delays.may_campaign(at(4_000)));
+        delays.on_prepared(at(5_000));
+        assert!(!delays.may_campaign(at(7_999)) && delays.may_campaign(at(8_000)));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use quorate_machine::sorted::SortedMap;
-use quorate_machine::{NodeId, Time};
+use quorate_machine::{NodeId, Time, WallTime};
 use quorate_store::keys::KnownKey;
 use quorate_store::membership::{NodeKeys, State};
 use quorate_store::store::{Change, Store};
@@ -142,6 +142,8 @@ pub struct Reconciler {
     /// Since when a member of the mesh has been missing from the store.
     missing_since: Option<Time>,
     sync: Option<SyncRound>,
+    /// For each key that was revoked since some time, that time in Unix milliseconds.
+    thefts: BTreeMap<NodeId, u64>,
 }
 
 /// The sync that precedes the choice of a chain's end.
@@ -154,6 +156,18 @@ struct SyncRound {
 }
 
 impl Reconciler {
+    /// Sets the times, in Unix milliseconds, after which the entries of revoked keys are discarded.
+    #[doc(hidden)]
+    pub fn set_thefts(&mut self, thefts: BTreeMap<NodeId, u64>) {
+        self.thefts = thefts;
+    }
+
+    /// Returns the height at which `key` was stolen, if this node has a later entry.
+    fn stolen_at(&self, store: &Store, key: &NodeId) -> Option<u64> {
+        let chain = store.chains().of(key)?;
+        Some(chain.height_at(WallTime(*self.thefts.get(key)?))).filter(|it| *it < chain.height())
+    }
+
     /// Returns the next actions for the secondary store of `node`, or `None` if nothing remains to
     /// be done until the main store changes. `ends` are the recorded ends of chains in this store.
     pub fn poll(
@@ -169,6 +183,12 @@ impl Reconciler {
         let ended = ended_keys(node.id(), store, mesh, ends);
         for &member in ended.keys() {
             match (ends.get(&member).copied(), members.expelled_at(&member)) {
+                (end, _)
+                    if let Some(height) = self.stolen_at(store, &member)
+                        && end.is_none_or(|end| height < end) =>
+                {
+                    actions.push(Action::RecordEnd { member, height });
+                }
                 (Some(end), Some(height)) if end == height => {}
                 // A truncation cannot be undone. If the recorded end was overwritten by a node that
                 // had not read it yet, the others must follow this node.

@@ -18,7 +18,7 @@ use super::{Contents, Entry, MAX_ENTRIES, Path, Tree, below, join, split};
 const MAX_ROUNDS: usize = 32;
 /// Maximum number of changed paths. Beyond it, everything is scanned instead.
 const MAX_CHANGED: usize = 100_000;
-/// Size from which a file that is still open is not read for a commit, in bytes.
+/// Size from which a file that is still open is read for an fsync, but not for a commit, in bytes.
 const LARGE_BYTES: u64 = 4 << 20;
 
 /// The kind of change at a path. Each variant includes the earlier ones.
@@ -75,13 +75,26 @@ pub struct Capture {
 pub struct Tracker {
     roots: Vec<Path>,
     changed: SortedMap<Path, Change>,
+    /// The files whose fsync waits for the next capture, by device and inode number.
+    flushed: SortedSet<(u64, u64)>,
 }
 
 impl Tracker {
     /// Returns a tracker whose first capture scans these directories.
     #[must_use]
     pub fn new(roots: Vec<Path>) -> Tracker {
-        Tracker { changed: roots.iter().map(|it| (it.clone(), Change::Subtree)).collect(), roots }
+        let changed = roots.iter().map(|it| (it.clone(), Change::Subtree)).collect();
+        Tracker { roots, changed, flushed: SortedSet::new() }
+    }
+
+    /// Makes the next capture include `file` even if it is open. It is read at `path` even without a
+    /// notification, because writes through a memory mapping cause none.
+    #[doc(hidden)]
+    pub fn flush(&mut self, file: (u64, u64), path: Option<Path>) {
+        self.flushed.insert(file);
+        if let Some(path) = path {
+            self.note(path, Change::Written);
+        }
     }
 
     /// Returns whether a change at or above `path` has yet to be captured.
@@ -126,20 +139,26 @@ impl Tracker {
     ) -> Result<Capture, String> {
         let mut capture = Capture::default();
         self.poll(source)?;
-        if !self.changed.values().any(|it| *it > Change::Written || scope == Scope::All) {
+        let mut flushed = core::mem::take(&mut self.flushed);
+        let has_closed = self.changed.values().any(|it| *it > Change::Written);
+        if !has_closed && scope == Scope::Closed && flushed.is_empty() {
             return Ok(capture);
         }
+        bug!(fsync_skips_large_open_files => flushed.clear());
         for _ in 0..MAX_ROUNDS {
             let is_due = |path: &Path, change: &mut Change| {
-                let is_small =
-                    capture.get(archive, path).is_none_or(|it| it.stamp.length < LARGE_BYTES);
-                *change > Change::Written || scope == Scope::All || is_small
+                let is_wanted =
+                    |it: &Entry| it.stamp.length < LARGE_BYTES || flushed.contains(&it.stamp.file);
+                *change > Change::Written
+                    || scope == Scope::All
+                    || capture.get(archive, path).is_none_or(is_wanted)
             };
             let round: SortedMap<Path, Change> = self.changed.extract_if(is_due).collect();
             for (path, change) in &round {
                 capture.read(source, archive, path, *change)?;
             }
             (capture.unsettled, scope) = (conflict(&round, self.poll(source)?), Scope::Closed);
+            flushed.clear();
             bug!(capture_ignores_concurrent_changes => capture.unsettled = None);
             if capture.unsettled.is_none() {
                 break;

@@ -8,7 +8,7 @@
 //! | the file | is treated as |
 //! |---|---|
 //! | is the same one, and SQLite has written to it | [`OfflineChange::Edited`]: one more commit, which the other replicas receive |
-//! | was overwritten or replaced | [`OfflineChange::Replaced`]: it may be missing commits, so the operator must decide |
+//! | was overwritten or replaced, or has lost three quarters of its size | [`OfflineChange::Replaced`]: it may be missing commits, so the operator must decide |
 //! | differs, but was not written to | damaged: it is repaired from another replica |
 //!
 //! The verdict is stored in the replica's directory until the program starts with the file, or the
@@ -29,6 +29,12 @@ fn may_descend(now: &Fingerprint, earlier: &Fingerprint) -> bool {
 /// the modification time back.
 fn was_overwritten(disk: &impl Disk, now: &Fingerprint, earlier: &Fingerprint) -> bool {
     now != earlier && (now.version.1 < earlier.version.1 || disk.was_written_after_close())
+}
+
+/// SQLite also writes to a file that was emptied, and the result passes for a migration. Only its size
+/// tells, so the operator decides about a file that has lost most of it.
+fn has_collapsed(now: &Fingerprint, earlier: &Fingerprint) -> bool {
+    now.version.0 < earlier.version.0 / 4
 }
 
 /// Records the state of the file when its replica closes. The caller must still hold the file's
@@ -92,6 +98,7 @@ pub fn inspect(disk: &mut impl Disk) -> Result<(), String> {
             if was_opened
                 && may_descend(&now, &closed.file)
                 && !was_overwritten(disk, &now, &closed.file)
+                && !has_collapsed(&now, &closed.file)
                 && (closed.stopped || closed.primary) =>
         {
             // The verdict applies to this file, not to one that replaces it before it is adopted.
@@ -114,8 +121,12 @@ pub fn inspect(disk: &mut impl Disk) -> Result<(), String> {
 #[doc(hidden)]
 pub fn expected_checksum(disk: &impl Disk) -> Option<u64> {
     let Ok(Some(State::Closed(closed))) = disk.read(StateFile::Closed) else { return None };
-    let is_same = disk.fingerprint().is_ok_and(|now| now == closed.file) && !disk.has_wal();
-    is_same.then_some(closed.checksum).filter(|checksum| *checksum != 0)
+    let had_pages = closed.file.version.0 > 0;
+    let is_unedited = match disk.fingerprint() {
+        Ok(now) => now == closed.file && !disk.has_wal() || had_pages && now.version.0 == 0,
+        Err(error) => had_pages && error.kind == FileErrorKind::Missing,
+    };
+    is_unedited.then_some(closed.checksum).filter(|checksum| *checksum != 0)
 }
 
 /// Deletes the recorded verdict.

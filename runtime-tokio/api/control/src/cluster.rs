@@ -252,6 +252,9 @@ async fn status(hosted: &Hosted) -> Result<ClusterDoc, ClusterError> {
     let (status, cut_off) = (cluster.status().await?, cluster.cut_off().await?);
     let (levels, halted) = (cluster.levels().await?, cluster.halted().await?);
     let mut doc = ClusterDoc::of(hosted.node.id().to_string(), &status, &cut_off, &levels, halted);
+    for (member, seated) in status.members.iter().zip(&mut doc.members) {
+        seated.revoked = seated.cut_off && !was_removed(hosted, member.node).await;
+    }
     if status.leader.is_none() {
         doc.local = cluster.local_state().await?.map(Into::into);
     }

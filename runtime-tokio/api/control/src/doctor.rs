@@ -40,6 +40,9 @@ pub(super) async fn examine(
     trust_disk: bool,
     replies: &Replies,
 ) -> Result<(), Failure> {
+    if let Err(failure) = super::stores::check_disk(hosted).await {
+        return send(replies, Reply::Check(CheckDoc::fail("disk", failure.message))).await;
+    }
     let untrusted = if trust_disk { super::stores::trust_disk(hosted).await? } else { Vec::new() };
     let status = hosted.node.quick_status().await.map_err(node_failure)?;
     let names = names::all(hosted.first.as_ref().unwrap_or(&hosted.node)).await?;
@@ -402,7 +405,7 @@ fn journal(hosted: &Hosted, status: &Status, returns: bool) -> (bool, String) {
     (false, finding)
 }
 
-/// Returns the finding about voters that were removed from the mesh but still count towards the
+/// Returns the finding about voters that cannot connect any more but still count towards the
 /// quorum size.
 fn voters(cut_off: &[NodeId]) -> String {
     let remove = |node: &NodeId| format!("quorate cluster remove {}", node.short());
@@ -410,8 +413,8 @@ fn voters(cut_off: &[NodeId]) -> String {
     match cut_off.len() {
         0 => "every voter belongs to the mesh".into(),
         n => format!(
-            "{n} of the voters were removed from the mesh but still count as voters, which puts \
-             the quorum at risk: {}",
+            "{n} of the voters were removed or have no valid key, but still count as voters, which puts \
+             the quorum at risk. Unless you approve a new key: {}",
             remedies.join(", ")
         ),
     }

@@ -155,3 +155,13 @@ fn storage_code(error: &StorageError) -> Code {
         _ => Code::Storage,
     }
 }
+
+/// Explains why the PEM file at `path` has no usable private key.
+#[doc(hidden)]
+pub fn pem_key_error(path: &std::path::Path, error: &dyn std::fmt::Display) -> String {
+    match std::fs::read_to_string(path).is_ok_and(|text| text.contains("ENCRYPTED")) {
+        true => "the key is encrypted: remove its passphrase with `openssl pkey -in KEY -out NEW`"
+            .to_owned(),
+        false => format!("invalid private key: {error}"),
+    }
+}

@@ -131,7 +131,10 @@ async fn write(
 
 /// Returns the indexes of the rows that refer to a blob which no node can provide, and pins for all
 /// referenced blobs.
-async fn missing_values(node: &Node, rows: &[Row]) -> Result<(BTreeSet<u64>, Vec<Pin>), Failure> {
+pub(super) async fn missing_values(
+    node: &Node,
+    rows: &[Row],
+) -> Result<(BTreeSet<u64>, Vec<Pin>), Failure> {
     let (mut probes, mut pins) = (Vec::new(), Vec::new());
     for (number, (key, value)) in (0..).zip(rows) {
         let Value::Register(text) = value else { continue };

@@ -18,12 +18,13 @@ pub use state::open;
 use crate::hosted::Hosted;
 use crate::protocol::Failure;
 
-/// Joins the mesh if necessary, and admits other nodes. Returns only if this node cannot join.
+/// Joins the mesh if necessary, admits other nodes, and helps a mirror's owners to rejoin their
+/// stores. Returns only if this node cannot join.
 pub async fn run(hosted: Hosted, joining: Joining) -> Failure {
     let hosted = Arc::new(hosted);
     let join = async {
         client::run(&hosted, &joining).await?;
-        seeds::verify(&hosted, &joining).await;
+        tokio::join!(seeds::verify(&hosted, &joining), crate::mirror::recovery::serve(&hosted));
         Ok(())
     };
     tokio::select! {

@@ -1,5 +1,6 @@
 //! Handles `quorate mirror` requests on a running node, both as a mirror and as a user of mirrors.
 
+pub(crate) mod recovery;
 pub mod stores;
 
 use std::collections::BTreeSet;
@@ -368,6 +369,10 @@ async fn start_using(
         }
         Err(error) => return Err(usage(error.to_string())),
     };
+    let saved =
+        move |machine: &Machine| matching_sides(machine, Some(id)).next()?.using.token.clone();
+    let token = token.or(mirror.look(saved).await.map_err(stopped)?);
+    recovery::rejoin(hosted, id, &address).await?;
     let query = move |machine: &Machine| {
         machine.sides().any(|side| side.using.mirror == id) || machine.sides().count() < MAX_MIRRORS
     };

@@ -164,11 +164,37 @@ pub async fn writability(hosted: &Hosted) -> Result<Vec<(String, Writability)>, 
     Ok(all.into_iter().map(judged).collect())
 }
 
+/// Fails if the node's disk hangs, since a report would wait for it.
+#[doc(hidden)]
+pub async fn check_disk(hosted: &Hosted) -> Result<(), Failure> {
+    const DISK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(4);
+    if !hosted.running || hosted.node.is_disk_responsive(DISK_TIMEOUT).await {
+        return Ok(());
+    }
+    let message = format!(
+        "this node has waited {} s for its disk, which hangs or is overloaded: check the device, \
+         and ask another node about the cluster",
+        DISK_TIMEOUT.as_secs()
+    );
+    Err(Failure::new(Code::TimedOut, message))
+}
+
+/// Leaves out the connections whose peers do not answer.
+#[doc(hidden)]
+pub async fn count_links(hosted: &Hosted, doc: &mut StatusDoc) -> Result<(), Failure> {
+    let (peers, metrics) = hosted.node.peers().await.map_err(node_failure)?;
+    let silent = peers.iter().filter(|it| !it.open && metrics.links.contains_key(&it.node));
+    doc.links = metrics.links.len().saturating_sub(silent.count()) as u64;
+    Ok(())
+}
+
 /// Returns the status of the addressed store, with a summary of each secondary store.
 pub(super) async fn status(hosted: &Hosted, quick: bool) -> Result<StatusDoc, Failure> {
+    check_disk(hosted).await?;
     let status = if quick { hosted.node.quick_status().await } else { hosted.node.status().await };
     let mut doc = report::status(hosted, status.map_err(node_failure)?);
     super::key_status::annotate(hosted, &mut doc).await?;
+    count_links(hosted, &mut doc).await?;
     doc.write_refusal = Store::addressed(hosted).writability().await?.refusal();
     doc.writable &= doc.write_refusal.is_none();
     if quick && !hosted.running {

@@ -103,6 +103,12 @@ impl Seen {
         if let Some(cached) = self.all().get(id).filter(|cached| cached.moves == moves) {
             return Ok(cached.record.clone());
         }
+        if node.lacks_records().await.map_err(node_failure)? {
+            let message = "this node's log is damaged and may lack a revocation, so it accepts no \
+                           token until its peers have repaired it: use another node, and see \
+                           `quorate doctor`";
+            return Err(Failure::new(Code::Unreachable, message));
+        }
         let heads = node.stands_at(key(id).as_bytes()).await.map_err(node_failure)?.heads;
         if let Some(cached) = self.all().get_mut(id).filter(|cached| cached.heads == heads) {
             cached.moves = moves;

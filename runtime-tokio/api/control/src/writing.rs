@@ -7,10 +7,13 @@ use quorate_core::hash::Hash;
 use quorate_core::store::{Change, WriteError};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::content::Reference;
+use quorate_runtime_tokio::node::content::shelf::Pin;
 use quorate_runtime_tokio::node::read::Value;
 
 use super::failures::write_failure;
 use super::hosted::Hosted;
+use super::import::missing_values;
 use super::protocol::{BatchChange, Blob, Code, Failure, Request, WrittenDoc};
 use super::token::{is_reserved, reserved};
 
@@ -111,6 +114,7 @@ pub(super) async fn write(hosted: &Hosted, changes: Vec<Change>) -> Result<Writt
     if let Some(key) = changes.iter().filter_map(key).find(|key| is_reserved(key)) {
         return Err(reserved(&key));
     }
+    let _pins = check_references(&hosted.node, &changes).await?;
     let link = match &changes[..] {
         [Change::Delete { key }] => delete(&hosted.node, key.clone()).await,
         _ => hosted.node.write(changes).await,
@@ -118,6 +122,27 @@ pub(super) async fn write(hosted: &Hosted, changes: Vec<Change>) -> Result<Writt
     let Link { author, seq, hash } = link.map_err(|error| write_failure(hosted, error))?;
     let reaches_nobody = hosted.node.is_said_to_be_removed().await.unwrap_or(false);
     Ok(WrittenDoc { author: author.to_string(), seq, hash: hash.to_string(), reaches_nobody })
+}
+
+/// Refuses the text of a blob's reference, unless the store has that blob. It could never be read.
+async fn check_references(node: &Node, changes: &[Change]) -> Result<Vec<Pin>, Failure> {
+    let reference = |change: &Change| match change {
+        Change::Put { key, value } if Reference::read(value).is_some() => {
+            Some((key.clone(), Value::Register(value.clone())))
+        }
+        _ => None,
+    };
+    let rows: Vec<_> = changes.iter().filter_map(reference).collect();
+    if rows.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (missing, pins) = Box::pin(missing_values(node, &rows)).await?;
+    if missing.is_empty() {
+        return Ok(pins);
+    }
+    let message = "the value refers to a blob that no connected member of this store has: copy the blob's \
+                   contents instead, as `quorate get` prints them without --json";
+    Err(Failure::new(Code::Refused, message))
 }
 
 /// Deletes `key`. A set too large to delete in one entry is deleted in several; if that is

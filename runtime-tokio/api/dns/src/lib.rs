@@ -49,7 +49,9 @@ impl Sources {
 }
 
 /// Maximum number of concurrent TCP connections. Further ones are closed.
-const MAX_CONNECTIONS: usize = 256;
+const MAX_CONNECTIONS: u64 = 256;
+/// They also take at most the limit on open files divided by this number.
+const FILES_DIVISOR: u64 = 16;
 /// A TCP connection is closed after this long without a query, or without the client reading its
 /// response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -157,7 +159,8 @@ async fn accept_all(
     tasks: &TaskTracker,
     stop: &CancellationToken,
 ) {
-    let room = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let files = quorate_platform::limits::open_files_limit().unwrap_or(u64::MAX);
+    let room = Arc::new(Semaphore::new(MAX_CONNECTIONS.min(files / FILES_DIVISOR) as usize));
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,

@@ -134,6 +134,10 @@ impl Access {
         Ok(Access { caller, peer: client.peer, written })
     }
 
+    pub(crate) fn has_prefix(&self) -> bool {
+        !self.caller.prefix().is_empty()
+    }
+
     pub(crate) fn is_confined(&self) -> bool {
         self.caller.grant().is_some()
     }

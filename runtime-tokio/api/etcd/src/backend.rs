@@ -1,6 +1,6 @@
 //! What all calls share: the node, its copy of the registry, and the watches.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use quorate_runtime_tokio::node::cluster::{
 };
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::errors::{self, status};
@@ -34,6 +35,10 @@ pub(crate) struct Backend {
     pub(crate) needs_tokens: bool,
     pub(crate) authenticator: Authenticator,
     pub(crate) is_leaderless: watch::Sender<bool>,
+    /// Cancelled when the listener closes.
+    pub(crate) stop: CancellationToken,
+    /// Whether the registry has been current since the node started, which it does from a snapshot.
+    has_caught_up: AtomicBool,
     view: watch::Receiver<ClusterView>,
     /// The epoch of the last leader. A candidate's higher one would make other members seem stale.
     term: AtomicU64,
@@ -73,6 +78,8 @@ impl Backend {
             needs_tokens,
             authenticator: Authenticator::new(hosted.node.clone(), hosted.apps.clone()),
             is_leaderless: watch::Sender::new(false),
+            stop: CancellationToken::new(),
+            has_caught_up: AtomicBool::new(false),
             term: AtomicU64::new(1),
             writes: Semaphore::new(MAX_WRITE_BYTES),
             hub: Mutex::default(),
@@ -101,8 +108,22 @@ impl Backend {
         self.header(self.replica.current().map_or(0, |state| state.revision()))
     }
 
+    /// The first read needs a quorum, so that a restart does not take clients back in time.
     pub(crate) async fn read(&self, read: Read) -> Result<Arc<RegistrySnapshot>, Status> {
-        self.replica.read(read).await.map_err(status)
+        if self.has_caught_up.load(Ordering::Relaxed) {
+            return self.replica.read(read).await.map_err(status);
+        }
+        let state = Box::pin(self.replica.read(Read::Linearizable)).await.map_err(status)?;
+        self.has_caught_up.store(true, Ordering::Relaxed);
+        Ok(state)
+    }
+
+    /// Catches up without waiting for a client, so that local reads work if the quorum is lost later.
+    pub(crate) async fn catch_up(&self) {
+        if !self.has_caught_up.load(Ordering::Relaxed) && self.view.borrow().leader.is_some() {
+            let is_current = self.replica.read_at_any_level(Read::Linearizable).await.is_ok();
+            self.has_caught_up.fetch_or(is_current, Ordering::Relaxed);
+        }
     }
 
     /// Executes a command once. An unknown outcome is reported, never retried.

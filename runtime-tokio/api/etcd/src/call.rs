@@ -134,11 +134,13 @@ impl Call {
     }
 }
 
-/// Returns the error for a stream that requires a leader, once there has been none for a while.
-pub(crate) async fn leader_lost(backend: &Backend, is_required: bool) -> Status {
-    if !is_required {
-        std::future::pending::<()>().await;
+/// Returns the error that ends a stream: the listener is closing, or the stream requires a leader and
+/// there has been none for a while.
+pub(crate) async fn interrupted(backend: &Backend, requires_leader: bool) -> Status {
+    let mut is_leaderless = backend.is_leaderless.subscribe();
+    let leader_lost = async { drop(is_leaderless.wait_for(|it| *it).await) };
+    tokio::select! {
+        () = backend.stop.cancelled() => errors::stopped(),
+        () = leader_lost, if requires_leader => errors::no_leader(),
     }
-    drop(backend.is_leaderless.subscribe().wait_for(|it| *it).await);
-    errors::no_leader()
 }

@@ -8,7 +8,7 @@ use quorate_control::audit::Initiator;
 use quorate_control::protocol::Reply as ControlReply;
 use quorate_control::protocol::cluster::Ask;
 use quorate_core::machine::NodeId;
-use quorate_core::registry::{Query, Reply};
+use quorate_core::registry::{Level, Query, Reply};
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Read, Role, Seat, WriteOptions, kv,
 };
@@ -45,7 +45,9 @@ fn url_key(node: NodeId) -> String {
 pub(crate) async fn advertise(backend: Arc<Backend>, url: String) {
     let (cluster, key) = (&backend.cluster, url_key(backend.me()));
     loop {
-        let is_served = backend.replica.read(Read::Local).await.is_ok();
+        backend.catch_up().await;
+        let is_served =
+            backend.replica.current().is_some_and(|it| it.registry().level() >= Level::V3);
         if is_served && client_url(&backend, backend.me()).as_ref() != Some(&url) {
             // A failed write is repeated.
             let _ = cluster.put(key.clone(), url.clone(), WriteOptions::default()).await;
@@ -97,7 +99,7 @@ pub(crate) async fn members(
     Ok(MemberListResponse { header: Some(backend.local_header()), members: members.collect() })
 }
 
-async fn is_full(backend: &Backend) -> Result<bool, Status> {
+pub(crate) async fn is_full(backend: &Backend) -> Result<bool, Status> {
     let state = backend.read(Read::Local).await?;
     let (bytes, quota) = (state.size().1, state.registry().quota().bytes);
     Ok(bytes + (kv::MAX_VALUE_BYTES as u64).min(quota / 100) > quota)

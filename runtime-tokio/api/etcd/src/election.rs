@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::access::Access;
 use crate::backend::Backend;
-use crate::call::{Call, leader_lost};
+use crate::call::{Call, interrupted};
 use crate::errors::status;
 use crate::kv::{key_value, lease_id};
 use crate::proto::{
@@ -127,6 +127,7 @@ pub(crate) async fn campaign(
                 let keys = [ahead, leader.key.clone()].map(kv::Keys::One).into();
                 tokio::select! {
                     status = access.until_invalid(backend) => return Err(status),
+                    status = interrupted(backend, false) => return Err(status),
                     result = changed(backend, &state, keys) => result?,
                 }
                 Read::Local
@@ -247,7 +248,7 @@ pub(crate) async fn observe(mut call: Call) -> Result<Reply, Status> {
                     )));
                 }
                 tokio::select! {
-                    status = leader_lost(&backend, requires_leader) => return Err(status),
+                    status = interrupted(&backend, requires_leader) => return Err(status),
                     result = changed(&backend, &state, vec![kv::Keys::candidates(&name)]) => result?,
                 }
             }

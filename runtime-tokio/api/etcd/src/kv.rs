@@ -165,7 +165,8 @@ impl Responses {
         self.read_bytes += item.encoded_len() + size_of::<KeyValue>();
         let limit = MAX_TXN_READ_BYTES.min(budget::limit_bytes() / 4);
         if self.read_bytes > limit {
-            return Err(Status::resource_exhausted(format!(
+            // Clients retry after `RESOURCE_EXHAUSTED`, which would repeat the write.
+            return Err(Status::out_of_range(format!(
                 "quorate: the transaction ran, but its results exceed {} MiB: read them with Range",
                 limit >> 20
             )));

@@ -9,14 +9,14 @@ use tonic::{Code, Status};
 
 use crate::access::Access;
 use crate::backend::Backend;
-use crate::call::{Call, leader_lost};
+use crate::call::{Call, interrupted};
 use crate::errors::{self, is_unknown_lease, status};
 use crate::kv::lease_id;
 use crate::proto::{
     Empty, HeaderResponse, LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::reply::Reply;
+use crate::reply::{Format, Reply};
 
 /// The name of a renewal in the audit log, which has only those that are denied.
 pub(crate) const KEEP_ALIVE: &str = "keepLeaseAlive";
@@ -109,24 +109,25 @@ pub(crate) async fn list(
     if access.is_confined() {
         return Err(errors::permission_denied());
     }
-    let (state, mut leases) = (backend.read(Read::Linearizable).await?, Vec::<LeaseId>::new());
-    loop {
-        let after = lease_id(leases.last().map_or(0, |last| last.id));
-        match state.registry().query(&Query::Leases { after, limit: u32::MAX }) {
-            Ok(RegistryReply::Leases { leases: page, .. }) if !page.is_empty() => {
-                leases.extend(
-                    page.iter()
-                        .map(|it| LeaseId { id: (it.lease - kv::CHOSEN_LEASES).cast_signed() }),
-                );
-            }
-            _ => {
-                return Ok(LeaseLeasesResponse {
-                    header: Some(backend.header(state.revision())),
-                    leases,
-                });
-            }
-        }
+    let state = backend.read(Read::Linearizable).await?;
+    let registry = state.registry();
+    // For the same reason, a token with a prefix sees only those that have keys of its own.
+    let is_visible = |lease: &u64| {
+        let mut keys = registry.lease_keys(*lease);
+        !access.has_prefix()
+            || keys.next().is_some_and(|key| access.reads(&kv::Keys::One(key.clone())).is_ok())
+    };
+    let mut leases = Vec::new();
+    let mut after = lease_id(0);
+    while let Ok(RegistryReply::Leases { leases: page, .. }) =
+        registry.query(&Query::Leases { after, limit: u32::MAX })
+        && let Some(last) = page.last()
+    {
+        after = last.lease;
+        let visible = page.iter().map(|it| it.lease).filter(is_visible);
+        leases.extend(visible.map(|it| LeaseId { id: (it - kv::CHOSEN_LEASES).cast_signed() }));
     }
+    Ok(LeaseLeasesResponse { header: Some(backend.header(state.revision())), leases })
 }
 
 /// An expired lease is answered with a TTL of 0, not with an error.
@@ -147,13 +148,14 @@ async fn renew(backend: Arc<Backend>, access: Access, id: i64) -> Result<LeaseRe
 }
 
 /// A client renews all its leases on one stream, so the renewals run concurrently.
-pub(crate) fn keep_alive(call: Call) -> Reply {
+pub(crate) async fn keep_alive(call: Call) -> Result<Reply, Status> {
+    let format = call.format;
     let responses = stream::try_unfold(
         (call, FuturesOrdered::new(), true),
         |(mut call, mut renewals, mut is_open)| async move {
             while is_open || !renewals.is_empty() {
                 tokio::select! {
-                    status = leader_lost(&call.backend, call.requires_leader) => return Err(status),
+                    status = interrupted(&call.backend, call.requires_leader) => return Err(status),
                     Some(renewed) = renewals.next() => {
                         let response = call.format.streamed(&renewed?);
                         return Ok(Some((response, (call, renewals, is_open))));
@@ -167,5 +169,8 @@ pub(crate) fn keep_alive(call: Call) -> Reply {
             Ok(None)
         },
     );
-    Reply::Chunks(responses.boxed())
+    let mut responses = responses.boxed();
+    // A client of the gateway takes the status 200 without a TTL for an expired lease.
+    let first = if format == Format::Json { responses.next().await.transpose()? } else { None };
+    Ok(Reply::Chunks(stream::iter(first.map(Ok)).chain(responses).boxed()))
 }

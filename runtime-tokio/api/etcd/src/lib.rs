@@ -6,13 +6,14 @@
 //! - `decode`, `call` and `reply`: requests and replies in either encoding.
 //! - `backend`: the state that all calls share. `access`: authentication and authorization.
 //! - The services: `kv`, `watch`, `lease`, `election` (with locks) and `cluster`.
-//! - `routes`, `tls` and `listener`: the server.
+//! - `routes`, `health`, `tls`, `authority` and `listener`: the server.
 //! - [`client`]: the other direction, for imports and for `registry`, which keeps the registry in etcd.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
 mod access;
+mod authority;
 mod backend;
 mod call;
 pub mod client;
@@ -21,6 +22,7 @@ mod codec;
 mod decode;
 mod election;
 mod errors;
+mod health;
 mod json;
 mod kv;
 mod lease;
@@ -32,6 +34,8 @@ mod routes;
 mod tls;
 mod watch;
 
+#[doc(hidden)]
+pub use authority::Masker;
 pub use decode::decode_requests;
 pub use listener::{Config, Server};
 pub use registry::Driver;

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use crate::access::Client;
+use crate::authority::Masked;
 use crate::backend::Backend;
 use crate::tls::{ServerTls, TlsFiles};
 use crate::{cluster, routes};
@@ -43,6 +45,15 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time without traffic after which a connection is probed, or closed if it has no call in HTTP/1.1.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+
+#[cfg(not(madsim))]
+const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
+    .with_time(Duration::from_secs(15))
+    .with_interval(Duration::from_secs(5))
+    .with_retries(4);
+
+/// Time in which the calls in progress may finish when the listener closes.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The settings of a listener for etcd clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -117,7 +128,7 @@ impl Server {
         let _ = hosted.etcd.url.set(url.clone());
         let backend = Backend::new(hosted, needs_tokens == Some(true)).await;
         let backend = backend.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let (stop, tasks) = (backend.stop.clone(), TaskTracker::new());
         tasks.spawn(task::boxed(
             stop.clone().run_until_cancelled_owned(Arc::clone(&backend).follow_registry()),
         ));
@@ -138,7 +149,7 @@ impl Server {
         }
     }
 
-    /// Closes the listener and its connections.
+    /// Closes the listener, and each connection once its calls have been answered.
     pub async fn close(self) {
         self.stop.cancel();
         self.tasks.close();
@@ -180,9 +191,8 @@ async fn accept_all(
         stats.connections.fetch_add(1, Ordering::Relaxed);
         let acceptor = tls.as_mut().map(ServerTls::acceptor);
         let served = serve(stream, acceptor, Arc::clone(&backend), Arc::clone(&client));
-        let served = stop.clone().run_until_cancelled_owned(served);
         tasks.spawn(task::boxed(async move {
-            if let Some(Some(Err(error))) = client.place.run(served).await {
+            if let Some(Err(error)) = client.place.run(served).await {
                 debug!(%peer, %error, "an etcd client's connection failed");
             }
             stats.connections.fetch_sub(1, Ordering::Relaxed);
@@ -190,6 +200,8 @@ async fn accept_all(
         tokio::task::yield_now().await;
     }
 }
+
+const STOPPING: &str = "the node is stopping";
 
 type Served = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
@@ -200,10 +212,15 @@ async fn serve(
     client: Arc<Client>,
 ) -> Served {
     stream.set_nodelay(true)?;
-    timeout(HANDSHAKE_TIMEOUT, stream.readable()).await??;
+    // A watch of a quiet key sends nothing that would reveal that its client is gone.
+    #[cfg(not(madsim))]
+    socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
+    let readable = backend.stop.run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, stream.readable()));
+    readable.await.ok_or(STOPPING)???;
     let Some(tls) = tls else { return serve_calls(stream, backend, client).await };
     let peer = stream.peer_addr()?;
-    let accepted = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await?;
+    let accepted = backend.stop.run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)));
+    let accepted = accepted.await.ok_or(STOPPING)??;
     let stream = accepted.inspect_err(|error| log_handshake_failure(peer, error))?;
     serve_calls(stream, backend, client).await
 }
@@ -213,6 +230,7 @@ async fn serve_calls(
     backend: Arc<Backend>,
     client: Arc<Client>,
 ) -> Served {
+    let stop = backend.stop.clone();
     let service = service_fn(move |request| {
         let response = routes::respond(Arc::clone(&backend), Arc::clone(&client), request);
         response.map(Ok::<_, Infallible>).boxed()
@@ -232,5 +250,11 @@ async fn serve_calls(
         // Clients cancel many calls at once, and are otherwise taken for attackers.
         .max_pending_accept_reset_streams(MAX_STREAMS as usize)
         .max_send_buf_size(SEND_BUFFER_BYTES);
-    builder.serve_connection(TokioIo::new(stream), service).await
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(Masked::new(stream)), service));
+    tokio::select! {
+        biased;
+        served = connection.as_mut() => return served,
+        () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
+    }
+    timeout(CLOSE_TIMEOUT, connection).await?
 }

@@ -293,6 +293,12 @@ messages! {
         1 leader: Option<LeaderKey> = [message, optional],
         2 value: Bytes = [bytes = "bytes"],
     }
+    HealthRequest {
+        1 service: String = [string],
+    }
+    HealthResponse {
+        1 status: i32 = [int32],
+    }
     LeaderRequest {
         1 name: Bytes = [bytes = "bytes"],
     }

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use quorate_control::access::budget::hold;
 use serde_json::json;
 use tonic::{Code, Status};
 
+use crate::access::Client;
 use crate::errors;
 use crate::json::Json;
 
@@ -60,10 +62,6 @@ impl Format {
     }
 
     pub(crate) fn respond(self, result: Result<Reply, Status>) -> Response<ReplyBody> {
-        let result = result.and_then(|reply| match reply {
-            Reply::Whole(bytes) => hold(bytes).map(Reply::Whole).map_err(errors::response_dropped),
-            chunks @ Reply::Chunks(_) => Ok(chunks),
-        });
         let (reply, code) = match (result, self) {
             (Ok(reply), _) => (reply, StatusCode::OK),
             (Err(status), Format::Grpc) => return status.into_http(),
@@ -122,6 +120,17 @@ pub(crate) enum Reply {
     Chunks(BoxStream<'static, Result<Bytes, Status>>),
 }
 
+impl Reply {
+    /// Counts each message against the memory budget until `client` has read it.
+    pub(crate) fn held(self, client: Arc<Client>) -> Result<Reply, Status> {
+        let held = move |bytes| hold(bytes, Some(&client.place)).map_err(errors::response_dropped);
+        match self {
+            Reply::Whole(bytes) => held(bytes).map(Reply::Whole),
+            Reply::Chunks(chunks) => Ok(Reply::Chunks(chunks.map(move |it| held(it?)).boxed())),
+        }
+    }
+}
+
 /// The body of a response: a reply, and then the call's status. The default is empty.
 #[derive(Default)]
 pub(crate) struct ReplyBody {
@@ -139,8 +148,7 @@ impl Body for ReplyBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let next = match &mut self.reply {
-            Some(Reply::Chunks(chunks)) => ready!(chunks.poll_next_unpin(cx))
-                .map(|chunk| hold(chunk?).map_err(errors::response_dropped)),
+            Some(Reply::Chunks(chunks)) => ready!(chunks.poll_next_unpin(cx)),
             whole => match whole.take() {
                 Some(Reply::Whole(bytes)) => Some(Ok(bytes)),
                 _ => None,

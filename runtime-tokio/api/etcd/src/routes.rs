@@ -10,10 +10,9 @@ use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
 use hyper::{Method, Request, Response, StatusCode, Version};
 use quorate_control::access::Permission::{
-    self, Known, Nothing, Owner, ReadAll, Whoever, Write, WriteAll,
+    self, Known, Nothing, Owner, Read, ReadAll, Whoever, Write, WriteAll,
 };
 use quorate_control::access::budget::Reservation;
-use quorate_runtime_tokio::node::cluster::Read;
 use serde_json::json;
 use tonic::{Code, Status};
 
@@ -22,7 +21,7 @@ use crate::backend::Backend;
 use crate::call::{CALL_BYTES, Call, Requests, drain};
 use crate::proto::{AuthStatusResponse, Empty};
 use crate::reply::{Format, Reply, ReplyBody};
-use crate::{cluster, election, errors, kv, lease, watch};
+use crate::{cluster, election, errors, health, kv, lease, watch};
 
 type Handler = fn(Call) -> BoxFuture<'static, Result<Reply, Status>>;
 
@@ -50,7 +49,7 @@ const fn route(
 #[rustfmt::skip]
 const ROUTES: &[Route] = &[
     route("/etcdserverpb.KV/Range", &["kv/range"],
-        Permission::Read, "readRegistryRange", |call| kv::range(call).boxed()),
+        Read, "readRegistryRange", |call| kv::range(call).boxed()),
     route("/etcdserverpb.KV/Put", &["kv/put"],
         Write, "putRegistryKey", |call| call.unary(kv::put).boxed()),
     route("/etcdserverpb.KV/Txn", &["kv/txn"],
@@ -66,7 +65,7 @@ const ROUTES: &[Route] = &[
     route("/etcdserverpb.Lease/LeaseRevoke", &["lease/revoke", "kv/lease/revoke"],
         Write, "revokeLease", |call| call.unary(lease::revoke).boxed()),
     route("/etcdserverpb.Lease/LeaseKeepAlive", &["lease/keepalive"],
-        Write, lease::KEEP_ALIVE, |call| async { Ok(lease::keep_alive(call)) }.boxed()),
+        Write, lease::KEEP_ALIVE, |call| lease::keep_alive(call).boxed()),
     route("/etcdserverpb.Lease/LeaseTimeToLive", &["lease/timetolive", "kv/lease/timetolive"],
         Known, "getLease", |call| call.unary(lease::time_to_live).boxed()),
     route("/etcdserverpb.Lease/LeaseLeases", &["lease/leases", "kv/lease/leases"],
@@ -98,11 +97,15 @@ const ROUTES: &[Route] = &[
     route("/v3electionpb.Election/Proclaim", &["election/proclaim"],
         Write, "proclaim", |call| call.unary(election::proclaim).boxed()),
     route("/v3electionpb.Election/Leader", &["election/leader"],
-        Permission::Read, "holder", |call| call.unary(election::leader).boxed()),
+        Read, "holder", |call| call.unary(election::leader).boxed()),
     route("/v3electionpb.Election/Observe", &["election/observe"],
-        Permission::Read, "holder", |call| election::observe(call).boxed()),
+        Read, "holder", |call| election::observe(call).boxed()),
     route("/v3electionpb.Election/Resign", &["election/resign"],
         Write, "resign", |call| call.unary(election::resign).boxed()),
+    route("/grpc.health.v1.Health/Check", &[],
+        Nothing, "live", |call| call.unary(health::check).boxed()),
+    route("/grpc.health.v1.Health/Watch", &[],
+        Nothing, "live", |call| health::watch(call).boxed()),
 ];
 
 async fn auth_status(
@@ -144,7 +147,7 @@ pub(crate) async fn respond(
     let result = call(backend, &client, format, request).await;
     stats.calls.fetch_add(1, Ordering::Relaxed);
     stats.failures.fetch_add(result.is_err().into(), Ordering::Relaxed);
-    format.respond(result)
+    format.respond(result.and_then(|reply| reply.held(client)))
 }
 
 async fn call(
@@ -219,21 +222,19 @@ async fn admit(
 
 /// Serves the version and the health checks, which need no token.
 async fn probe(backend: &Backend, request: &Request<Incoming>) -> Response<ReplyBody> {
-    let is_local = request.uri().query().is_some_and(|query| query.contains("serializable=true"));
     let (document, is_ok) = match request.uri().path() {
         "/version" => {
             (json!({ "etcdserver": cluster::VERSION, "etcdcluster": cluster::VERSION }), true)
         }
         path @ ("/health" | "/readyz" | "/livez") => {
-            let read = if is_local || path == "/livez" { Read::Local } else { Read::Linearizable };
             // Without a leader, each such check waits for several seconds.
             let mut reservation = Reservation::new(false);
-            if read != Read::Local
+            if path != "/livez"
                 && let Err(exhausted) = reservation.resize(CALL_BYTES)
             {
                 return Format::Json.respond(Err(errors::overloaded(exhausted)));
             }
-            let reason = backend.read(read).await.err().map(|status| status.message().to_owned());
+            let reason = health::problem(backend, path, request.uri().query().unwrap_or("")).await;
             (
                 json!({ "health": reason.is_none().to_string(), "reason": reason.as_deref().unwrap_or("") }),
                 reason.is_none(),

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use quorate_control::failures::pem_key_error;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -41,7 +42,11 @@ impl TlsFiles {
         Ok(Some((
             chain,
             key.map_err(|error| {
-                format!("cannot read a private key from {}: {error}", path.display())
+                format!(
+                    "cannot read a private key from {}: {}",
+                    path.display(),
+                    pem_key_error(path, &error)
+                )
             })?,
         )))
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use crate::backend::Subscription;
-use crate::call::{Call, MAX_REQUEST_BYTES, leader_lost};
+use crate::call::{Call, MAX_REQUEST_BYTES, interrupted};
 use crate::kv::{key_value, keys};
 use crate::proto::{DELETE, Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::reply::Reply;
@@ -85,7 +85,7 @@ impl WatchStream {
             }
             let backend = Arc::clone(&self.call.backend);
             tokio::select! {
-                status = leader_lost(&backend, self.call.requires_leader) => return Err(status),
+                status = interrupted(&backend, self.call.requires_leader) => return Err(status),
                 request = self.call.requests.next(), if self.is_open => match request? {
                     Some(request) => self.on_request(request).await,
                     None => self.is_open = false,

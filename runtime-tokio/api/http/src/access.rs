@@ -38,6 +38,8 @@ use quorate_control::protocol::{Code, Failure};
 use quorate_control::token::token_in;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+/// Interval at which the token of a waiting request is checked again.
+const REVALIDATE_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Which callers may use a listener without a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,7 +108,7 @@ const PROBES: [&str; 3] = ["/livez", "/readyz", "/metrics"];
 
 /// A request's sender, whose denials are HTTP errors.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Caller(access::Caller);
+pub(super) struct Caller(access::Caller, Option<Arc<Connection>>);
 
 impl Deref for Caller {
     type Target = access::Caller;
@@ -132,7 +134,11 @@ impl Caller {
             let problem = Problem::new(status, Code::Refused, full.to_string());
             return Err(problem.with(header::RETRY_AFTER, HeaderValue::from_static("1")));
         }
-        Ok(Caller(caller))
+        Ok(Caller(caller, ends.place.clone()))
+    }
+
+    pub(super) fn connection(&self) -> Option<&Connection> {
+        self.1.as_deref()
     }
 
     /// Checks that this caller may see and use a key or lock name. **Every handler that deals with
@@ -156,6 +162,22 @@ impl Caller {
     /// Checks that the caller's token has not been revoked or expired.
     pub(super) async fn revalidate(&self, state: &Front) -> Result<(), Problem> {
         state.authenticator.revalidate(self).await.map_err(invalid_token)
+    }
+
+    /// Waits for `answer`, unless the caller's token is revoked or expires meanwhile.
+    pub(super) async fn while_valid<T>(
+        &self,
+        state: &Front,
+        answer: impl Future<Output = T>,
+    ) -> Result<T, Problem> {
+        let mut answer = std::pin::pin!(answer);
+        loop {
+            let waited = tokio::time::timeout(REVALIDATE_INTERVAL, answer.as_mut()).await;
+            self.revalidate(state).await?;
+            if let Ok(answer) = waited {
+                return Ok(answer);
+            }
+        }
     }
 
     /// Checks that the caller may see values, for a write whose response would reveal one.
@@ -257,7 +279,7 @@ async fn serve(
         return if needs == Permission::Call {
             Ok(response)
         } else {
-            hold_response(response).await
+            hold_response(response, caller.connection()).await
         };
     }
     let (body, charge) = Charge::of(body, operation.takes == Some("application/octet-stream"))?;
@@ -275,10 +297,11 @@ async fn serve(
 
 /// Checks that the request's sender may read everything. Used by the Consul listener, which has no
 /// route table.
-pub(super) async fn reads_all(state: &Front, parts: &Parts) -> Result<(), Problem> {
+pub(super) async fn reads_all(state: &Front, parts: &Parts) -> Result<Caller, Problem> {
     let ends = ConnectionInfo { is_consul: true, ..connection_info(parts)? };
     check_host_and_origin(&ends, &parts.headers)?;
-    Caller::of(state, &ends, parts).await?.admit(Permission::ReadAll, &parts.method)
+    let caller = Caller::of(state, &ends, parts).await?;
+    caller.admit(Permission::ReadAll, &parts.method).map(|()| caller)
 }
 
 /// Returns the request's connection details. Fails if the URL contains an access token.

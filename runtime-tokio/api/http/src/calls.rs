@@ -394,6 +394,12 @@ async fn send(
     let answer = connection.send_request(forwarded).await.map_err(broken)?;
     let mut answer = answer.map(Body::new);
     remove_hop_by_hop(answer.headers_mut());
+    // The program takes the instance's address for its own name.
+    let location = answer.headers().get(header::LOCATION).and_then(|it| it.to_str().ok());
+    let path = location.and_then(|it| it.strip_prefix("http://")?.strip_prefix(address));
+    if let Some(path) = path.filter(|it| it.starts_with('/')).and_then(|it| it.parse().ok()) {
+        answer.headers_mut().insert(header::LOCATION, path);
+    }
     *answer.version_mut() = Version::HTTP_11;
     if request.method() == Method::HEAD {
         // A body of unknown size, or the server would add `Content-Length: 0` where the program sent no length.

@@ -205,7 +205,7 @@ fn of_commands() -> Vec<Constraints> {
 }
 
 fn of_apps() -> Vec<Constraints> {
-    let (absent, positive) = (json!({ "type": "null" }), json!({ "minimum": 1 }));
+    let (absent, positive) = (json!({ "enum": [null] }), json!({ "minimum": 1 }));
     let listed = json!({ "maxItems": MAX_LISTED });
     let definition = json!({
         "count": { "minimum": 1, "maximum": MAX_COUNT },

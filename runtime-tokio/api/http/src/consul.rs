@@ -19,6 +19,7 @@ use quorate_core::apps::words::Name;
 use serde_json::{Value as Document, json};
 
 use super::extract::LastSegment;
+use super::memory::hold_response;
 use super::problem::Problem;
 use super::{Front, access, router};
 use crate::routing::get;
@@ -71,10 +72,12 @@ async fn authenticate(State(state): State<Front>, mut request: Request, next: Ne
         request.headers_mut().insert(header::AUTHORIZATION, bearer);
     }
     let (parts, body) = request.into_parts();
-    let mut response = match access::reads_all(&state, &parts).await {
-        Ok(()) => next.run(Request::from_parts(parts, body)).await,
-        Err(problem) => problem.into_response(),
+    let served = async {
+        let caller = access::reads_all(&state, &parts).await?;
+        let answer = next.run(Request::from_parts(parts, body));
+        hold_response(caller.while_valid(&state, answer).await?, caller.connection()).await
     };
+    let mut response = served.await.into_response();
     router::add_security_headers(response.headers_mut());
     response
 }

@@ -1,7 +1,8 @@
 //! Server-sent events: writing streaming responses, and parsing the target of a watch.
 //!
-//! A client that stops reading costs only a few queued events and its connection's buffers. After a
-//! timeout the stream is closed, and the client can resume from its last event id.
+//! A client that stops reading costs only a few queued events, which count against the memory budget.
+//! After a timeout, or when the budget is used up, the stream is closed, and the client can resume
+//! from its last event id.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,20 +21,23 @@ use serde_json::{Value as Document, json};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
+use tracing::debug;
 
 use super::Front;
 use super::access::Caller;
 use super::extract::{QueryParams, bytes};
 use super::problem::Problem;
+use quorate_control::access::budget::{Reservation, UNCOUNTED_RESPONSE_BYTES};
 use quorate_control::execute::execute;
-use quorate_control::hosted::REPLY_QUEUE;
 use quorate_control::protocol::{Reply, Request};
 use quorate_control::token::is_listed;
 
 /// Interval between keep-alive comments on an idle stream, which proxies would otherwise close.
 pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// Maximum number of events queued for a connection.
-const QUEUE: usize = 4;
+/// Maximum number of events queued for a connection, and of the replies that are to become events.
+pub(super) const QUEUE: usize = 1;
+/// The copies of an event that wait for a client, including the replies behind it.
+const COPIES: usize = 2;
 /// Time after which a client that is not reading is disconnected.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -103,7 +107,7 @@ pub(super) fn unknown_id() -> Problem {
 /// The sending side of one client's event stream.
 #[derive(Debug)]
 pub(super) struct Events {
-    give: mpsc::Sender<Event>,
+    give: mpsc::Sender<(Event, Option<Reservation>)>,
     front: Front,
     caller: Caller,
 }
@@ -116,8 +120,16 @@ impl Events {
     /// Opens an event stream. Returns its sender and the HTTP response that carries it.
     pub(super) fn open(state: Front, caller: Caller) -> (Events, Response) {
         let (sender, mut receiver) = mpsc::channel(QUEUE);
-        let events =
-            poll_fn(move |cx| receiver.poll_recv(cx).map(|event| event.map(Ok::<_, Infallible>)));
+        // The connection asks for the next event when it has sent the last one.
+        let mut sending = None;
+        let events = poll_fn(move |cx| {
+            drop(sending.take());
+            receiver.poll_recv(cx).map(|queued| {
+                let (event, reservation) = queued?;
+                sending = reservation;
+                Some(Ok::<_, Infallible>(event))
+            })
+        });
         let mut response = Sse::new(events).into_response();
         let headers = response.headers_mut();
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -133,7 +145,7 @@ impl Events {
         request: Request,
         is_event: fn(&Reply) -> bool,
     ) -> Result<Response, Problem> {
-        let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
+        let (sender, mut replies) = mpsc::channel(QUEUE);
         let work = task::spawn(execute(Arc::clone(&state.hosted), request, sender));
         let work = AbortOnDropHandle::new(work);
         let mut next = match replies.recv().await {
@@ -165,19 +177,25 @@ impl Events {
         reply: &Reply,
         id: Option<String>,
     ) -> Result<(), Disconnected> {
-        let document = reply.document().expect("replies are always serializable");
-        self.send(Event::default().data(document.to_string()), id).await
+        let text = reply.document().expect("replies are always serializable").to_string();
+        let reserve = || Reservation::for_response(COPIES * text.len(), self.caller.connection());
+        let reservation = (text.len() > UNCOUNTED_RESPONSE_BYTES).then(reserve).transpose();
+        let reservation = reservation.map_err(|exhausted| {
+            debug!(%exhausted, "closed an event stream");
+            Disconnected
+        })?;
+        self.send(Event::default().data(text), id, reservation).await
     }
 
     /// Sends a `reset` event: the missed changes are unknown, and a full listing follows.
     pub(super) async fn reset(&mut self, id: Option<String>) -> Result<(), Disconnected> {
         let document: Document = json!({ "event": "reset" });
-        self.send(Event::default().data(document.to_string()), id).await
+        self.send(Event::default().data(document.to_string()), id, None).await
     }
 
     /// Sends a keep-alive comment, with the client's current resume id.
     pub(super) async fn keep_alive(&mut self, id: Option<String>) -> Result<(), Disconnected> {
-        self.send(Event::default().comment(""), id).await
+        self.send(Event::default().comment(""), id, None).await
     }
 
     /// Waits until the client disconnects.
@@ -185,14 +203,19 @@ impl Events {
         self.give.closed().await;
     }
 
-    async fn send(&mut self, event: Event, id: Option<String>) -> Result<(), Disconnected> {
+    async fn send(
+        &mut self,
+        event: Event,
+        id: Option<String>,
+        reservation: Option<Reservation>,
+    ) -> Result<(), Disconnected> {
         // End the stream if the caller's token has been revoked or has expired.
         self.caller.revalidate(&self.front).await.map_err(|_| Disconnected)?;
         let event = match id {
             Some(id) => event.id(id),
             None => event,
         };
-        match timeout(STALL_TIMEOUT, self.give.send(event)).await {
+        match timeout(STALL_TIMEOUT, self.give.send((event, reservation))).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(Disconnected),
         }

@@ -81,11 +81,18 @@ pub(super) async fn call(
     };
     let among = calls.zone(zone.as_deref()).await.map_err(Problem::usage)?;
     let (is_change, mut delivered) = (!request.method().is_safe(), false);
+    let base = format!("{PATH}{service}");
     let call = Call { service, leader, within, request };
     let answer =
         calls.forward(key.as_ref().map(HeaderValue::as_bytes), among, call, &mut delivered).await;
     let answer = answer.map(|mut answer| {
         answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, SANDBOX_POLICY);
+        // A redirect to one of the program's paths must not lead to one of the node's.
+        let location = answer.headers().get(header::LOCATION).and_then(|it| it.to_str().ok());
+        let path = location.filter(|it| it.starts_with('/') && !it.starts_with("//"));
+        if let Some(location) = path.and_then(|path| format!("{base}{path}").parse().ok()) {
+            answer.headers_mut().insert(header::LOCATION, location);
+        }
         answer
     });
     answer.map_err(|error| {

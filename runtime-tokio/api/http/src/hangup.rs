@@ -24,6 +24,10 @@ const LINGER: Duration = Duration::from_secs(10);
 pub(super) struct Waiting(Arc<AtomicBool>);
 
 impl Waiting {
+    pub(super) fn get(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
     pub(super) fn set(&self, is_waiting: bool) {
         self.0.store(is_waiting, Ordering::Relaxed);
     }
@@ -54,7 +58,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> HangupStream<S> {
     /// Completes when the client stops sending during a request that is `waiting`. Poll it after the connection.
     pub(super) async fn abandoned(&self, waiting: &Waiting) {
         poll_fn(|cx| {
-            if !waiting.0.load(Ordering::Relaxed) {
+            if !waiting.get() {
                 return Poll::Pending;
             }
             let mut inner = self.lock();

@@ -50,6 +50,10 @@ async fn quorum(shared: &Front, status: &Status) -> (bool, String) {
 /// Reports whether this node should receive requests: every store accepts writes and, in a cluster,
 /// a leader answers. `?verbose` lists every check, and `?exclude=NAME` skips one.
 pub(super) async fn readyz(State(shared): State<Front>, RawQuery(query): RawQuery) -> Response {
+    if stores::check_disk(&shared.hosted).await.is_err() {
+        let text = "[-] log: the disk does not answer\nnot ready\n";
+        return (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
+    }
     let status = match shared.hosted.node.quick_status().await {
         Ok(status) => status,
         Err(error) => {

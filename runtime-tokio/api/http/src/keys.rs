@@ -23,6 +23,7 @@ use super::extract::{Key, Prefix, QueryParams, bytes};
 use super::memory::MAX_DOCUMENT_BYTES;
 use super::problem::Problem;
 use super::tags::{check_preconditions, is_unmodified, negotiated, tag_in, tag_of, tagged};
+use quorate_control::access::budget::Reservation;
 use quorate_control::execute::nothing_at;
 use quorate_control::failures::node_failure;
 use quorate_control::protocol::{Blob, Code, ItemDoc, Request, WrittenDoc};
@@ -34,6 +35,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const PAGE: usize = 1_000;
 /// Total size of values, in bytes, after which a page ends early.
 const PAGE_BYTES: usize = 4 << 20;
+/// The copies of a page's values while its response is built.
+const PAGE_COPIES: usize = 3;
 
 const KIND: HeaderName = HeaderName::from_static("quorate-type");
 const CONFLICT: HeaderName = HeaderName::from_static("quorate-conflict");
@@ -263,6 +266,7 @@ pub(super) async fn list(
     let snapshot = state.hosted.node.snapshot().await.map_err(node_failure)?;
     let keys = Keys { prefix: prefix.0.clone(), from: None, to: None };
     let (mut items, mut more, mut size) = (Vec::new(), true, 0);
+    let mut reservation = Reservation::new(true);
     while items.len() <= limit && size <= PAGE_BYTES {
         let page = snapshot.page(&keys, after.as_deref()).await.map_err(node_failure)?;
         let Some(last) = page.last() else {
@@ -271,6 +275,7 @@ pub(super) async fn list(
         };
         after = Some(last.key.clone());
         size += page.iter().map(|item| size_of_value(&item.value)).sum::<usize>();
+        reservation.resize(PAGE_COPIES * size)?;
         let visible = page.into_iter().filter(|item| prefix.shows(&item.key));
         items.extend(visible.map(ItemDoc::from));
     }

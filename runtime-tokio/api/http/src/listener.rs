@@ -37,6 +37,8 @@ use quorate_runtime_tokio::task;
 
 /// Timeout for receiving a request's headers, and for an idle connection between requests.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time in which the requests in progress may finish when the listener closes.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum length of a request's path and query, in bytes. Enough for two fully percent-encoded
 /// keys of 4,096 bytes.
 const MAX_ADDRESS_BYTES: usize = 32 << 10;
@@ -137,7 +139,7 @@ impl Door {
         Ok(Some(server))
     }
 
-    /// Stops accepting connections and aborts the requests in progress.
+    /// Stops accepting connections, ends streams and waits, and lets other requests finish.
     pub async fn close(self) {
         self.stop.cancel();
         self.tasks.close();
@@ -175,22 +177,37 @@ async fn accept_all(
         let place = Arc::new(room.admit());
         let (routers, stop) = (routers.clone(), stop.clone());
         tasks.spawn(task::boxed(async move {
-            let served = serve(stream, peer, Arc::clone(&place), routers);
-            stop.run_until_cancelled(place.run(served)).await;
+            let served = serve(stream, peer, Arc::clone(&place), routers, &stop);
+            let overdue = async {
+                stop.cancelled().await;
+                tokio::time::sleep(CLOSE_TIMEOUT).await;
+            };
+            tokio::select! {
+                _ = place.run(served) => {}
+                () = overdue => debug!(%peer, "aborted an HTTP request, because the node stops"),
+            }
         }));
         tokio::task::yield_now().await;
     }
 }
 
 /// Serves one connection until it closes.
-async fn serve(stream: TcpStream, peer: SocketAddr, place: Arc<Connection>, routers: Routers) {
+async fn serve(
+    stream: TcpStream,
+    peer: SocketAddr,
+    place: Arc<Connection>,
+    routers: Routers,
+    stop: &CancellationToken,
+) {
     let Ok(here) = stream.local_addr() else { return };
     let _ = stream.set_nodelay(true);
     let mut ends = ConnectionInfo::new(peer, here, routers.tls.is_some(), routers.auth);
     ends.place = Some(place);
-    let Some(tls) = &routers.tls else { return serve_requests(stream, ends, routers).await };
+    let Some(tls) = &routers.tls else {
+        return serve_requests(stream, ends, routers, stop.clone()).await;
+    };
     match timeout(HEAD_TIMEOUT, tls.acceptor().accept(stream)).await {
-        Ok(Ok(stream)) => serve_requests(stream, ends, routers).await,
+        Ok(Ok(stream)) => serve_requests(stream, ends, routers, stop.clone()).await,
         Ok(Err(error)) => log_handshake_failure(peer, &error),
         Err(_) => debug!(%peer, "TLS handshake timed out"),
     }
@@ -200,6 +217,7 @@ async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ends: ConnectionInfo,
     Routers { first: router, branches, cors, .. }: Routers,
+    stop: CancellationToken,
 ) {
     let (stream, waiting) = (HangupStream::new(stream), Waiting::default());
     let is_waiting = waiting.clone();
@@ -238,6 +256,13 @@ async fn serve_requests(
         biased;
         ended = &mut connection => ended,
         () = stream.abandoned(&waiting) => return,
+        () = stop.cancelled() => {
+            std::pin::Pin::new(&mut connection).graceful_shutdown();
+            if !waiting.get() && let Err(error) = connection.await {
+                debug!(%error, "an HTTP connection closed early");
+            }
+            return;
+        }
     };
     let Parts { io, read_buf, .. } = connection.into_parts();
     if let Err(error) = ended {
@@ -250,7 +275,7 @@ async fn serve_requests(
             let _ = io.into_inner().write_all(&header_timeout().to_raw_response()).await;
         }
     }
-    stream.close().await;
+    stop.run_until_cancelled(stream.close()).await;
 }
 
 /// Passes a request to the router of the store that it addresses.
@@ -315,6 +340,10 @@ mod tests {
 
     /// `/wait` answers after a minute and is cancelled by a hang-up; other paths answer after a second.
     async fn exchange(bytes: &[u8], half_close: bool) -> String {
+        exchange_until(bytes, half_close, CancellationToken::new()).await
+    }
+
+    async fn exchange_until(bytes: &[u8], half_close: bool, stop: CancellationToken) -> String {
         let (mut client, server) = duplex(1 << 20);
         let here = SocketAddr::from(([127, 0, 0, 1], 1));
         let first = Router::new().fallback(|request: axum::extract::Request| async move {
@@ -329,6 +358,7 @@ mod tests {
             server,
             ConnectionInfo::new(here, here, false, Auth::Owner),
             routers,
+            stop,
         ));
         client.write_all(bytes).await.unwrap();
         if half_close {
@@ -358,6 +388,21 @@ mod tests {
         assert_eq!(answers(get("/") + &get("/"), true).await, 2);
         assert_eq!(answers(get("/wait"), true).await, 0);
         assert_eq!(answers(get("/wait") + &get("/"), false).await, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn closing_the_listener_cancels_only_a_request_that_waits() {
+        for (path, is_answered) in [("/", true), ("/wait", false)] {
+            let stop = CancellationToken::new();
+            let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n");
+            let close = async {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                stop.cancel();
+            };
+            let (answer, ()) =
+                tokio::join!(exchange_until(request.as_bytes(), false, stop.clone()), close);
+            assert_eq!(answer.ends_with("here"), is_answered, "{path}: {answer}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -132,7 +132,7 @@ pub(super) async fn campaign(
     let acquired = async {
         while let Answer::Queued { revision, .. } = answer {
             waiting.set(true);
-            wait_for_grant(&state, &name, lease, revision + 1).await;
+            caller.while_valid(&state, wait_for_grant(&state, &name, lease, revision + 1)).await?;
             answer = authorized_request(&state, &caller, campaign.clone()).await?;
         }
         Ok(json_response(answer))

@@ -7,6 +7,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use futures_util::StreamExt;
 use quorate_control::access::budget::{Exhausted, Reservation, UNCOUNTED_RESPONSE_BYTES, hold};
+use quorate_control::access::connections::Connection;
 use quorate_control::protocol::Code;
 
 use super::problem::Problem;
@@ -65,7 +66,10 @@ impl Charge {
 }
 
 /// Counts the response to a read until it has been sent.
-pub(super) async fn hold_response(response: Response) -> Result<Response, Problem> {
+pub(super) async fn hold_response(
+    response: Response,
+    connection: Option<&Connection>,
+) -> Result<Response, Problem> {
     let length = response.body().size_hint().exact().unwrap_or(0);
     if length <= UNCOUNTED_RESPONSE_BYTES as u64 {
         return Ok(response);
@@ -74,5 +78,5 @@ pub(super) async fn hold_response(response: Response) -> Result<Response, Proble
     let bytes = to_bytes(body, usize::MAX).await;
     let bytes = bytes
         .map_err(|error| Problem::new(StatusCode::BAD_GATEWAY, Code::Failed, error.to_string()))?;
-    Ok(Response::from_parts(parts, hold(bytes)?.into()))
+    Ok(Response::from_parts(parts, hold(bytes, connection)?.into()))
 }

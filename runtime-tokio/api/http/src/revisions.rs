@@ -16,11 +16,12 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use super::Front;
-use super::events::{Disconnected, Events, KEEP_ALIVE_INTERVAL, WatchTarget, last_id, unknown_id};
+use super::events::{
+    Disconnected, Events, KEEP_ALIVE_INTERVAL, QUEUE, WatchTarget, last_id, unknown_id,
+};
 use super::extract::QueryParams;
 use super::problem::Problem;
 use quorate_control::execute::execute;
-use quorate_control::hosted::REPLY_QUEUE;
 use quorate_control::protocol::cluster::{Answer, Ask, ChangeDoc, TargetDoc};
 use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
 
@@ -109,7 +110,7 @@ struct Changes {
 
 impl Changes {
     fn begin(state: &Front, target: TargetDoc, from: Option<u64>) -> Changes {
-        let (sender, replies) = mpsc::channel(REPLY_QUEUE);
+        let (sender, replies) = mpsc::channel(QUEUE);
         let cluster_request = Box::new(Ask::Watch { target: target.clone(), from });
         let request = Request::Cluster { timeout_ms: QUORUM_TIMEOUT_MS, ask: cluster_request };
         let work = task::spawn(execute(Arc::clone(&state.hosted), request, sender));

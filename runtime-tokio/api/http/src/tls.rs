@@ -13,6 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 use tracing::{info, warn};
 
+use quorate_control::failures::pem_key_error;
 use quorate_control::protocol::{Code, Failure};
 
 /// The paths of a TLS certificate chain and its private key.
@@ -77,7 +78,7 @@ fn read(files: &Certificate) -> Result<TlsAcceptor, Failure> {
         .and_then(Iterator::collect::<Result<Vec<CertificateDer<'static>>, _>>)
         .map_err(|error| wrong(&files.chain, &error))?;
     let key = PrivateKeyDer::from_pem_file(&files.key)
-        .map_err(|error| wrong(&files.key, &format_args!("invalid private key: {error}")))?;
+        .map_err(|error| wrong(&files.key, &pem_key_error(&files.key, &error)))?;
     if chain.is_empty() {
         return Err(wrong(&files.chain, &io::Error::other("the file contains no certificate")));
     }

@@ -71,8 +71,10 @@ impl Client {
         // This fails only if a provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         // A redirect could take the headers, which hold credentials, to another host.
-        let mut builder =
-            reqwest::Client::builder().timeout(config.timeout).redirect(Policy::none());
+        let mut builder = reqwest::Client::builder()
+            .timeout(config.timeout)
+            .redirect(Policy::none())
+            .default_headers(config.headers.clone());
         if let Some(path) = &config.certificate {
             let roots = Certificate::from_pem_bundle(&read(path)?).unwrap_or_default();
             if roots.is_empty() {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use opentelemetry_sdk::trace::Sampler;
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
-use reqwest::header::{HeaderName, HeaderValue};
+use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 
 const DEFAULT_ENDPOINT: &str = "http://localhost:4318";
 /// Default and maximum number of spans that wait for the collector. Further spans are dropped.
@@ -23,6 +23,8 @@ const MAX_DURATION_MS: u64 = 3_600_000;
 pub struct Config {
     pub(crate) endpoint: Url,
     pub(crate) timeout: Duration,
+    /// The exporter reads these too, but takes an empty variable for traces for one that is set.
+    pub(crate) headers: HeaderMap,
     /// The file of the certificate authorities that are trusted instead of the system's.
     pub(crate) certificate: Option<PathBuf>,
     /// The files of the client's certificate and key.
@@ -138,6 +140,7 @@ impl Variables<'_> {
         let time = |it, default| number(it, default, MAX_DURATION_MS).map(Duration::from_millis);
         Ok(Some(Config {
             endpoint: self.endpoint()?,
+            headers: self.headers()?,
             timeout: time(self.otlp("TIMEOUT"), DEFAULT_TIMEOUT_MS)?,
             certificate: self.otlp("CERTIFICATE").map(|path| path.value.into()),
             identity,
@@ -157,15 +160,18 @@ impl Variables<'_> {
             protocol.one_of(&["http/protobuf"]).map_err(hint)?;
         }
         self.otlp("COMPRESSION").map(|it| it.one_of(&["gzip", "none"])).transpose()?;
-        let is_header = |(name, value): &(String, String)| {
-            name.parse::<HeaderName>().is_ok() && value.parse::<HeaderValue>().is_ok()
+        Ok(())
+    }
+
+    fn headers(&self) -> Result<HeaderMap, String> {
+        let Some(list) = self.otlp("HEADERS") else { return Ok(HeaderMap::new()) };
+        let header = |(name, value): (String, String)| {
+            let mut value = value.parse::<HeaderValue>().ok()?;
+            value.set_sensitive(true);
+            Some((name.parse::<HeaderName>().ok()?, value))
         };
-        match self.otlp("HEADERS") {
-            Some(list) if !list.pairs().is_some_and(|pairs| pairs.iter().all(is_header)) => {
-                Err(list.malformed_list())
-            }
-            _ => Ok(()),
-        }
+        let headers = list.pairs().and_then(|pairs| pairs.into_iter().map(header).collect());
+        headers.ok_or_else(|| list.malformed_list())
     }
 
     fn endpoint(&self) -> Result<Url, String> {

@@ -219,6 +219,7 @@ async fn create(
     }
     check_location(location)?;
     let mut session = Session::open_soon(data, true).await?;
+    act_as_scheduler(data, location, &mut session).await?;
     let mut saver = Saver::new(Writer::create(location, passphrase, full).await.map_err(failure)?);
     let mut progress = Progress::new(output.is_json());
     session.ask(Request::Backup { ask: BackupAsk::Export }).await?;
@@ -237,6 +238,27 @@ async fn create(
         }
     }
     report(created, output)
+}
+
+/// Switches from root to the node's user if `location` is the folder of its schedule, which could not
+/// read root's files.
+async fn act_as_scheduler(
+    data: &Path,
+    location: &Location,
+    session: &mut Session,
+) -> Result<(), Failure> {
+    if !matches!(location, Location::Folder(_)) {
+        return Ok(());
+    }
+    session.ask(Request::Backup { ask: BackupAsk::Status }).await?;
+    while let Some(reply) = session.next().await? {
+        if let Reply::Backup(BackupAnswer::Status(status)) = reply
+            && status.location == Some(location.to_string())
+        {
+            quorate_control::session::act_as_owner(data)?;
+        }
+    }
+    Ok(())
 }
 
 async fn create_scheduled(data: &Path, output: &mut Output) -> Result<(), Failure> {

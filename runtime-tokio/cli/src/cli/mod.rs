@@ -231,6 +231,7 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
         Command::App(app::AppCommand::Status { .. }) | Command::Doctor { strict: true, .. } => {
             output.set_strict();
         }
+        Command::App(app::AppCommand::Check { .. }) => output.check_failover(),
         Command::App(app::AppCommand::Logs { times: true, .. }) => output.show_times(),
         _ => {}
     }
@@ -410,6 +411,13 @@ async fn store_dir(data: PathBuf, name: &str, command: &Command) -> Result<PathB
 /// directory.
 fn data_dir(global: &Global) -> Result<PathBuf, Failure> {
     if let Some(data) = &global.data {
+        if data.starts_with("~") && !data.exists() {
+            let message = format!(
+                "--data `{}`: only a shell expands `~`, so give the full path",
+                data.display()
+            );
+            return Err(Failure::new(Code::Usage, message));
+        }
         return std::path::absolute(data).map_err(|error| {
             Failure::new(Code::Usage, format!("--data `{}`: {error}", data.display()))
         });

@@ -47,6 +47,8 @@ pub(super) struct Output {
     failed: usize,
     /// Whether warnings, and applications that need attention, count as failures.
     strict: bool,
+    /// Whether an application fails unless it could fail over.
+    checks_failover: bool,
     /// Whether to prefix application log lines with their timestamps.
     times: bool,
     /// Whether the conditions of a transaction held.
@@ -84,6 +86,7 @@ impl Output {
             heads: HeadCounter::default(),
             failed: 0,
             strict: false,
+            checks_failover: false,
             times: tty,
             txn_succeeded: true,
             once: false,
@@ -110,6 +113,11 @@ impl Output {
     /// Counts warnings, and applications that need attention, as failures.
     pub(super) fn set_strict(&mut self) {
         self.strict = true;
+    }
+
+    /// Counts an application that could not fail over as a failure.
+    pub(super) fn check_failover(&mut self) {
+        self.checks_failover = true;
     }
 
     /// Prefixes application log lines with their timestamps.
@@ -200,6 +208,12 @@ impl Output {
         match reply {
             Reply::Check(check) => {
                 self.failed += usize::from(!check.ok || (self.strict && check.warning));
+            }
+            Reply::App(AppAnswer::App(app)) if self.checks_failover => {
+                if let Some(why) = app.failover_risk() {
+                    self.failed += 1;
+                    note(&format!("{}: {why}", app.name));
+                }
             }
             Reply::App(AppAnswer::App(app)) if self.strict => {
                 self.failed += usize::from(app.needs_attention());

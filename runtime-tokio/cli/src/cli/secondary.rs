@@ -6,11 +6,12 @@ use std::path::PathBuf;
 
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::Progress;
-use quorate_runtime_tokio::node::stores::{FIRST, Opened, Stores};
+use quorate_runtime_tokio::node::stores::{CLOSED_FILE, FIRST, Opened, Stores};
 use tokio_util::sync::CancellationToken;
 use tracing::{info_span, warn};
 
 use quorate_control::hosted::{Hosted, Provers};
+use quorate_control::protocol::{Code, Failure};
 use quorate_control::server::Server;
 
 /// Serves a control socket in each secondary store's directory for as long as that store is open.
@@ -28,8 +29,9 @@ pub(super) async fn serve_secondary_stores(
         let is_over = |data: &PathBuf, (node, _): &mut (Node, Server)| {
             !dirs.contains(data) || node.has_stopped()
         };
-        for (_, (_, server)) in served.extract_if(.., is_over) {
-            server.stop(None).await;
+        for (data, (_, server)) in served.extract_if(.., is_over) {
+            let why = std::fs::read_to_string(data.join(CLOSED_FILE)).ok();
+            server.stop(why.map(|why| Failure::new(Code::Unreachable, why))).await;
         }
         for (name, Opened { node, data }) in now {
             if served.contains_key(&data) {

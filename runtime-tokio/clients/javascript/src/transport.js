@@ -174,6 +174,10 @@ export class Exchange {
 
   /** Returns the error for a response that a node would not have sent, such as a proxy's login page. */
   foreign() {
+    if (this.status === 414) {
+      const why = 'the key is too long for a URL: use a transaction, whose keys are in its body';
+      return new QuorateError('usage', `cannot ${this.#request.action}: ${why}`, this.status);
+    }
     const message =
       `cannot ${this.#request.action}: the response of ${this.#node} (HTTP ${this.status}) is not from a node; ` +
       'check the URL and any proxy';

@@ -16,8 +16,9 @@ const MAX_QUOTED_BYTES = 80;
  */
 export function bytes(value) {
   if (typeof value === 'string') return new TextEncoder().encode(value);
-  // `Uint8Array` would silently turn a number N into N zeros, and an object into an empty array.
-  const isBytes = Array.isArray(value) || /Uint8Array|ArrayBuffer/.test(Object.prototype.toString.call(value));
+  // `Uint8Array` would silently turn a number N into N zeros, and an object into a zero or an empty array.
+  const isByteList = Array.isArray(value) && value.every((byte) => Number.isInteger(byte) && byte >= 0 && byte < 256);
+  const isBytes = isByteList || /Uint8Array|ArrayBuffer/.test(Object.prototype.toString.call(value));
   if (!isBytes) throw new TypeError('a key or value must be a string or a Uint8Array');
   return new Uint8Array(value);
 }

@@ -125,6 +125,9 @@ class Response:
 
     def foreign(self) -> QuorateError:
         """Returns the error for a response that a node would not have sent, such as a proxy's login page."""
+        if self.status == HTTPStatus.REQUEST_URI_TOO_LONG:
+            why = "the key is too long for a URL: use a transaction, whose keys are in its body"
+            return QuorateError("usage", f"cannot {self._request.action}: {why}", self.status)
         message = (
             f"cannot {self._request.action}: the response of {self._node} (HTTP {self.status}) is not from a node; "
             "check the URL and any proxy"

@@ -51,6 +51,24 @@ pub(crate) fn apply(command: &mut Command, is_isolated: bool) {
     command.envs(passed);
 }
 
+/// Replaces root's `HOME`, `USER` and `LOGNAME`, which a node keeps after it has switched to the owner
+/// of its data directory.
+pub(crate) fn correct_identity(command: &mut Command) -> std::io::Result<()> {
+    let uid = nix::unistd::geteuid();
+    let has = |name: &str, value: &str| {
+        command.get_envs().any(|it| it == (name.as_ref(), Some(value.as_ref())))
+    };
+    let is_roots = [has("HOME", "/root"), has("USER", "root"), has("LOGNAME", "root")];
+    if uid.is_root() || !is_roots.contains(&true) {
+        return Ok(());
+    }
+    let Some(own) = quorate_platform::users::find(&uid.to_string())? else { return Ok(()) };
+    let name: &OsStr = own.name.as_ref();
+    let variables = [("HOME", own.home.as_os_str()), ("USER", name), ("LOGNAME", name)];
+    command.envs(variables.into_iter().zip(is_roots).filter_map(|(it, is)| is.then_some(it)));
+    Ok(())
+}
+
 fn is_inherited(name: &OsStr, value: &OsStr) -> bool {
     let is_address = ADDRESSES.iter().any(|it| name.eq_ignore_ascii_case(it));
     let has_credentials = value.as_bytes().iter().any(|byte| b"@?".contains(byte));

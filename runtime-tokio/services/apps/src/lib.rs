@@ -52,6 +52,7 @@ mod follow;
 mod framing;
 pub mod guard;
 mod handle;
+mod inspection;
 pub mod logs;
 mod move_traces;
 pub mod output;

@@ -152,14 +152,17 @@ impl Probe {
             "GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: quorate\r\nConnection: close\r\n\r\n"
         );
         let mut status = None;
+        let mut is_delimited = false;
         let exchange = async {
             let mut stream = self.connect(loopback, port).await?;
             stream.write_all(request.as_bytes()).await?;
-            read_response(stream, &mut status).await
+            read_response(stream, &mut status, &mut is_delimited).await
         };
         let ended = timeout_at(deadline, exchange).await;
-        // Only the status matters, even if reading the body fails.
         match (status, ended) {
+            (Some(200..400), Err(_)) if is_delimited => {
+                Err("did not finish its answer in time".to_owned())
+            }
             (Some(200..400), _) => Ok(()),
             (Some(status), _) => Err(format!("answers with status {status}")),
             (None, Ok(Ok(()))) => Err("answers with something other than HTTP".to_owned()),
@@ -170,12 +173,17 @@ impl Probe {
 }
 
 /// Reads a response to its end, so that the server does not see a broken connection. Sets `status`
-/// as soon as it is known.
+/// as soon as it is known, and `is_delimited` if the response says where its body ends.
 ///
 /// hyper would fail checks that are served by a script, which may print only a status line.
-async fn read_response(stream: TcpStream, status: &mut Option<u16>) -> io::Result<()> {
+async fn read_response(
+    stream: TcpStream,
+    status: &mut Option<u16>,
+    is_delimited: &mut bool,
+) -> io::Result<()> {
     let mut response = BufReader::new(stream.take(MAX_RESPONSE_BYTES));
     let (mut line, mut length) = (Vec::new(), MAX_RESPONSE_BYTES);
+    let mut is_chunked = false;
     // Informational responses precede the final one.
     while status.is_none() {
         line.clear();
@@ -196,13 +204,30 @@ async fn read_response(stream: TcpStream, status: &mut Option<u16>) -> io::Resul
             }
             if let Some(value) = header.strip_prefix("content-length:") {
                 length = value.trim().parse().unwrap_or(length);
+                *is_delimited = true;
             }
+            is_chunked |= header.starts_with("transfer-encoding:") && header.ends_with("chunked");
         }
     }
-    if !matches!(status, Some(204 | 304)) {
-        copy(&mut response.take(length), &mut sink()).await?;
+    if matches!(status, Some(204 | 304)) {
+        return Ok(());
     }
-    Ok(())
+    if !is_chunked {
+        return copy(&mut response.take(length), &mut sink()).await.map(drop);
+    }
+    *is_delimited = true;
+    loop {
+        line.clear();
+        response.read_until(b'\n', &mut line).await?;
+        let size = String::from_utf8_lossy(&line);
+        let size =
+            u64::from_str_radix(size.split(';').next().unwrap_or("").trim(), 16).unwrap_or(0);
+        // A line break follows each chunk, also the last one, which is empty.
+        copy(&mut (&mut response).take(size.saturating_add(2)), &mut sink()).await?;
+        if size == 0 {
+            return Ok(());
+        }
+    }
 }
 
 /// Tries each address in turn. Returns the first successful connection, or the first error.

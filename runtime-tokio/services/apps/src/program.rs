@@ -204,6 +204,7 @@ async fn supervise(
 ) {
     let env = spec.env.clone();
     let archive = spec.files.as_ref().and(databases.last().cloned());
+    let reporter = archive.clone().or_else(|| databases.first().cloned());
     let databases = with_lags(databases, archive.as_ref(), spec.max_lag_ms);
     let (read, mut guard) = stream.into_split();
     let mut words = BufReader::new(read).lines();
@@ -237,7 +238,7 @@ async fn supervise(
                     Ok(WatchdogEvent::Started(id)) => status.started = Some(id),
                     Ok(WatchdogEvent::Ready) => status.ready = true,
                     Ok(WatchdogEvent::Ended(how)) => status.ended = Some(how),
-                    Ok(WatchdogEvent::Files(text)) => archive.iter().for_each(|it| it.report_files(&text)),
+                    Ok(WatchdogEvent::Files(text)) => reporter.iter().for_each(|it| it.report_files(&text)),
                     Ok(WatchdogEvent::Syncs(..)) | Err(_) => {}
                 });
             }
@@ -267,7 +268,7 @@ async fn supervise(
             }
         }
     }
-    archive.iter().for_each(|it| it.report_files(""));
+    reporter.iter().for_each(|it| it.report_files(""));
     let _ = child.wait().await;
     kill_group(&note);
     group::kill_all(folder).await;

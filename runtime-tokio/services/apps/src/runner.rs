@@ -243,6 +243,10 @@ impl Runner {
             let view = self.supervisor.view();
             self.steps.offers.reconcile(view);
             self.steps.tokens.retain_users(|app| view.app(app).is_some());
+            let reports = self.local.reports.borrow();
+            let standbys = reports.iter().filter(|(_, it)| it.state == State::StandingBy);
+            let standbys = standbys.filter_map(|(name, _)| Some(&view.app(name)?.definition));
+            self.steps.inspect(&standbys.collect::<Vec<_>>());
         }
     }
 

@@ -32,6 +32,7 @@ use crate::address::VirtualIps;
 use crate::checks::Checker;
 use crate::databases::{Database, directories, path_of, variables};
 use crate::guard::{Spec, group};
+use crate::inspection::Inspector;
 use crate::probe::Probe;
 use crate::program::Program;
 use crate::ring::{RingSocket, address};
@@ -76,6 +77,8 @@ pub(crate) struct Steps {
     /// The URL of the node's HTTP API.
     pub(crate) url: Option<String>,
     hooks: SortedMap<(Name, Hook), AbortOnDropHandle<()>>,
+    /// The applications for which this node is a standby, with the definition that is being inspected.
+    inspections: SortedMap<Name, (Definition, AbortOnDropHandle<()>)>,
 }
 
 impl Steps {
@@ -104,6 +107,7 @@ impl Steps {
             tokens: Tokens::default(),
             url: None,
             hooks: SortedMap::new(),
+            inspections: SortedMap::new(),
         }
     }
 
@@ -122,6 +126,23 @@ impl Steps {
             if timeout(CLEANUP_TIMEOUT, ended).await.is_err() {
                 warn!(folder = %folder.display(), "cannot kill the leftover processes of an application in time");
             }
+        }
+    }
+
+    /// Keeps checking that these programs, and no others, could start on this node.
+    pub(crate) fn inspect(&mut self, standing_by: &[&Definition]) {
+        self.inspections.retain(|_, (definition, _)| standing_by.contains(&&*definition));
+        // Simulated programs are not files.
+        for &definition in standing_by.iter().filter(|_| !cfg!(madsim)) {
+            self.inspections.entry(definition.name.clone()).or_insert_with(|| {
+                let inspector = Inspector {
+                    definition: definition.clone(),
+                    folder: self.folder.clone(),
+                    me: self.node.id(),
+                };
+                let task = task::spawn(inspector.repeat(self.tell.clone()));
+                (definition.clone(), AbortOnDropHandle::new(task))
+            });
         }
     }
 

@@ -2,14 +2,14 @@
 
 use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::record::{FEATURES, encode, features_key};
+use quorate_core::apps::record::{EXCLUSIONS, SETTINGS, encode, features_key};
 use quorate_core::machine::NodeId;
 
 use crate::presence::EphemeralKeys;
 
 /// Advertises this version's features for as long as the node is up.
 pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
-    keys.set(features_key(me), Some(encode(&FEATURES)));
+    keys.set(features_key(me), Some(encode(&[SETTINGS, EXCLUSIONS])));
 }
 
 /// Checks that this node's platform has everything that an application needs.

@@ -51,6 +51,25 @@ fn without_credentials(url: &str) -> String {
     format!("{scheme}{}", rest.rsplit('@').next().unwrap_or(rest))
 }
 
+/// Reads the `AWS_` variables. Secrets from files often end with a line break, and the library panics
+/// on a value that cannot be in a header.
+fn from_env() -> Result<AmazonS3Builder, String> {
+    let mut builder = AmazonS3Builder::new();
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        let key =
+            name.to_ascii_lowercase().parse::<Key>().ok().filter(|_| name.starts_with("AWS_"));
+        let value = value.to_string_lossy();
+        let value = value.trim_start_matches('\u{feff}').trim();
+        let Some(key) = key.filter(|_| !value.is_empty()) else { continue };
+        if value.contains(char::is_control) && !name.contains("CERTIFICATE") {
+            return Err(format!("{name} contains a line break or another control character"));
+        }
+        builder = builder.with_config(key, value);
+    }
+    Ok(builder)
+}
+
 impl Bucket {
     pub(crate) fn open(bucket: &str, prefix: &str) -> Result<Bucket, Error> {
         Bucket::with_patience(bucket, prefix, RETRIES.1)
@@ -71,7 +90,8 @@ impl Bucket {
         };
         let needs_checksum = Arc::<AtomicBool>::default();
         // Not every S3-compatible server implements bulk deletion.
-        let mut builder = AmazonS3Builder::from_env()
+        let mut builder = from_env()
+            .map_err(|why| usage(&why))?
             .with_bucket_name(bucket)
             .with_retry(retry)
             .with_http_connector(http::Connector(Arc::clone(&needs_checksum)))

@@ -64,6 +64,18 @@ impl Passphrase {
     }
 }
 
+impl Passphrase {
+    /// Refuses a passphrase that nobody could type. A repository that already has one still opens.
+    pub(crate) fn check_new(&self) -> Result<(), Error> {
+        let has_mark = self.0.starts_with(b"\xff\xfe") || self.0.starts_with(b"\xfe\xff");
+        let is_zero_from = |first| self.0.iter().skip(first).step_by(2).all(|byte| *byte == 0);
+        if has_mark || (self.0.len() > 1 && (is_zero_from(0) || is_zero_from(1))) {
+            return Err(Error::Usage("the passphrase file is UTF-16: save it as UTF-8".into()));
+        }
+        Ok(())
+    }
+}
+
 impl fmt::Debug for Passphrase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Passphrase")

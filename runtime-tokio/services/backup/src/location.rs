@@ -38,6 +38,16 @@ impl Location {
         };
         if let Some((scheme, rest)) = text.to_str().and_then(|text| text.split_once("://")) {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+            // The location is not quoted, since it probably has a secret. A secret key may have a `/`.
+            let has_login = bucket.contains('@') || bucket.contains(':') && rest.contains('@');
+            if has_login || rest.split_once('?').is_some_and(|(_, query)| query.contains('=')) {
+                return Err(Error::Usage(
+                    "a backup location cannot have credentials or parameters: write \
+                     s3://BUCKET/PREFIX, and set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and \
+                     AWS_ENDPOINT_URL"
+                        .to_owned(),
+                ));
+            }
             let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
             if !scheme.eq_ignore_ascii_case("s3") {
                 return Err(usage("is not a supported kind of URL"));
@@ -51,6 +61,7 @@ impl Location {
         if text.is_empty() || text == "-" {
             return Err(usage("is not a backup location"));
         }
+        check_spelling(text).map_err(usage)?;
         // Resolve the path, so that replacing a file writes through a symbolic link instead of
         // removing it.
         let given = Path::new(text);
@@ -69,6 +80,34 @@ impl Location {
     }
 }
 
+/// Refuses a path that is probably meant as something else, and would silently become a local folder.
+///
+/// # Errors
+///
+/// Says what is wrong with it.
+#[doc(hidden)]
+pub fn check_spelling(path: &OsStr) -> Result<(), &'static str> {
+    let path = path.as_bytes();
+    let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
+    let scheme = first.split(|byte| *byte == b':').next().filter(|it| it.len() < first.len());
+    // A name with a time in it, such as `2026-01-02T03:04.backup`, has a colon too.
+    let is_remote = |name: &[u8]| {
+        let is_time = name.last().is_some_and(u8::is_ascii_digit)
+            && first.get(name.len() + 1).is_some_and(u8::is_ascii_digit);
+        !is_time || name.eq_ignore_ascii_case(b"s3")
+    };
+    match () {
+        () if first.starts_with(b"~") || first.starts_with(b"$") => {
+            Err("begins with something that only a shell expands (write the full path)")
+        }
+        () if scheme.is_some_and(is_remote) => {
+            Err("looks like a remote location (put `./` before a local one)")
+        }
+        () if path.trim_ascii() != path => Err("begins or ends with white space"),
+        () => Ok(()),
+    }
+}
+
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -77,6 +116,27 @@ impl fmt::Display for Location {
                 write!(f, "{}/", path.to_string_lossy().trim_end_matches('/'))
             }
             Location::Bucket { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn what_is_not_meant_as_a_local_path_is_refused() {
+        for wrong in [
+            "s3:backups/prod",
+            "s3:/1",
+            "s3:2026",
+            "me@host:/srv",
+            "~/backups",
+            "$HOME/b",
+            "/srv/b\n",
+        ] {
+            assert!(super::Location::parse(wrong.as_ref()).is_err(), "{wrong}");
+        }
+        for right in ["./s3:backups", "2026-01-02T03:04.backup", "/srv/a:b/~"] {
+            assert!(super::Location::parse(right.as_ref()).is_ok(), "{right}");
         }
     }
 }

@@ -75,6 +75,10 @@ impl Lock {
         Ok(live)
     }
 
+    pub(crate) async fn exists(&self) -> Result<bool, Error> {
+        Ok(self.backend.get(&format!("{LOCKS}/{}", self.name)).await?.is_some())
+    }
+
     pub(crate) async fn wait_for_collectors(&self) -> Result<(), Error> {
         while self.others().await?.iter().any(|name| name.starts_with(COLLECT)) {
             sleep(POLL_EVERY).await;

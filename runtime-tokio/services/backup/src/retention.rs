@@ -16,13 +16,17 @@ use crate::repository::Repository;
 /// empty a repository.
 const MIN_KEPT_BY_AGE: usize = 3;
 
+/// A pause between two backups counts in full up to this length, or up to twice the usual one.
+const MAX_PAUSE_MS: u64 = 86_400_000;
+
 /// A retention policy for backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Retention {
     /// Keep this number of the latest backups.
     Count(std::num::NonZeroUsize),
-    /// Keep the backups made within this time before the latest one.
+    /// Keep the backups made within this time before the latest one. An unusually long pause between
+    /// two backups counts as a short one, because it may be a step of the clock.
     Age(Duration),
 }
 
@@ -54,15 +58,27 @@ impl Retention {
             (&old.origin.mesh, &old.origin.node, old.origin.scheduled)
                 == (&new.mesh, &new.node, new.scheduled)
         });
+        let series: Vec<&Manifest> = series.collect();
+        let pause_ms = |later: &Manifest, earlier: &Manifest| {
+            later.origin.created_ms.saturating_sub(earlier.origin.created_ms)
+        };
+        let mut pauses_ms: Vec<u64> = series.windows(2).map(|it| pause_ms(it[0], it[1])).collect();
+        pauses_ms.sort_unstable();
+        let usual_ms = pauses_ms.get(pauses_ms.len() / 2).copied().unwrap_or(0);
+        let max_pause_ms = MAX_PAUSE_MS.max(usual_ms.saturating_mul(2));
+        let mut next = latest;
+        let mut counted_ms = 0_u64;
         let (mut newer, mut expired) = (Vec::<(bool, bool)>::new(), Vec::new());
         for old in series {
+            counted_ms = counted_ms.saturating_add(pause_ms(next, old).min(max_pause_ms));
+            next = old;
             let (complete, registry) = (old.is_complete(), has_registry(old));
             let covers = |new: &&(bool, bool)| (new.0 || !complete) && (new.1 || !registry);
             let rank = newer.iter().filter(covers).count();
             let is_expired = match self {
                 Retention::Count(count) => rank >= count.get(),
                 Retention::Age(age) => {
-                    let old_ms = new.created_ms.saturating_sub(old.origin.created_ms);
+                    let old_ms = pause_ms(latest, old).min(counted_ms);
                     rank >= MIN_KEPT_BY_AGE && Duration::from_millis(old_ms) > age
                 }
             };

@@ -75,7 +75,9 @@ impl Writer {
         passphrase: Option<Passphrase>,
         full: bool,
     ) -> Result<Writer, Error> {
+        let as_new = passphrase.as_ref().map_or(Ok(()), Passphrase::check_new);
         if let Location::File(path) = location {
+            as_new?;
             let target = path.clone();
             let file = blocking(move || PartialFile::create(target)).await?;
             let output = Box::new(file.file.try_clone().map_err(Error::at(path))?);
@@ -84,7 +86,11 @@ impl Writer {
         }
         let repository = Repository::open(location, passphrase).await?;
         let mut salt = repository.codec.new_salt();
-        for id in repository.ids().await?.iter().rev() {
+        let ids = repository.ids().await?;
+        if ids.is_empty() {
+            as_new?;
+        }
+        for id in ids.iter().rev() {
             match repository.manifest_and_salt(id).await {
                 Ok((_, shared)) => {
                     salt = shared;
@@ -255,7 +261,16 @@ impl Writer {
         while self.storing.len() > left
             && let Some(store) = self.storing.pop_front()
         {
-            let (hash, stored) = store.await.map_err(|_| Error::Interrupted)??;
+            let (hash, stored) = match store.await.map_err(|_| Error::Interrupted)? {
+                Ok(stored) => stored,
+                Err(error) => {
+                    while let Some(store) = self.storing.pop_front() {
+                        // The first error is the one to report.
+                        drop(store.await);
+                    }
+                    return Err(abandon(&self.chunks.repository, self.lock.take(), error).await);
+                }
+            };
             self.hashes.push(hash);
             self.stored_bytes += stored;
         }
@@ -307,8 +322,19 @@ impl Writer {
         });
         let object = object.await?;
         let stored_bytes = stored_bytes + object.len() as u64;
-        backend.put(&name, object).await?;
+        if let Err(error) = backend.put(&name, object).await {
+            return Err(abandon(&repository, lock, error).await);
+        }
         backend.sync(BACKUPS).await?;
+        if let (Some(lock), Backend::Folder(_)) = (&lock, backend)
+            && !lock.exists().await?
+        {
+            // Its number would not follow those of the backups that are there now.
+            backend.delete(&name).await?;
+            let why =
+                "the folder was mounted or unmounted while the backup was written: run it again";
+            return Err(Error::Storage(why.into()));
+        }
         if lock.is_some()
             && let Err(Error::Passphrase(_)) = repository.list().await
         {
@@ -327,6 +353,17 @@ impl Writer {
             lock.release().await;
         }
         Ok(Committed { manifest, location, stored_bytes, repository })
+    }
+}
+
+/// Deletes the chunks of a failed backup from a folder, whose disk they may have filled. In a bucket
+/// they stay for the next attempt.
+async fn abandon(repository: &Repository, lock: Option<Lock>, error: Error) -> Error {
+    let (Some(lock), Backend::Folder(_)) = (lock, &repository.backend) else { return error };
+    lock.release().await;
+    match repository.delete(Vec::new()).await {
+        Ok(_) => error,
+        Err(cause) => Error::Storage(format!("{error}. Its chunks could not be deleted: {cause}")),
     }
 }
 

@@ -4,6 +4,7 @@
 //! transactions stay small enough to be replicated as messages.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -40,6 +41,17 @@ pub(crate) struct Archive {
 
 fn encode(entry: &Entry) -> Vec<u8> {
     postcard::to_allocvec(entry).expect("an entry can be encoded")
+}
+
+/// Returns the size of the pages that an archive uses, or 0 if it cannot be read. The caller must not
+/// have it open in SQLite, whose locks would be released.
+#[must_use]
+pub fn used_bytes(path: &Path) -> u64 {
+    let mut header = [0; 40];
+    let read = quorate_platform::fs::open(path).and_then(|it| it.read_exact_at(&mut header, 0));
+    let number = |at: usize| u32::from_be_bytes([0, 1, 2, 3].map(|byte| header[at + byte]));
+    let (page_bytes, pages, free_pages) = (number(16) >> 16, number(28), number(36));
+    read.map_or(0, |()| u64::from(page_bytes) * u64::from(pages.saturating_sub(free_pages)))
 }
 
 impl Archive {
@@ -203,8 +215,11 @@ impl Archive {
                 )?,
                 None => self.write("DELETE FROM entries WHERE path = ?", [&path], path.len())?,
             }
-            for (entry, difference) in [(&new, 1), (&old, -1)] {
-                for chunk in entry.iter().flat_map(Entry::chunks) {
+            let [added, removed] =
+                [&new, &old].map(|it| it.as_ref().map_or(&[][..], Entry::chunks));
+            let common = added.iter().zip(removed).take_while(|(new, old)| new == old).count();
+            for (chunks, difference) in [(added, 1), (removed, -1)] {
+                for chunk in &chunks[common..] {
                     let (_, references) =
                         self.chunks.get_mut(chunk).expect("an entry's chunks are stored");
                     *references = references.strict_add_signed(difference);

@@ -13,15 +13,19 @@ use crate::extract::Extraction;
 use crate::memo::Memo;
 use crate::quarantine::Quarantine;
 use crate::root::Root;
-use crate::source::{Local, Source};
+use crate::source::{Local, Source, WRITE_THROUGH};
 use crate::verify::{Verified, is_damaged};
 use crate::watch::Watcher;
+use crate::writers;
 
 /// The number of chunks that one call verifies.
 const VERIFY_CHUNKS: usize = (1_usize << 20).div_ceil(CHUNK_BYTES);
 
 /// How long a capture that did not settle is reported.
 const REPORT_FOR: Duration = Duration::from_secs(10);
+
+/// Minimum interval between searches for files that are written without an fsync.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Creates an empty archive. If this node has files, no other starts the program without them.
 ///
@@ -45,6 +49,8 @@ pub struct Archiver {
     local: Local,
     tracker: Tracker,
     unsettled: Option<(Path, Instant)>,
+    /// When the writers were last searched, and whether a file has changed since.
+    search: (Option<Instant>, bool),
 }
 
 impl Archiver {
@@ -94,12 +100,19 @@ impl Archiver {
             Watcher::new(local.roots.iter().map(|root| root.path.clone()).collect())
                 .map_err(|error| format!("cannot watch `files`: {error}"))?,
         );
-        let mut archiver =
-            Archiver { archive, tree, local, tracker: Tracker::new(keys), unsettled: None };
+        let mut archiver = Archiver {
+            archive,
+            tree,
+            local,
+            tracker: Tracker::new(keys),
+            unsettled: None,
+            search: (None, false),
+        };
         archiver.update(Scope::All, !imports, progress)?;
         archiver.archive.set_importer(None)?;
         archiver.archive.claim()?;
         Memo::write(&config.state, None, &archiver.tree)?;
+        archiver.local.go_live();
         Ok(archiver)
     }
 
@@ -109,7 +122,37 @@ impl Archiver {
     ///
     /// Fails if a file cannot be read, or the archive cannot be written.
     pub fn capture(&mut self, scope: Scope, progress: Progress<'_>) -> Result<(), String> {
-        self.update(scope, true, progress)
+        self.update(scope, true, progress)?;
+        if scope == Scope::All {
+            self.find_synchronous_writers();
+        }
+        Ok(())
+    }
+
+    /// Makes the next capture include a file that the program is fsyncing. `path` is its name in the
+    /// program.
+    #[doc(hidden)]
+    pub fn flush(&mut self, id: (u64, u64), path: Option<&std::path::Path>) {
+        let path = path.filter(|it| !self.local.config.excludes(it));
+        let path = path.and_then(|it| self.local.path_of(it));
+        // Notifications report any other file.
+        let path = path.filter(|it| self.tree.get(it).is_some_and(|entry| entry.stamp.file == id));
+        path.iter().for_each(|path| self.local.history.note_write(path));
+        self.tracker.flush(id, path);
+    }
+
+    /// Warns about writes that the program takes for durable, although they pass no gate.
+    fn find_synchronous_writers(&mut self) {
+        let (searched, has_changed) = self.search;
+        if !has_changed || searched.is_some_and(|at| at.elapsed() < SEARCH_INTERVAL) {
+            return;
+        }
+        self.search = (Some(Instant::now()), false);
+        for writer in writers::find(|_| true).iter().filter(|it| it.flags & nix::libc::O_DSYNC != 0)
+        {
+            let path = self.local.watcher.as_ref().and_then(|it| it.path_of(writer.file)).cloned();
+            path.iter().for_each(|path| self.local.warn(path, WRITE_THROUGH));
+        }
     }
 
     fn update(
@@ -126,6 +169,7 @@ impl Archiver {
         };
         let capture = self.tracker.capture(&mut source, &self.tree, scope)?;
         self.local.history.keep_pending(&self.tracker);
+        self.search.1 |= !capture.entries.is_empty();
         if let Some(path) = capture.unsettled {
             self.unsettled = Some((path, Instant::now()));
         }
@@ -171,7 +215,7 @@ impl Archiver {
         self.archive.sweep()
     }
 
-    /// Returns a warning about unreadable or changing files and outside links, or an empty string.
+    /// Returns a warning about files that a failover could lose, or an empty string.
     #[must_use]
     pub fn warning(&self) -> String {
         let restless =

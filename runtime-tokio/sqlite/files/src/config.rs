@@ -3,10 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quorate_replication::files::patterns;
 use serde::{Deserialize, Serialize};
 
 /// The suffixes of the files that SQLite and the node keep next to a database.
-const SIDECARS: [&str; 6] = ["-wal", "-shm", "-journal", ".aside-", ".restoring", ".log-of-before"];
+const SIDECARS: [&str; 4] = ["", "-wal", "-shm", "-journal"];
+/// The beginnings of the suffixes of the node's own copies of a database.
+const COPIES: [&str; 3] = [".aside-", ".restoring", ".log-of-before"];
 
 /// Receives the current activity and the number of further bytes that it has processed. An error
 /// cancels the work.
@@ -19,7 +22,8 @@ pub struct Config {
     pub directories: Vec<(String, PathBuf)>,
     /// The file archive.
     pub archive: PathBuf,
-    /// Databases and directories that are left alone.
+    /// Databases and directories that are left alone. A relative path is a pattern of `exclude`,
+    /// without a leading `/`.
     pub excluded: Vec<PathBuf>,
     /// The directory for this node's own records and for quarantined files.
     pub state: PathBuf,
@@ -29,15 +33,23 @@ pub struct Config {
     pub numeric_owners: bool,
 }
 
+fn bytes(path: &Path) -> &[u8] {
+    path.as_os_str().as_encoded_bytes()
+}
+
 impl Config {
     pub(crate) fn excludes(&self, path: &Path) -> bool {
-        let path = path.as_os_str().as_encoded_bytes();
-        let mut suffixes = self
-            .excluded
-            .iter()
-            .filter_map(|it| path.strip_prefix(it.as_os_str().as_encoded_bytes()));
-        suffixes.any(|rest| {
-            rest.is_empty() || SIDECARS.iter().any(|it| rest.starts_with(it.as_bytes()))
+        let is_beside = |rest: &[u8]| {
+            SIDECARS.iter().any(|it| rest == it.as_bytes())
+                || COPIES.iter().any(|it| rest.starts_with(it.as_bytes()))
+        };
+        let matches = |pattern: &Path, (name, directory): &(String, PathBuf)| {
+            let inside = path.strip_prefix(directory);
+            inside.is_ok_and(|it| patterns::excludes(bytes(pattern), name.as_bytes(), bytes(it)))
+        };
+        self.excluded.iter().any(|excluded| match excluded.is_absolute() {
+            true => bytes(path).strip_prefix(bytes(excluded)).is_some_and(is_beside),
+            false => self.directories.iter().any(|directory| matches(excluded, directory)),
         })
     }
 
@@ -45,7 +57,7 @@ impl Config {
     pub(crate) fn resolved(&self) -> Config {
         let mut config = self.clone();
         let directories = config.directories.iter_mut().map(|(_, path)| path);
-        for path in directories.chain(&mut config.excluded) {
+        for path in directories.chain(config.excluded.iter_mut().filter(|it| it.is_absolute())) {
             *path = path.canonicalize().unwrap_or_else(|_| path.clone());
         }
         config

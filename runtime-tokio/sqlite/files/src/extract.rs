@@ -109,14 +109,18 @@ impl Extraction<'_> {
         for (path, entry) in remembered.range(below(key)) {
             found.entry(path.clone()).or_insert_with(|| Some(entry.clone()));
         }
+        let mut is_incomplete = false;
         for (path, entry) in &found {
             if let Some(entry) =
                 entry.as_ref().filter(|it| it.is_directory() && it.mode & 0o700 != 0o700)
             {
-                self.at(path, |_, at| {
-                    at.open()?.set_permissions(Permissions::from_mode(entry.mode | 0o700))
-                })?;
+                self.at(path, |_, at| at.set_directory_mode(entry.mode | 0o700))?;
+                // Its contents could not be listed.
+                is_incomplete |= entry.mode & 0o500 != 0o500 && !geteuid().is_root();
             }
+        }
+        if is_incomplete {
+            return self.remove_outdated(key, tree);
         }
         let mut kept = Tree::new();
         for (path, entry) in found.into_iter().rev().filter_map(|(path, it)| Some((path, it?))) {
@@ -165,28 +169,28 @@ impl Extraction<'_> {
     }
 
     fn set_metadata(&mut self, at: &Location, entry: &Entry) -> io::Result<()> {
-        let ids = self.local.owners.ids(&entry.owner);
+        let [uid, gid] = self.local.owners.ids(&entry.owner);
         if geteuid().is_root() {
-            ids.and_then(|[uid, gid]| lchown(&at.path, Some(uid), Some(gid)))?;
+            lchown(&at.path, Some(uid), Some(gid))?;
         } else if at.path.symlink_metadata()?.uid() == geteuid().as_raw() {
             // This works only for the groups of the node's user.
-            let _ = ids.and_then(|[_, gid]| lchown(&at.path, None, Some(gid)));
+            let _ = lchown(&at.path, None, Some(gid));
         } else {
             return Ok(());
         }
         if let Contents::Symlink(_) = entry.contents {
             return Ok(());
         }
-        let (file, since) = (at.open()?, Duration::from_nanos(entry.modified_ns.unsigned_abs()));
-        if !entry.is_directory() {
-            file.set_modified(if entry.modified_ns < 0 {
-                UNIX_EPOCH - since
-            } else {
-                UNIX_EPOCH + since
-            })?;
+        if entry.is_directory() {
+            return at.set_directory_mode(entry.mode & 0o3777);
         }
-        file.set_permissions(Permissions::from_mode(
-            entry.mode & if entry.is_directory() { 0o3777 } else { 0o777 },
-        ))
+        let file = at.open()?;
+        let since = Duration::from_nanos(entry.modified_ns.unsigned_abs());
+        file.set_modified(if entry.modified_ns < 0 {
+            UNIX_EPOCH - since
+        } else {
+            UNIX_EPOCH + since
+        })?;
+        file.set_permissions(Permissions::from_mode(entry.mode & 0o777))
     }
 }

@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_replication::files::capture::Tracker;
 use quorate_replication::files::{Contents, Entry, Path, Stamp, Tree, below, split};
 
+use crate::logs::Logs;
+
 /// The notifications whose changes have not been captured yet.
 #[derive(Debug, Default)]
 pub(crate) struct History {
@@ -17,6 +19,9 @@ pub(crate) struct History {
     written: BTreeSet<Path>,
     /// The paths whose metadata has changed, or that were renamed to something else.
     touched: BTreeSet<Path>,
+    /// The paths with any other notification than that of a write.
+    closed: BTreeSet<Path>,
+    pub(crate) logs: Logs,
     /// The cookie of the last rename, if what it moves is unwritten.
     unwritten_move: Option<u32>,
     /// Notifications from a renamed directory have its old path until it is scanned.
@@ -29,6 +34,16 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn note_write(&mut self, path: &Path) {
         self.written.insert(path.clone());
+    }
+
+    /// Notes any other event than a write.
+    pub(crate) fn note_close(&mut self, path: &Path) {
+        self.closed.insert(path.clone());
+    }
+
+    /// Returns whether everyone who has written to `path` since its last capture still has it open.
+    pub(crate) fn is_open(&self, path: &[u8]) -> bool {
+        !self.is_incomplete && !self.has_moved_directory && !self.closed.contains(path)
     }
 
     pub(crate) fn note_metadata(&mut self, path: &Path) {
@@ -61,6 +76,9 @@ impl History {
 
     /// Looks up the touched paths in the archive.
     pub(crate) fn prepare(&mut self, archive: &Tree) {
+        let mut logs = std::mem::take(&mut self.logs);
+        logs.retain(|path| self.is_open(path));
+        self.logs = logs;
         let at_and_below =
             |path: &Path| archive.get_key_value(path).into_iter().chain(archive.range(below(path)));
         // A file with several names may have been written through another one.
@@ -86,6 +104,7 @@ impl History {
     /// Drops the records of changes that `tracker` no longer has pending.
     pub(crate) fn keep_pending(&mut self, tracker: &Tracker) {
         self.written.retain(|path| tracker.is_pending(path));
+        self.closed.retain(|path| tracker.is_pending(path));
         self.touched.retain(|path| tracker.is_pending(path));
         self.is_incomplete &= tracker.has_pending();
         self.has_moved_directory &= tracker.has_pending();

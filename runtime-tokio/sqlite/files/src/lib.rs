@@ -6,6 +6,7 @@
 //! | `archiver` | the start, the captures and the shutdown |
 //! | `archive` | the database's format |
 //! | `source`, `watch`, `mounts` | reading the directories; their change notifications |
+//! | `history`, `logs`, `writers` | which parts of a file cannot have changed; who has it open for writing |
 //! | `extract`, `quarantine` | making a directory equal to the archive; the files that are in the way |
 //! | `root`, `owners` | paths that cannot leave a directory; users and groups |
 //! | `memo` | what this node's directories had when the program last ran here |
@@ -16,6 +17,7 @@ mod archiver;
 mod config;
 mod extract;
 mod history;
+mod logs;
 mod memo;
 #[cfg(target_os = "linux")]
 mod mounts;
@@ -31,7 +33,10 @@ mod watch;
 #[cfg(not(target_os = "linux"))]
 #[path = "watch_unsupported.rs"]
 mod watch;
+mod writers;
 
+#[doc(hidden)]
+pub use archive::used_bytes;
 pub use archiver::{Archiver, create_archive};
 pub use config::{Config, Progress};
 pub use quarantine::latest_quarantine;

@@ -1,7 +1,6 @@
 //! Users and groups. They are stored by name, because machines may number them differently.
 
 use std::collections::BTreeMap;
-use std::io;
 
 use nix::unistd::{Group, User, getegid, geteuid};
 
@@ -11,7 +10,7 @@ type Names = [Option<String>; 2];
 #[derive(Debug, Default)]
 pub(crate) struct Owners {
     names: BTreeMap<[u32; 2], Names>,
-    ids: BTreeMap<Names, [u32; 2]>,
+    ids: BTreeMap<Names, [Option<u32>; 2]>,
 }
 
 impl Owners {
@@ -27,25 +26,32 @@ impl Owners {
         self.names.entry([uid, gid]).or_insert_with(look_up).clone()
     }
 
-    pub(crate) fn ids(&mut self, names: &Names) -> io::Result<[u32; 2]> {
-        if let Some(ids) = self.ids.get(names) {
-            return Ok(*ids);
-        }
-        let id = |kind: &str, name: &Option<String>, own: u32, find: fn(&str) -> Option<u32>| {
-            let Some(name) = name else { return Ok(own) };
-            name.parse().ok().or_else(|| find(name)).ok_or_else(|| {
-                io::Error::other(format!("there is no {kind} `{name}` on this machine: create it with `{kind}add --system {name}`"))
-            })
+    /// Returns whether the archived `names` have become `ids` only because this machine lacks one.
+    pub(crate) fn is_substitute(&mut self, ids: [u32; 2], names: &Names) -> bool {
+        self.find(names).contains(&None) && self.ids(names) == ids
+    }
+
+    /// The node's own user or group replaces a missing one, so that one file cannot stop a failover.
+    pub(crate) fn ids(&mut self, names: &Names) -> [u32; 2] {
+        let [user, group] = self.find(names);
+        [user.unwrap_or(geteuid().as_raw()), group.unwrap_or(getegid().as_raw())]
+    }
+
+    fn find(&mut self, names: &Names) -> [Option<u32>; 2] {
+        let id = |name: &Option<String>, own: u32, find: fn(&str) -> Option<u32>| match name {
+            Some(name) => name.parse().ok().or_else(|| find(name)),
+            None => Some(own),
         };
-        let ids = [
-            id("user", &names[0], geteuid().as_raw(), |it| {
-                Some(User::from_name(it).ok()??.uid.as_raw())
-            })?,
-            id("group", &names[1], getegid().as_raw(), |it| {
-                Some(Group::from_name(it).ok()??.gid.as_raw())
-            })?,
-        ];
-        self.ids.insert(names.clone(), ids);
-        Ok(ids)
+        let look_up = || {
+            [
+                id(&names[0], geteuid().as_raw(), |it| {
+                    Some(User::from_name(it).ok()??.uid.as_raw())
+                }),
+                id(&names[1], getegid().as_raw(), |it| {
+                    Some(Group::from_name(it).ok()??.gid.as_raw())
+                }),
+            ]
+        };
+        *self.ids.entry(names.clone()).or_insert_with(look_up)
     }
 }

@@ -6,7 +6,7 @@ use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::libc::{O_DIRECTORY, O_NOFOLLOW, O_NONBLOCK};
@@ -96,6 +96,12 @@ pub(crate) struct Location {
 impl Location {
     pub(crate) fn open(&self) -> io::Result<File> {
         open(&self.path, O_NOFOLLOW | O_NONBLOCK)
+    }
+
+    /// Works without the permission to list the directory.
+    pub(crate) fn set_directory_mode(&self, mode: u32) -> io::Result<()> {
+        let directory = open(&self.path, SEARCH | O_NOFOLLOW)?;
+        fs::set_permissions(path_of(&directory), fs::Permissions::from_mode(mode))
     }
 }
 

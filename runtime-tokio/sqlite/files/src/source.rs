@@ -2,19 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{self, Component, PathBuf};
+use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use nix::libc::{EACCES, EBADMSG, EINVAL, EIO, ELOOP, ENOENT, ENOTDIR, ENXIO};
+use nix::unistd::geteuid;
 use quorate_replication::files::capture::{Change, Directories};
-use quorate_replication::files::{Chunk, Contents, Entry, Path, Tree, below};
+use quorate_replication::files::{Chunk, Contents, Entry, Path, Tree, below, join};
 
 use crate::archive::{Archive, CHUNK_BYTES};
 use crate::config::{Config, Progress};
 use crate::history::History;
+use crate::logs;
 use crate::owners::Owners;
 use crate::root::{Location, Root, nanoseconds, path_of, stamp};
 use crate::watch::{Watcher, await_notifications};
@@ -25,7 +28,13 @@ const MAX_WARNINGS: usize = 1_000;
 const TIMESTAMP_NS: i64 = 2_000_000_000;
 const UNREADABLE: &str = "is not replicated, because the node's user may not read it";
 const LEAVES: &str = "is a symbolic link that leaves the directory: its target is not replicated";
-const CHANGING: &str = "changed while it was read: it is replicated again once it is closed";
+const UNDECLARED: &str = "is an SQLite database that is not declared, so a failover can lose its last \
+    commits: declare it as a `database`, or `exclude` it";
+pub(crate) const NO_OWNER: &str = "belongs to a user or group that this machine lacks, and has the node's \
+    instead: create the account, and restart the application";
+pub(crate) const WRITE_THROUGH: &str = "is written with O_SYNC or O_DSYNC, which does not wait for the \
+    replicas: configure the program to use fsync or fdatasync";
+const SQLITE_MAGIC: [u8; 16] = *b"SQLite format 3\0";
 
 /// The replicated directories on this node.
 #[derive(Debug)]
@@ -39,6 +48,10 @@ pub(crate) struct Local {
     /// Whether files are read even if their stamps are unchanged.
     pub(crate) rereads: bool,
     pub(crate) history: History,
+    /// The program's databases, with their device and inode numbers. Empty until it may run.
+    databases: Vec<(PathBuf, (u64, u64))>,
+    /// Whether the program may be running.
+    is_live: bool,
     /// The times of the last two polls. A change whose notification was lost came after the first.
     polled_ns: [i64; 2],
 }
@@ -58,6 +71,8 @@ impl Local {
             warnings,
             rereads: false,
             history: History::default(),
+            databases: Vec::new(),
+            is_live: false,
             polled_ns: [i64::MAX; 2],
         })
     }
@@ -73,7 +88,43 @@ impl Local {
         self.root(path).real(path)
     }
 
-    fn warn(&mut self, path: &[u8], warning: &'static str) {
+    /// Notes that the program may start.
+    pub(crate) fn go_live(&mut self) {
+        let identify = |path: &PathBuf| {
+            let file = path.metadata().ok().filter(|it| it.is_file() && path.is_absolute())?;
+            Some((path.clone(), stamp(&file).file))
+        };
+        self.databases = self.config.excluded.iter().filter_map(identify).collect();
+        self.is_live = true;
+    }
+
+    /// The node restores a database that was moved or replaced, so the files must not move on either.
+    fn check_databases(&self) -> Result<(), String> {
+        let is_replaced = |(path, id): &&(PathBuf, _)| match path.metadata() {
+            Ok(file) => stamp(&file).file != *id,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        self.databases.iter().find(is_replaced).map_or(Ok(()), |(path, _)| {
+            Err(format!(
+                "{} was moved or replaced while it ran, so that database and the files return to their \
+                 replicated state: restore a backup after `quorate app stop`",
+                path.display()
+            ))
+        })
+    }
+
+    /// Returns the archive's path for a file in one of the directories.
+    pub(crate) fn path_of(&self, real: &path::Path) -> Option<Path> {
+        let inside = |root: &Root| {
+            Some(join(
+                &root.key,
+                real.strip_prefix(&root.path).ok()?.as_os_str().as_encoded_bytes(),
+            ))
+        };
+        self.roots.iter().find_map(inside)
+    }
+
+    pub(crate) fn warn(&mut self, path: &[u8], warning: &'static str) {
         if self.warnings.len() < MAX_WARNINGS {
             self.warnings.insert(path.to_vec(), warning);
         }
@@ -96,6 +147,15 @@ fn modified_ns(file: &fs::Metadata) -> i64 {
     nanoseconds(file.mtime(), file.mtime_nsec())
 }
 
+/// Returns whether `file` is an SQLite database or its WAL.
+fn is_database(file: &File, path: &[u8]) -> bool {
+    let mut start = [0; SQLITE_MAGIC.len()];
+    let is_read = file.read_exact_at(&mut start, 0).is_ok();
+    is_read
+        && (start == SQLITE_MAGIC
+            || (path.ends_with(b"-wal") && start.starts_with(b"\x37\x7f\x06")))
+}
+
 pub(crate) struct Source<'a> {
     pub(crate) local: &'a mut Local,
     /// Where chunks are stored. Without it they are only hashed.
@@ -111,10 +171,12 @@ impl Source<'_> {
         at: &Location,
         path: &[u8],
         known: Option<&Entry>,
+        has_changed: bool,
     ) -> io::Result<Option<Entry>> {
         let mut metadata = at.path.symlink_metadata()?;
         let is_current = |it: &&Entry| {
-            !self.local.rereads
+            !has_changed
+                && !self.local.rereads
                 && it.stamp == stamp(&metadata)
                 && it.stamp.changed_ns < self.local.polled_ns[0] - TIMESTAMP_NS
         };
@@ -130,50 +192,88 @@ impl Source<'_> {
             return Ok(None);
         } else if let Some(known) = known.filter(is_current) {
             known.contents.clone()
-        } else if metadata.nlink() == 1
-            && let Some(contents) =
-                self.local.history.contents(path, stamp(&metadata), modified_ns(&metadata))
-        {
-            contents.clone()
         } else {
-            let file = at.open()?;
-            metadata = file.metadata()?;
-            if !metadata.is_file() {
+            let Some(contents) = self.contents(at, path, known, &mut metadata)? else {
                 return Ok(None);
-            }
-            let chunks = match self.chunks(&file, metadata.len()) {
-                // No chunk has this hash, so the file is replaced from the archive.
-                Err(error)
-                    if self.archive.is_none()
-                        && matches!(error.raw_os_error(), Some(EIO | EBADMSG)) =>
-                {
-                    vec![Chunk::default()]
-                }
-                chunks => chunks?,
             };
-            if stamp(&file.metadata()?) != stamp(&metadata) {
-                self.local.warn(path, CHANGING);
+            contents
+        };
+        let archived = self.tree.and_then(|tree| tree.get(path)).map(|it| &it.owner);
+        let ids = [metadata.uid(), metadata.gid()];
+        let owner = match archived
+            .filter(|it| geteuid().is_root() && self.local.owners.is_substitute(ids, it))
+        {
+            Some(owner) => {
+                self.local.warn(path, NO_OWNER);
+                owner.clone()
             }
-            Contents::File(chunks)
+            None => self.local.owners.names(ids, self.local.config.numeric_owners),
         };
         let is_file = metadata.is_file();
         Ok(Some(Entry {
             contents,
             mode: metadata.mode() & if metadata.is_dir() { 0o3777 } else { 0o777 },
-            owner: self
-                .local
-                .owners
-                .names([metadata.uid(), metadata.gid()], self.local.config.numeric_owners),
+            owner,
             modified_ns: if is_file { modified_ns(&metadata) } else { 0 },
             link: if is_file && metadata.nlink() > 1 { metadata.ino() } else { 0 },
             stamp: stamp(&metadata),
         }))
     }
 
-    /// Reads no more than `length` bytes, because the file may grow faster than it is read.
-    fn chunks(&mut self, file: &File, length: u64) -> io::Result<Vec<Chunk>> {
-        let mut chunks =
-            Vec::with_capacity(length.div_ceil(CHUNK_BYTES as u64).min(1 << 10) as usize);
+    /// Returns the contents of a regular file, and updates `metadata` to the version that was read.
+    fn contents(
+        &mut self,
+        at: &Location,
+        path: &[u8],
+        known: Option<&Entry>,
+        metadata: &mut fs::Metadata,
+    ) -> io::Result<Option<Contents>> {
+        let id = stamp(metadata).file;
+        let earlier = known.filter(|it| self.local.is_live && it.stamp.file == id);
+        let log = earlier.filter(|it| {
+            (logs::MIN_BYTES..metadata.len()).contains(&it.stamp.length)
+                && metadata.nlink() == 1
+                && self.local.history.is_open(path)
+        });
+        if let Some(watcher) = self.local.watcher.as_mut().filter(|_| self.local.is_live) {
+            watcher.follow(at, id, path, log.is_some())?;
+            *metadata = at.path.symlink_metadata()?;
+        }
+        let archived = self.local.history.contents(path, stamp(metadata), modified_ns(metadata));
+        if let Some(contents) = archived.filter(|_| metadata.nlink() == 1) {
+            return Ok(Some(contents.clone()));
+        }
+        let unchanged =
+            log.map(|it| self.local.history.logs.unchanged(at, path, it)).transpose()?;
+        let (file, first) = match unchanged.flatten() {
+            Some(unchanged) => unchanged,
+            None => (Arc::new(at.open()?), &[][..]),
+        };
+        *metadata = file.metadata()?;
+        if !metadata.is_file() {
+            return Ok(None);
+        }
+        let chunks = match self.chunks(&file, first, metadata.len()) {
+            // No chunk has this hash, so the file is replaced from the archive.
+            Err(error)
+                if self.archive.is_none()
+                    && matches!(error.raw_os_error(), Some(EIO | EBADMSG)) =>
+            {
+                vec![Chunk::default()]
+            }
+            chunks => chunks?,
+        };
+        if earlier.is_some_and(|it| it.chunks() != chunks) && is_database(&file, path) {
+            self.local.warn(path, UNDECLARED);
+        }
+        Ok(Some(Contents::File(chunks)))
+    }
+
+    /// Reads the chunks that follow the `first`. Stops at `length` bytes, because the file may grow
+    /// faster than it is read.
+    fn chunks(&mut self, mut file: &File, first: &[Chunk], length: u64) -> io::Result<Vec<Chunk>> {
+        let mut chunks = first[..first.len().min(length as usize / CHUNK_BYTES)].to_vec();
+        let length = length - file.seek(SeekFrom::Start((chunks.len() * CHUNK_BYTES) as u64))?;
         let (mut file, mut data) = (file.take(length), Vec::with_capacity(CHUNK_BYTES));
         while file.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut data)? > 0 {
             let chunk = blake3::hash(&data).into();
@@ -227,6 +327,7 @@ impl Directories for Source<'_> {
                 changes = None;
             }
         }
+        local.check_databases()?;
         match (&changes, self.tree) {
             (None, _) => local.history.note_gap(),
             (Some(_), Some(tree)) => local.history.prepare(tree),
@@ -256,17 +357,21 @@ impl Directories for Source<'_> {
         known: Option<&Entry>,
         has_changed: bool,
     ) -> Result<Option<Entry>, String> {
-        self.local.warnings.remove(path);
+        let warning = self.local.warnings.remove(path);
         if self.local.config.excludes(&self.local.real(path)) {
             return Ok(None);
         }
         let read = self.local.root(path).locate(path).and_then(|at| {
-            let entry = self.entry(&at, path, known.filter(|_| !has_changed));
+            let entry = self.entry(&at, path, known, has_changed);
             if entry.as_ref().ok().map(Option::as_ref) != Some(known) {
                 await_notifications(&at.parent);
             }
             entry
         });
+        // One read cannot show that these no longer hold.
+        if let (Some(warning @ (UNDECLARED | WRITE_THROUGH)), Ok(Some(_))) = (warning, &read) {
+            self.local.warn(path, warning);
+        }
         read.or_else(|error| self.tolerate(path, &error, None, known.cloned()))
     }
 

@@ -1,9 +1,15 @@
 //! Two nodes take turns with one archive.
 
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::process::Command;
 
+use nix::libc::O_DSYNC;
 use quorate_replication::files::capture::Scope;
 
+use crate::archive::CHUNK_BYTES;
+use crate::root::stamp;
 use crate::{Archiver, Config, create_archive, create_directory};
 
 struct Pair(tempfile::TempDir);
@@ -171,4 +177,101 @@ fn only_a_write_replicates_new_contents() {
         pair.sh("b", "echo $(cat mode renamed e/below copied new)"),
         "good good good next next"
     );
+}
+
+fn flush(archiver: &mut Archiver, file: &File) -> usize {
+    let mut read = 0;
+    archiver.flush(stamp(&file.metadata().unwrap()).file, None);
+    let mut count = |_, bytes| {
+        read += bytes;
+        Ok(())
+    };
+    archiver.capture(Scope::Closed, &mut count).unwrap();
+    read
+}
+
+#[test]
+fn an_fsync_replicates_an_open_file_and_reads_only_the_end_of_a_log() {
+    let pair = Pair::new();
+    pair.sh("a", "seq 900000 > log");
+    let path = pair.config("a").state.join("data/log");
+    let mut archiver = pair.start("a");
+    let mut log = File::options().append(true).open(&path).unwrap();
+    for _ in 0..3 {
+        log.write_all(b"more").unwrap();
+        assert!(flush(&mut archiver, &log) <= CHUNK_BYTES);
+    }
+    // Another writer changes the middle, first while it has the file open and then after closing it.
+    for offset in [2 << 20, 3 << 20] {
+        let other = File::options().write(true).open(&path).unwrap();
+        other.write_all_at(b"changed", offset).unwrap();
+        let _open = (offset == 2 << 20).then_some(other);
+        log.write_all(b"more").unwrap();
+        flush(&mut archiver, &log);
+    }
+    drop(archiver);
+    pair.start("b");
+    assert_eq!(pair.listing("b"), pair.listing("a"));
+}
+
+#[test]
+fn a_write_through_a_name_that_is_gone_is_replicated() {
+    let pair = Pair::new();
+    let mut archiver = pair.start("a");
+    let file = File::create(pair.config("a").state.join("draft")).unwrap();
+    for script in
+        ["ln ../draft first; rm ../draft", "ln first second; rm first; seq 3000 | xargs touch"]
+    {
+        pair.sh("a", script);
+        archiver.capture(Scope::All, &mut |_, _| Ok(())).unwrap();
+    }
+    file.write_all_at(b"late", 0).unwrap();
+    drop(file);
+    archiver.capture(Scope::Closed, &mut |_, _| Ok(())).unwrap();
+    drop(archiver);
+    pair.start("b");
+    assert_eq!(pair.sh("b", "cat second"), "late");
+}
+
+#[test]
+fn only_sidecars_and_excluded_entries_are_left_out() {
+    let pair = Pair::new();
+    let mut config = pair.config("a");
+    config.excluded.extend(["*.tmp".into(), "data/cache".into()]);
+    pair.sh(
+        "a",
+        "mkdir -p cache d/cache; touch cache/x d/cache/x d/x.tmp main.db-wal main.db-wallpaper",
+    );
+    Archiver::start(&config, &mut |_, _| Ok(())).unwrap();
+    pair.start("b");
+    assert_eq!(pair.sh("b", "echo $(find . -type f | sort)"), "./d/cache/x ./main.db-wallpaper");
+}
+
+#[test]
+fn files_stay_with_a_database_that_the_program_has_replaced() {
+    let pair = Pair::new();
+    pair.sh("a", "touch main.db new");
+    let mut archiver = pair.start("a");
+    pair.sh("a", "mv main.db new ..; touch main.db old");
+    let error = archiver.capture(Scope::All, &mut |_, _| Ok(())).unwrap_err();
+    assert!(error.contains("main.db was moved or replaced"), "{error}");
+    drop(archiver);
+    pair.start("a");
+    assert_eq!(pair.sh("a", "echo *"), "main.db new");
+}
+
+#[test]
+fn files_that_cannot_be_protected_are_reported() {
+    for (contents, flags, warning) in
+        [(&b"SQLite format 3\0"[..], 0, "not declared"), (b"x", O_DSYNC, "O_DSYNC")]
+    {
+        let pair = Pair::new();
+        pair.sh("a", "touch file");
+        let mut archiver = pair.start("a");
+        let path = pair.config("a").state.join("data/file");
+        let mut file = File::options().write(true).custom_flags(flags).open(path).unwrap();
+        file.write_all(contents).unwrap();
+        archiver.capture(Scope::All, &mut |_, _| Ok(())).unwrap();
+        assert!(archiver.warning().contains(warning), "{}", archiver.warning());
+    }
 }

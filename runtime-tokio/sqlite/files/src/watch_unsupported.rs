@@ -19,6 +19,20 @@ impl Watcher {
         match *self {}
     }
 
+    pub(crate) fn follow(
+        &mut self,
+        _: &crate::root::Location,
+        _: (u64, u64),
+        _: &[u8],
+        _: bool,
+    ) -> io::Result<()> {
+        match *self {}
+    }
+
+    pub(crate) fn path_of(&self, _: (u64, u64)) -> Option<&Path> {
+        match *self {}
+    }
+
     pub(crate) fn poll(
         &mut self,
         _: &mut crate::history::History,

@@ -6,6 +6,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
+use crate::Flush;
 use crate::system::Held;
 
 /// Maximum number of fsyncs queued for one database. It has one writer and one checkpointer, and
@@ -74,15 +75,22 @@ impl Syncer {
 pub struct Commit {
     pub(crate) database: Option<usize>,
     pub(crate) thread: u32,
+    pub(crate) flush: Option<Flush>,
     pub(crate) approval: Approval,
 }
 
 impl Commit {
-    /// Returns the index of the database. `None` stands for the fsync of another file, which is
-    /// reported only so that the host can [cover](crate::Restarter::cover) its thread.
+    /// Returns the index of the database. `None` stands for the fsync of another file.
     #[must_use]
     pub fn database(&self) -> Option<usize> {
         self.database
+    }
+
+    /// Returns what else than a database the call makes durable.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn flush(&self) -> Option<&Flush> {
+        self.flush.as_ref()
     }
 
     /// Returns the ID of the blocked thread.

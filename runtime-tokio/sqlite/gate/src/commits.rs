@@ -27,6 +27,7 @@ use std::sync::Arc;
 use nix::libc;
 use quorate_platform::fs::{self, File, Metadata};
 
+use crate::Flush;
 use crate::commit::{Approval, Commit, Syncer};
 use crate::system::{Call, Gate, Held};
 use crate::wal::{self, FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES};
@@ -123,8 +124,8 @@ enum Verdict {
     Skip,
     /// It waits for the host to save this database's commits, and for this file to be fsynced.
     Hold(usize, Arc<File>),
-    /// It is an fsync, and waits for the host to save the commits of these databases.
-    HoldFsync(Range<usize>),
+    /// It is an fsync, and waits for the host to save the commits of these databases, and other files.
+    HoldFsync(Range<usize>, Option<Flush>),
 }
 
 /// A gate that blocks the commits to some SQLite databases in WAL mode.
@@ -223,7 +224,7 @@ impl CommitGate {
         while self.ready.is_empty() {
             let Some(held) = self.gate.next()? else { return Ok(None) };
             let thread = held.thread();
-            let commit = |database, approval| Commit { database, thread, approval };
+            let commit = |database, approval| Commit { database, thread, flush: None, approval };
             match self.judge(&held) {
                 Err(error) => held.fail(&error),
                 Ok(Verdict::Pass) => held.go_on(),
@@ -233,10 +234,11 @@ impl CommitGate {
                     self.databases[at].syncer.sync(&file, approval.another());
                     self.ready.push_back(commit(Some(at), approval));
                 }
-                Ok(Verdict::HoldFsync(mut databases)) => {
-                    let (approval, first) = (Approval::new(held), databases.next());
+                Ok(Verdict::HoldFsync(mut databases, flush)) => {
+                    let approval = Approval::new(held);
+                    let last = if flush.is_none() { databases.next() } else { None };
                     self.ready.extend(databases.map(|at| commit(Some(at), approval.another())));
-                    self.ready.push_back(commit(first, approval));
+                    self.ready.push_back(Commit { flush, ..commit(last, approval) });
                 }
             }
         }
@@ -248,11 +250,14 @@ impl CommitGate {
             Call::Fsync => {
                 let verdict = self.on_fsync(held);
                 // This may be the only sign of a commit whose writes could not be inspected.
-                if matches!(&verdict, Verdict::HoldFsync(databases) if !databases.is_empty()) {
+                if matches!(&verdict, Verdict::HoldFsync(databases, _) if !databases.is_empty()) {
                     self.pass_barrier()?;
                 }
                 return Ok(verdict);
             }
+            Call::Msync | Call::Sync if self.barrier.is_none() => Ok(Verdict::Pass),
+            Call::Msync => Ok(Verdict::HoldFsync(0..0, held.mapped_flush())),
+            Call::Sync => Ok(Verdict::HoldFsync(0..0, Some(Flush::Everything))),
             Call::Truncate => Ok(self.on_truncate(held)),
             Call::Write { length: FRAME_HEADER_BYTES } => self.on_frame_header(held),
             Call::Write { length } => self.on_page(held, length),
@@ -284,12 +289,18 @@ impl CommitGate {
 
     /// An fsync passes only if its file is certainly no WAL. A deleted file may have been one.
     fn on_fsync(&mut self, held: &Held) -> Verdict {
-        let found = held.file().and_then(|file| Ok((self.find_wal(&file)?, file.nlink())));
+        let found = held.file().and_then(|file| Ok((self.find_wal(&file)?, file)));
         match found {
             Ok((Some((at, _)), _)) if self.databases[at].is_synced(held.thread()) => Verdict::Skip,
-            Ok((Some((at, _)), _)) => Verdict::HoldFsync(at..at + 1),
-            Ok((None, 1..)) => Verdict::HoldFsync(0..0),
-            Ok((None, 0)) | Err(_) => Verdict::HoldFsync(0..self.databases.len()),
+            Ok((Some((at, _)), _)) => Verdict::HoldFsync(at..at + 1, None),
+            Ok((None, file)) if file.nlink() > 0 => {
+                Verdict::HoldFsync(0..0, Some(held.flush_of(&file)))
+            }
+            Ok(_) => Verdict::HoldFsync(0..self.databases.len(), None),
+            Err(_) => {
+                let flush = self.barrier.as_ref().map(|_| Flush::Everything);
+                Verdict::HoldFsync(0..self.databases.len(), flush)
+            }
         }
     }
 

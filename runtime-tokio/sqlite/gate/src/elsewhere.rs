@@ -141,6 +141,13 @@ impl Commit {
         None
     }
 
+    /// Returns `None`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn flush(&self) -> Option<&crate::Flush> {
+        None
+    }
+
     /// Returns 0.
     #[must_use]
     pub fn thread(&self) -> u32 {

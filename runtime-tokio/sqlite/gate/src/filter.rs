@@ -22,6 +22,10 @@ const SYNCS_32: [u32; 2] = [118, 148];
 /// The bit that distinguishes the x32 ABI's system calls from those of x86-64.
 pub(crate) const X32: u32 = 0x4000_0000;
 
+/// The system calls that make written data durable.
+pub(crate) const FLUSHES: [c_long; 5] =
+    [libc::SYS_fsync, libc::SYS_fdatasync, libc::SYS_msync, libc::SYS_sync, libc::SYS_syncfs];
+
 /// BPF instructions. They work on an accumulator, and `SAVE` copies it to a second register.
 pub(crate) const LOAD: u16 = 0x20;
 pub(crate) const JUMP_IF_EQUAL: u16 = 0x15;
@@ -55,12 +59,12 @@ fn when(value: u32, body: &[sock_filter]) -> Code {
     [&[sock_filter { code: JUMP_IF_EQUAL, jt: 0, jf, k: value }], body].concat()
 }
 
-/// Returns a filter that selects every fsync. With `page_sizes` it also selects `ftruncate`, and
+/// Returns a filter that selects every fsync and its relatives. With `page_sizes` it also selects `ftruncate`, and
 /// the writes that could be part of a WAL frame with one of these page sizes.
 pub(crate) fn program(page_sizes: &[u32]) -> Code {
     let on = |call: c_long, body: &[sock_filter]| when(call as u32, body);
     let mut native = vec![line(LOAD, NUMBER), line(AND, !X32)];
-    native.extend([libc::SYS_fsync, libc::SYS_fdatasync].iter().flat_map(|it| on(*it, &[NOTIFY])));
+    native.extend(FLUSHES.iter().flat_map(|it| on(*it, &[NOTIFY])));
     if !page_sizes.is_empty() {
         native.extend(on(libc::SYS_ftruncate, &[NOTIFY]));
         native.extend(on(libc::SYS_pwrite64, &by_length(page_sizes, at_a_frame)));

@@ -60,6 +60,22 @@ pub use restart::Restarter;
 pub use restart::try_wait_any;
 pub use system::{Gate, Held};
 
+/// What a blocked call makes durable, if it is no database's WAL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub enum Flush {
+    /// One file or directory.
+    File {
+        /// Its device and inode numbers.
+        id: (u64, u64),
+        /// The name under which the program has opened it, if it is a regular file.
+        path: Option<std::path::PathBuf>,
+    },
+    /// All files, or one that cannot be identified.
+    Everything,
+}
+
 /// The reason why setting up a gate would hang or kill the process on this system. It is the inner
 /// error of the returned `io::Error`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 use std::fs::{self, Metadata};
 use std::io::{self, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -15,7 +16,7 @@ use nix::sys::uio::{RemoteIoVec, process_vm_readv};
 use nix::unistd::Pid;
 
 use crate::filter::{self, ARCHITECTURE, X32};
-use crate::{Unusable, probe};
+use crate::{Flush, Unusable, probe};
 
 /// With this flag, signals do not interrupt an fsync that the listener has received. Databases
 /// would treat an interruption as a disk failure. Requires Linux 5.19.
@@ -31,8 +32,13 @@ const SYNC_WAKE_UP: c_ulong = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Call {
     Fsync,
+    Msync,
+    /// `sync` or `syncfs`.
+    Sync,
     Truncate,
-    Write { length: usize },
+    Write {
+        length: usize,
+    },
 }
 
 /// A gate that blocks the fsyncs of all processes that were started behind it. For SQLite, use
@@ -177,6 +183,8 @@ impl Held {
                 Call::Write { length: self.arguments[2] as usize }
             }
             Some(libc::SYS_ftruncate) => Call::Truncate,
+            Some(libc::SYS_msync) => Call::Msync,
+            Some(libc::SYS_sync | libc::SYS_syncfs) => Call::Sync,
             _ => Call::Fsync,
         }
     }
@@ -191,6 +199,35 @@ impl Held {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             file => file.map(Some),
         }
+    }
+
+    /// Describes an fsync of `file`.
+    pub(crate) fn flush_of(&self, file: &Metadata) -> Flush {
+        let path = fs::read_link(self.descriptor_in("fd")).ok().filter(|_| file.is_file());
+        Flush::File { id: (file.dev(), file.ino()), path }
+    }
+
+    /// Describes an `msync`. Returns `None` if it does not wait for the disk, or is not of a file.
+    pub(crate) fn mapped_flush(&self) -> Option<Flush> {
+        if self.arguments[2] as c_int & libc::MS_SYNC == 0 {
+            return None;
+        }
+        let Ok(maps) = fs::read(format!("/proc/{}/maps", self.thread)) else {
+            return Some(Flush::Everything);
+        };
+        let contains_address = |line: &&str| {
+            let mut bounds = line.split(['-', ' ']).map(|it| u64::from_str_radix(it, 16).ok());
+            let range = bounds.next().flatten()..bounds.next().flatten();
+            range.contains(&Some(self.arguments[0]))
+        };
+        let maps = String::from_utf8_lossy(&maps);
+        let line = maps.lines().find(contains_address)?;
+        let path = &line[line.find('/')?..];
+        let file = fs::metadata(format!("/proc/{}/root{path}", self.thread));
+        Some(file.map_or(Flush::Everything, |file| Flush::File {
+            id: (file.dev(), file.ino()),
+            path: Some(path.into()),
+        }))
     }
 
     /// Returns whether the call's file was deleted from `path`.

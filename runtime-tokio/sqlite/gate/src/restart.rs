@@ -140,7 +140,7 @@ fn restart_sync(thread: c_int) -> nix::Result<()> {
         return Ok(());
     }
     let is_uninterruptible = match read(libc::ORIG_RAX)? {
-        libc::SYS_fsync | libc::SYS_fdatasync | libc::SYS_ftruncate => true,
+        call if crate::filter::FLUSHES.contains(&call) || call == libc::SYS_ftruncate => true,
         libc::SYS_write | libc::SYS_pwrite64 => {
             let file = format!("/proc/{thread}/fd/{}", read(libc::RDI)? as c_int);
             std::fs::metadata(file).is_ok_and(|file| file.is_file())

@@ -70,6 +70,15 @@ impl Cluster {
     ///
     /// Returns the registry's refusal, or the cluster's error.
     pub async fn execute(&self, command: kv::Command) -> Result<kv::Reply, KvError> {
+        match self.execute_once(command.clone()).await {
+            Err(KvError::Cluster(error)) if self.has_raised_level_for(&error).await => {
+                Box::pin(self.execute_once(command)).await
+            }
+            result => result,
+        }
+    }
+
+    async fn execute_once(&self, command: kv::Command) -> Result<kv::Reply, KvError> {
         self.require_own()?;
         let (request, timeout_ms) =
             (Request::Change(Change::Kv(Box::new(command))), self.timeout_ms());
@@ -174,6 +183,29 @@ impl Replica {
     /// Returns the cluster's error: [`Refusal::Undecodable`] below feature level 3, and
     /// [`Error::WrongSeat`] on a witness.
     pub async fn read(&self, read: Read) -> Result<Arc<RegistrySnapshot>, ClusterError> {
+        let mut state = self.read_at_any_level(read).await?;
+        if state.registry().level() < Level::V3 {
+            let too_low = Error::Refused(Refusal::Undecodable).into();
+            // A node that has just started has not applied the entry that raised the level.
+            let is_raised = self.cluster.levels().await?.cluster >= Level::V3.number();
+            if !is_raised && !self.cluster.has_raised_level_for(&too_low).await {
+                return Err(too_low);
+            }
+            state = Box::pin(self.read_at_any_level(Read::Linearizable)).await?;
+        }
+        Ok(state)
+    }
+
+    /// Like [`read`](Self::read), for a caller that needs no ranges or history.
+    ///
+    /// # Errors
+    ///
+    /// Returns the cluster's error.
+    #[doc(hidden)]
+    pub async fn read_at_any_level(
+        &self,
+        read: Read,
+    ) -> Result<Arc<RegistrySnapshot>, ClusterError> {
         let local =
             self.current().filter(|it| read == Read::Local && it.registry().level() >= Level::V3);
         if let Some(state) = local {
@@ -193,11 +225,7 @@ impl Replica {
                 .map_err(|_| ClusterError::Stopped)?
                 .clone();
         }
-        match state {
-            Some(state) if state.registry().level() >= Level::V3 => Ok(state),
-            Some(_) => Err(Error::Refused(Refusal::Undecodable).into()),
-            None => Err(Error::WrongSeat(self.cluster.me).into()),
-        }
+        state.ok_or_else(|| Error::WrongSeat(self.cluster.me).into())
     }
 }
 

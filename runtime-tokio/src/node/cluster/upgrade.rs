@@ -52,6 +52,26 @@ impl Cluster {
         Ok(self.handle.query(|machine, _| machine.cluster().halted()).await?)
     }
 
+    /// Raises the feature level if `error` is for the lack of it, and the cluster may do that by itself.
+    /// Returns whether the request should be repeated.
+    pub(super) async fn has_raised_level_for(&self, error: &ClusterError) -> bool {
+        if *error != Error::Refused(super::Refusal::Undecodable).into() || self.is_external() {
+            return false;
+        }
+        let raise = async {
+            let id = self.status().await.ok()?.cluster?;
+            id.raises_its_level().then_some(())?;
+            let raised = self.upgrade().await;
+            raised
+                .inspect_err(|error| tracing::debug!(%error, "cannot raise the feature level"))
+                .ok()?;
+            // This node applies the new level before it answers a linearizable read.
+            let query = super::Query::Get { key: bytes::Bytes::new() };
+            self.request_once(Request::Query { query, read: super::Read::Linearizable }).await.ok()
+        };
+        Box::pin(raise).await.is_some()
+    }
+
     /// Raises the cluster's feature level to the highest that this node supports, and returns it. This cannot be
     /// undone: afterwards no member starts with an older version, and no such node can be added.
     ///
@@ -61,7 +81,7 @@ impl Cluster {
     pub async fn upgrade(&self) -> Result<u8, UpgradeError> {
         let level = self.levels().await?.supported;
         let (mut outdated, mut unreachable) = (Vec::new(), Vec::new());
-        let named = match self.request(Request::Upgrade { level }).await {
+        let named = match self.request_once(Request::Upgrade { level }).await {
             Ok(_) => return Ok(level),
             Err(ClusterError::Refused(Error::WrongSeat(node))) => {
                 outdated.push(node);

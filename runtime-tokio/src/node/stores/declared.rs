@@ -3,6 +3,7 @@
 //! ```text
 //! .quorate/stores/STORE        a declaration
 //! .quorate/ends/STORE/NODE     the end of a removed member's chain in that store; the lowest value wins
+//! .quorate/ends/since/KEY      the time after which a revoked key's entries are discarded in every store
 //! ```
 //!
 //! A declaration is keyed by the store's ID. Two stores created with the same name on opposite

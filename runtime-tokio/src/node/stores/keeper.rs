@@ -38,6 +38,7 @@ use crate::node::data_dir::{
     DataDir, DataDirError, awaits_rebuild, outdate_copies, secondary, trust_once_whole,
 };
 use crate::node::keep::endpoint_of;
+use crate::node::read::THEFTS;
 use crate::node::{Node, NodeError, RunningNode, SharedListener};
 use crate::task;
 
@@ -289,15 +290,11 @@ impl StoreReconciler {
     async fn read_main_store(&mut self) -> Result<bool, NodeError> {
         let (before, alone) = (self.read, self.declared.is_empty());
         let read_state = move |machine: &Machine| {
-            let store = machine.store();
-            let applied = store.map(quorate_store::store::Store::applied);
-            if alone && before.is_some() && applied == before.map(|before| before.0) {
+            // Entries that are decrypted later change the declarations without being applied again.
+            let read = machine.store().map(|store| (store.applied(), declared::digest(store)));
+            if alone && before.is_some() && read == before {
                 return None;
             }
-            let read = store.map(|store| match before {
-                Some(before) if before.0 == store.applied() => before,
-                _ => (store.applied(), declared::digest(store)),
-            });
             Some((Mesh::of(machine), read))
         };
         let Some((mesh, read)) = self.node.query(read_state).await? else { return Ok(false) };
@@ -450,6 +447,7 @@ impl StoreReconciler {
         node.connect_to(contacts).await?;
         let ends = self.ends.get(&store.to_string()).cloned().unwrap_or_default();
         let (mut members, now) = (open.members.clone(), self.clock.now());
+        members.set_thefts(self.ends.get(THEFTS).cloned().unwrap_or_default());
         let (mesh, declared) = (Arc::clone(&self.mesh), declared.clone());
         let poll = move |machine: &Machine| {
             (members.poll(now, machine, (&mesh, &declared), &ends), members)

@@ -73,6 +73,8 @@ quorate_sim::marks! {
         // `app_ill` covers this.
         Command::Asked { .. } => "health check result received",
         Command::Checked { .. } => "named check result received",
+        // Only the runtime inspects a standby.
+        Command::Inspected { .. } => "standby inspected",
         // `node_updates` covers this.
         Command::HookEnded { .. } => "hook ended",
         // `ring_data` covers this.

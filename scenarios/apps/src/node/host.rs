@@ -536,6 +536,9 @@ impl Machine for Node {
             self.drain(fx);
             self.deadline = self.next_deadline();
         }
+        if is_tick {
+            self.check_hooks();
+        }
     }
 
     fn deadline(&self) -> Option<Time> {

@@ -2,6 +2,7 @@
 
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use super::{Event, Instance, InstanceContext, LockState};
 use crate::definition::Definition;
@@ -123,6 +124,7 @@ impl Instance {
         let details = Details {
             checks: self.monitor.statuses.clone(),
             hook: self.hooks.warning(),
+            obstacles: if state == State::StandingBy { self.obstacles.clone() } else { Vec::new() },
             transfer: self.ring.transfer_status(),
             is_transfer_failing: self.ring.is_transfer_failing(),
         };

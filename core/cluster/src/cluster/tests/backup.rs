@@ -110,3 +110,18 @@ fn a_restore_starts_above_everything_that_the_backup_can_have_led_to() {
     assert_eq!(first_revision_after_restore(0, NOW, WallTime(u64::MAX)), None);
     assert_eq!(first_revision_after_restore(MAX_REVISION, NOW, NOW), None);
 }
+
+#[test]
+fn short_revisions_have_fourteen_digits_and_keep_restores_in_order() {
+    let taken = WallTime(1_800_000_000_000);
+    let first = |revision, after_ms| {
+        crate::cluster::short_first_revision(revision, taken, WallTime(taken.0 + after_ms)).unwrap()
+    };
+    for revision in [12_345, first(0, 0)] {
+        for elapsed_ms in [0, DAY_MS, 3_650 * DAY_MS] {
+            assert!(first(revision, elapsed_ms) > next_generation(revision + 100 * elapsed_ms));
+            assert!(first(revision, elapsed_ms + 1) >= first(revision, elapsed_ms) + 100);
+            assert!(first(revision, elapsed_ms) < 100_000_000_000_000);
+        }
+    }
+}

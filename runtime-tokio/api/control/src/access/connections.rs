@@ -16,6 +16,8 @@ use tokio_util::sync::CancellationToken;
 const MAX_CONNECTIONS: u64 = 16_384;
 /// A listener takes the limit on open files divided by this number. A node has up to three.
 const FILES_DIVISOR: u64 = 4;
+/// Likewise for its connections that have not authenticated.
+const STRANGER_FILES_DIVISOR: u64 = 8;
 /// The machine's memory for each connection, in bytes. One that watches takes a quarter of that.
 const MEMORY_PER_CONNECTION: u64 = 256 << 10;
 /// The machine's memory for each connection that has not authenticated, in bytes. Its buffers take
@@ -73,10 +75,12 @@ impl Connections {
     /// Returns an empty set, with the limits for this process.
     #[must_use]
     pub fn new() -> Arc<Connections> {
-        let files = open_files_limit().unwrap_or(u64::MAX) / FILES_DIVISOR;
+        let files = open_files_limit().unwrap_or(u64::MAX);
         let memory = memory_bytes().unwrap_or(u64::MAX);
-        let limit = files.min(memory / MEMORY_PER_CONNECTION).min(MAX_CONNECTIONS);
-        Connections::with_limits(limit, memory / MEMORY_PER_STRANGER)
+        let limit =
+            (files / FILES_DIVISOR).min(memory / MEMORY_PER_CONNECTION).min(MAX_CONNECTIONS);
+        let max_strangers = (files / STRANGER_FILES_DIVISOR).min(memory / MEMORY_PER_STRANGER);
+        Connections::with_limits(limit, max_strangers)
     }
 
     fn with_limits(limit: u64, max_strangers: u64) -> Arc<Connections> {
@@ -125,7 +129,11 @@ impl Connection {
         Ok(())
     }
 
-    /// Runs `serve` until it ends, or until another connection replaces this one.
+    pub(super) fn closer(&self) -> CancellationToken {
+        self.closed.clone()
+    }
+
+    /// Runs `serve` until it ends, or until others need this connection's place or memory.
     pub async fn run<F: Future>(&self, serve: F) -> Option<F::Output> {
         self.closed.run_until_cancelled(serve).await
     }

@@ -1,7 +1,7 @@
 //! Looks up what the policy needs to know about a lease.
 
 use quorate_access::{Lease, RESERVED};
-use quorate_core::registry::{Registry, Reply};
+use quorate_core::registry::{Level, Registry, Reply};
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Error, List, Query, Read, Refusal, Replica, kv,
 };
@@ -60,9 +60,12 @@ async fn attached(
     id: u64,
 ) -> Result<Vec<Vec<u8>>, ClusterError> {
     let state = match replica {
-        Some(replica) => replica.read(Read::Linearizable).await?,
-        None => cluster.replica().await?.read(Read::Linearizable).await?,
+        Some(replica) => replica.read_at_any_level(Read::Linearizable).await?,
+        None => cluster.replica().await?.read_at_any_level(Read::Linearizable).await?,
     };
+    if state.registry().level() < Level::V3 {
+        return Err(Error::Refused(Refusal::Undecodable).into());
+    }
     Ok(attached_in(state.registry(), id))
 }
 

@@ -11,6 +11,7 @@ use quorate_core::apps::service::catalog::{Filter, Found};
 use quorate_core::apps::update::Trial;
 use quorate_core::apps::words::{Id, Mode, Name};
 use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::node::cluster::{self, ClusterError};
 
 use super::node_names;
 use super::status::{NodeNames, app_status, unreadable_app_status};
@@ -119,7 +120,7 @@ pub(super) fn assess(
     doc
 }
 
-/// Describes an instance's failed hooks, its pending transfers, and the failing checks that its `why` does not name.
+/// Describes an instance's failed hooks, its pending transfers, what would stop a failover to it, and the failing checks that its `why` does not name.
 fn details(report: &Report) -> impl Iterator<Item = String> {
     let checks = report.details.iter().flat_map(|it| &it.checks);
     let failing = checks
@@ -130,7 +131,10 @@ fn details(report: &Report) -> impl Iterator<Item = String> {
         .flat_map(|it| [&it.hook, &it.transfer])
         .filter(|it| !it.is_empty())
         .cloned();
-    hook.chain(failing.map(|(name, it)| format!("the health check `{name}` fails: {}", it.why)))
+    let obstacles = report.details.iter().flat_map(|it| &it.obstacles);
+    let obstacles = obstacles.map(|why| format!("a failover to this node would fail: {why}"));
+    hook.chain(obstacles)
+        .chain(failing.map(|(name, it)| format!("the health check `{name}` fails: {}", it.why)))
 }
 
 /// Returns whether the placement constraints allow `node`, as far as that can be determined for a
@@ -259,6 +263,8 @@ async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
     }
     let view = match Registry::new(cluster).heard().await {
         Ok(view) => view,
+        // A witness has no registry to read, and runs no applications.
+        Err(ClusterError::Refused(cluster::Error::WrongSeat(_))) => return None,
         Err(error) => {
             return Some(CheckDoc::warn("apps", format!("the registry cannot be read: {error}")));
         }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 
@@ -182,7 +182,7 @@ impl Files {
             damaged
                 .iter()
                 .try_for_each(|(at, length)| file.write_all_at(&vec![b'\n'; *length], *at))?;
-            // The replicator rereads a file when its size changes.
+            // The replicator rereads a file to which an empty line was added.
             File::options().append(true).open(&path)?.write_all(b"\n")?;
             file.sync_data()?;
             let problem = format!("lines that do not match their checksums: {}", damaged.len());
@@ -195,12 +195,23 @@ impl Files {
         fs::remove_file(self.path(day))
     }
 
+    /// Returns the bytes of a day's file from `offset` on.
+    pub(super) fn tail(&self, day: Day, offset: u64) -> io::Result<Vec<u8>> {
+        let mut lines = Vec::new();
+        match File::open(self.path(day)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            file => {
+                let mut file = file?;
+                file.seek(SeekFrom::Start(offset))?;
+                file.read_to_end(&mut lines)?;
+            }
+        }
+        Ok(lines)
+    }
+
     /// Returns the records of a day that match, oldest first.
     pub(crate) fn select(&self, day: Day, query: &AuditQuery) -> io::Result<Vec<AuditRecord>> {
-        let lines = match fs::read(self.path(day)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            lines => lines?,
-        };
+        let lines = self.tail(day, 0)?;
         let mut records: Vec<_> = parse(&lines).filter(|record| query.matches(record)).collect();
         // Two peers may have sent the same record at once.
         records.sort_by(|a, b| (a.at_ms, &a.id).cmp(&(b.at_ms, &b.id)));

@@ -8,7 +8,7 @@
 //! → the ids that it wants, and the records that the other lacks     ← the wanted records
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +27,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use super::events;
-use super::files::Files;
+use super::files::{Files, parse};
 use crate::date::now_ms;
 use crate::hosted::{Hosted, blocking};
 use crate::lines;
-use crate::protocol::audit::{AuditQuery, AuditRecord};
+use crate::protocol::audit::AuditRecord;
 
 const ROOM: &str = "audit";
 /// Interval between checks for new records, which commands append without telling this task.
@@ -45,6 +45,8 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_SERVING: usize = 8;
 /// Maximum number of records in a message.
 const BATCH: usize = 1_000;
+/// Size of the end of a file in which records are looked for first, in bytes.
+const RECENT_BYTES: u64 = 64 << 10;
 
 type Connection = BufReader<Stream>;
 
@@ -85,10 +87,19 @@ impl Replicator {
         let changed: Vec<Day> =
             sizes.keys().filter(|day| read.get(day) != sizes.get(day)).copied().collect();
         for day in changed {
-            index.remove(day);
-            for id in self.records_of(day).await?.iter().filter_map(id_of) {
-                index.insert(day, id);
+            let known = read.get(&day).filter(|it| (1..sizes[&day]).contains(*it));
+            // Reading from the last line break shows whether lines were only added.
+            let mut lines = self.tail(day, known.map_or(0, |size| size - 1)).await?;
+            let is_extended = lines.starts_with(b"\n") && !lines.windows(2).any(|it| it == b"\n\n");
+            if known.is_some() && !is_extended {
+                lines = self.tail(day, 0).await?;
             }
+            if known.is_none() || !is_extended {
+                index.remove(day);
+            }
+            let ids: Vec<u64> =
+                blocking(move || Ok(parse(&lines).filter_map(|it| id_of(&it)).collect())).await?;
+            ids.into_iter().for_each(|id| _ = index.insert(day, id));
         }
         *read = sizes;
         let horizon = index.horizon(now_ms() / DAY_MS, self.retention_days);
@@ -96,9 +107,25 @@ impl Replicator {
         Ok((horizon, index.summary(horizon)))
     }
 
-    async fn records_of(&self, day: Day) -> io::Result<Vec<AuditRecord>> {
+    async fn tail(&self, day: Day, offset: u64) -> io::Result<Vec<u8>> {
         let files = self.files.clone();
-        blocking(move || files.select(day, &AuditQuery::default())).await
+        blocking(move || files.tail(day, offset)).await
+    }
+
+    /// Returns the records of a day with these ids. New ones are at the end of the file.
+    async fn find(&self, day: Day, ids: &BTreeSet<u64>) -> io::Result<Vec<AuditRecord>> {
+        let size = self.files.sizes()?.get(&day).copied().unwrap_or(0);
+        let mut found = BTreeMap::new();
+        for offset in [size.saturating_sub(RECENT_BYTES), 0] {
+            if found.len() < ids.len() {
+                let lines = self.tail(day, offset).await?;
+                let records: Vec<_> = blocking(move || Ok(parse(&lines).collect())).await?;
+                found.extend(
+                    records.into_iter().filter_map(|it| Some((*ids.get(&id_of(&it)?)?, it))),
+                );
+            }
+        }
+        Ok(found.into_values().collect())
     }
 
     async fn spread(&self) {
@@ -206,8 +233,7 @@ impl Replicator {
     /// Sends records in batches, followed by an empty one.
     async fn send_records(&self, to: &mut Connection, ids: Ids) -> io::Result<()> {
         for (day, ids) in ids {
-            let mut records = self.records_of(day).await?;
-            records.retain(|record| id_of(record).is_some_and(|id| ids.contains(&id)));
+            let records = self.find(day, &ids).await?;
             for batch in records.chunks(BATCH) {
                 lines::write(to, &batch).await?;
             }
@@ -223,10 +249,13 @@ impl Replicator {
             }
             let (index, read) = &mut *self.known.lock().await;
             batch.retain(|it| id_of(it).is_some_and(|id| index.insert(it.at_ms / DAY_MS, id)));
-            // The next refresh corrects the index if the write fails.
-            batch.iter().for_each(|it| _ = read.insert(it.at_ms / DAY_MS, 0));
             let files = self.files.clone();
+            let days: BTreeSet<Day> = batch.iter().map(|it| it.at_ms / DAY_MS).collect();
+            // The next refresh corrects the index if the write fails.
+            let sizes: Vec<_> =
+                days.into_iter().map(|day| (day, read.insert(day, 0).unwrap_or(0))).collect();
             blocking(move || files.append(&batch)).await?;
+            read.extend(sizes);
         }
     }
 }

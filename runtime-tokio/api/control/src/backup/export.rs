@@ -14,6 +14,7 @@ use quorate_core::hash::Hash;
 use quorate_core::machine::bug;
 use quorate_core::membership::State;
 use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::cluster::Item as RegistryItem;
 use quorate_runtime_tokio::node::content::Reference;
 use quorate_runtime_tokio::node::content::shelf::Pin;
 use quorate_runtime_tokio::node::data_dir::home_of;
@@ -23,6 +24,7 @@ use quorate_runtime_tokio::node::values::RowValue;
 
 use super::marker::Marker;
 use super::records::{add_item, add_row};
+use super::registry::LEVEL_KEY;
 use super::support::{PIECE_BYTES, cluster_failure, refused, reply, send_bytes};
 use super::{audit, databases};
 use crate::date::now_ms;
@@ -321,7 +323,8 @@ async fn registry(hosted: &Hosted, replies: &Replies) -> Result<Option<View>, Fa
     let items: Vec<_> = snapshot.items().collect();
     for item in items {
         view.take(&item.key, Some(&item.value));
-        if item.lease.is_none() {
+        // An earlier version restores that key like any other.
+        if item.lease.is_none() && item.key != LEVEL_KEY {
             keys += u64::from(!is_reserved(&item.key));
             out = add_item(out, item);
         }
@@ -329,7 +332,17 @@ async fn registry(hosted: &Hosted, replies: &Replies) -> Result<Option<View>, Fa
             send_bytes(replies, std::mem::take(&mut out).into()).await?;
         }
     }
-    send_bytes(replies, out.into()).await?;
+    // A registry in etcd has no level.
+    let level = cluster.levels().await.map_or(1, |levels| levels.cluster);
+    let level = RegistryItem {
+        key: LEVEL_KEY.into(),
+        value: vec![level].into(),
+        create_revision: 1,
+        mod_revision: 1,
+        version: 1,
+        lease: None,
+    };
+    send_bytes(replies, add_item(out, level).into()).await?;
     let contents = Contents::Registry { revision: snapshot.revision() };
     reply(replies, BackupAnswer::PartEnd { contents, keys }).await?;
     Ok(Some(view))

@@ -8,7 +8,11 @@ use super::records::read_items;
 use super::support::{Source, refused};
 use crate::protocol::Failure;
 
+/// The key under which a backup has the cluster's feature level. Earlier versions did not record it.
+pub(super) const LEVEL_KEY: &str = ".quorate/backup/level";
+
 pub(super) struct SavedRegistry {
+    pub(super) level: Option<u8>,
     pub(super) revision: u64,
     /// The user keys, which are restored unchanged.
     pub(super) items: Vec<Item>,
@@ -25,6 +29,8 @@ impl SavedRegistry {
         });
         let Some((part, revision)) = found else { return Ok(None) };
         let (mut items, mut view) = (read_items(&source.read_all(part).await?)?, View::default());
+        let level = items.extract_if(.., |item| item.key == LEVEL_KEY).last();
+        let level = level.and_then(|item| item.value.first().copied());
         items.retain(|item| {
             view.take(&item.key, Some(&item.value));
             ![APPS, NODES].iter().any(|own| item.key.starts_with(own.as_bytes()))
@@ -34,6 +40,6 @@ impl SavedRegistry {
                 "a newer version defined the application `{name}`: upgrade this node"
             )));
         }
-        Ok(Some(SavedRegistry { revision, items, view }))
+        Ok(Some(SavedRegistry { level, revision, items, view }))
     }
 }

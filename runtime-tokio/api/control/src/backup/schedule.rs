@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_backup::Writer;
+use quorate_backup::{Location, Repository, Writer};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -88,8 +88,30 @@ pub(super) async fn run_now(hosted: &Hosted) -> Result<CreatedDoc, Failure> {
 }
 
 async fn create(hosted: &Hosted, schedule: &Schedule) -> Result<CreatedDoc, Failure> {
+    check_mounted(hosted, schedule).await?;
     let writer = Writer::create(&schedule.location, schedule.passphrase.clone(), false).await;
     let mut saver = Saver::new(writer.map_err(failure)?);
     saver.take_all(|replies| async move { export(hosted, &replies).await }).await?;
     saver.finish(true, Some(schedule.retention)).await
+}
+
+/// Refuses to begin anew in a folder that had backups. It is probably on the node's own disk now.
+async fn check_mounted(
+    hosted: &Hosted,
+    Schedule { location, .. }: &Schedule,
+) -> Result<(), Failure> {
+    if !matches!(location, Location::Folder(_))
+        || backups(hosted)?.status().last_scheduled_ms.is_none()
+    {
+        return Ok(());
+    }
+    let repository = Repository::open(location, None).await.map_err(failure)?;
+    if !repository.ids().await.map_err(failure)?.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "{location} has none of the earlier backups: mount its disk. If they were deleted on purpose, \
+         begin anew with `quorate backup create {location}`"
+    );
+    Err(Failure::new(Code::Storage, message))
 }

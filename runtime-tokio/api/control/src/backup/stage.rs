@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_backup::{Contents, Listing, Manifest, Part, Repository, Writer};
+use quorate_core::cluster::short_first_revision;
 use quorate_core::machine::WallTime;
-use quorate_runtime_tokio::node::cluster::first_revision_after_restore;
 use tempfile::NamedTempFile;
 
 use super::databases::next_piece;
@@ -49,7 +49,7 @@ pub fn latest(listing: &Listing) -> Result<&Manifest, Failure> {
 pub fn min_revision(listing: &Listing) -> u64 {
     let floors = listing.backups.iter().flat_map(|backup| {
         backup.parts.iter().filter_map(|part| match part.contents {
-            Contents::Registry { revision } => first_revision_after_restore(
+            Contents::Registry { revision } => short_first_revision(
                 revision,
                 WallTime(backup.origin.created_ms),
                 WallTime(now_ms()),

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use quorate_core::registry::Level;
+use quorate_units::format_size;
 use quorate_platform::limits::memory_bytes;
 use quorate_runtime_tokio::node::cluster::{Role, Status, Usage};
 
@@ -11,6 +12,8 @@ use crate::protocol::CheckDoc;
 
 /// The share of the quota from which `doctor` warns, in percent.
 const WARN_PERCENT: u64 = 80;
+/// The size of the largest registry that a restore accepts, in bytes.
+const MAX_RESTORED_BYTES: u64 = 7 << 29;
 
 pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
     let cluster = hosted.node.cluster();
@@ -34,6 +37,15 @@ fn check_quota(bytes: u64, usage: Usage) -> CheckDoc {
         );
         return CheckDoc::warn("quota", finding);
     }
+    if bytes > MAX_RESTORED_BYTES / 100 * WARN_PERCENT {
+        let finding = format!(
+            "the registry has {}, and a backup of more than {} cannot be restored: delete keys",
+            format_size(bytes),
+            format_size(MAX_RESTORED_BYTES)
+        );
+        let check = if bytes > MAX_RESTORED_BYTES { CheckDoc::fail } else { CheckDoc::warn };
+        return check("quota", finding);
+    }
     if percent < WARN_PERCENT {
         return CheckDoc::pass("quota", finding);
     }
@@ -53,7 +65,7 @@ fn check_etcd(url: &str, status: &Status, level: u8) -> CheckDoc {
     let problem = match status.role {
         Role::Outside => "this node is in no cluster: see `quorate cluster status`",
         Role::Witness => "a witness has no data to serve: remove the setting `etcd` here",
-        _ if level < Level::V3.number() => {
+        _ if level < Level::V3.number() && !status.cluster.is_some_and(|it| it.raises_its_level()) => {
             "they need feature level 3: run `quorate cluster upgrade`"
         }
         _ if is_loopback && status.members.len() > 1 => {

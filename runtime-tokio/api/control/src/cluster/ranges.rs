@@ -6,8 +6,7 @@ use quorate_core::machine::NodeId;
 use quorate_core::registry;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, Error, Item, KvError, Query, Read, Refusal, Request, RestoreError,
-    first_revision_after_restore, kv,
+    Cluster, ClusterError, Error, Item, KvError, Query, Read, Refusal, Request, RestoreError, kv,
 };
 use tokio::time::timeout;
 
@@ -188,7 +187,7 @@ pub(super) async fn init_above(
     me: NodeId,
     revision: u64,
 ) -> Result<Answer, Failure> {
-    let Some(first) = first_revision_after_restore(revision, wall(), wall()) else {
+    let Some(first) = quorate_core::cluster::short_first_revision(revision, wall(), wall()) else {
         let message = format!("no revisions are left above {revision}: check this machine's clock");
         return Err(Failure::new(Code::Refused, message));
     };

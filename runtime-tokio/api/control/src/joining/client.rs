@@ -1,6 +1,7 @@
 //! Sends this node's requests to the seeds, and founds or joins the mesh.
 
 use std::io;
+use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -145,9 +146,22 @@ async fn send(
     };
     let (from, response) = match outcome {
         Ok((from, response)) => (Some(from), response),
-        Err(error) => (None, Response::Unavailable(error.to_string())),
+        Err(error) => {
+            let advice = family_advice(&hosted, &address, &error).await.unwrap_or_default();
+            (None, Response::Unavailable(format!("{error}{advice}")))
+        }
     };
     joining.update(|joiner, now| joiner.on_response(attempt, from, response, now));
+}
+
+/// Returns advice if the seed has only IPv6 addresses, while nodes are set to listen on IPv4.
+async fn family_advice(hosted: &Hosted, seed: &str, error: &io::Error) -> Option<String> {
+    let own: SocketAddrV4 = hosted.node.listens()?.parse().ok()?;
+    (error.kind() == io::ErrorKind::ConnectionRefused).then_some(())?;
+    let is_ipv6 = tokio::net::lookup_host(seed).await.ok()?.all(|address| address.is_ipv6());
+    is_ipv6.then(|| {
+        format!(" (it has only IPv6 addresses: start the nodes with --listen [::]:{})", own.port())
+    })
 }
 
 async fn exchange(

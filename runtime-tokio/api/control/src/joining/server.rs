@@ -136,6 +136,18 @@ impl Admission {
             node.write(changes).await.map_err(|error| write_failure(hosted, error))?;
             let subject = format!("{peer} with credential {:08x}", signed.credential);
             audit::log(hosted, Audit { action: "admit", subject, frequent: false }).await;
+        } else if node
+            .peers()
+            .await
+            .map_err(node_failure)?
+            .0
+            .iter()
+            .any(|it| it.node == peer && it.open)
+        {
+            // Both would sign entries with one key, and the mesh would discard them.
+            let why = "a node with this id is already connected. If this data directory was copied, as \
+                       with a machine image, stop this node and delete the directory";
+            return Ok(Response::Unavailable(why.to_owned()));
         }
         Ok(Response::Ticket(node.ticket(peer).await.map_err(node_failure)?.to_string()))
     }

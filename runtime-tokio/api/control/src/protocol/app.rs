@@ -281,6 +281,23 @@ impl AppDoc {
         let lacks = ["partly", "waiting", "failing", "failed", "unplaced"];
         self.why.is_some() && lacks.contains(&&self.state[..])
     }
+
+    /// Returns why a failover might fail or lose data, if it might.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failover_risk(&self) -> Option<&'static str> {
+        let has_standby = self.instances.iter().any(|it| it.state == State::StandingBy);
+        match &self.state[..] {
+            "ready" if !self.warnings.is_empty() => {
+                Some("a failover may fail or lose data: see the warnings")
+            }
+            "ready" if self.mode == "singleton" && !has_standby => {
+                Some("no node could take over: start another with `quorate up --apps`")
+            }
+            "ready" | "stopped" | "elsewhere" => None,
+            _ => Some("it is not ready"),
+        }
+    }
 }
 
 /// The status of a replicated database.

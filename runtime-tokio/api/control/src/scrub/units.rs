@@ -126,5 +126,9 @@ impl Units {
 
 fn app_finding(damage: &Damage) -> Finding {
     let repair = if damage.is_repaired { Repair::Done } else { Repair::Pending };
-    Finding::new(&damage.file, &damage.what, repair, "rebuilt from an intact copy")
+    let remedy = match damage.file.extension().is_some_and(|it| it == "ltx") {
+        true => "removed, so its times can no longer be restored on this node",
+        false => "rebuilt from an intact copy",
+    };
+    Finding::new(&damage.file, &damage.what, repair, remedy)
 }

@@ -126,6 +126,7 @@ impl View {
         let overview = Overview::read(&state.hosted).await;
         let mut status = report::status(&state.hosted, status);
         quorate_control::keys::annotate(&state.hosted, &mut status).await?;
+        quorate_control::stores::count_links(&state.hosted, &mut status).await?;
         Ok(View {
             store: state.store.clone(),
             checks: checks

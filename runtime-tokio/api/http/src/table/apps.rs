@@ -53,7 +53,7 @@ pub(super) const ROUTES: &[Route] = &[
                 "Get an application's state, instances, database replicas and latest moves",
             )
             .returns(of::<AppDoc>)
-            .cli(&["app status"]),
+            .cli(&["app status", "app check"]),
             with(
                 r#"{ "run": ["/opt/shop/server"], "ready": "tcp:8080" }"#,
                 on(

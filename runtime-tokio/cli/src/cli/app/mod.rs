@@ -57,6 +57,11 @@ pub(super) enum AppCommand {
         /// The application's name [default: all applications]
         name: Option<Name>,
     },
+    /// Check that a failover would succeed and lose nothing; like `status`, but a warning is a failure
+    Check {
+        /// The application's name [default: all applications]
+        name: Option<Name>,
+    },
     /// Print an application's definition in the format that `apply` accepts
     Show {
         /// The application's name
@@ -239,7 +244,7 @@ pub(super) fn app_request(command: AppCommand) -> Result<Request, Failure> {
         AppCommand::Init(_) | AppCommand::Snapshot(_) => unreachable!("these have their own `run`"),
         AppCommand::Apply { file } => AppAsk::Apply { definition: Box::new(file::read(&file)?) },
         AppCommand::List => AppAsk::Status { name: None },
-        AppCommand::Status { name } => AppAsk::Status { name },
+        AppCommand::Status { name } | AppCommand::Check { name } => AppAsk::Status { name },
         AppCommand::Show { name } => AppAsk::Show { name },
         AppCommand::Explain { name } => AppAsk::Explain { name },
         AppCommand::Owner { name, key } => AppAsk::Owner { name, key: key.as_bytes().into() },

@@ -387,8 +387,12 @@ fn member_row(status: &ClusterDoc, member: &SeatedDoc) -> String {
     if member.node == status.node {
         notes.push("this node".to_owned());
     } else if member.cut_off {
-        let node = short_id(&member.node);
-        notes.push(format!("removed from the mesh: quorate cluster remove {node}"));
+        let why = if member.revoked {
+            "no valid key: approve one, or run"
+        } else {
+            "removed from the mesh:"
+        };
+        notes.push(format!("{why} quorate cluster remove {:.10}", member.node));
     } else if !member.reachable {
         notes.push("unreachable".to_owned());
     }

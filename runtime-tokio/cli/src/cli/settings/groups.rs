@@ -63,6 +63,8 @@ pub(super) fn backup_schedule(found: &mut Resolver<'_>) -> Result<Option<Schedul
     };
     let location = match &origin {
         Origin::File { path, .. } if !location.contains("://") => {
+            let misspelled = |why| invalid(&format!("`{}` {why}", location.escape_debug()));
+            quorate_backup::check_spelling(location.as_ref()).map_err(misspelled)?;
             path.parent().unwrap_or(Path::new("/")).join(location).into_os_string()
         }
         _ => location.into(),

@@ -38,7 +38,7 @@ pub(super) fn config(found: &mut Resolver<'_>, listen: &str) -> Result<JoinConfi
         bootstrap: bootstrap.is_some(),
         secret: secret.transpose()?,
         missing_secret,
-        name: name.clone().or_else(host_name),
+        name: name.clone().or_else(quorate_platform::host_name),
     };
     let count = config.seeds.len();
     match (&config.secret, bootstrap) {
@@ -78,12 +78,6 @@ fn with_port(host: &str, port: &str) -> String {
     } else {
         format!("{host}:{port}")
     }
-}
-
-/// The machine's host name, without its domain.
-fn host_name() -> Option<String> {
-    let name = nix::unistd::gethostname().ok()?.into_string().ok()?;
-    name.split('.').next().filter(|name| !name.is_empty()).map(ToOwned::to_owned)
 }
 
 #[cfg(test)]

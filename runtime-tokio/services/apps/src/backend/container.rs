@@ -168,6 +168,16 @@ impl<'a> Container<'a> {
         Ok(())
     }
 
+    /// Fails if the engine could not create the container.
+    pub(super) async fn inspect(&self) -> Result<(), String> {
+        let path = format!("/images/{}/json", self.image);
+        let image = self.engine.request(Method::GET, &path, None).await?;
+        if image.status == StatusCode::NOT_FOUND {
+            return Err(self.creation_error(image).await);
+        }
+        self.check_settings().await
+    }
+
     async fn creation_error(&self, response: EngineResponse) -> String {
         let missing = response.status == StatusCode::NOT_FOUND;
         let why = response.error_message().await;

@@ -151,6 +151,15 @@ pub(crate) async fn exec_in_container(
     container::Container::new(definition)?.exec(command).await
 }
 
+/// Checks, without starting it, that this machine has a program's unit or image.
+pub(crate) async fn inspect(definition: &Definition) -> Result<(), String> {
+    match definition.backend() {
+        Backend::Unit(name) => unit::Unit::new(name, definition).inspect().await,
+        Backend::Container(_) => container::Container::new(definition)?.inspect().await,
+        Backend::Process(_) => Ok(()),
+    }
+}
+
 /// Looks up a user of this machine by name or ID.
 pub(crate) fn find_user(name: &str) -> Result<Account, String> {
     let user = users::find(name);

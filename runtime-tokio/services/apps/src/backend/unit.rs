@@ -47,6 +47,19 @@ impl<'a> Unit<'a> {
         Ok(output.lines().filter_map(pair).collect())
     }
 
+    /// Fails if the unit is missing, or if something else would start it.
+    pub(super) async fn inspect(&self) -> Result<(), String> {
+        let found = self.properties().await?;
+        let is = |name: &str| found.get(name).map_or("", String::as_str);
+        let name = self.name;
+        if is("LoadState") == "not-found" {
+            return Err(format!(
+                "there is no unit `{name}` on this machine: check with `systemctl cat {name}`"
+            ));
+        }
+        check_no_other_starter(name, &found)
+    }
+
     fn variables(&self) -> PathBuf {
         Path::new(VARIABLES).join(format!("{}.env", self.name))
     }
@@ -103,15 +116,8 @@ impl<'a> Unit<'a> {
 
 impl ExternalWorkload for Unit<'_> {
     async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), String> {
-        let found = self.properties().await?;
-        let is = |name: &str| found.get(name).map_or("", String::as_str);
+        self.inspect().await?;
         let name = self.name;
-        if is("LoadState") == "not-found" {
-            return Err(format!(
-                "there is no unit `{name}` on this machine: check with `systemctl cat {name}`"
-            ));
-        }
-        check_no_other_starter(name, &found)?;
         // systemd would only report the exit code 217.
         self.definition.user.iter().try_for_each(|user| find_user(user).map(drop))?;
         begins().map_err(|error| error.to_string())?;

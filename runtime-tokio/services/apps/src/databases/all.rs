@@ -19,7 +19,7 @@ pub(super) struct Context {
     pub(super) others: ReplicaContext,
     /// Whether the replica is closing because the application was stopped or removed.
     pub(super) stopped: bool,
-    /// On the primary of a file archive: progress or a warning.
+    /// On the primary: the progress of a file archive, or a warning from the watchdog.
     pub(super) files: String,
     /// On the primary: when the latest snapshot was last known to be current, and why no newer one
     /// was taken.

@@ -447,7 +447,7 @@ mod tests {
     fn verdict(flags: (bool, bool), meddle: impl Fn(&Path)) -> Option<Change> {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("main.db");
-        fs::write(&path, [5; 100]).unwrap();
+        fs::write(&path, [5; 199]).unwrap();
         let disk = &mut DatabaseDisk::new(folder.path(), &path);
         record_closed(disk, 7, flags).unwrap();
         meddle(&path);
@@ -480,6 +480,11 @@ mod tests {
         assert_eq!(verdict(stopped, open), None);
         assert_eq!(verdict(stopped, |path| fs::remove_file(path).unwrap()), None);
         assert_eq!(verdict(stopped, commit), edited);
+        let emptied_and_migrated = |path: &Path| {
+            fs::write(path, [6; 44]).unwrap();
+            open(path);
+        };
+        assert_eq!(verdict(stopped, emptied_and_migrated), Some(Change::Replaced));
         let crash = |path: &Path| {
             write(&quarantine::with_suffix(path, "-shm"), 1);
             write(&quarantine::with_suffix(path, "-wal"), 1);

@@ -248,11 +248,12 @@ pub(crate) fn directories(
 ) -> Option<quorate_files::Config> {
     let resolve = |path: &String| path_of(folder, &definition.name, path);
     let databases = definition.database.values().map(|it| resolve(&it.path));
+    let patterns = definition.exclude.iter().map(|it| it.trim_start_matches('/').into());
     Some(quorate_files::Config {
         archive: resolve(&definition.database[definition.archive()?].path),
         directories: definition.files.iter().map(|it| (it.clone(), resolve(it))).collect(),
         // The node's data directory may be inside a replicated one.
-        excluded: databases.chain(folder.parent().map(Path::to_owned)).collect(),
+        excluded: databases.chain(folder.parent().map(Path::to_owned)).chain(patterns).collect(),
         state: folder.join(definition.name.as_str()),
         node: me.to_string(),
         numeric_owners: definition.image.is_some(),

@@ -2,6 +2,7 @@
 //! gate of its own, like a second program, and dies with the watchdog.
 
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::SigSet;
 use quorate_core::replication::files::capture::Scope;
 use quorate_files::{Archiver, Config, Verified};
-use quorate_gate::{CommitGate, Databases};
+use quorate_gate::{Commit, CommitGate, Databases, Flush};
 use tokio::sync::mpsc;
 
 /// Minimum interval between captures that no commit waits for, and between reports.
@@ -37,13 +38,15 @@ pub(super) enum FileEvent {
 enum Request {
     /// Reply once the replicas have every closed file.
     Barrier(SyncSender<()>),
+    /// Let an fsync proceed once the replicas have its file too.
+    Flush(Commit),
     Verify(u64),
     Stop,
 }
 
 /// The watchdog's handle to the thread.
 pub(super) struct FileThread {
-    /// Holds at most one request per gate, one of the scrubber, and the requests to stop.
+    /// Holds at most one request per gate, one per thread of the program, one of the scrubber, and the requests to stop.
     requests: Sender<Request>,
     events: mpsc::Receiver<FileEvent>,
     is_cancelled: Arc<AtomicBool>,
@@ -86,6 +89,11 @@ impl FileThread {
             drop(requests.send(Request::Barrier(reply)));
             done.recv().map_err(io::Error::other)
         }
+    }
+
+    /// Lets an fsync proceed once the replicas have its file. It fails if the thread ends first.
+    pub(super) fn flush(&self, fsync: Commit) {
+        drop(self.requests.send(Request::Flush(fsync)));
     }
 
     /// Has the thread compare a part of the directories with the archive.
@@ -158,18 +166,15 @@ fn run(
     reporter.send(FileEvent::Ready);
     let (mut capture_at, mut sweep_at) = (Instant::now(), Instant::now());
     loop {
-        match requests
-            .recv_timeout(capture_at.min(sweep_at).saturating_duration_since(Instant::now()))
+        let timeout = capture_at.min(sweep_at).saturating_duration_since(Instant::now());
+        let first = match requests.recv_timeout(timeout) {
+            Ok(request) => Some(request),
+            Err(RecvTimeoutError::Timeout) => None,
+            Err(RecvTimeoutError::Disconnected) => Some(Request::Stop),
+        };
+        if serve(&mut archiver, first.into_iter().chain(requests.try_iter()), reporter)?.is_break()
         {
-            Ok(Request::Barrier(reply)) => {
-                archiver.capture(Scope::Closed, &mut reporter.progress())?;
-                let _ = reply.send(());
-            }
-            Ok(Request::Verify(index)) => {
-                reporter.send(FileEvent::Verified(archiver.verify(index)));
-            }
-            Err(RecvTimeoutError::Timeout) => {}
-            Ok(Request::Stop) | Err(_) => return archiver.stop(&mut reporter.progress()),
+            return archiver.stop(&mut reporter.progress());
         }
         let now = Instant::now();
         if capture_at <= now {
@@ -183,4 +188,37 @@ fn run(
             sweep_at = Instant::now() + pause;
         }
     }
+}
+
+/// Answers the requests that are waiting with one capture. Breaks if one of them is to stop.
+fn serve(
+    archiver: &mut Archiver,
+    requests: impl Iterator<Item = Request>,
+    reporter: &mut Reporter,
+) -> Result<ControlFlow<()>, String> {
+    let mut flow = ControlFlow::Continue(());
+    let mut scope = Scope::Closed;
+    let mut commits = Vec::new();
+    let mut fsyncs = Vec::new();
+    for request in requests {
+        match request {
+            Request::Barrier(reply) => commits.push(reply),
+            Request::Flush(fsync) => {
+                match fsync.flush() {
+                    Some(Flush::File { id, path }) => archiver.flush(*id, path.as_deref()),
+                    _ => scope = Scope::All,
+                }
+                fsyncs.push(fsync);
+            }
+            Request::Verify(index) => reporter.send(FileEvent::Verified(archiver.verify(index))),
+            Request::Stop => flow = ControlFlow::Break(()),
+        }
+    }
+    if !commits.is_empty() || !fsyncs.is_empty() {
+        archiver.capture(scope, &mut reporter.progress())?;
+    }
+    // A gate that has ended needs no reply.
+    commits.into_iter().for_each(|reply| _ = reply.send(()));
+    fsyncs.into_iter().for_each(Commit::go_on);
+    Ok(flow)
 }

@@ -36,6 +36,7 @@ pub(crate) mod group;
 mod notify;
 mod processes;
 mod syncs;
+mod usage;
 mod user;
 mod watch;
 
@@ -98,7 +99,7 @@ pub(crate) enum WatchdogEvent {
     /// The program is blocked in a commit. Contains the commit's number and the database's
     /// index.
     Syncs(u64, usize),
-    /// The progress of the replication of its directories, a warning, or nothing.
+    /// The progress of the replication of its directories, a warning about its data, or nothing.
     Files(String),
     /// The reply to [`WatchdogCommand::Verify`]. After damage, the program is restarted.
     Verified(quorate_files::Verified),

@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use super::Spec;
 use super::files::{FileEvent, FileThread};
 use super::gate_socket::GateSocket;
+use super::usage::Usage;
 use super::user::Account;
 use crate::backend;
 
@@ -54,14 +55,21 @@ pub(super) enum SyncEvent {
 /// A program's blocked commits.
 pub(super) struct Syncs {
     entrance: Entrance,
-    /// Each commit, with the index of its gate's first database.
-    intercepted: mpsc::Receiver<(Commit, usize)>,
+    /// Each commit, with the archive's index if it is not the program's.
+    intercepted: mpsc::Receiver<(Commit, Option<usize>)>,
     /// The thread that replicates the directories, until it has ended.
     pub(super) files: Option<FileThread>,
     /// The commits that were reported to the node, by number.
     blocked: SortedMap<u64, Commit>,
     next: u64,
     restarter: Option<Restarter>,
+    /// Whether the program has replicated directories, even if their thread has ended.
+    has_files: bool,
+    /// The last status of the directories.
+    status: String,
+    usage: Usage,
+    /// Whether the status has changed since it was last returned.
+    is_status_due: bool,
 }
 
 impl Syncs {
@@ -86,13 +94,13 @@ impl Syncs {
             let (thread, gate) =
                 FileThread::start(config, move || Account::prepare(&owner).map(drop))
                     .map_err(refuse)?;
-            forward(gate, spec.databases.len(), sender.clone());
+            forward(gate, Some(spec.databases.len()), sender.clone());
             files = Some(thread);
         }
         let barrier = files.as_ref().map(FileThread::barrier);
         let serve = move |mut gate: CommitGate| {
             barrier.iter().for_each(|barrier| gate.set_barrier(barrier.clone()));
-            forward(gate, 0, sender.clone());
+            forward(gate, None, sender.clone());
         };
         let new = |entrance, restarter| {
             Some(Syncs {
@@ -102,6 +110,10 @@ impl Syncs {
                 blocked: SortedMap::new(),
                 next: 0,
                 restarter,
+                has_files: spec.files.is_some(),
+                status: String::new(),
+                usage: Usage::new(&spec.databases),
+                is_status_due: false,
             })
         };
         if backend::uses_proxy(&spec.env) {
@@ -161,9 +173,18 @@ impl Syncs {
     /// Returns the next event. Cancel-safe.
     pub(super) async fn next(&mut self) -> Option<SyncEvent> {
         loop {
-            let (commit, first) = tokio::select! {
+            if std::mem::take(&mut self.is_status_due) {
+                let status = self.usage.warning().unwrap_or_else(|| self.status.clone());
+                return Some(SyncEvent::Files(FileEvent::Status(status)));
+            }
+            let (commit, archive) = tokio::select! {
                 Some(commit) = self.intercepted.recv() => commit,
                 Some(event) = async { Some(self.files.as_mut()?.next().await) } => {
+                    if let FileEvent::Status(status) = event {
+                        self.status = status;
+                        self.is_status_due = true;
+                        continue;
+                    }
                     self.files.take_if(|_| matches!(event, FileEvent::Ended(_)));
                     return Some(SyncEvent::Files(event));
                 }
@@ -171,13 +192,20 @@ impl Syncs {
             };
             // The commit may be followed by an fsync that the gate answers itself.
             self.cover(Pid::from_raw(commit.thread().cast_signed()));
+            self.is_status_due = archive.is_none() && self.usage.observe(&commit);
             let Some(database) = commit.database() else {
-                commit.go_on();
+                match &self.files {
+                    _ if !self.has_files || archive.is_some() || commit.flush().is_none() => {
+                        commit.go_on();
+                    }
+                    Some(files) => files.flush(commit),
+                    None => commit.refuse(),
+                }
                 continue;
             };
             self.next += 1;
             self.blocked.insert(self.next, commit);
-            return Some(SyncEvent::Commit(self.next, first + database));
+            return Some(SyncEvent::Commit(self.next, archive.unwrap_or(database)));
         }
     }
 
@@ -195,11 +223,15 @@ impl Syncs {
 }
 
 /// Starts a thread that sends the gate's commits to `sender`, until no process is behind the gate.
-fn forward(mut gate: CommitGate, first: usize, sender: mpsc::Sender<(Commit, usize)>) {
+fn forward(
+    mut gate: CommitGate,
+    archive: Option<usize>,
+    sender: mpsc::Sender<(Commit, Option<usize>)>,
+) {
     thread::spawn(move || {
         while let Ok(Some(commit)) = gate.next() {
             // If the watchdog is exiting, the commit is dropped, which makes it fail.
-            drop(sender.blocking_send((commit, first)));
+            drop(sender.blocking_send((commit, archive)));
         }
     });
 }

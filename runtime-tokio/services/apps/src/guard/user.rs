@@ -75,7 +75,7 @@ fn admit_owner(spec: &Spec) -> Result<(), String> {
     }
     let directories = spec.files.iter().flat_map(|files| &files.directories).map(|(_, path)| path);
     let paths = spec.databases.iter().chain(directories).map(PathBuf::as_path);
-    let mut found = [Path::new("files")].into_iter().chain(paths).flat_map(fs::metadata);
+    let mut found = [Path::new("files")].into_iter().chain(paths).flat_map(Path::symlink_metadata);
     let Some(file) = found.find(|file| file.uid() != 0) else { return Ok(()) };
     let admitted = fs::open(".").and_then(|own| users::admit(&own, file.uid(), file.gid()));
     admitted.map_err(|error| {
@@ -134,7 +134,10 @@ pub(super) fn assume(user: Option<&str>, command: &mut Command) -> Result<(), St
 /// Switching clears the parent-death signal.
 pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<(), String> {
     environment::apply(command, account.is_some());
-    let Some(Account { name, uid, gid, home, databases }) = account else { return Ok(()) };
+    let Some(Account { name, uid, gid, home, databases }) = account else {
+        return environment::correct_identity(command)
+            .map_err(|error| format!("cannot look up the user that the node runs as: {error}"));
+    };
     // Servers open `/dev/stdout` again, which only the pipe's owner may do.
     for output in [io::stdout().as_fd(), io::stderr().as_fd()] {
         let given = output.try_clone_to_owned().map(File::from).and_then(|file| {

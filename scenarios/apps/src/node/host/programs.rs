@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_core::apps::activation::Step;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::hooks::{Hook, RETRY_MS};
 use quorate_core::apps::record::State;
 use quorate_core::apps::words::Name;
 use quorate_core::apps::{agent, service};
@@ -36,6 +37,8 @@ pub(super) struct Process {
     definition: Arc<Definition>,
     /// When it crashes, if its version is broken.
     crashes: Option<Time>,
+    /// When its failed `after_move` is due again.
+    announces: Option<Time>,
 }
 
 impl Process {
@@ -76,15 +79,22 @@ impl Node {
                     process.starting = Some((run, at));
                 }
             }
-            agent::Event::Undo { app, run, step } => match self.processes.get_mut(&app) {
-                Some(process) if step == Step::Start => {
+            agent::Event::Undo { app, run, step } => {
+                if self.begin_undo(&app).is_some() && step == Step::Start {
                     let exit = (self.rng.below(HANGS_EVERY) != 0).then_some(at);
+                    let process = self.processes.get_mut(&app).expect("it has just been found");
                     (process.starting, process.stopping) = (None, Some((run, exit)));
+                } else {
+                    self.tell(Command::Agent(agent::Command::Ended { app, run, result: Ok(()) }));
                 }
-                _ => self.tell(Command::Agent(agent::Command::Ended { app, run, result: Ok(()) })),
-            },
+            }
             agent::Event::Hook { app, invocation } => {
                 let result = if self.rng.below(3) == 0 { Err("busy".to_owned()) } else { Ok(()) };
+                if let (Some(process), Hook::AfterMove) =
+                    (self.processes.get_mut(&app), invocation.hook)
+                {
+                    process.announces = result.is_err().then(|| self.cx.now.after_ms(RETRY_MS));
+                }
                 self.tell(Command::Agent(agent::Command::HookEnded { app, invocation, result }));
             }
             agent::Event::Report { app, report } if self.sites.zones.is_some() => {
@@ -93,6 +103,20 @@ impl Node {
             agent::Event::Halt { app, .. } => self.exit(&app, "program killed on stop", fx),
             _ => {}
         }
+    }
+
+    fn begin_undo(&mut self, app: &Name) -> Option<&mut Process> {
+        let process = self.processes.get_mut(app)?;
+        process.announces = None;
+        Some(process)
+    }
+
+    /// Everything that is due must have happened.
+    pub(super) fn check_hooks(&self) {
+        assert!(
+            self.find(|it| it.announces.is_some_and(|at| at < self.cx.now)).is_none(),
+            "a failed `after_move` must be retried while its program runs: expected another run, but none came"
+        );
     }
 
     fn publish_service(&mut self, app: &Name, is_ready: bool) {
@@ -122,6 +146,7 @@ impl Node {
             row: None,
             definition,
             crashes,
+            announces: None,
         };
         let earlier = self.processes.insert(app, process);
         assert!(earlier.is_none(), "a program must not be started twice on one node");

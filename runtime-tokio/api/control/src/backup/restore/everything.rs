@@ -11,7 +11,7 @@ use quorate_backup::Contents;
 use quorate_core::apps::record::{Key, View, encode};
 use quorate_core::apps::restore::{Hold, Plan, Target, plan, replacements};
 use quorate_core::apps::words::Id;
-use quorate_core::cluster::InitialState;
+use quorate_core::cluster::{InitialState, short_first_revision};
 use quorate_core::machine::WallTime;
 use quorate_runtime_tokio::node::cluster::{Item, Read, first_revision_after_restore};
 use quorate_runtime_tokio::node::read::Value;
@@ -55,8 +55,11 @@ pub(super) async fn restore(
 ) -> Result<Vec<String>, Failure> {
     let (resumed, mut todo) = (Marker::read(&hosted.data)?, Vec::new());
     let mut nodes = Nodes::read(hosted, source).await?;
-    let founding = match SavedRegistry::read(source).await? {
+    let saved = SavedRegistry::read(source).await?;
+    let level = saved.as_ref().and_then(|saved| saved.level);
+    let founding = match saved {
         Some(saved) if resumed.is_some() && is_cluster_created(hosted, saved.revision).await? => {
+            raise_level(hosted, level).await?;
             Marker::remove(&hosted.data)?;
             return Ok(vec!["the restore had already finished: see `quorate app status`".into()]);
         }
@@ -91,9 +94,21 @@ pub(super) async fn restore(
     if let Some(ClusterPlan { revision, items, .. }) = founding {
         let founded = hosted.node.cluster().restore(items, revision).await;
         founded.map_err(|error| refused(format!("the cluster could not be created: {error}")))?;
+        raise_level(hosted, level).await?;
     }
     Marker::remove(&hosted.data)?;
     Ok(todo)
+}
+
+/// Raises the new cluster's feature level if that of the backup was above the first.
+async fn raise_level(hosted: &Hosted, saved: Option<u8>) -> Result<(), Failure> {
+    if saved.is_none_or(|level| level <= 1) {
+        return Ok(());
+    }
+    let raised = hosted.node.cluster().upgrade().await;
+    raised
+        .map(drop)
+        .map_err(|error| refused(format!("the feature level could not be raised: {error}")))
 }
 
 /// Returns whether an interrupted restore had already created the cluster.
@@ -103,7 +118,7 @@ async fn is_cluster_created(hosted: &Hosted, saved_revision: u64) -> Result<bool
     }
     let read = hosted.node.cluster().get("any", Read::Linearizable).await;
     let (revision, _) = read.map_err(|error| cluster_failure(hosted, &error))?;
-    let lowest = first_revision_after_restore(saved_revision, WallTime(0), WallTime(0));
+    let lowest = short_first_revision(saved_revision, WallTime(0), WallTime(0));
     match lowest.is_some_and(|lowest| revision >= lowest) {
         true => Ok(true),
         false => Err(refused(
@@ -152,6 +167,9 @@ impl Nodes {
         let (old, mut new) = (of_nodes(&nodes.names), of_nodes(&names::all(&hosted.node).await?));
         // An interrupted restore may have written the old names already.
         new.retain(|node, _| !old.contains_key(node) || node.0 == hosted.node.id());
+        if let Some(host) = quorate_platform::host_name() {
+            new.entry(Id(hosted.node.id())).or_insert(host);
+        }
         let origin = source.manifest.origin.node.parse().map_err(|_| malformed("the node's id"))?;
         nodes.replacements = replacements(&old, &new, (origin, Id(hosted.node.id())));
         nodes.former = inherited;
@@ -198,13 +216,16 @@ impl ClusterPlan {
     fn plan(
         hosted: &Hosted,
         source: &Source<'_>,
-        SavedRegistry { revision, mut items, view }: SavedRegistry,
+        SavedRegistry { level, revision, mut items, view }: SavedRegistry,
         nodes: &mut Nodes,
         options: &RestoreOptions,
         todo: &mut Vec<String>,
     ) -> Result<ClusterPlan, Failure> {
         let taken = WallTime(source.manifest.origin.created_ms);
-        let revision = first_revision_after_restore(revision, taken, WallTime(now_ms()))
+        // An earlier version may already have restored a backup of its own, with longer revisions.
+        let first =
+            if level.is_some() { short_first_revision } else { first_revision_after_restore };
+        let revision = first(revision, taken, WallTime(now_ms()))
             .ok_or_else(|| refused("this machine's clock is far in the future: correct it"))?
             .max(options.min_revision);
         let item = |key: Key, value: Vec<u8>| Item {

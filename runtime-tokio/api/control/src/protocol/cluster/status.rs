@@ -133,9 +133,12 @@ pub struct SeatedDoc {
     /// Whether the member will be promoted to voter as soon as it has caught up.
     pub aspires: bool,
     pub reachable: bool,
-    /// Whether the member is a voter that was removed from the mesh.
+    /// Whether the member is a voter that was removed from the mesh, or has no valid key.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub cut_off: bool,
+    /// Whether it is cut off only until a new key is approved for it.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub revoked: bool,
     /// Why the member cannot help to commit: `silent`, `needs_snapshot` or `repairing`. Known only
     /// to the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -176,6 +179,7 @@ impl ClusterDoc {
             aspires: member.aspires,
             reachable: member.reachable,
             cut_off: cut_off.contains(&member.node),
+            revoked: false,
             stranded: None,
             matched: member.matched,
             supported_level: levels

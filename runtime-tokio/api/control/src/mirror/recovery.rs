@@ -1,0 +1,102 @@
+//! Lets a node that has only its key find its store on a mirror again.
+//!
+//! The mirror answers a connection to its endpoint with one line of JSON: the main stores on which the
+//! authenticated peer has or had a lease.
+
+use std::io;
+use std::time::Duration;
+
+use quorate_core::invitation::Invitation;
+use quorate_core::machine::NodeId;
+use quorate_core::mirror::Mirror as Machine;
+use quorate_core::mirror::books::MirroredStore;
+use quorate_core::node::{Contact, JoinError};
+use quorate_core::store::Founding;
+use quorate_core::ticket::Ticket;
+use quorate_runtime_tokio::mirror::replica_address;
+use quorate_runtime_tokio::net::rooms;
+use quorate_runtime_tokio::node::NodeError;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::time::timeout;
+use tracing::{debug, info};
+
+use crate::failures::node_failure;
+use crate::hosted::Hosted;
+use crate::lines;
+use crate::protocol::{Code, Failure};
+
+const ROOM: &str = "owned";
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of stores in an answer, and its size in bytes.
+const MAX_STORES: usize = 16;
+const MAX_BYTES: u64 = 16 << 10;
+
+/// Answers owners until it is dropped.
+pub(crate) async fn serve(hosted: &Hosted) {
+    let (Some(joining), Some(mirror)) = (&hosted.joining, &hosted.mirror) else { return };
+    let mut incoming = joining.streams().listen(ROOM);
+    while let Some((owner, mut stream)) = incoming.next().await {
+        let owned = move |machine: &Machine| {
+            // The members of a secondary store are at an endpoint behind their listeners.
+            let is_main = |it: &MirroredStore| {
+                it.contacts.iter().all(|at| rooms::split(&at.address).0 == at.address)
+            };
+            let stores =
+                machine.books().into_iter().flat_map(|books| books.stores()).map(|(_, it)| it);
+            let owned = stores
+                .filter(|it| it.leases.contains_key(&owner) && it.leaving.is_none() && is_main(it));
+            owned.take(MAX_STORES).map(|it| it.founding).collect::<Vec<Founding>>()
+        };
+        let answer = async {
+            lines::write(&mut stream, &mirror.look(owned).await.map_err(io::Error::other)?).await?;
+            stream.shutdown().await
+        };
+        if let Err(error) = timeout(TIMEOUT, answer).await.map_err(io::Error::from).flatten() {
+            debug!(%error, "cannot tell an owner its stores");
+        }
+    }
+}
+
+/// If this node's store is still empty and the mirror has an earlier one of this node, joins that.
+pub(super) async fn rejoin(hosted: &Hosted, mirror: NodeId, address: &str) -> Result<(), Failure> {
+    let status = hosted.node.quick_status().await.map_err(node_failure)?;
+    let is_new =
+        status.node.held == 0 && status.founding.is_some_and(|it| it.founder == hosted.node.id());
+    let Some(joining) = hosted.joining.as_ref().filter(|_| is_new) else { return Ok(()) };
+    let ask = async {
+        let stream = joining.streams().open(&format!("{address}/{ROOM}"), mirror).await?;
+        lines::read::<Vec<Founding>>(&mut BufReader::new(stream.take(MAX_BYTES))).await
+    };
+    let owned = match timeout(TIMEOUT, ask).await.map_err(io::Error::from).flatten() {
+        Ok(owned) => owned.unwrap_or_default(),
+        // An earlier version has no such endpoint.
+        Err(error) => {
+            debug!(%error, "cannot ask a mirror for this node's earlier stores");
+            return Ok(());
+        }
+    };
+    let ticket = |founding: Founding| {
+        let contact =
+            Contact { node: mirror, address: replica_address(address, &founding.store()) };
+        Ticket { founding, contacts: vec![contact], invitation: Invitation::default() }
+    };
+    let mut tickets: Vec<Ticket> =
+        owned.into_iter().filter(|it| Some(*it) != status.founding).map(ticket).collect();
+    if tickets.len() > 1 {
+        let choice = |it: &Ticket| {
+            format!("\n  store {:.10}: quorate join {it}", it.founding.store().to_string())
+        };
+        let choices: String = tickets.iter().map(choice).collect();
+        let message = format!(
+            "the mirror has several earlier stores of this node. Join one, and repeat this command:{choices}"
+        );
+        return Err(Failure::new(Code::Refused, message));
+    }
+    let Some(ticket) = tickets.pop() else { return Ok(()) };
+    match hosted.node.join(ticket).await {
+        Ok(store) => info!(%store, "recovering this node's store from its mirror"),
+        Err(NodeError::Join(JoinError::AlreadyJoined)) => {}
+        Err(error) => return Err(node_failure(error)),
+    }
+    Ok(())
+}

@@ -1,0 +1,147 @@
+//! Checks on a standby whether the program could start there, while there is time to fix it.
+
+use std::env;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::statvfs::statvfs;
+use nix::unistd::geteuid;
+use quorate_core::apps::agent::Command;
+use quorate_core::apps::definition::Definition;
+use quorate_core::machine::NodeId;
+use quorate_platform::fs;
+use quorate_units::format_size;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use crate::backend::{self, find_user};
+use crate::databases::{directories, path_of};
+use crate::support::check_platform;
+
+/// The interval between inspections, and the timeout of systemd and the container engine.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The interval while there is an obstacle, which an operator may be removing.
+const FAST_INTERVAL: Duration = Duration::from_secs(2);
+
+/// One application on this node.
+#[derive(Clone, Debug)]
+pub(crate) struct Inspector {
+    pub(crate) definition: Definition,
+    /// The directory of all applications.
+    pub(crate) folder: PathBuf,
+    pub(crate) me: NodeId,
+}
+
+impl Inspector {
+    /// Reports each result to the agent, until it is dropped.
+    pub(crate) async fn repeat(self, agent: mpsc::Sender<Command>) {
+        loop {
+            let this = self.clone();
+            let local = spawn_blocking(move || this.obstacles()).await;
+            let mut obstacles = local.unwrap_or_else(|error| vec![error.to_string()]);
+            let late = |_| Err("systemd or the container engine does not answer".to_owned());
+            let external = timeout(INTERVAL, backend::inspect(&self.definition)).await;
+            obstacles.extend(external.unwrap_or_else(late).err());
+            let pause = if obstacles.is_empty() { INTERVAL } else { FAST_INTERVAL };
+            let app = self.definition.name.clone();
+            if agent.send(Command::Inspected { app, obstacles }).await.is_err() {
+                return;
+            }
+            sleep(pause).await;
+        }
+    }
+
+    fn obstacles(&self) -> Vec<String> {
+        let definition = &self.definition;
+        let hooks = definition.hooks.iter().map(|it| &it.after_move);
+        let backend = definition.backend.iter().flat_map(|it| [&it.start, &it.stop, &it.status]);
+        let checks = definition.health.values().map(|it| &it.run);
+        let checks = checks.filter(|_| definition.image.is_none());
+        let commands = [&definition.run].into_iter().chain(hooks).chain(backend).chain(checks);
+        let programs = commands.filter_map(|words| words.first());
+        let results = [check_platform(definition), self.check_user(), self.check_space()];
+        let results = results.into_iter().chain(programs.map(|it| self.check_program(it)));
+        let mut obstacles: Vec<String> = results.filter_map(Result::err).collect();
+        obstacles.extend(self.missing_paths());
+        obstacles.extend(self.missing_interfaces());
+        obstacles.dedup();
+        obstacles
+    }
+
+    /// Returns whether a takeover creates `path`.
+    fn is_replicated(&self, path: &Path) -> bool {
+        let resolve = |it: &String| path_of(&self.folder, &self.definition.name, it);
+        self.definition.files.iter().any(|directory| path.starts_with(resolve(directory)))
+    }
+
+    fn check_user(&self) -> Result<(), String> {
+        // A container has its own users.
+        let user = self.definition.user.as_ref().filter(|_| self.definition.image.is_none());
+        let Some(name) = user else { return Ok(()) };
+        if find_user(name)?.uid != geteuid().as_raw() && !geteuid().is_root() {
+            return Err(format!("only a node that runs as root can start it as the user `{name}`"));
+        }
+        Ok(())
+    }
+
+    fn check_program(&self, program: &str) -> Result<(), String> {
+        let search =
+            self.definition.env.get("PATH").map(Into::into).or_else(|| env::var_os("PATH"));
+        let search = search.unwrap_or_else(|| "/bin:/usr/bin".into());
+        let candidates: Vec<PathBuf> = match program.contains('/') {
+            true => vec![Path::new(self.definition.dir.as_deref().unwrap_or("/")).join(program)],
+            false => env::split_paths(&search).map(|it| it.join(program)).collect(),
+        };
+        let is_program = |it: fs::Metadata| it.is_file() && it.permissions().mode() & 0o111 != 0;
+        match candidates
+            .iter()
+            .any(|it| self.is_replicated(it) || fs::metadata(it).is_ok_and(is_program))
+        {
+            true => Ok(()),
+            false => Err(format!("`{program}` is missing or not executable: install it")),
+        }
+    }
+
+    fn missing_paths(&self) -> impl Iterator<Item = String> {
+        let definition = &self.definition;
+        let directory = definition.dir.as_deref().filter(|_| definition.image.is_none());
+        let sources = definition.mounts.iter().filter_map(|it| it.split(':').next());
+        let paths = directory.into_iter().chain(sources).map(Path::new);
+        let holds_files =
+            |path: &Path| definition.files.iter().any(|it| Path::new(it).starts_with(path));
+        paths
+            .filter(move |it| {
+                it.is_absolute() && !it.exists() && !self.is_replicated(it) && !holds_files(it)
+            })
+            .map(|it| format!("{} does not exist: create it", it.display()))
+    }
+
+    fn missing_interfaces(&self) -> impl Iterator<Item = String> {
+        let names = self.definition.address.iter().map(|it| it.interface.as_str());
+        names
+            .filter(|name| nix::net::if_::if_nametoindex(*name).is_err())
+            .map(|name| format!("there is no network interface `{name}` for its `address`"))
+    }
+
+    /// A node that has never run the program must extract the whole archive.
+    fn check_space(&self) -> Result<(), String> {
+        let config = directories(&self.folder, self.me, &self.definition);
+        let Some(config) = config.filter(|it| !it.has_files()) else { return Ok(()) };
+        let needed = quorate_files::used_bytes(&config.archive);
+        let free = |path: &Path| {
+            let disk = path.ancestors().find_map(|it| statvfs(it).ok())?;
+            #[allow(clippy::useless_conversion, reason = "the types differ between platforms")]
+            Some(u64::from(disk.blocks_available()).saturating_mul(disk.fragment_size()))
+        };
+        // The archive does not say cheaply which directory needs the space.
+        match config.directories.iter().filter_map(|(_, path)| free(path)).max() {
+            Some(free) if free < needed => Err(format!(
+                "its files need about {}, which is more than their disk has free",
+                format_size(needed.next_multiple_of(1 << 20))
+            )),
+            _ => Ok(()),
+        }
+    }
+}

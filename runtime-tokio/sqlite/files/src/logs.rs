@@ -1,0 +1,87 @@
+//! Recognizes large files that are only appended to, so that an fsync reads only their end.
+//!
+//! Whoever has written to a file since it was last read has either closed it, which is notified, or
+//! still has it open. If all of those have it open with `O_APPEND`, its earlier part is unchanged.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path;
+use std::sync::Arc;
+
+use nix::libc::O_APPEND;
+use quorate_replication::files::{Chunk, Entry, Path};
+
+use crate::archive::CHUNK_BYTES;
+use crate::root::{Location, stamp};
+use crate::writers;
+
+/// Size from which finding a file's writers is cheaper than reading it, in bytes.
+pub(crate) const MIN_BYTES: u64 = 1 << 20;
+/// Maximum number of files that are kept open. Others are read in full.
+const MAX_LOGS: usize = 64;
+
+#[derive(Debug)]
+struct Log {
+    /// It stays open, because opening it would be notified like a new writer.
+    file: Arc<File>,
+    /// Whether all its writers append. `None` if it has been opened since they were found.
+    is_appended: Option<bool>,
+}
+
+/// The large files that have grown while they were open.
+#[derive(Debug, Default)]
+pub(crate) struct Logs(BTreeMap<Path, Log>);
+
+impl Logs {
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
+    pub(crate) fn note_open(&mut self, path: &[u8]) {
+        if let Some(log) = self.0.get_mut(path) {
+            log.is_appended = None;
+        }
+    }
+
+    /// Closes the files that `is_open` no longer vouches for.
+    pub(crate) fn retain(&mut self, is_open: impl Fn(&[u8]) -> bool) {
+        self.0.retain(|path, _| is_open(path));
+    }
+
+    /// Returns the file, and those of the `archived` chunks that it still begins with. Nobody may have
+    /// closed it since it was archived, and each `open` must be notified.
+    pub(crate) fn unchanged<'a>(
+        &mut self,
+        at: &Location,
+        path: &[u8],
+        archived: &'a Entry,
+    ) -> io::Result<Option<(Arc<File>, &'a [Chunk])>> {
+        if !self.0.contains_key(path) && self.0.len() < MAX_LOGS {
+            self.0.insert(path.to_vec(), Log { file: at.open()?.into(), is_appended: None });
+        }
+        let Some(log) = self.0.get_mut(path) else { return Ok(None) };
+        let id = archived.stamp.file;
+        if stamp(&log.file.metadata()?).file != id
+            || !*log.is_appended.get_or_insert_with(|| is_appended(&at.path, id))
+        {
+            return Ok(None);
+        }
+        let whole = archived.stamp.length as usize / CHUNK_BYTES;
+        let Some(chunks) = archived.chunks().get(..whole) else { return Ok(None) };
+        // It may have been truncated, and have grown again.
+        let mut data = vec![0; CHUNK_BYTES];
+        let is_same = [0, whole - 1].into_iter().all(|index| {
+            let read = log.file.read_exact_at(&mut data, (index * CHUNK_BYTES) as u64);
+            read.is_ok() && blake3::hash(&data) == chunks[index]
+        });
+        Ok(is_same.then(|| (Arc::clone(&log.file), chunks)))
+    }
+}
+
+/// The file must have one name.
+fn is_appended(path: &path::Path, id: (u64, u64)) -> bool {
+    let mut found = writers::find(|name| {
+        name.file_name() == path.file_name() || name.to_string_lossy().ends_with(" (deleted)")
+    });
+    found.retain(|writer| writer.file == id);
+    !found.is_empty() && found.iter().all(|writer| writer.flags & O_APPEND != 0)
+}
