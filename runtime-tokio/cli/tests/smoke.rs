@@ -167,3 +167,25 @@ async fn an_etcd_client_shares_keys_with_the_command_line() {
     assert!(written.header.unwrap().revision > found.kvs[0].mod_revision);
     assert_eq!(succeed("reg get colour").await.stdout.trim_ascii(), b"blue");
 }
+
+/// The header block is the first example with the Huffman code in RFC 7541. Its host has 15 letters.
+#[cfg(feature = "etcd")]
+#[test]
+fn the_authority_of_a_call_is_masked_however_its_bytes_arrive() {
+    let connection = |block: &[u8]| {
+        let header = [0, 0, block.len() as u8, 1, 4, 0, 0, 0, 1];
+        let data = b"\0\0\x02\0\x01\0\0\0\x01\x41\x01";
+        [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &header[..], block, data].concat()
+    };
+    let sent = connection(b"\x82\x86\x84\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff");
+    let masked = connection(b"\x82\x86\x84\x41\x0faaaaaaaaaaaaaaa");
+    let plain = b"POST /v3/kv/put HTTP/1.1\r\n\r\n".to_vec();
+    for (sent, expected) in [(sent, masked), (plain.clone(), plain)] {
+        for size in 1..=sent.len() {
+            let mut masker = quorate_etcd::Masker::default();
+            let mut received = Default::default();
+            sent.chunks(size).for_each(|chunk| masker.push(chunk, &mut received));
+            assert_eq!(received[..], expected[..], "in pieces of {size}");
+        }
+    }
+}

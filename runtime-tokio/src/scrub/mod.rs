@@ -12,6 +12,7 @@ mod state_files;
 mod step;
 
 use std::fs;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use crate::disk::storage::{FILE_NAME, Probe};
@@ -41,6 +42,8 @@ pub struct NodeFiles {
     others: Vec<(Probe, Owner)>,
     mirror: Option<Mirror>,
     blobs: BlobScan,
+    /// The directories of secondary stores that were deleted, until these are reopened.
+    recreated: Vec<PathBuf>,
 }
 
 impl NodeFiles {
@@ -63,6 +66,7 @@ impl NodeFiles {
             others,
             mirror,
             blobs: BlobScan::default(),
+            recreated: Vec::new(),
         }
     }
 
@@ -87,7 +91,11 @@ impl NodeFiles {
             }
             Ok(dirs)
         });
-        let dirs = listed.await.unwrap_or_default();
+        let mut dirs = listed.await.unwrap_or_default();
+        // The directory of an open store may have been deleted.
+        dirs.extend(self.open_stores().iter().map(|(dir, _)| self.unit(dir, "")));
+        dirs.sort_unstable();
+        dirs.dedup();
         let parts = [CONTENT, IMAGE, FILE_NAME, STATE];
         let of_stores = dirs.iter().flat_map(|dir| parts.map(|part| format!("{dir}{part}")));
         let others = self.others.iter().map(|(probe, _)| self.unit(probe.folder(), FILE_NAME));
@@ -156,6 +164,17 @@ impl NodeFiles {
         let path = self.data.join(unit);
         let dir = path.parent().unwrap_or(&self.data).to_owned();
         let owner = self.owner(&dir).await;
+        if let Owner::Secondary(_, stores) = &owner {
+            let folder = dir.clone();
+            if step::blocking(move || recreate(&folder)).await? {
+                self.recreated.push(dir.clone());
+            } else if unit.ends_with(STATE) && self.recreated.contains(&dir) {
+                // The earlier units have written its files again. This restores its name and socket.
+                self.recreated.retain(|it| *it != dir);
+                stores.reopen(&dir).await;
+                return Ok(Step::default());
+            }
+        }
         match unit.rsplit('/').next().unwrap_or_default() {
             FILE_NAME => {
                 let other =
@@ -171,4 +190,13 @@ impl NodeFiles {
             _ => state_files::step(&dir, &owner).await,
         }
     }
+}
+
+/// Creates a store's directory if it is missing, and returns whether it was.
+fn recreate(dir: &Path) -> std::io::Result<bool> {
+    let is_missing = !dir.try_exists()?;
+    if is_missing {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    }
+    Ok(is_missing)
 }

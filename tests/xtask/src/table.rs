@@ -37,6 +37,8 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("clients",        Nightly, Timing, clients::packages,      "BINARY"),
     suite("access",         Nightly, Timing, e2e::access,            "BINARY [--update]"),
     suite("damage",         Nightly, Timing, e2e::damage,            "BINARY [OPTION...]"),
+    suite("programs",       Nightly, Timing, e2e::programs,          "BINARY [OPTION...]"),
+    suite("conditions",     Nightly, Timing, rust::conditions,       "[CONDITION...]"),
     suite("etcd",           Nightly, Timing, e2e::etcd,              "BINARY [TEST...]"),
     suite("traces",         Nightly, Timing, e2e::traces,            "BINARY [EARLIER_BINARY...]"),
     suite("etcd-all",       Nightly, Timing, e2e::etcd_all,          "BINARY"),

@@ -13,6 +13,10 @@ use super::problem::Problem;
 use super::{Front, documents};
 use quorate_control::protocol::Request;
 
+/// Histories are read one at a time. The size of one is known only once it has been read, which is
+/// too late for the memory budget.
+static READERS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
+
 /// Default and maximum number of writes returned.
 const PAGE: u64 = 1_000;
 
@@ -35,6 +39,7 @@ pub(super) async fn history(
     QueryParams(latest): QueryParams<HistoryQuery>,
 ) -> Result<Response, Problem> {
     let limit = latest.limit.map_or(PAGE, NonZeroU64::get).min(PAGE);
+    let _turn = READERS.acquire().await;
     let writes = state.run_request(Request::History { key: key.blob(), limit }).await?;
     Ok(Json(json!({ "items": documents(&writes) })).into_response())
 }

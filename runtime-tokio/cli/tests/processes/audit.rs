@@ -64,11 +64,15 @@ async fn expired_days_are_deleted_and_a_torn_line_is_skipped() {
     node.run(&["token", "create", "first"]).ok();
     let today = std::fs::read_dir(node.data.join("audit")).unwrap().next().unwrap().unwrap().path();
     let old = node.data.join("audit/2020-01-01.jsonl");
-    std::fs::copy(&today, &old).unwrap();
+    // The retention counts from the third newest day.
+    let newer =
+        ["2021-01-01", "2021-01-02"].map(|day| node.data.join(format!("audit/{day}.jsonl")));
+    newer.iter().chain([&old]).for_each(|file| _ = std::fs::copy(&today, file).unwrap());
     std::fs::write(&today, std::fs::read_to_string(&today).unwrap() + r#"{"id":"00"#).unwrap();
     node.start();
     node.run(&["token", "create", "second"]).ok();
     until_done(&node, &["audit"], |_| !old.exists()).await;
+    newer.iter().for_each(|file| std::fs::remove_file(file).unwrap());
     assert_eq!(records(&node, &["--action", "create token"]).len(), 2);
 }
 

@@ -4,7 +4,8 @@
 use std::io::{BufRead, BufReader, Lines, Read};
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Stdio};
 
-use crate::process::{TestNode, external_registry, founder, quorate};
+use crate::process::conditions::cluster_of;
+use crate::process::{TestNode, external_registry, quorate};
 use serde_json::{Value as Json, json};
 
 /// Script that prints its lock name, fencing token and lease, then runs until stdin closes. A
@@ -17,7 +18,7 @@ const TTL: &str = "3s";
 
 /// Starts three nodes that form one mesh and one cluster.
 pub(crate) fn three() -> [TestNode; 3] {
-    joined([founder(), TestNode::up(), TestNode::up()])
+    cluster_of(3).try_into().unwrap()
 }
 
 /// Joins three running nodes into one mesh and one cluster.

@@ -250,3 +250,19 @@ async fn a_rotation_is_refused_with_the_names_of_old_members() {
     ada.run(&["put", "k", "v"]).ok();
     until(&ben, &["get", "k"], "v").await;
 }
+
+#[tokio::test]
+async fn a_revocation_since_a_time_covers_secondary_stores() {
+    let [server, laptop] = mesh().await;
+    server.run(&["store", "create", "orders"]).ok();
+    let in_orders =
+        |node: &TestNode, args: &[&str]| node.run(&[&["--store", "orders"], args].concat());
+    server
+        .until("it is written", |_| in_orders(&server, &["put", "price", "good"]).code == 0)
+        .await;
+    laptop.until("it has arrived", |_| in_orders(&laptop, &["get", "price"]).out == "good").await;
+    laptop.until("it is changed", |_| in_orders(&laptop, &["put", "price", "bad"]).code == 0).await;
+    server.until("that has arrived", |_| in_orders(&server, &["get", "price"]).out == "bad").await;
+    server.run(&["key", "revoke", &laptop.id, "--since", "1h"]).ok();
+    server.until("it is undone", |_| in_orders(&server, &["get", "price"]).out == "good").await;
+}

@@ -393,3 +393,25 @@ async fn a_truncated_blob_fails_the_audit_and_is_fetched_again() {
     assert!(failed.code != 0 && failed.err.contains("failed the audit"), "{failed:?}");
     passes_audit().await;
 }
+
+#[tokio::test]
+async fn the_only_member_recovers_its_store_with_its_key() {
+    let (mut owner, mut mirror) = (TestNode::up(), TestNode::new());
+    serve(&mut mirror, &[]);
+    owner.run(&["put", "colour", "green"]).ok();
+    use_mirror(&owner, &mirror);
+    let has_all = |status: &serde_json::Value| {
+        owner.run(&["mirror", "renew"]);
+        owner.json(&["mirror", "list"])["entries"] == status["entries"]
+    };
+    owner.until("the mirror has it", has_all).await;
+    owner.kill();
+    let (key, saved) = (owner.data.join("identity.key"), owner.data.with_file_name("saved"));
+    std::fs::rename(&key, &saved).unwrap();
+    std::fs::remove_dir_all(&owner.data).unwrap();
+    std::fs::create_dir(&owner.data).unwrap();
+    std::fs::rename(&saved, &key).unwrap();
+    owner.start();
+    use_mirror(&owner, &mirror);
+    owner.until("it is back", |_| owner.run(&["get", "colour"]).out == "green").await;
+}

@@ -1,10 +1,14 @@
 //! Runs real `quorate` processes in temporary directories, on ports assigned by the OS.
 #![allow(dead_code, reason = "each test file uses a part")]
 
+#[path = "conditions.rs"]
+pub(crate) mod conditions;
+
 use std::cell::Cell;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
+use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
@@ -72,7 +76,8 @@ pub(crate) fn heeding(program: impl AsRef<OsStr>) -> Command {
 /// one built with these tests.
 fn binary() -> OsString {
     let built = || option_env!("CARGO_BIN_EXE_quorate").map(OsString::from);
-    std::env::var_os("QUORATE").or_else(built).expect("QUORATE names the binary to be tested")
+    let named = conditions::previous_binary().or_else(|| std::env::var_os("QUORATE"));
+    named.or_else(built).expect("QUORATE names the binary to be tested")
 }
 
 /// Returns a command's program and arguments, without the `env` wrapper that resets signals.
@@ -144,8 +149,9 @@ impl RunningNode {
     /// refuses connections and lets the node bind again.
     fn wait(&mut self) -> ExitStatus {
         let status = self.child.wait().unwrap();
-        self.reserved = self.listens.parse().ok().and_then(|address| {
-            let socket = TcpSocket::new_v4().ok()?;
+        self.reserved = self.listens.parse().ok().and_then(|address: SocketAddr| {
+            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+            let socket = socket.ok()?;
             socket.set_reuseaddr(true).and_then(|()| socket.bind(address)).ok().map(|()| socket)
         });
         status
@@ -170,11 +176,9 @@ impl TestNode {
         TestNode { data, id, up: None, home, registry: external_registry() }
     }
 
-    /// Creates and starts a node.
+    /// Creates and starts a node, in this test's [condition](conditions).
     pub(crate) fn up() -> TestNode {
-        let mut node = TestNode::new();
-        node.start();
-        node
+        conditions::start_nodes(1, |_| {}).remove(0)
     }
 
     /// Copies the data directory as a backup program would. The copy is not started.
@@ -202,7 +206,8 @@ impl TestNode {
     /// Starts the node with the command that `made` derives from the default one.
     pub(crate) fn start_as(&mut self, made: impl FnOnce(Command) -> Command) {
         let _reserved = self.up.as_mut().and_then(|up| up.reserved.take());
-        let listen = self.up.take().map_or("127.0.0.1:0".to_owned(), |up| up.listens.clone());
+        let listen =
+            self.up.take().map_or(conditions::any_port().to_owned(), |up| up.listens.clone());
         let mut child =
             made(asked(heeding(binary()), &self.data, &["up", "--json", "--listen", &listen]))
                 .envs(self.registry.iter().map(|url| ("QUORATE_REGISTRY", url)))

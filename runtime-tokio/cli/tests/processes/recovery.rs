@@ -7,6 +7,7 @@ use serde_json::{Value as Json, json};
 use crate::events::Stream;
 use crate::http::request;
 use crate::process::TestNode;
+use crate::process::conditions::cluster_of;
 
 /// Returns the JSON document that a command prints, whatever its exit code.
 fn document(node: &TestNode, args: &[&str]) -> Json {
@@ -15,21 +16,10 @@ fn document(node: &TestNode, args: &[&str]) -> Json {
     serde_json::from_str(text).unwrap_or_else(|_| panic!("one document: {done:?}"))
 }
 
-/// Starts a cluster of `nodes` voters.
-fn cluster(nodes: usize) -> Vec<TestNode> {
-    let members: Vec<TestNode> = (0..nodes).map(|_| TestNode::up()).collect();
-    members[0].run(&["cluster", "init"]).ok();
-    for other in &members[1..] {
-        members[0].admit(other);
-        members[0].run(&["cluster", "add", &other.id]).ok();
-    }
-    members
-}
-
 #[test]
 fn a_cluster_of_two_survives_the_removal_of_one_voter() {
     for remover in [0, 1] {
-        let nodes = cluster(2);
+        let nodes = cluster_of(2);
         let (stays, leaving) = (&nodes[0], &nodes[1]);
         stays.run(&["reg", "put", "k", "v"]).ok();
         let removed = match remover {
@@ -70,7 +60,7 @@ async fn a_removal_from_outside_of_the_cluster_takes_the_vote_as_well() {
 
 #[tokio::test]
 async fn one_node_recovers_from_a_lost_quorum() {
-    let mut nodes = cluster(3);
+    let mut nodes = cluster_of(3);
     let written = document(&nodes[0], &["reg", "put", "kept", "for ever"]);
     for lost in [1, 2] {
         nodes[lost].kill();
@@ -121,7 +111,7 @@ async fn one_node_recovers_from_a_lost_quorum() {
 /// The survivor was down for the last write, so the recovery undoes a change that a watcher has seen.
 #[tokio::test]
 async fn a_watch_does_not_resume_across_a_recovery() {
-    let mut nodes = cluster(3);
+    let mut nodes = cluster_of(3);
     nodes[0].run(&["reg", "put", "colour", "old"]).ok();
     nodes[0].terminate();
     let put = || nodes[1].run(&["reg", "put", "colour", "lost"]);
@@ -142,7 +132,7 @@ async fn a_watch_does_not_resume_across_a_recovery() {
 
 #[tokio::test]
 async fn two_recoveries_are_reported_and_the_remedy_reunites_them() {
-    let mut nodes = cluster(2);
+    let mut nodes = cluster_of(2);
     nodes[0].run(&["reg", "put", "kept", "v"]).ok();
     nodes.iter_mut().for_each(TestNode::kill);
     for (survivor, lost) in [(0, 1), (1, 0)] {
@@ -190,7 +180,7 @@ async fn two_recoveries_are_reported_and_the_remedy_reunites_them() {
 
 #[tokio::test]
 async fn a_removed_node_is_no_target_and_its_name_is_free() {
-    let mut nodes = cluster(3);
+    let mut nodes = cluster_of(3);
     let file = nodes[0].data.with_file_name("shop.toml");
     let definition = "name = \"shop\"\nrun = [\"sleep\", \"600\"]\n\
                       database.main = { path = \"main.db\", copies = 2 }\n";

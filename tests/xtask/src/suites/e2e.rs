@@ -56,6 +56,19 @@ pub(crate) fn damage(cx: &Context) -> Result {
     Ok(cmd!(cx.sh, "python3 tests/e2e/damage/damage_matrix.py {binary} {options...}").run()?)
 }
 
+/// Failovers of servers that keep their data in a replicated directory.
+pub(crate) fn programs(cx: &Context) -> Result {
+    let binary = cx.binary()?;
+    let options = &cx.input.args;
+    let script = "tests/e2e/programs/program_failovers.py";
+    tools::programs(cx, &["redis-server"], "redis-server")?;
+    cmd!(cx.sh, "python3 {script} {binary} redis {options...}").run()?;
+    let is_root = cmd!(cx.sh, "id -u").read()? == "0";
+    tools::require(is_root, "only root can run PostgreSQL as its user")?;
+    tools::programs(cx, &["pg_createcluster"], "postgresql")?;
+    Ok(cmd!(cx.sh, "python3 {script} {binary} postgres {options...}").run()?)
+}
+
 pub(crate) fn traces(cx: &Context) -> Result {
     let bin = tools::pip(cx, "traces", "python3", "opentelemetry-proto==1.46.2")?;
     let binary = cx.binary()?;

@@ -19,6 +19,9 @@ pub(crate) const RUNTIME: &str = "-p quorate-runtime-tokio -p quorate-platform -
     --features quorate-backup/s3";
 const PROCESSES: &str = "-p quorate -p quorate-database -p quorate-gate
     --test processes --test live --test commits --test signals --test differential";
+/// Makes cargo run the tests as a user without rights.
+const AS_NOBODY: &str = "target.'cfg(unix)'.runner = \
+    'setpriv --reuid 65534 --regid 65534 --clear-groups env HOME=/nonexistent'";
 
 fn test(cx: &Context, selection: &str, filters: &[&str]) -> Result {
     let selection = selection.split_whitespace();
@@ -53,7 +56,36 @@ pub(crate) fn planted(cx: &Context) -> Result {
 
 pub(crate) fn processes(cx: &Context) -> Result {
     tools::need(&["python3", "script"])?;
+    if cx.sh.var("QUORATE_CONDITION").is_err() {
+        // The same code gets the same conditions, so a failure repeats. Without git any seed will do.
+        let tree = cmd!(cx.sh, "git rev-parse HEAD:runtime-tokio").ignore_stderr().read();
+        let seed = tree.ok().and_then(|hash| u32::from_str_radix(hash.get(..8)?, 16).ok());
+        cx.sh.set_var("QUORATE_CONDITION", seed.unwrap_or(0).to_string());
+    }
+    println!("QUORATE_CONDITION={}", cx.sh.var("QUORATE_CONDITION")?);
     test(cx, PROCESSES, &cx.args_or(&[]))
+}
+
+/// Every process test in every condition.
+pub(crate) fn conditions(cx: &Context) -> Result {
+    tools::need(&["python3", "script"])?;
+    let all = ["fresh", "restarted", "killed", "restored", "ipv6", "upgraded", "service-user"];
+    let mut failed = Vec::new();
+    for condition in cx.args_or(&all) {
+        let mut run = cmd!(cx.sh, "cargo test -p quorate --test processes");
+        run = match condition {
+            "upgraded" if cx.sh.var("QUORATE_PREVIOUS").is_err() => {
+                not_run("upgrades, which need the path of a released binary in QUORATE_PREVIOUS");
+                continue;
+            }
+            "service-user" if cmd!(cx.sh, "id -u").read()? != "0" => continue,
+            "service-user" => run.args(["--config", AS_NOBODY]),
+            _ => run.env("QUORATE_CONDITION", condition),
+        };
+        println!("condition: {condition}");
+        failed.extend(run.run().is_err().then_some(condition));
+    }
+    ensure(failed.is_empty(), format!("tests have failed in: {}", failed.join(", ")))
 }
 
 pub(crate) fn large_mesh(cx: &Context) -> Result {

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use quorate_core::registry::Level;
-use quorate_units::format_size;
 use quorate_platform::limits::memory_bytes;
 use quorate_runtime_tokio::node::cluster::{Role, Status, Usage};
+use quorate_units::format_size;
 
 use crate::hosted::Hosted;
 use crate::protocol::CheckDoc;
@@ -65,7 +65,9 @@ fn check_etcd(url: &str, status: &Status, level: u8) -> CheckDoc {
     let problem = match status.role {
         Role::Outside => "this node is in no cluster: see `quorate cluster status`",
         Role::Witness => "a witness has no data to serve: remove the setting `etcd` here",
-        _ if level < Level::V3.number() && !status.cluster.is_some_and(|it| it.raises_its_level()) => {
+        _ if level < Level::V3.number()
+            && !status.cluster.is_some_and(|it| it.raises_its_level()) =>
+        {
             "they need feature level 3: run `quorate cluster upgrade`"
         }
         _ if is_loopback && status.members.len() > 1 => {

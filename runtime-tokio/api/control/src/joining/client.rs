@@ -147,7 +147,7 @@ async fn send(
     let (from, response) = match outcome {
         Ok((from, response)) => (Some(from), response),
         Err(error) => {
-            let advice = family_advice(&hosted, &address, &error).await.unwrap_or_default();
+            let advice = family_advice(&hosted, &address).await.unwrap_or_default();
             (None, Response::Unavailable(format!("{error}{advice}")))
         }
     };
@@ -155,9 +155,8 @@ async fn send(
 }
 
 /// Returns advice if the seed has only IPv6 addresses, while nodes are set to listen on IPv4.
-async fn family_advice(hosted: &Hosted, seed: &str, error: &io::Error) -> Option<String> {
+async fn family_advice(hosted: &Hosted, seed: &str) -> Option<String> {
     let own: SocketAddrV4 = hosted.node.listens()?.parse().ok()?;
-    (error.kind() == io::ErrorKind::ConnectionRefused).then_some(())?;
     let is_ipv6 = tokio::net::lookup_host(seed).await.ok()?.all(|address| address.is_ipv6());
     is_ipv6.then(|| {
         format!(" (it has only IPv6 addresses: start the nodes with --listen [::]:{})", own.port())

@@ -6,16 +6,15 @@ use serde_json::{Value as Json, json};
 
 use super::{Shop, WORK};
 use crate::cluster::three;
-use crate::process::{TestNode, founder};
+use crate::process::TestNode;
+use crate::process::conditions::cluster_of;
 
 fn sh(script: &str) -> Json {
     json!(["sh", "-c", script])
 }
 
 pub(super) fn alone() -> TestNode {
-    let node = founder();
-    node.run(&["cluster", "init"]).ok();
-    node
+    cluster_of(1).remove(0)
 }
 
 pub(super) async fn until_reported(node: &TestNode, text: &str) {

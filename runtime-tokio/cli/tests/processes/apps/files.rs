@@ -178,3 +178,55 @@ async fn a_program_stays_on_its_node_when_files_and_databases_are_added_or_remov
     }
     assert_eq!(counts(), "1\n2\n3\n4\n5\n");
 }
+
+/// Has no database. It appends to a large log that stays open, and publishes each file through a link.
+const JOURNAL: &str = r#"exec python3 -c '
+import os, time
+notes = open(os.environ["NOTES"], "a", 1)
+os.chdir(os.environ["QUORATE_FILES_1"])
+log = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+base = 5 << 20
+if os.fstat(log).st_size < base: os.write(log, bytes(base))
+n = os.fstat(log).st_size - base
+if n and open(f"file-{n}").read() != str(n): notes.write(f"missing {n}\n")
+if os.path.exists("scratch.tmp") and open("scratch.tmp").read() != os.environ["QUORATE_NODE"]: notes.write(f"replicated {n}\n")
+open("scratch.tmp", "w").write(os.environ["QUORATE_NODE"])
+notes.write(f"found {n}\n")
+while not time.sleep(0.02):
+    n += 1
+    for name in "draft", f"file-{n}":
+        if os.path.exists(name): os.remove(name)
+    with open("draft", "w") as draft:
+        os.link("draft", f"file-{n}")
+        os.remove("draft")
+        draft.write(str(n))
+    os.write(log, b"x")
+    os.fdatasync(log)
+    notes.write(f"stored {n}\n")
+'"#;
+
+#[tokio::test]
+async fn what_a_program_has_fsynced_survives_a_failover() {
+    let (mut nodes, shop) = (three(), Shop::new());
+    let more = "ttl = '3s'\nfiles = ['data']\nexclude = ['*.tmp']";
+    nodes[0].run(&["app", "apply", &shop.file(JOURNAL, more)]).ok();
+    shop.until_more(&nodes[0]).await;
+    let is_whole =
+        |it: &Json| it["state"] == "ready" && it.to_string().matches("in_sync").count() == 2;
+    let status = nodes[0].until_shop("all are in sync", is_whole).await;
+    let ready = status["instances"].as_array().unwrap().iter().find(|it| it["state"] == "ready");
+    nodes.sort_by_key(|node| ready.unwrap()["node"] != node.id);
+    nodes[1].until_shop("it could fail over", |_| nodes[1].run(&["app", "check"]).code == 0).await;
+    nodes[0].kill();
+    shop.until_more(&nodes[1]).await;
+    assert!(shop.uploads().0 > 1);
+}
+
+#[tokio::test]
+async fn a_check_fails_if_a_failover_would() {
+    let (nodes, shop) = (three(), Shop::new());
+    let more = "hooks.after_move = ['/nonexistent/announce']";
+    nodes[0].run(&["app", "apply", &shop.file("sleep 1000", more)]).ok();
+    until_reported(&nodes[0], "is missing or not executable").await;
+    assert_eq!(nodes[0].run(&["app", "check", "shop"]).code, 1);
+}

@@ -10,9 +10,7 @@ use super::Shop;
 use crate::process::TestNode;
 
 fn single() -> (TestNode, Shop) {
-    let node = TestNode::up();
-    node.run(&["cluster", "init"]).ok();
-    (node, Shop::new())
+    (super::commands::alone(), Shop::new())
 }
 
 fn says(text: &str) -> impl Fn(&Json) -> bool {

@@ -11,9 +11,7 @@ use super::Shop;
 use crate::process::{TestNode, quorate};
 
 fn cluster_of_one() -> (TestNode, Shop) {
-    let node = TestNode::up();
-    node.run(&["cluster", "init"]).ok();
-    (node, Shop::new())
+    (super::commands::alone(), Shop::new())
 }
 
 /// A start script without `exec`, above two servers that need time to stop. One of them leaves the process group.
