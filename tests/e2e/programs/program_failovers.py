@@ -194,7 +194,8 @@ def measure_alone(program: Program, home: Path) -> float:
     if program.user:
         shutil.chown(data, program.user)
     with Process(home / "alone.log") as server:
-        server.spawn("env", f"QUORATE_FILES_1={data}", "sh", "-c", program.script(), user=program.user or None, cwd=data)
+        command = ["env", f"QUORATE_FILES_1={data}", "sh", "-c", program.script()]
+        server.spawn(*command, user=program.user or None, cwd=data)
         retry(program.numbers)
         return program.commits_per_second()
 

@@ -19,7 +19,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("front-ends",     Nightly, Tests,  rust::front_ends,       "[FILTER...]"),
     suite("planted",        Nightly, Tests,  rust::planted,          "[FILTER...]"),
     suite("processes",      Ci,      Tests,  rust::processes,        "[FILTER...]"),
-    suite("guides",         Ci,      Tests,  e2e::guides,            "BINARY [PAGE...]"),
+    suite("guides",         Nightly, Tests,  e2e::guides,            "BINARY [PAGE...]"),
     suite("simulator",      Nightly, Tests,  rust::simulator,        "[FILTER...]"),
     suite("backup",         Nightly, Tests,  e2e::backup,            "BINARY"),
     suite("sqlite",         Nightly, Tests,  rust::sqlite,           "[FIRST..END]"),

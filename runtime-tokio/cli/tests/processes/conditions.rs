@@ -32,7 +32,10 @@ const DRAWN: [Condition; 4] = [Fresh, Restarted, Killed, Restored];
 
 /// The beginnings of the names of tests that run on fresh nodes instead, since a condition contradicts
 /// what they test.
-const EXEMPT: &[(&[Condition], &str)] = &[];
+const EXEMPT: &[(Condition, &str)] = &[
+    // It watches from revision 1.
+    (Restored, "cluster::registry_writes_are_visible_everywhere"),
+];
 
 thread_local! {
     /// Whether nodes and commands use the previous binary.
@@ -55,8 +58,7 @@ pub(crate) fn current() -> Condition {
             .find(|it| format!("{it:?}").eq_ignore_ascii_case(&chosen))
             .expect("QUORATE_CONDITION is a seed or the name of a condition"),
     };
-    let is_exempt =
-        EXEMPT.iter().any(|(of, name)| of.contains(&condition) && test.starts_with(name));
+    let is_exempt = EXEMPT.iter().any(|(of, name)| *of == condition && test.starts_with(name));
     if is_exempt || external_registry().is_some() { Fresh } else { condition }
 }
 

@@ -203,7 +203,12 @@ async fn a_corrupt_replica_is_repaired_before_it_takes_over() {
     let is_repaired = |shop: &Json| {
         let mut entries = fs::read_dir(file(&nodes[next]).parent().unwrap()).unwrap().flatten();
         let is_kept = |file: fs::DirEntry| file.file_name().to_string_lossy().contains(".aside-");
-        entries.any(is_kept) && all_replicas_in_sync(shop)
+        let is_noticed = entries.any(is_kept);
+        // A write at the same moment as the replica's own shows only at the next scrub.
+        if !is_noticed {
+            damaged.write_all_at(&[0; 4_096], 5 * 4_096).unwrap();
+        }
+        is_noticed && all_replicas_in_sync(shop)
     };
     nodes[holder].until_shop("the corrupt file is quarantined and copied again", is_repaired).await;
     nodes[holder].run(&["node", "cordon", &nodes[other].id]).ok();

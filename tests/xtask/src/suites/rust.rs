@@ -19,6 +19,25 @@ pub(crate) const RUNTIME: &str = "-p quorate-runtime-tokio -p quorate-platform -
     --features quorate-backup/s3";
 const PROCESSES: &str = "-p quorate -p quorate-database -p quorate-gate
     --test processes --test live --test commits --test signals --test differential";
+/// The longest process tests, for which a shorter one covers the same feature. Only the suite
+/// `conditions` runs them, unless they are named.
+const SLOW: [&str; 14] = [
+    "a_clean_shutdown_replicates_every_commit_to_the_standby_zone",
+    "a_fail_safe_primary_stops_without_its_standby",
+    "a_full_mirror_retains_leased_stores",
+    "a_mistyped_path_and_lost_files_have_a_way_out",
+    "a_program_stays_on_its_node_when_files_and_databases",
+    "a_returning_zone_becomes_a_standby",
+    "a_witness_fails_over_automatically",
+    "doctor_reports_a_host_that_is_in_another_mesh",
+    "every_node_rotates_under_load",
+    "every_store_that_is_exported_can_be_imported",
+    "files_return_from_the_history_and_from_a_snapshot",
+    "javascript_verifies_what_an_untrusted_node_serves",
+    "no_acknowledged_commit_is_lost_under_repeated_kills",
+    "with_max_lag_a_primary_that_is_cut_off",
+];
+
 /// Makes cargo run the tests as a user without rights.
 const AS_NOBODY: &str = "target.'cfg(unix)'.runner = \
     'setpriv --reuid 65534 --regid 65534 --clear-groups env HOME=/nonexistent'";
@@ -63,7 +82,8 @@ pub(crate) fn processes(cx: &Context) -> Result {
         cx.sh.set_var("QUORATE_CONDITION", seed.unwrap_or(0).to_string());
     }
     println!("QUORATE_CONDITION={}", cx.sh.var("QUORATE_CONDITION")?);
-    test(cx, PROCESSES, &cx.args_or(&[]))
+    let skipped: Vec<&str> = SLOW.iter().flat_map(|name| ["--skip", name]).collect();
+    test(cx, PROCESSES, &cx.args_or(&skipped))
 }
 
 /// Every process test in every condition.
