@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::Planner;
 use crate::record::update::Phase;
-use crate::record::{App, Report};
+use crate::record::{App, PROBATION, Report, State};
 use crate::strategy::Strategy;
 use crate::update::Trial;
 use crate::words::{Mode, Name};
@@ -24,9 +24,14 @@ impl Planner<'_> {
         if app.definition.mode != Mode::Pool || !reports().any(|(_, it)| is_rejected(it)) {
             return None;
         }
-        let proven = reports().filter(|(_, it)| it.is_stable() && !is_rejected(it));
+        // One that has only just started is still better than starting another.
+        let serves =
+            |it: &Report| it.is_stable() || it.state == State::Ready && it.why == PROBATION;
+        let proven = reports().filter(|(_, it)| serves(it) && !is_rejected(it));
         let mut proven: Vec<usize> = proven.filter_map(|(node, _)| self.index(node)).collect();
-        proven.sort_by_key(|at| !current.contains(at));
+        let is_stable =
+            |at: usize| self.view.report(name, self.nodes[at].id).is_some_and(Report::is_stable);
+        proven.sort_by_key(|at| (!is_stable(*at), !current.contains(at)));
         let rest = current.iter().filter(|at| !proven.contains(at));
         Some(proven.iter().chain(rest).copied().take(app.definition.instances()).collect())
     }

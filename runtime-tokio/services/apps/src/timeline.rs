@@ -131,7 +131,9 @@ impl Observer {
     fn observe(&self, view: &mut View, changes: Vec<Entry>) {
         let mut changed = SortedSet::new();
         for (key, value) in changes {
-            if let Some(Key::App(name) | Key::Table(name) | Key::Report(name, _)) = Key::read(&key)
+            if let Some(
+                Key::App(name) | Key::Table(name) | Key::Update(name) | Key::Report(name, _),
+            ) = Key::read(&key)
             {
                 view.take(&key, value.as_deref());
                 changed.insert(name);

@@ -180,7 +180,10 @@ async fn exchange(
         return Ok((me, Response::Unavailable(String::new())));
     };
     let (id, proof) = (credential.verifier().id(), credential.prove(me, seed));
-    let signed = SignedRequest { credential: id, proof, request, name: config.name.clone() };
+    let is_connected = server::is_connected(&hosted.node, seed).await;
+    let is_disconnected = !is_connected.map_err(|failure| io::Error::other(failure.message))?;
+    let name = config.name.clone();
+    let signed = SignedRequest { credential: id, proof, request, name, is_disconnected };
     wire::write(&mut stream, &signed).await?;
     let SignedResponse { proof, response } = wire::read(&mut stream).await.map_err(|_| {
         io::Error::other("it closed the connection: it is starting, or runs an older version")

@@ -62,6 +62,11 @@ pub(super) async fn run(hosted: &Arc<Hosted>, joining: &Joining) -> Infallible {
     std::future::pending().await
 }
 
+pub(super) async fn is_connected(node: &Node, peer: NodeId) -> Result<bool, Failure> {
+    let (peers, _) = node.peers().await.map_err(node_failure)?;
+    Ok(peers.iter().any(|it| it.node == peer && it.open))
+}
+
 impl Admission {
     async fn serve(self: Arc<Self>, peer: NodeId, mut stream: Stream) -> io::Result<()> {
         let signed: SignedRequest = timeout(TRANSFER, wire::read(&mut stream)).await??;
@@ -136,14 +141,7 @@ impl Admission {
             node.write(changes).await.map_err(|error| write_failure(hosted, error))?;
             let subject = format!("{peer} with credential {:08x}", signed.credential);
             audit::log(hosted, Audit { action: "admit", subject, frequent: false }).await;
-        } else if node
-            .peers()
-            .await
-            .map_err(node_failure)?
-            .0
-            .iter()
-            .any(|it| it.node == peer && it.open)
-        {
+        } else if signed.is_disconnected && is_connected(node, peer).await? {
             // Both would sign entries with one key, and the mesh would discard them.
             let why = "a node with this id is already connected. If this data directory was copied, as \
                        with a machine image, stop this node and delete the directory";

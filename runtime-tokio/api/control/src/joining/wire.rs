@@ -23,6 +23,10 @@ pub(super) struct SignedRequest {
     pub(super) request: Request,
     /// The name that the sender wants.
     pub(super) name: Option<String>,
+    /// Whether the sender knows that it has no session with the receiver. One that the receiver has
+    /// under the sender's id is then another machine's.
+    #[serde(default)]
+    pub(super) is_disconnected: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -58,6 +58,7 @@ async fn a_blue_green_version_is_discoverable_only_after_its_trial() {
     apply("green", 1, "1h").ok();
     node.until_shop("green waits", |it| it.to_string().contains("1 of 1 new instances")).await;
     assert_eq!(listed(), [true, false]);
+    assert!(!node.shop()["moves"].to_string().contains("switchover"), "a trial is no move");
     apply("green", 1, "10s").ok();
     node.until_shop("green serves", |it| is_settled(it, 1) && listed() == [false, true]).await;
     node.run(&["app", "rollback", "shop"]).ok();
