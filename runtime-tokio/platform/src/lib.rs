@@ -66,3 +66,15 @@ pub fn host_name() -> Option<String> {
     let name = nix::unistd::gethostname().ok()?.into_string().ok()?;
     name.split('.').next().filter(|name| !name.is_empty()).map(ToOwned::to_owned)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Mutex, MutexGuard, PoisonError};
+
+    /// Keeps other tests from starting a process. Until a child executes its program, it holds a
+    /// copy of every socket, so a socket that another test has closed would stay open.
+    pub(crate) fn exclude_children() -> MutexGuard<'static, ()> {
+        static CHILDREN: Mutex<()> = Mutex::new(());
+        CHILDREN.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

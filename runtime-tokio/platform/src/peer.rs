@@ -141,6 +141,7 @@ mod tests {
 
     #[test]
     fn both_lookups_find_an_open_socket_only() {
+        let _no_children = crate::tests::exclude_children();
         for at in ["127.0.0.1:0", "[::1]:0"].into_iter().filter(|_| !crate::is_portable()) {
             let Ok(listener) = TcpListener::bind(at) else { continue };
             let here = listener.local_addr().unwrap();

@@ -245,6 +245,7 @@ mod tests {
 
     #[test]
     fn a_child_shows_which_signals_are_ignored() {
+        let _alone = crate::tests::exclude_children();
         assert!(!child_survives(Signal::SIGKILL).unwrap());
         assert!(!child_survives(Signal::SIGSTOP).unwrap());
         assert!(child_survives(Signal::SIGWINCH).unwrap());
@@ -252,6 +253,7 @@ mod tests {
 
     #[test]
     fn a_sentinel_kills_the_group_unless_it_is_dismissed() {
+        let _alone = crate::tests::exclude_children();
         for (last_words, signal) in [("", Some(Signal::SIGKILL as i32)), ("\n", None)] {
             let mut cat = Command::new("cat");
             let mut cat = cat.stdin(Stdio::piped()).process_group(0).spawn().unwrap();

@@ -5,8 +5,9 @@
 
 use std::cell::Cell;
 use std::ffi::OsString;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Instant;
+
+use sha2::{Digest, Sha256};
 
 use super::{LOOK, PATIENCE, TestNode, begin_registry, external_registry};
 
@@ -50,9 +51,8 @@ pub(crate) fn current() -> Condition {
     };
     let condition = match chosen.parse::<u64>() {
         Ok(seed) => {
-            let mut hasher = DefaultHasher::new();
-            (seed, test).hash(&mut hasher);
-            DRAWN[hasher.finish() as usize % DRAWN.len()]
+            let hash = Sha256::digest(format!("{seed} {test}"));
+            DRAWN[usize::from(hash[0]) % DRAWN.len()]
         }
         Err(_) => (DRAWN.into_iter().chain([Upgraded, Ipv6]))
             .find(|it| format!("{it:?}").eq_ignore_ascii_case(&chosen))
@@ -125,6 +125,7 @@ fn found(node: &TestNode) {
     node.run(&["backup", "restore", backup]).ok();
 }
 
+#[allow(clippy::disallowed_methods, reason = "it polls a real process")]
 fn repeat(node: &TestNode, args: &[&str]) {
     let until = Instant::now() + PATIENCE;
     loop {
