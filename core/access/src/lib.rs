@@ -8,6 +8,7 @@
 
 extern crate alloc;
 
+mod rights;
 #[cfg(test)]
 mod tests;
 
@@ -15,6 +16,8 @@ use alloc::borrow::ToOwned;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+
+pub use rights::{Range, Rights};
 
 /// The prefix of the keys and lock names that Quorate uses itself.
 pub const RESERVED: &[u8] = b".quorate/";
@@ -41,6 +44,8 @@ pub enum Principal<'a> {
         /// The prefix of its keys and lock names.
         prefix: &'a str,
     },
+    /// An etcd user. Only the listener for etcd clients knows them.
+    User(&'a Rights),
     /// A sender who has not authenticated.
     Anonymous,
 }
@@ -97,7 +102,8 @@ pub struct Lease {
     pub granted_to: Option<Vec<u8>>,
     /// Whether its client chose the id, as etcd's clients do. No owner is recorded then.
     pub is_chosen: bool,
-    /// Its lock names, its first and last key, and one of its reserved keys if it has any.
+    /// Its lock names, its first and last key, and one of its reserved keys if it has any. For a
+    /// [`Principal::User`], all of its keys.
     pub attached: Vec<Vec<u8>>,
 }
 
@@ -117,6 +123,8 @@ pub enum Denial {
     Restricted,
     /// A key or a name is outside the sender's prefix.
     OutsidePrefix,
+    /// A key is outside the ranges of the user's roles.
+    OutsideRanges,
     /// A key or a name is one of Quorate's own.
     Reserved,
     /// The lease is not the sender's.
@@ -147,6 +155,9 @@ pub fn authorize(
     permission: Permission,
     resources: &[Resource<'_>],
 ) -> Result<(), Denial> {
+    if let Principal::User(rights) = principal {
+        return authorize_user(rights, permission, resources);
+    }
     check_permission(principal, permission)?;
     resources.iter().try_for_each(|resource| check_resource(principal, *resource))
 }
@@ -160,6 +171,35 @@ pub fn trail(principal: Principal<'_>, permission: Permission, was_denied: bool)
         (_, Permission::Write | Permission::WriteAll) => Trail::Line,
         _ => Trail::None,
     }
+}
+
+fn authorize_user(
+    rights: &Rights,
+    permission: Permission,
+    resources: &[Resource<'_>],
+) -> Result<(), Denial> {
+    let ranges = match permission {
+        Permission::Owner | Permission::Call if !rights.is_root => return Err(Denial::OwnerOnly),
+        Permission::Read | Permission::ReadAll => &rights.reads,
+        _ => &rights.writes,
+    };
+    if matches!(permission, Permission::ReadAll | Permission::WriteAll) && !ranges.covers_all() {
+        return Err(Denial::Restricted);
+    }
+    let is_reserved = |name: &Vec<u8>| name.starts_with(RESERVED);
+    let check = |resource: &Resource<'_>| match *resource {
+        Resource::Name(name) if name.starts_with(RESERVED) => Err(Denial::Reserved),
+        Resource::Name(name) if !ranges.contains(name) => Err(Denial::OutsideRanges),
+        Resource::Range { start, end } if !ranges.covers(start, end) => Err(Denial::OutsideRanges),
+        Resource::Lease(lease) if lease.attached.iter().any(is_reserved) => {
+            Err(Denial::InternalLease)
+        }
+        Resource::Lease(lease) if !lease.attached.iter().all(|key| ranges.contains(key)) => {
+            Err(Denial::ForeignLease)
+        }
+        Resource::Name(_) | Resource::Range { .. } | Resource::Lease(_) => Ok(()),
+    };
+    resources.iter().try_for_each(check)
 }
 
 fn check_permission(principal: Principal<'_>, permission: Permission) -> Result<(), Denial> {
@@ -181,7 +221,7 @@ fn check_permission(principal: Principal<'_>, permission: Permission) -> Result<
         // Its definition lists the services that it may call.
         Principal::App { .. } if permission == Permission::Call => Ok(()),
         _ if is_wide && !principal.prefix().is_empty() => Err(Denial::Restricted),
-        Principal::Token { .. } | Principal::App { .. } => Ok(()),
+        Principal::Token { .. } | Principal::App { .. } | Principal::User(_) => Ok(()),
     }
 }
 
@@ -233,7 +273,7 @@ impl<'a> Principal<'a> {
         match self {
             Principal::Token { prefix, .. } => prefix,
             Principal::App { prefix } => prefix.as_bytes(),
-            Principal::Owner | Principal::Anonymous => &[],
+            Principal::Owner | Principal::User(_) | Principal::Anonymous => &[],
         }
     }
 
@@ -271,6 +311,7 @@ impl Denial {
             Denial::OwnerOnly => {
                 "no token permits this: only the user who owns the node can do it, on the node's machine"
             }
+            Denial::OutsideRanges => "no role of the user has a permission for these keys",
             Denial::ReadOnly => "the token is read-only",
             Denial::WriteOnly => "the token is write-only",
             Denial::Restricted => {

@@ -105,3 +105,41 @@ fn what_a_token_changes_or_is_denied_leaves_a_trail() {
         assert_eq!(trail(Principal::Anonymous, permission, true), Trail::None);
     }
 }
+
+#[test]
+fn a_user_may_use_a_range_exactly_if_its_roles_cover_each_key() {
+    let key = |number: u8| vec![number];
+    let ends = |start: u8| (start + 1..6).map(Some).chain([None]);
+    let ranges: Vec<_> =
+        (1..6).flat_map(|start| ends(start).map(move |end| (start, end))).collect();
+    let has =
+        |(start, end): (u8, Option<u8>), it: u8| start <= it && end.is_none_or(|end| it < end);
+    for granted in ranges.iter().flat_map(|one| ranges.iter().map(|other| [*one, *other])) {
+        let reads = granted.map(|(start, end)| (key(start), end.map(key))).to_vec();
+        let rights = Rights::new("ada".into(), false, reads, Vec::new());
+        let may = |permission, resource: Resource<'_>| {
+            authorize(Principal::User(&rights), permission, &[resource]).is_ok()
+        };
+        for &(start, end) in &ranges {
+            let is_granted = |it| granted.iter().any(|range| has(*range, it));
+            let each = (1..7).filter(|it| has((start, end), *it)).all(is_granted);
+            let end = end.map(key);
+            let range = Resource::Range { start: &[start], end: end.as_deref() };
+            assert_eq!(may(Permission::Read, range), each, "{granted:?} {range:?}");
+            assert_eq!(may(Permission::Read, Resource::Name(&[start])), is_granted(start));
+            assert!(!may(Permission::Write, range) && !may(Permission::Owner, range));
+        }
+    }
+}
+
+#[test]
+fn a_user_may_end_only_a_lease_whose_keys_it_may_all_delete() {
+    let writes = vec![(b"a".to_vec(), Some(b"b".to_vec())), (b"c".to_vec(), None)];
+    let rights = Rights::new("ada".into(), false, Vec::new(), writes);
+    let may = |keys: &[&[u8]]| {
+        let attached = keys.iter().map(|key| key.to_vec()).collect();
+        let lease = Lease { granted_to: None, is_chosen: true, attached };
+        authorize(Principal::User(&rights), Permission::Write, &[Resource::Lease(&lease)]).is_ok()
+    };
+    assert!(may(&[b"a", b"c"]) && !may(&[b"a", b"b", b"c"]));
+}

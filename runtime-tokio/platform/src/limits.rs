@@ -1,9 +1,11 @@
-//! Memory and open files.
+//! Memory, processor time and open files.
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, rlim_t};
+use nix::time::{ClockId, clock_gettime};
 
 use crate::is_portable;
 
@@ -62,6 +64,12 @@ fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
 #[must_use]
 pub fn resident_bytes() -> Option<u64> {
     if is_portable() { None } else { read_bytes("/proc/self/status", "VmRSS:") }
+}
+
+/// Returns the processor time that this process has used.
+#[must_use]
+pub fn processor_time() -> Option<Duration> {
+    clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).ok().map(Duration::from)
 }
 
 /// Returns the number of this process's open file descriptors.

@@ -191,6 +191,8 @@ const UNUSED: &[&str] = &[
     "demo",
     "shell",
     "sim",
+    // The operator's build has no etcd listener.
+    "etcd",
     // It needs the kernel's FUSE.
     "mount",
     // They work on local files, without a node.

@@ -9,7 +9,7 @@ import sys
 import tempfile
 import time
 import unittest
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import quorate_harness
@@ -121,6 +121,35 @@ class Etcd(quorate_harness.Etcd):
         return Gateway(self.port)
 
 
+class Member(Etcd):
+    """Quorate, started with etcd's flags through a link named `etcd`."""
+
+    def __init__(self, directory):
+        link = directory.with_name("etcd")
+        if not link.is_symlink():
+            link.symlink_to(BINARY)
+        super().__init__(directory, str(link))
+
+    def get(self, path, port=None):
+        """Returns the status and the body of a plain HTTP request."""
+        with closing(http.client.HTTPConnection("127.0.0.1", port or self.port, timeout=TIMEOUT_S)) as connection:
+            connection.request("GET", path)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+
+    def exit_code(self):
+        return self.process.wait(TIMEOUT_S)
+
+
+def etcdctl(server, *arguments, **options):
+    return run("etcdctl", "--endpoints", server.url, *arguments, **options)
+
+
+def serving(*servers):
+    for server in servers:
+        eventually(lambda server=server: server.gateway().call("cluster/member/list"))
+
+
 class Servers(ExitStack):
     """Starts servers in a temporary directory, and kills them on exit."""
 
@@ -140,6 +169,13 @@ class Servers(ExitStack):
         etcd = self.add(Etcd).start("--unsafe-no-fsync")
         eventually(lambda: etcd.gateway().items() is not None)
         return etcd
+
+    def members(self, count, *flags):
+        members = [self.add(Member) for _ in range(count)]
+        for member in members:
+            member.start(*flags, members=members)
+        serving(*members)
+        return members
 
     def join(self, first, *role, **attributes):
         node = self.add(Node, **attributes).start()

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-pub use quorate_access::{Denial, Permission, Resource};
+pub use quorate_access::{Denial, Permission, Resource, Rights};
 use quorate_access::{Principal, Trail, authorize, trail};
 use quorate_app_host::{APP_TOKEN_PREFIX, Apps};
 use quorate_core::apps::confinement::Grant;
@@ -42,6 +42,7 @@ enum Identity {
     Owner,
     Token(Arc<TokenDoc>),
     App(Arc<App>),
+    User(Arc<Rights>),
     #[default]
     Anonymous,
 }
@@ -72,6 +73,12 @@ impl Caller {
     /// The node's user or root, or a client of a listener that trusts all.
     pub const OWNER: Caller = Caller(Identity::Owner);
 
+    /// Returns an etcd user who has authenticated.
+    #[must_use]
+    pub fn user(rights: Rights) -> Caller {
+        Caller(Identity::User(Arc::new(rights)))
+    }
+
     fn principal(&self) -> Principal<'_> {
         match &self.0 {
             Identity::Owner => Principal::Owner,
@@ -82,6 +89,7 @@ impl Caller {
                 writes: !token.read_only,
             },
             Identity::App(app) => Principal::App { prefix: &app.prefix },
+            Identity::User(rights) => Principal::User(rights),
             Identity::Anonymous => Principal::Anonymous,
         }
     }
@@ -119,11 +127,18 @@ impl Caller {
         }
     }
 
+    /// Returns `from` with this caller as its sender.
+    #[must_use]
+    pub fn initiator(&self, from: Initiator) -> Initiator {
+        if self.is_owner() { from } else { from.by(self.actor()) }
+    }
+
     fn actor(&self) -> String {
         match &self.0 {
             Identity::Owner => "owner".to_owned(),
             Identity::Token(token) => format!("token {}", token.id),
             Identity::App(app) => format!("app {}", app.grant.app),
+            Identity::User(rights) => format!("user {}", rights.name.escape_debug()),
             Identity::Anonymous => "anonymous".to_owned(),
         }
     }
@@ -142,6 +157,12 @@ impl Caller {
     #[must_use]
     pub fn token(&self) -> Option<&TokenDoc> {
         if let Identity::Token(token) = &self.0 { Some(token) } else { None }
+    }
+
+    /// Returns the caller's rights, if it is an etcd user.
+    #[must_use]
+    pub fn rights(&self) -> Option<&Rights> {
+        if let Identity::User(rights) = &self.0 { Some(rights) } else { None }
     }
 
     /// Returns the caller's permissions, if it is a confined application.
@@ -187,6 +208,12 @@ impl Authenticator {
         Authenticator { node, tokens: Seen::default(), apps }
     }
 
+    /// Returns whether `presented` has the form of an access token or of an application's token.
+    #[must_use]
+    pub fn recognizes(presented: &str) -> bool {
+        presented.starts_with(APP_TOKEN_PREFIX) || token::token_in(presented).is_some()
+    }
+
     /// Returns the bearer of a token that `peer` has presented.
     pub async fn bearer(&self, presented: &str, peer: SocketAddr) -> Result<Caller, Rejection> {
         let caller = match presented.starts_with(APP_TOKEN_PREFIX) {
@@ -226,7 +253,7 @@ impl Authenticator {
                 token::check_again(&self.node, &self.tokens, &token.id).await.map(drop)
             }
             Identity::App(app) => self.application(&app.token).map(drop),
-            Identity::Owner | Identity::Anonymous => Ok(()),
+            Identity::Owner | Identity::User(_) | Identity::Anonymous => Ok(()),
         }
     }
 }

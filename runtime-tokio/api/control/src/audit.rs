@@ -219,6 +219,17 @@ pub(super) async fn around<T>(
     done
 }
 
+/// Performs a change that a listener implements itself, and audits it. The listener keeps the result.
+#[doc(hidden)]
+pub async fn change(
+    hosted: &Hosted,
+    from: Initiator,
+    audit: Audit,
+    work: futures_util::future::BoxFuture<'_, Result<(), Failure>>,
+) {
+    drop(from.scope(around(hosted, Some(audit), work)).await);
+}
+
 /// Audits something that has already happened.
 pub(super) async fn log(hosted: &Hosted, audit: Audit) {
     let _ = around(hosted, Some(audit), async { Ok(()) }).await;

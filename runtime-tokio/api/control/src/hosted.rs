@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use quorate_app_host::Apps;
 use quorate_app_host::events::Events;
@@ -74,6 +74,17 @@ pub struct EtcdStats {
     pub watches: AtomicU64,
     pub calls: AtomicU64,
     pub failures: AtomicU64,
+    pub condition: Mutex<EtcdCondition>,
+}
+
+/// What the listener for etcd clients has last found in the registry.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct EtcdCondition {
+    /// The number of users, if clients must authenticate as one.
+    pub users: Option<u64>,
+    /// What needs the operator's attention, with its remedy.
+    pub problem: Option<String>,
 }
 
 impl EtcdStats {
@@ -82,7 +93,10 @@ impl EtcdStats {
         let all = [&self.connections, &self.watches, &self.calls, &self.failures];
         let [connections, watches, calls, failures] =
             all.map(|count| count.load(Ordering::Relaxed));
-        Some(EtcdDoc { url: self.url.get()?.clone(), connections, watches, calls, failures })
+        let url = self.url.get()?.clone();
+        let EtcdCondition { users, problem } =
+            self.condition.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Some(EtcdDoc { url, connections, watches, calls, failures, users, problem })
     }
 }
 

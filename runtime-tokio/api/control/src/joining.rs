@@ -12,7 +12,7 @@ mod wire;
 
 use std::sync::Arc;
 
-pub use crate::joining_state::{JoinConfig, Joining, Secret};
+pub use crate::joining_state::{JoinConfig, JoinPolicy, Joining, Secret};
 pub use state::open;
 
 use crate::hosted::Hosted;

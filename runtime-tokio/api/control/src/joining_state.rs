@@ -3,11 +3,16 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quorate_core::bootstrap::{Credential, Joiner, SeedState, Stage};
 use quorate_core::machine::{NodeId, Time};
+use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Streams;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+
+use crate::protocol::Failure;
+use crate::protocol::joining::JoinRole;
 
 /// The prefix of every join token.
 pub(crate) const TOKEN_PREFIX: &str = "qjt_";
@@ -30,6 +35,43 @@ pub struct JoinConfig {
     pub missing_secret: Option<String>,
     /// The name that the node takes when it joins.
     pub name: Option<String>,
+    /// Further rules for who may join.
+    pub policy: Option<Arc<dyn JoinPolicy>>,
+}
+
+/// The rules by which etcd's members find each other, in addition to the secret. An attestation is
+/// what a node states about itself to one other node.
+#[doc(hidden)]
+pub trait JoinPolicy: std::fmt::Debug + Send + Sync {
+    /// Creates the cluster, in one durable step.
+    fn found<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, Result<(), Failure>>;
+
+    /// Returns this node's attestation.
+    fn attest(&self, me: NodeId, to: NodeId) -> Result<String, Failure>;
+
+    /// Verifies an attestation. `dialled` is the address at which this node has reached its author.
+    fn verify(
+        &self,
+        attestation: &str,
+        from: NodeId,
+        me: NodeId,
+        dialled: Option<&str>,
+    ) -> Result<(), Failure>;
+
+    /// Admits the author of a verified attestation, and returns its role. It can be repeated.
+    fn admit<'a>(
+        &'a self,
+        node: &'a Node,
+        peer: NodeId,
+        attestation: &'a str,
+    ) -> BoxFuture<'a, Result<JoinRole, Failure>>;
+}
+
+impl JoinConfig {
+    /// Returns the flag that lists the seeds.
+    pub(crate) fn flag(&self) -> &'static str {
+        if self.policy.is_some() { "--initial-cluster" } else { "--join" }
+    }
 }
 
 /// The contents of `--secret-file`.
@@ -165,9 +207,10 @@ impl Joining {
     pub fn warning(&self) -> Option<String> {
         let foreign = self.0.foreign_seeds.borrow().join(", ");
         if !foreign.is_empty() {
+            let flag = self.0.config.flag();
             return Some(format!(
-                "these hosts of --join are not members of this node's mesh: {foreign}. Meshes are \
-                 never merged: restart one side with an empty data directory, or correct --join"
+                "these hosts of {flag} are not members of this node's mesh: {foreign}. Meshes are \
+                 never merged: restart one side with an empty data directory, or correct {flag}"
             ));
         }
         let why = self.0.config.missing_secret.as_ref().filter(|_| self.0.config.bootstrap)?;
@@ -178,12 +221,13 @@ impl Joining {
     #[must_use]
     pub fn progress(&self) -> Option<String> {
         let joiner = self.joiner();
+        let flag = self.0.config.flag();
         let goal = match joiner.stage() {
             Stage::Done => return None,
             Stage::Alone if self.0.config.bootstrap => {
-                "waiting for all hosts of --join to start, or for one that is in the mesh"
+                &format!("waiting for all hosts of {flag} to start, or for one that is in the mesh")
             }
-            Stage::Alone => "waiting for a host of --join to admit this node",
+            Stage::Alone => &format!("waiting for a host of {flag} to admit this node"),
             Stage::Enrolling => {
                 "in the mesh, waiting to be added to the cluster (if that has lost its quorum for \
                  good, run `quorate cluster recover` on a surviving member)"
@@ -192,6 +236,9 @@ impl Joining {
         let seeds = joiner.seeds().map(|(address, state)| match state {
             SeedState::Myself => format!("{address} is this node"),
             SeedState::Unjoined(node) => format!("{address} is waiting too ({})", node.short()),
+            SeedState::OtherList if self.0.config.policy.is_some() => {
+                format!("{address} was started with another {flag} or {flag}-state")
+            }
             SeedState::OtherList => {
                 format!("{address} was started with another --bootstrap or --join")
             }

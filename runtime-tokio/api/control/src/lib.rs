@@ -24,6 +24,8 @@ pub mod date;
 mod doctor;
 pub mod event;
 pub mod execute;
+#[doc(hidden)]
+pub mod exposition;
 pub mod failures;
 pub mod hosted;
 mod ids;

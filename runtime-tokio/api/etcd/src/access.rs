@@ -1,30 +1,35 @@
-//! Finds out who has sent a call, and puts its requests to the shared access policy. An etcd user is
-//! an access token: its name, with the token as the password.
+//! Finds out who has sent a call, and puts its requests to the shared access policy. The sender is an
+//! etcd user, or the bearer of an access token, who logs in with its name and the token.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, ORIGIN};
+use quorate_control::access::budget::Reservation;
 use quorate_control::access::connections::Connection;
 use quorate_control::access::{
-    Caller, Denial, Permission, Rejection, Resource, log_refusal, resource,
+    Authenticator, Caller, Denial, Permission, Rejection, Resource, Rights, log_refusal, resource,
 };
-use quorate_control::audit::Initiator;
+use quorate_control::audit::{self, Initiator};
+use quorate_control::date::now_ms;
+use quorate_control::protocol::properties::Audit;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::machine::sorted::SortedSet;
+use quorate_etcd_admin::users::{User, Users};
 use quorate_platform::peer::open_socket;
-use quorate_runtime_tokio::node::cluster::kv;
+use quorate_runtime_tokio::node::cluster::{Read, kv};
 use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tonic::Status;
 
 use crate::backend::Backend;
-use crate::errors::{permission_denied, status};
-use crate::proto::{AuthenticateRequest, AuthenticateResponse};
+use crate::call::CALL_BYTES;
+use crate::errors::{self, permission_denied, status};
 
 /// Interval at which the token of a call that waits is checked again.
 const REVALIDATION_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,11 +41,13 @@ pub(crate) struct Client {
     pub(crate) place: Connection,
     /// The uid of a local client. It is looked up once, and only if the node has confined programs.
     user: OnceCell<Option<u32>>,
+    /// The common name of its certificate, if that names a user.
+    pub(crate) certified_name: OnceLock<String>,
 }
 
 impl Client {
     pub(crate) fn new(peer: SocketAddr, here: SocketAddr, place: Connection) -> Client {
-        Client { peer, here, place, user: OnceCell::new() }
+        Client { peer, here, place, user: OnceCell::new(), certified_name: OnceLock::new() }
     }
 
     /// Identifies the client of a listener that needs no tokens. It may do everything, unless it is a
@@ -78,6 +85,8 @@ pub(crate) struct Access {
     pub(crate) peer: SocketAddr,
     /// The first key that the call writes, for the audit line of a token.
     written: Option<Arc<OnceLock<Bytes>>>,
+    /// For an etcd user, the [credential](quorate_etcd_admin::users::User::credential) at the start.
+    credential: Option<[u8; 32]>,
 }
 
 fn invalid_token(why: &Failure) -> Status {
@@ -90,7 +99,7 @@ fn invalid_token(why: &Failure) -> Status {
 fn rejected(rejection: Rejection) -> Status {
     match rejection {
         Rejection::Failed(why) => invalid_token(&why),
-        Rejection::TooFast(..) => Status::resource_exhausted("etcdserver: too many requests"),
+        Rejection::TooFast(..) => errors::too_many_requests(),
     }
 }
 
@@ -101,9 +110,48 @@ fn denied(denial: Denial) -> Status {
     }
 }
 
+/// Returns the users in this node's copy of the registry.
+async fn current_users(backend: &Backend) -> Result<Arc<Users>, Status> {
+    match backend.replica.current().filter(|_| backend.has_caught_up()) {
+        Some(state) => backend.users.get(&state),
+        None => Box::pin(read_users(backend, Read::Local, false)).await,
+    }
+}
+
+/// The call has no share of the memory budget yet, and may wait for the leader.
+async fn read_users(backend: &Backend, read: Read, is_known: bool) -> Result<Arc<Users>, Status> {
+    let mut reservation = Reservation::new(is_known);
+    reservation.resize(CALL_BYTES).map_err(errors::overloaded)?;
+    backend.users.get(&*backend.read(read).await?)
+}
+
+/// Returns the rights and the credential of the user with this login token, or else with this name.
+async fn identify_user(
+    backend: &Backend,
+    client: &Client,
+    token: Option<&str>,
+    name: Option<&str>,
+) -> Result<(Rights, [u8; 32]), Status> {
+    let find = |users: &Users| {
+        let name = token.map_or(name, |token| users.bearer(token, now_ms()))?;
+        Some((users.rights(name)?, users.users.get(name)?.credential()))
+    };
+    // A change that another member has acknowledged must apply here.
+    let is_known = find(&backend.users.last()).is_some();
+    find(&*read_users(backend, backend.best_read(), is_known).await?).ok_or_else(|| {
+        if token.is_some() {
+            log_refusal("a token", client.peer, &"it has expired, or its user has changed");
+            return Status::unauthenticated("etcdserver: invalid auth token");
+        }
+        let name = name.unwrap_or_default().escape_debug();
+        log_refusal("a certificate", client.peer, &format!("there is no user `{name}`"));
+        permission_denied()
+    })
+}
+
 impl Access {
     pub(crate) fn anonymous(client: &Client) -> Access {
-        Access { caller: Caller::default(), peer: client.peer, written: None }
+        Access { caller: Caller::default(), peer: client.peer, written: None, credential: None }
     }
 
     pub(crate) async fn of(
@@ -112,15 +160,30 @@ impl Access {
         headers: &HeaderMap,
     ) -> Result<Access, Status> {
         let presented = headers.get("token").or_else(|| headers.get(AUTHORIZATION));
-        let caller = match presented.and_then(|it| it.to_str().ok()) {
-            Some(token) if backend.needs_tokens => {
-                let bearer =
-                    backend.authenticator.bearer(token.trim_start_matches("Bearer "), client.peer);
-                Box::pin(bearer).await.map_err(rejected)?
+        let token =
+            presented.and_then(|it| it.to_str().ok()).map(|it| it.trim_start_matches("Bearer "));
+        // A browser sends any site's requests to any address that it can reach, with its certificate.
+        let is_page = headers.contains_key(ORIGIN);
+        let name = client.certified_name.get().filter(|_| !is_page).map(String::as_str);
+        let access_token = token.filter(|token| Authenticator::recognizes(token));
+        // These need no registry, so a node without one can tell a client what it lacks.
+        let is_decided = access_token.is_some() || (token.is_none() && name.is_none());
+        let has_users =
+            !(backend.needs_tokens && is_decided) && current_users(backend).await?.is_enabled;
+        let mut credential = None;
+        let caller = match (access_token.or(token.filter(|_| !has_users)), token.or(name)) {
+            (Some(token), _) if backend.needs_tokens || has_users => {
+                Box::pin(backend.authenticator.bearer(token, client.peer))
+                    .await
+                    .map_err(rejected)?
             }
-            None if backend.needs_tokens => return Ok(Access::anonymous(client)),
-            // A browser sends any site's requests to any address that it can reach.
-            _ if headers.contains_key(ORIGIN) => {
+            (_, Some(_)) if has_users => {
+                let (rights, own) = Box::pin(identify_user(backend, client, token, name)).await?;
+                credential = Some(own);
+                Caller::user(rights)
+            }
+            _ if backend.needs_tokens || has_users => return Ok(Access::anonymous(client)),
+            _ if is_page => {
                 let message = "quorate: a web page needs `etcd_auth = \"token\"`";
                 return Err(Status::permission_denied(message));
             }
@@ -131,21 +194,33 @@ impl Access {
             return Err(Status::resource_exhausted(full.to_string()));
         }
         let written = (!caller.is_owner()).then(Arc::default);
-        Ok(Access { caller, peer: client.peer, written })
+        Ok(Access { caller, peer: client.peer, written, credential })
     }
 
-    pub(crate) fn has_prefix(&self) -> bool {
-        !self.caller.prefix().is_empty()
+    /// Returns whether the sender may use only some keys.
+    pub(crate) fn is_restricted(&self) -> bool {
+        !self.caller.prefix().is_empty() || self.caller.rights().is_some_and(|it| !it.is_root)
     }
 
     pub(crate) fn is_confined(&self) -> bool {
         self.caller.grant().is_some()
     }
 
-    /// Checks that the token has not been revoked or expired. A stream calls this before each response.
+    /// Checks that the sender still has the rights with which the call began. A stream calls this
+    /// before each response.
     pub(crate) async fn revalidate(&self, backend: &Backend) -> Result<(), Status> {
-        if self.caller.is_owner() {
-            return Ok(());
+        if self.caller.is_owner() || self.credential.is_some() {
+            let Some(state) = backend.replica.current() else { return Ok(()) };
+            let users = backend.users.get(&state)?;
+            let is_unchanged = |rights: &Rights| {
+                let credential = users.users.get(&rights.name).map(User::credential);
+                credential == self.credential && users.rights(&rights.name).as_ref() == Some(rights)
+            };
+            if !users.is_enabled || self.caller.rights().is_some_and(is_unchanged) {
+                return Ok(());
+            }
+            // With this code clients resume their streams, which are then checked like new ones.
+            return Err(Status::unavailable("quorate: the client's rights have changed"));
         }
         Box::pin(backend.authenticator.revalidate(&self.caller))
             .await
@@ -154,9 +229,6 @@ impl Access {
 
     /// Waits until the token is no longer valid.
     pub(crate) async fn until_invalid(&self, backend: &Backend) -> Status {
-        if self.caller.is_owner() {
-            return std::future::pending().await;
-        }
         loop {
             sleep(REVALIDATION_INTERVAL).await;
             if let Err(status) = self.revalidate(backend).await {
@@ -216,6 +288,52 @@ impl Access {
         })
     }
 
+    pub(crate) fn initiator(&self) -> Initiator {
+        self.caller.initiator(Initiator::etcd(self.peer))
+    }
+
+    /// Performs an administrative change, and keeps a record of it in the audit log.
+    pub(crate) async fn administer<T>(
+        &self,
+        backend: &Backend,
+        action: &'static str,
+        subject: String,
+        work: impl Future<Output = Result<T, Status>> + Send,
+    ) -> Result<T, Status>
+    where
+        T: Send,
+    {
+        let mut result = Err(errors::stopped());
+        let work = async {
+            result = work.await;
+            result.as_ref().map(drop).map_err(errors::failure)
+        };
+        let change = Audit { action, subject, frequent: false };
+        audit::change(&backend.hosted, self.initiator(), change, work.boxed()).await;
+        result
+    }
+
+    /// Checks a login with an access token as the password.
+    pub(crate) async fn log_in_with_token(
+        &self,
+        backend: &Backend,
+        name: &str,
+        token: &str,
+    ) -> Result<(), Status> {
+        let caller = match backend.authenticator.bearer(token, self.peer).await {
+            Err(Rejection::Failed(Failure { code: Code::Refused, .. })) => {
+                return Err(errors::login_failed());
+            }
+            caller => caller.map_err(rejected)?,
+        };
+        let app = || caller.grant().map(|grant| grant.app.as_str());
+        if caller.token().map(|token| token.name.as_str()).or_else(app) != Some(name) {
+            log_refusal("a login", self.peer, &"the user is not the name of the token");
+            return Err(errors::login_failed());
+        }
+        Ok(())
+    }
+
     pub(crate) async fn audit_denial(&self, backend: &Backend, operation: &'static str) {
         Box::pin(self.caller.audit_denial(&backend.hosted, Initiator::etcd(self.peer), operation))
             .await;
@@ -230,27 +348,4 @@ impl Access {
             None => operation.to_owned(),
         });
     }
-}
-
-pub(crate) async fn authenticate(
-    backend: &Arc<Backend>,
-    access: &Access,
-    request: AuthenticateRequest,
-) -> Result<AuthenticateResponse, Status> {
-    if !backend.needs_tokens {
-        return Err(Status::failed_precondition("etcdserver: authentication is not enabled"));
-    }
-    let wrong = || {
-        Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password")
-    };
-    let caller = match backend.authenticator.bearer(&request.password, access.peer).await {
-        Err(Rejection::Failed(Failure { code: Code::Refused, .. })) => return Err(wrong()),
-        caller => caller.map_err(rejected)?,
-    };
-    let app = || caller.grant().map(|grant| grant.app.as_str());
-    if caller.token().map(|token| token.name.as_str()).or_else(app) != Some(request.name.as_str()) {
-        log_refusal("a login", access.peer, &"the user is not the name of the token");
-        return Err(wrong());
-    }
-    Ok(AuthenticateResponse { header: Some(backend.local_header()), token: request.password })
 }

@@ -8,8 +8,11 @@ use quorate_control::access::Authenticator;
 use quorate_control::hosted::Hosted;
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::SortedMap;
+use quorate_etcd_admin::condition::{Alarm, Condition, Effect};
+use quorate_etcd_admin::members::{Members, Stage};
+use quorate_etcd_admin::users::Users;
 use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, ClusterView, Read, RegistrySnapshot, Replica, kv,
+    Cluster, ClusterError, ClusterView, Read, Refusal, RegistrySnapshot, Replica, kv,
 };
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::timeout;
@@ -17,10 +20,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::errors::{self, status};
-use crate::proto::ResponseHeader;
+use crate::metrics::Metrics;
+use crate::options::Options;
+use crate::proto::{HeaderResponse, ResponseHeader};
+use crate::records::Cached;
 
 /// Time after which a request fails, as in etcd. It grows with the election timeout there too.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Time without a leader after which the calls that require one fail. An election is shorter.
 const LEADER_PATIENCE: Duration = Duration::from_secs(2);
@@ -32,14 +38,26 @@ pub(crate) struct Backend {
     pub(crate) hosted: Hosted,
     pub(crate) cluster: Cluster,
     pub(crate) replica: Replica,
+    /// Its `urls` are never empty.
+    pub(crate) options: Options,
     pub(crate) needs_tokens: bool,
+    pub(crate) users: Cached<Users>,
+    pub(crate) members: Cached<Members>,
+    pub(crate) condition: Cached<Condition>,
+    pub(crate) metrics: Arc<Metrics>,
+    /// Whether clients' connections are accepted and kept.
+    pub(crate) is_open: watch::Sender<bool>,
+    /// Whether this member is about to be removed.
+    pub(crate) is_leaving: watch::Sender<bool>,
+    /// Whether this run of the node has written its entry in the table of members.
+    pub(crate) has_published: AtomicBool,
     pub(crate) authenticator: Authenticator,
     pub(crate) is_leaderless: watch::Sender<bool>,
     /// Cancelled when the listener closes.
     pub(crate) stop: CancellationToken,
     /// Whether the registry has been current since the node started, which it does from a snapshot.
     has_caught_up: AtomicBool,
-    view: watch::Receiver<ClusterView>,
+    pub(crate) view: watch::Receiver<ClusterView>,
     /// The epoch of the last leader. A candidate's higher one would make other members seem stale.
     term: AtomicU64,
     writes: Semaphore,
@@ -69,13 +87,21 @@ pub(crate) fn short_id(id: &[u8]) -> u64 {
 impl Backend {
     pub(crate) async fn new(
         hosted: Hosted,
-        needs_tokens: bool,
+        options: Options,
     ) -> Result<Arc<Backend>, ClusterError> {
         let cluster = hosted.node.cluster().with_adaptive_timeout(REQUEST_TIMEOUT);
         Ok(Arc::new(Backend {
             replica: cluster.replica().await?,
             view: cluster.life().await?,
-            needs_tokens,
+            needs_tokens: options.needs_tokens == Some(true),
+            users: Cached::default(),
+            members: Cached::default(),
+            condition: Cached::default(),
+            metrics: Metrics::new(),
+            is_open: watch::Sender::new(options.peer.is_none()),
+            is_leaving: watch::Sender::new(false),
+            has_published: AtomicBool::new(false),
+            options,
             authenticator: Authenticator::new(hosted.node.clone(), hosted.apps.clone()),
             is_leaderless: watch::Sender::new(false),
             stop: CancellationToken::new(),
@@ -92,12 +118,58 @@ impl Backend {
         self.hosted.node.id()
     }
 
+    /// Returns the id by which etcd clients know a node.
+    pub(crate) fn member_id(&self, node: NodeId) -> u64 {
+        self.members.last().of(node).map_or_else(|| short_id(&node.0), |member| member.id)
+    }
+
+    /// Waits until clients should go to another member.
+    pub(crate) async fn closed(&self) {
+        let mut is_open = self.is_open.subscribe();
+        self.stop.run_until_cancelled(is_open.wait_for(|it| !*it)).await;
+    }
+
+    pub(crate) fn lacks_leader(&self) -> bool {
+        self.view.borrow().leader.is_none()
+    }
+
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Relaxed)
+    }
+
+    /// Returns the consistency for a read that should be current, and must work without a quorum.
+    pub(crate) fn best_read(&self) -> Read {
+        if self.lacks_leader() { Read::Local } else { Read::Linearizable }
+    }
+
+    /// Returns the response to a change of a record, once this member's calls see that change.
+    pub(crate) async fn changed(&self) -> Result<HeaderResponse, Status> {
+        let revision = self.read(Read::Linearizable).await?.revision();
+        Ok(HeaderResponse { header: Some(self.header(revision)) })
+    }
+
+    pub(crate) fn check_loaded(&self, state: &RegistrySnapshot) -> Result<(), Status> {
+        if self.condition.get(state)?.is_loading() {
+            return Err(Status::unavailable("quorate: the cluster is still loading its snapshot"));
+        }
+        Ok(())
+    }
+
+    /// Checks the alarms as they were when the call was admitted, or later.
+    pub(crate) fn check_alarms(&self, effect: Effect) -> Result<(), Status> {
+        match self.condition.last().refuses(effect) {
+            None => Ok(()),
+            Some(Alarm::NoSpace) => Err(status(kv::Error::Refused(Refusal::Full))),
+            Some(_) => Err(Status::data_loss("etcdserver: corrupt cluster")),
+        }
+    }
+
     pub(crate) fn header(&self, revision: u64) -> ResponseHeader {
         let ClusterView { cluster, leader, .. } = *self.view.borrow();
         let term = leader.map_or(0, |ballot| ballot.number);
         ResponseHeader {
             cluster_id: cluster.map_or(1, |id| short_id(&id.0)),
-            member_id: short_id(&self.me().0),
+            member_id: self.member_id(self.me()),
             revision: revision.cast_signed(),
             raft_term: self.term.fetch_max(term, Ordering::Relaxed).max(term),
         }
@@ -110,7 +182,7 @@ impl Backend {
 
     /// The first read needs a quorum, so that a restart does not take clients back in time.
     pub(crate) async fn read(&self, read: Read) -> Result<Arc<RegistrySnapshot>, Status> {
-        if self.has_caught_up.load(Ordering::Relaxed) {
+        if self.has_caught_up() {
             return self.replica.read(read).await.map_err(status);
         }
         let state = Box::pin(self.replica.read(Read::Linearizable)).await.map_err(status)?;
@@ -120,7 +192,7 @@ impl Backend {
 
     /// Catches up without waiting for a client, so that local reads work if the quorum is lost later.
     pub(crate) async fn catch_up(&self) {
-        if !self.has_caught_up.load(Ordering::Relaxed) && self.view.borrow().leader.is_some() {
+        if !self.has_caught_up() && !self.lacks_leader() {
             let is_current = self.replica.read_at_any_level(Read::Linearizable).await.is_ok();
             self.has_caught_up.fetch_or(is_current, Ordering::Relaxed);
         }
@@ -128,6 +200,11 @@ impl Backend {
 
     /// Executes a command once. An unknown outcome is reported, never retried.
     pub(crate) async fn execute(&self, command: kv::Command) -> Result<kv::Reply, Status> {
+        let grows = match &command {
+            kv::Command::Txn(txn) => txn.ops().any(|op| matches!(op, kv::Op::Put(_))),
+            other => matches!(other, kv::Command::Grant { .. }),
+        };
+        self.check_alarms(if grows { Effect::NeedsSpace } else { Effect::NeedsNoSpace })?;
         let bytes = command.bytes().min(MAX_WRITE_BYTES) as u32;
         let _permit = match self.writes.try_acquire_many(bytes) {
             Ok(permit) => permit,
@@ -163,11 +240,17 @@ impl Backend {
         hub
     }
 
-    /// Serves the watches until the node stops.
+    /// Serves the watches, and follows the table of members, until the node stops.
     pub(crate) async fn follow_registry(self: Arc<Backend>) {
         let mut replica = self.replica.clone();
         while replica.changed().await.is_ok() {
             drop(self.dispatch());
+            // A table that cannot be read is reported by the calls that need it.
+            if let Some(Ok(members)) = replica.current().map(|state| self.members.get(&state)) {
+                let is_leaving = members.of(self.me()).is_some_and(|it| it.stage == Stage::Leaving);
+                self.is_leaving
+                    .send_if_modified(|was| std::mem::replace(was, is_leaving) != is_leaving);
+            }
         }
     }
 

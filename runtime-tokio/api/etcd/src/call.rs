@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hyper::HeaderMap;
@@ -16,6 +17,7 @@ use crate::access::Access;
 use crate::backend::Backend;
 use crate::decode::Decoder;
 use crate::errors;
+use crate::metrics::Metrics;
 use crate::reply::{Format, Message, Reply};
 
 /// Maximum size of a write, as in etcd, in bytes.
@@ -55,10 +57,12 @@ pub(crate) struct Requests {
     decoder: Decoder,
     /// Covers the bytes that have arrived, and the last message.
     reservation: Reservation,
+    metrics: Arc<Metrics>,
 }
 
 impl Requests {
     pub(crate) fn new(
+        metrics: &Arc<Metrics>,
         format: Format,
         headers: &HeaderMap,
         access: &Access,
@@ -79,6 +83,7 @@ impl Requests {
             body: Some(body),
             decoder: Decoder::new(format, is_gzip, max_bytes),
             reservation,
+            metrics: Arc::clone(metrics),
         })
     }
 
@@ -95,7 +100,11 @@ impl Requests {
             }
             let Some(body) = &mut self.body else { return self.decoder.finish().map(|()| None) };
             match poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await {
-                Some(Ok(frame)) => self.decoder.push(&frame.into_data().unwrap_or_default()),
+                Some(Ok(frame)) => {
+                    let bytes = frame.into_data().unwrap_or_default();
+                    self.metrics.received_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+                    self.decoder.push(&bytes);
+                }
                 Some(Err(error)) => return Err(Status::cancelled(error.to_string())),
                 None => self.body = None,
             }
@@ -140,7 +149,7 @@ pub(crate) async fn interrupted(backend: &Backend, requires_leader: bool) -> Sta
     let mut is_leaderless = backend.is_leaderless.subscribe();
     let leader_lost = async { drop(is_leaderless.wait_for(|it| *it).await) };
     tokio::select! {
-        () = backend.stop.cancelled() => errors::stopped(),
+        () = backend.closed() => errors::stopped(),
         () = leader_lost, if requires_leader => errors::no_leader(),
     }
 }

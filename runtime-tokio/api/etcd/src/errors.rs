@@ -1,6 +1,7 @@
 //! etcd's errors. Clients match their texts as well as their codes.
 
 use quorate_control::access::budget::Exhausted;
+use quorate_control::protocol::{Code, Failure};
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error, KvError, Refusal, kv};
 use tonic::Status;
 
@@ -21,8 +22,32 @@ pub(crate) fn permission_denied() -> Status {
 }
 
 /// Nothing has been done, and etcd's clients know that they may retry.
-pub(crate) fn overloaded(_: Exhausted) -> Status {
+pub(crate) fn too_many_requests() -> Status {
     Status::resource_exhausted("etcdserver: too many requests")
+}
+
+pub(crate) fn overloaded(_: Exhausted) -> Status {
+    too_many_requests()
+}
+
+pub(crate) fn login_failed() -> Status {
+    Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password")
+}
+
+pub(crate) fn unimplemented(path: &str) -> Status {
+    let name: String = path.chars().take(100).collect();
+    let instead = if name.contains("/v2") { ": use the v3 API" } else { "" };
+    Status::unimplemented(format!("quorate: {name} is not implemented{instead}"))
+}
+
+/// Returns the form of an error for the audit log and the command line.
+pub(crate) fn failure(status: &Status) -> Failure {
+    let failure = |code| Failure::new(code, status.message());
+    match status.code() {
+        tonic::Code::Unavailable => Failure { unanswered: true, ..failure(Code::Unreachable) },
+        tonic::Code::NotFound => failure(Code::NotFound),
+        _ => failure(Code::Refused),
+    }
 }
 
 /// With this code, clients resume a watch, and repeat a read but not a write.
@@ -95,9 +120,7 @@ fn of_cluster(error: &ClusterError) -> Status {
         ClusterError::Refused(Error::Unavailable(reach)) if reach.leader.is_none() => no_leader(),
         ClusterError::Refused(Error::Unavailable(_) | Error::Unknown(_))
         | ClusterError::TimedOut => Status::unavailable("etcdserver: request timed out"),
-        ClusterError::Refused(Error::Busy) => {
-            Status::resource_exhausted("etcdserver: too many requests")
-        }
+        ClusterError::Refused(Error::Busy) => too_many_requests(),
         ClusterError::Refused(Error::TooLarge) => too_large(),
         ClusterError::Refused(Error::NoCluster) => Status::failed_precondition(
             "quorate: this node is in no cluster: run `quorate cluster init` and `quorate cluster upgrade`, or add it to one",

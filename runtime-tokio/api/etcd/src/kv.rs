@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
 use quorate_control::access::budget::{self, Reservation};
-use quorate_runtime_tokio::node::cluster::{Item, Query, Read, Relation, kv};
+use quorate_etcd_admin::condition::Effect;
+use quorate_runtime_tokio::node::cluster::{Item, Query, Read, Refusal, Relation, kv};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
@@ -234,12 +235,17 @@ pub(crate) async fn txn(
     let mut txn = kv::Txn::default();
     txn.root = branch(&request, access, &mut txn)?;
     txn.validate().map_err(status)?;
+    let width = |it: &kv::Branch| it.compare.len().max(it.then.len()).max(it.otherwise.len());
+    if txn.branches().any(|branch| width(branch) > backend.options.max_txn_ops) {
+        return Err(status(kv::Error::Refused(Refusal::TooManyOps)));
+    }
     access.executes(&txn)?;
     let is_read_only = txn.is_read_only();
     let reply = if is_read_only {
+        backend.check_alarms(Effect::NeedsNoSpace)?;
         let read = if is_serializable(&request) { Read::Local } else { Read::Linearizable };
         Box::pin(backend.read(read)).await?.registry().read_txn(&txn).map_err(status)?
-    } else if request.encoded_len() > MAX_REQUEST_BYTES {
+    } else if request.encoded_len() > backend.options.max_request_bytes.min(MAX_REQUEST_BYTES) {
         return Err(errors::too_large());
     } else {
         let leases: Vec<u64> = txn
@@ -342,6 +348,7 @@ pub(crate) async fn range(mut call: Call) -> Result<Reply, Status> {
     let request: RangeRequest = call.request().await?;
     let select = select(&request)?;
     call.access.reads(&select.keys)?;
+    call.backend.check_alarms(Effect::NeedsNoSpace)?;
     let state = call
         .backend
         .read(if request.serializable { Read::Local } else { Read::Linearizable })

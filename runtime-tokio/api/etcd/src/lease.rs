@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::stream::{self, FuturesOrdered, StreamExt};
 use quorate_core::registry::{Query, Reply as RegistryReply};
+use quorate_etcd_admin::condition::Effect;
 use quorate_runtime_tokio::node::cluster::{Read, Refusal, kv};
 use tonic::{Code, Status};
 
@@ -12,6 +13,7 @@ use crate::backend::Backend;
 use crate::call::{Call, interrupted};
 use crate::errors::{self, is_unknown_lease, status};
 use crate::kv::lease_id;
+use crate::members;
 use crate::proto::{
     Empty, HeaderResponse, LeaseGrantRequest, LeaseId, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -22,7 +24,7 @@ use crate::reply::{Format, Reply};
 pub(crate) const KEEP_ALIVE: &str = "keepLeaseAlive";
 
 /// The shortest TTL, in seconds. Like etcd, grant this if less is requested.
-const MIN_TTL_S: i64 = 2;
+pub(crate) const MIN_TTL_S: i64 = 2;
 
 /// Maximum number of renewals of one stream that wait for the log at a time.
 const MAX_RENEWALS: usize = 1_024;
@@ -33,7 +35,7 @@ pub(crate) async fn grant(
     request: LeaseGrantRequest,
 ) -> Result<LeaseResponse, Status> {
     let id = match request.id {
-        0 => random_id()?,
+        0 => random_id(),
         ..0 => return Err(Status::invalid_argument("quorate: a lease id must be positive")),
         id => id,
     };
@@ -47,14 +49,9 @@ pub(crate) async fn grant(
     Ok(LeaseResponse { header: Some(backend.header(reply.revision)), id, ttl })
 }
 
-fn random_id() -> Result<i64, Status> {
-    let mut bytes = [0; 8];
-    let random = rustls::crypto::ring::default_provider().secure_random;
-    random
-        .fill(&mut bytes)
-        .map_err(|_| Status::internal("quorate: the system has no random numbers"))?;
-    // etcd's ids nearly always have sixteen digits, and scripts expect that.
-    Ok((u64::from_le_bytes(bytes) >> 1 | 1 << 62).cast_signed())
+/// etcd's ids nearly always have sixteen digits, and scripts expect that.
+fn random_id() -> i64 {
+    (members::random_id() >> 1 | 1 << 62).cast_signed()
 }
 
 pub(crate) async fn revoke(
@@ -62,8 +59,7 @@ pub(crate) async fn revoke(
     access: &Access,
     request: LeaseId,
 ) -> Result<HeaderResponse, Status> {
-    // The read checks the feature level.
-    backend.read(Read::Local).await?;
+    backend.check_alarms(Effect::NeedsNoSpace)?;
     access.uses_leases(backend, [lease_id(request.id)]).await?;
     let revoke = quorate_core::registry::Command::Revoke { lease: lease_id(request.id) };
     let done = backend
@@ -111,10 +107,10 @@ pub(crate) async fn list(
     }
     let state = backend.read(Read::Linearizable).await?;
     let registry = state.registry();
-    // For the same reason, a token with a prefix sees only those that have keys of its own.
+    // For the same reason, a sender with some keys sees only those that have keys of its own.
     let is_visible = |lease: &u64| {
         let mut keys = registry.lease_keys(*lease);
-        !access.has_prefix()
+        !access.is_restricted()
             || keys.next().is_some_and(|key| access.reads(&kv::Keys::One(key.clone())).is_ok())
     };
     let mut leases = Vec::new();

@@ -5,8 +5,10 @@
 //! - [`proto`]: the messages. `json`: their JSON form. `errors`: etcd's error texts.
 //! - `decode`, `call` and `reply`: requests and replies in either encoding.
 //! - `backend`: the state that all calls share. `access`: authentication and authorization.
-//! - The services: `kv`, `watch`, `lease`, `election` (with locks) and `cluster`.
-//! - `routes`, `health`, `tls`, `authority` and `listener`: the server.
+//! - The services: `kv`, `watch`, `lease`, `election` (with locks), `members`, `maintenance` and `users`.
+//! - `records`: what operators administer. `snapshot`: etcd's snapshot files.
+//! - `routes`, `probes`, `health`, `metrics`, `tls`, `authority` and `listener`: the server.
+//! - `peer`, `founding`, `lifecycle` and `duties`: how a member starts, stays listed and stops.
 //! - [`client`]: the other direction, for imports and for `registry`, which keeps the registry in etcd.
 
 #![forbid(unsafe_code)]
@@ -17,26 +19,48 @@ mod authority;
 mod backend;
 mod call;
 pub mod client;
-mod cluster;
 mod codec;
 mod decode;
+mod duties;
 mod election;
 mod errors;
+mod founding;
 mod health;
 mod json;
 mod kv;
 mod lease;
+mod lifecycle;
 mod listener;
+mod maintenance;
+mod members;
+mod metrics;
+mod options;
+mod peer;
+mod probes;
 pub mod proto;
+mod records;
 mod registry;
 mod reply;
 mod routes;
+mod snapshot;
 mod tls;
+mod url;
+mod users;
 mod watch;
 
 #[doc(hidden)]
 pub use authority::Masker;
 pub use decode::decode_requests;
-pub use listener::{Config, Server};
+pub use listener::Server;
+pub use options::Config;
 pub use registry::Driver;
 pub use tls::TlsFiles;
+#[doc(hidden)]
+pub use {
+    maintenance::VERSION,
+    options::{Endpoint, Options, Retention},
+    peer::Peer,
+    snapshot::read::verify_snapshot,
+    tls::TlsPolicy,
+    url::{InvalidUrl, Url},
+};

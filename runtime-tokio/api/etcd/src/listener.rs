@@ -8,6 +8,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -21,15 +24,15 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use crate::access::Client;
 use crate::authority::Masked;
 use crate::backend::Backend;
-use crate::tls::{ServerTls, TlsFiles};
-use crate::{cluster, routes};
+use crate::options::{Config, Endpoint, Options, usage};
+use crate::tls::{ServerTls, TlsFiles, common_name};
+use crate::{duties, lifecycle, probes, routes};
 
 /// Maximum number of connections that wait to be accepted. After a failover all clients connect at once.
 const BACKLOG: u32 = 4_096;
@@ -55,27 +58,26 @@ const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
 /// Time in which the calls in progress may finish when the listener closes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The settings of a listener for etcd clients.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Config {
-    /// The address to listen on.
-    pub address: String,
-    /// The advertised client URL. By default it has the node's advertised host.
-    pub url: Option<String>,
-    /// The certificates. Without one of its own the listener does not use TLS.
-    pub tls: TlsFiles,
-    /// Whether clients need an access token. `None` means no, but only on a loopback address or
-    /// with client certificates.
-    pub needs_tokens: Option<bool>,
+/// The running listeners and their connections.
+pub struct Server {
+    /// The address that the first listener for clients is bound to.
+    pub address: SocketAddr,
+    backend: Arc<Backend>,
+    tasks: TaskTracker,
 }
 
-/// A running listener and its connections.
-#[derive(Debug)]
-pub struct Server {
-    /// The address that the listener is bound to.
-    pub address: SocketAddr,
-    stop: CancellationToken,
-    tasks: TaskTracker,
+impl std::fmt::Debug for Server {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Server").field(&self.address).finish()
+    }
+}
+
+/// A bound endpoint.
+struct Listener {
+    socket: TcpListener,
+    address: SocketAddr,
+    tls: Option<ServerTls>,
+    serves_clients: bool,
 }
 
 async fn bind(address: &str) -> std::io::Result<TcpListener> {
@@ -92,6 +94,35 @@ async fn bind(address: &str) -> std::io::Result<TcpListener> {
     result
 }
 
+async fn bind_all(options: &Options) -> Result<Vec<Listener>, Failure> {
+    let files = &options.tls;
+    let wants_tls =
+        *files != TlsFiles::default() || options.endpoints.iter().any(|it| it.is_secure);
+    if files.certificate.is_none() && wants_tls {
+        return Err(usage("`etcd_certificate` is missing, so nothing would be encrypted"));
+    }
+    let tls = wants_tls.then(|| ServerTls::new(files.clone(), options.tls_policy.clone()));
+    let tls = tls.transpose().map_err(|why| usage(&why))?;
+    let mut listeners = Vec::new();
+    for &Endpoint { ref address, is_secure, serves_clients } in &options.endpoints {
+        let unbound = |error| {
+            let message = format!("cannot listen for etcd clients on {address}: {error}");
+            Failure::new(Code::Listen, message)
+        };
+        let socket = bind(address).await.map_err(unbound)?;
+        let address = socket.local_addr().map_err(unbound)?;
+        let is_guarded = options.needs_tokens.is_some() || files.authorities.is_some();
+        if serves_clients && !is_guarded && !address.ip().is_loopback() {
+            return Err(usage(
+                "anyone who reaches this address could change the registry: set `etcd_client_ca`, or set `etcd_auth` to `token` or `none`",
+            ));
+        }
+        let tls = tls.clone().filter(|_| is_secure);
+        listeners.push(Listener { socket, address, tls, serves_clients });
+    }
+    Ok(listeners)
+}
+
 impl Server {
     /// Starts serving etcd clients from the registry of `hosted`.
     ///
@@ -99,59 +130,62 @@ impl Server {
     ///
     /// The settings are unsafe or unusable, or the address cannot be bound.
     pub async fn open(config: Config, hosted: Hosted) -> Result<Server, Failure> {
-        let Config { address, url, tls, needs_tokens } = config;
-        let usage = |message: &str| Failure::new(Code::Usage, format!("etcd: {message}"));
-        if tls.certificate.is_none() && tls != TlsFiles::default() {
-            return Err(usage("`etcd_certificate` is missing, so nothing would be encrypted"));
+        Server::open_with(config.into(), hosted).await
+    }
+
+    /// Like [`open`](Self::open). The caller must also call [`run`](Self::run).
+    #[doc(hidden)]
+    pub async fn open_with(mut options: Options, hosted: Hosted) -> Result<Server, Failure> {
+        let listeners = bind_all(&options).await?;
+        let first = listeners.iter().find(|listener| listener.serves_clients);
+        let first = first.ok_or_else(|| usage("no address is for clients"))?;
+        let address = first.address;
+        if options.urls.is_empty() {
+            options.urls.push(default_url(address, first.tls.is_some(), hosted.node.address()));
         }
-        let checks_certificates = tls.authorities.is_some();
-        let tls = tls
-            .certificate
-            .is_some()
-            .then(|| ServerTls::new(tls))
-            .transpose()
-            .map_err(|why| usage(&why))?;
-        let unbound = |error| {
-            Failure::new(
-                Code::Listen,
-                format!("cannot listen for etcd clients on {address}: {error}"),
-            )
-        };
-        let listener = bind(&address).await.map_err(unbound)?;
-        let address = listener.local_addr().map_err(unbound)?;
-        if needs_tokens.is_none() && !checks_certificates && !address.ip().is_loopback() {
-            return Err(usage(
-                "anyone who reaches this address could change the registry: set `etcd_client_ca`, or set `etcd_auth` to `token` or `none`",
-            ));
-        }
-        let url = url.unwrap_or_else(|| default_url(address, tls.is_some(), hosted.node.address()));
-        let _ = hosted.etcd.url.set(url.clone());
-        let backend = Backend::new(hosted, needs_tokens == Some(true)).await;
+        let _ = hosted.etcd.url.set(options.urls[0].clone());
+        let backend = Backend::new(hosted, options).await;
         let backend = backend.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
-        let (stop, tasks) = (backend.stop.clone(), TaskTracker::new());
-        tasks.spawn(task::boxed(
-            stop.clone().run_until_cancelled_owned(Arc::clone(&backend).follow_registry()),
-        ));
-        tasks.spawn(task::boxed(
-            stop.clone().run_until_cancelled_owned(Arc::clone(&backend).follow_leader()),
-        ));
-        tasks.spawn(task::boxed(
-            stop.clone().run_until_cancelled_owned(cluster::advertise(Arc::clone(&backend), url)),
-        ));
-        tasks.spawn(task::boxed(accept_all(listener, tls, backend, stop.clone(), tasks.clone())));
-        Ok(Server { address, stop, tasks })
+        let tasks = TaskTracker::new();
+        let own = || Arc::clone(&backend);
+        let background = [
+            own().follow_registry().boxed(),
+            own().follow_leader().boxed(),
+            duties::run(own()).boxed(),
+        ];
+        for work in background {
+            tasks.spawn(task::boxed(backend.stop.clone().run_until_cancelled_owned(work)));
+        }
+        let clients = Connections::new();
+        // Clients cannot take the places of the probes.
+        let monitors = Connections::new();
+        for listener in listeners {
+            let room = Arc::clone(if listener.serves_clients { &clients } else { &monitors });
+            tasks.spawn(task::boxed(accept_all(listener, room, own(), tasks.clone())));
+        }
+        Ok(Server { address, backend, tasks })
+    }
+
+    /// Loads the initial snapshot, and calls `on_ready` once clients are served. Returns when the
+    /// node has to stop: without an error if it has been removed from its cluster.
+    #[doc(hidden)]
+    pub fn run<'a>(
+        &'a self,
+        on_ready: &'a (dyn Fn() + Sync),
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        lifecycle::run(&self.backend, on_ready).boxed()
     }
 
     /// Removes this node's client URL from the registry, if an earlier run advertised one.
     pub async fn withdraw(node: quorate_runtime_tokio::Node) {
-        if let Err(error) = cluster::withdraw(node.cluster(), node.id()).await {
+        if let Err(error) = duties::withdraw(node.cluster(), node.id()).await {
             debug!(%error, "cannot check whether this node is listed for etcd clients");
         }
     }
 
     /// Closes the listener, and each connection once its calls have been answered.
     pub async fn close(self) {
-        self.stop.cancel();
+        self.backend.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
     }
@@ -169,14 +203,19 @@ fn default_url(address: SocketAddr, is_secure: bool, advertised: Option<&str>) -
 }
 
 async fn accept_all(
-    listener: TcpListener,
-    mut tls: Option<ServerTls>,
+    Listener { socket, mut tls, serves_clients, .. }: Listener,
+    room: Arc<Connections>,
     backend: Arc<Backend>,
-    stop: CancellationToken,
     tasks: TaskTracker,
 ) {
-    let room = Connections::new();
-    while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
+    let mut is_open = backend.is_open.subscribe();
+    let mut accept = async || {
+        let accepted = socket.accept().await;
+        // A client whose connection is not answered keeps using the other members.
+        drop(is_open.wait_for(|is_open| *is_open || !serves_clients).await);
+        accepted
+    };
+    while let Some(accepted) = backend.stop.run_until_cancelled(accept()).await {
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -188,14 +227,15 @@ async fn accept_all(
         let Ok(here) = stream.local_addr() else { continue };
         let client = Arc::new(Client::new(peer, here, room.admit()));
         let stats = Arc::clone(&backend.hosted.etcd);
-        stats.connections.fetch_add(1, Ordering::Relaxed);
+        stats.connections.fetch_add(serves_clients.into(), Ordering::Relaxed);
         let acceptor = tls.as_mut().map(ServerTls::acceptor);
-        let served = serve(stream, acceptor, Arc::clone(&backend), Arc::clone(&client));
+        let served =
+            serve(stream, acceptor, Arc::clone(&backend), Arc::clone(&client), serves_clients);
         tasks.spawn(task::boxed(async move {
             if let Some(Err(error)) = client.place.run(served).await {
                 debug!(%peer, %error, "an etcd client's connection failed");
             }
-            stats.connections.fetch_sub(1, Ordering::Relaxed);
+            stats.connections.fetch_sub(serves_clients.into(), Ordering::Relaxed);
         }));
         tokio::task::yield_now().await;
     }
@@ -210,6 +250,7 @@ async fn serve(
     tls: Option<TlsAcceptor>,
     backend: Arc<Backend>,
     client: Arc<Client>,
+    serves_clients: bool,
 ) -> Served {
     stream.set_nodelay(true)?;
     // A watch of a quiet key sends nothing that would reveal that its client is gone.
@@ -217,23 +258,32 @@ async fn serve(
     socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
     let readable = backend.stop.run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, stream.readable()));
     readable.await.ok_or(STOPPING)???;
-    let Some(tls) = tls else { return serve_calls(stream, backend, client).await };
+    let Some(tls) = tls else { return serve_calls(stream, backend, client, serves_clients).await };
     let peer = stream.peer_addr()?;
     let accepted = backend.stop.run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)));
     let accepted = accepted.await.ok_or(STOPPING)??;
     let stream = accepted.inspect_err(|error| log_handshake_failure(peer, error))?;
-    serve_calls(stream, backend, client).await
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let name =
+        certificate.filter(|_| backend.options.certificates_name_users).and_then(common_name);
+    if let Some(name) = name {
+        client.certified_name.get_or_init(|| name);
+    }
+    serve_calls(stream, backend, client, serves_clients).await
 }
 
 async fn serve_calls(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     backend: Arc<Backend>,
     client: Arc<Client>,
+    serves_clients: bool,
 ) -> Served {
-    let stop = backend.stop.clone();
-    let service = service_fn(move |request| {
-        let response = routes::respond(Arc::clone(&backend), Arc::clone(&client), request);
-        response.map(Ok::<_, Infallible>).boxed()
+    let service = service_fn(|request: Request<Incoming>| {
+        let backend = Arc::clone(&backend);
+        if !serves_clients {
+            return async move { Ok(probes::respond(&backend, request.uri()).await) }.boxed();
+        }
+        routes::respond(backend, Arc::clone(&client), request).map(Ok::<_, Infallible>).boxed()
     });
     let mut builder = Builder::new(TokioExecutor::new());
     builder
@@ -254,7 +304,9 @@ async fn serve_calls(
     tokio::select! {
         biased;
         served = connection.as_mut() => return served,
-        () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
+        () = backend.stop.cancelled() => {}
+        () = backend.closed(), if serves_clients => {}
     }
+    connection.as_mut().graceful_shutdown();
     timeout(CLOSE_TIMEOUT, connection).await?
 }

@@ -16,6 +16,7 @@ const RELATIONS: Names = &["EQUAL", "GREATER", "LESS", "NOT_EQUAL"];
 const COMPARE_TARGETS: Names = &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"];
 const FILTERS: Names = &["NOPUT", "NODELETE"];
 const ALARM_ACTIONS: Names = &["GET", "ACTIVATE", "DEACTIVATE"];
+const MODES: Names = &["READ", "WRITE", "READWRITE"];
 const ALARMS: Names = &["NONE", "NOSPACE", "CORRUPT"];
 
 /// The [`Event::kind`] of a deletion.
@@ -220,6 +221,22 @@ messages! {
         4 client_urls as "clientURLs": Vec<String> = [string, repeated],
         5 is_learner as "isLearner": bool = [bool],
     }
+    MemberAddRequest {
+        1 peer_urls as "peerURLs": Vec<String> = [string, repeated],
+        2 is_learner as "isLearner": bool = [bool],
+    }
+    MemberAddResponse {
+        1 header: Option<ResponseHeader> = [message, optional],
+        2 member: Option<Member> = [message, optional],
+        3 members: Vec<Member> = [message, repeated],
+    }
+    MemberRequest {
+        1 id as "ID": u64 = [uint64],
+        2 peer_urls as "peerURLs": Vec<String> = [string, repeated],
+    }
+    MemberListRequest {
+        1 linearizable: bool = [bool],
+    }
     MemberListResponse {
         1 header: Option<ResponseHeader> = [message, optional],
         2 members: Vec<Member> = [message, repeated],
@@ -238,6 +255,8 @@ messages! {
     }
     AlarmRequest {
         1 action: i32 = [int32] in ALARM_ACTIONS,
+        2 member_id as "memberID": u64 = [uint64],
+        3 alarm: i32 = [int32] in ALARMS,
     }
     AlarmMember {
         1 member_id as "memberID": u64 = [uint64],
@@ -251,6 +270,10 @@ messages! {
         1 header: Option<ResponseHeader> = [message, optional],
         2 hash: u32 = [uint32],
         3 compact_revision: i64 = [int64],
+    }
+    SnapshotResponse {
+        2 remaining_bytes: u64 = [uint64],
+        3 blob: Bytes = [bytes = "bytes"],
     }
     MoveLeaderRequest {
         1 target_id as "targetID": u64 = [uint64],
@@ -266,6 +289,61 @@ messages! {
     AuthStatusResponse {
         1 header: Option<ResponseHeader> = [message, optional],
         2 enabled: bool = [bool],
+        3 auth_revision as "authRevision": u64 = [uint64],
+    }
+    UserOptions {
+        1 no_password: bool = [bool],
+    }
+    UserAddRequest {
+        1 name: String = [string],
+        2 password: String = [string],
+        3 options: Option<UserOptions> = [message, optional],
+        4 hashed_password as "hashedPassword": String = [string],
+    }
+    ChangePasswordRequest {
+        1 name: String = [string],
+        2 password: String = [string],
+        3 hashed_password as "hashedPassword": String = [string],
+    }
+    NameRequest {
+        1 name: String = [string],
+    }
+    RoleRequest {
+        1 role: String = [string],
+    }
+    GrantRoleRequest {
+        1 user: String = [string],
+        2 role: String = [string],
+    }
+    RevokeRoleRequest {
+        1 name: String = [string],
+        2 role: String = [string],
+    }
+    KeyPermission {
+        1 mode as "permType": i32 = [int32] in MODES,
+        2 key: Bytes = [bytes = "bytes"],
+        3 range_end: Bytes = [bytes = "bytes"],
+    }
+    GrantPermissionRequest {
+        1 name: String = [string],
+        2 perm: Option<KeyPermission> = [message, optional],
+    }
+    RevokePermissionRequest {
+        1 role: String = [string],
+        2 key: Bytes = [bytes = "bytes"],
+        3 range_end: Bytes = [bytes = "bytes"],
+    }
+    UsersResponse {
+        1 header: Option<ResponseHeader> = [message, optional],
+        2 users: Vec<String> = [string, repeated],
+    }
+    RolesResponse {
+        1 header: Option<ResponseHeader> = [message, optional],
+        2 roles: Vec<String> = [string, repeated],
+    }
+    RoleResponse {
+        1 header: Option<ResponseHeader> = [message, optional],
+        2 perm: Vec<KeyPermission> = [message, repeated],
     }
     CampaignRequest {
         1 name: Bytes = [bytes = "bytes"],

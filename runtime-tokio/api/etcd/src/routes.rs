@@ -8,20 +8,20 @@ use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
-use hyper::{Method, Request, Response, StatusCode, Version};
+use hyper::{Method, Request, Response, Version};
 use quorate_control::access::Permission::{
     self, Known, Nothing, Owner, Read, ReadAll, Whoever, Write, WriteAll,
 };
-use quorate_control::access::budget::Reservation;
-use serde_json::json;
+use quorate_runtime_tokio::node::cluster::Read as Consistency;
 use tonic::{Code, Status};
 
-use crate::access::{self, Access, Client};
+use crate::access::{Access, Client};
 use crate::backend::Backend;
-use crate::call::{CALL_BYTES, Call, Requests, drain};
-use crate::proto::{AuthStatusResponse, Empty};
+use crate::call::{Call, Requests, drain};
 use crate::reply::{Format, Reply, ReplyBody};
-use crate::{cluster, election, errors, health, kv, lease, watch};
+use crate::{
+    election, errors, health, kv, lease, maintenance, members, probes, snapshot, users, watch,
+};
 
 type Handler = fn(Call) -> BoxFuture<'static, Result<Reply, Status>>;
 
@@ -72,22 +72,64 @@ const ROUTES: &[Route] = &[
         Known, "listLeases", |call| call.unary(lease::list).boxed()),
     // Clients discover the members before they log in.
     route("/etcdserverpb.Cluster/MemberList", &["cluster/member/list"],
-        Whoever, "listMembers", |call| call.unary(cluster::members).boxed()),
+        Whoever, "listMembers", |call| call.unary(members::list).boxed()),
+    route("/etcdserverpb.Cluster/MemberAdd", &["cluster/member/add"],
+        Owner, "addMember", |call| call.unary(members::add).boxed()),
+    route("/etcdserverpb.Cluster/MemberUpdate", &["cluster/member/update"],
+        Owner, "updateMember", |call| call.unary(members::set_urls).boxed()),
+    route("/etcdserverpb.Cluster/MemberPromote", &["cluster/member/promote"],
+        Owner, "promoteMember", |call| call.unary(members::promote).boxed()),
+    route("/etcdserverpb.Cluster/MemberRemove", &["cluster/member/remove"],
+        Owner, "removeMember", |call| call.unary(members::remove).boxed()),
     route("/etcdserverpb.Maintenance/Status", &["maintenance/status"],
-        Known, "memberStatus", |call| call.unary(cluster::member_status).boxed()),
+        Known, "memberStatus", |call| call.unary(maintenance::member_status).boxed()),
     route("/etcdserverpb.Maintenance/Alarm", &["maintenance/alarm"],
-        Known, "listAlarms", |call| call.unary(cluster::alarm).boxed()),
+        Known, "listAlarms", |call| call.unary(maintenance::alarm).boxed()),
     route("/etcdserverpb.Maintenance/HashKV", &["maintenance/hashkv"],
-        ReadAll, "hashRegistry", |call| call.unary(cluster::hash).boxed()),
+        ReadAll, "hashRegistry", |call| call.unary(maintenance::hash).boxed()),
+    route("/etcdserverpb.Maintenance/Hash", &["maintenance/hash"],
+        ReadAll, "hashRegistry", |call| call.unary(maintenance::hash).boxed()),
+    route("/etcdserverpb.Maintenance/Snapshot", &["maintenance/snapshot"],
+        ReadAll, "saveSnapshot", |call| snapshot::write::snapshot(call).boxed()),
     route("/etcdserverpb.Maintenance/Defragment", &["maintenance/defragment"],
-        Write, "defragment", |call| call.unary(cluster::defragment).boxed()),
+        Write, "defragment", |call| call.unary(maintenance::defragment).boxed()),
     route("/etcdserverpb.Maintenance/MoveLeader", &["maintenance/transfer-leadership"],
-        Owner, "transferLeader", |call| call.unary(cluster::move_leader).boxed()),
+        Owner, "transferLeader", |call| call.unary(maintenance::move_leader).boxed()),
     // A client may send its revoked token along with the new password.
     route("/etcdserverpb.Auth/Authenticate", &["auth/authenticate"],
-        Nothing, "authenticate", |call| call.unary(access::authenticate).boxed()),
+        Nothing, "authenticate", |call| call.unary(users::authenticate).boxed()),
     route("/etcdserverpb.Auth/AuthStatus", &["auth/status"],
-        Whoever, "authStatus", |call| call.unary(auth_status).boxed()),
+        Whoever, "authStatus", |call| call.unary(users::status).boxed()),
+    route("/etcdserverpb.Auth/AuthEnable", &["auth/enable"],
+        Owner, "enableAuth", |call| call.unary(users::enable).boxed()),
+    route("/etcdserverpb.Auth/AuthDisable", &["auth/disable"],
+        Owner, "disableAuth", |call| call.unary(users::disable).boxed()),
+    route("/etcdserverpb.Auth/UserAdd", &["auth/user/add"],
+        Owner, "addUser", |call| call.unary(users::add_user).boxed()),
+    route("/etcdserverpb.Auth/UserGet", &["auth/user/get"],
+        Known, "getUser", |call| call.unary(users::get_user).boxed()),
+    route("/etcdserverpb.Auth/UserList", &["auth/user/list"],
+        Owner, "listUsers", |call| call.unary(users::list_users).boxed()),
+    route("/etcdserverpb.Auth/UserDelete", &["auth/user/delete"],
+        Owner, "deleteUser", |call| call.unary(users::delete_user).boxed()),
+    route("/etcdserverpb.Auth/UserChangePassword", &["auth/user/changepw"],
+        Owner, "changePassword", |call| call.unary(users::change_password).boxed()),
+    route("/etcdserverpb.Auth/UserGrantRole", &["auth/user/grant"],
+        Owner, "grantRole", |call| call.unary(users::grant_role).boxed()),
+    route("/etcdserverpb.Auth/UserRevokeRole", &["auth/user/revoke"],
+        Owner, "revokeRole", |call| call.unary(users::revoke_role).boxed()),
+    route("/etcdserverpb.Auth/RoleAdd", &["auth/role/add"],
+        Owner, "addRole", |call| call.unary(users::add_role).boxed()),
+    route("/etcdserverpb.Auth/RoleGet", &["auth/role/get"],
+        Known, "getRole", |call| call.unary(users::get_role).boxed()),
+    route("/etcdserverpb.Auth/RoleList", &["auth/role/list"],
+        Owner, "listRoles", |call| call.unary(users::list_roles).boxed()),
+    route("/etcdserverpb.Auth/RoleDelete", &["auth/role/delete"],
+        Owner, "deleteRole", |call| call.unary(users::delete_role).boxed()),
+    route("/etcdserverpb.Auth/RoleGrantPermission", &["auth/role/grant"],
+        Owner, "grantPermission", |call| call.unary(users::grant_permission).boxed()),
+    route("/etcdserverpb.Auth/RoleRevokePermission", &["auth/role/revoke"],
+        Owner, "revokePermission", |call| call.unary(users::revoke_permission).boxed()),
     route("/v3lockpb.Lock/Lock", &["lock/lock"],
         Write, "campaign", |call| call.unary(election::lock).boxed()),
     route("/v3lockpb.Lock/Unlock", &["lock/unlock"],
@@ -108,27 +150,6 @@ const ROUTES: &[Route] = &[
         Nothing, "live", |call| health::watch(call).boxed()),
 ];
 
-async fn auth_status(
-    backend: &Arc<Backend>,
-    _: &Access,
-    _: Empty,
-) -> Result<AuthStatusResponse, Status> {
-    Ok(AuthStatusResponse { header: Some(backend.local_header()), enabled: backend.needs_tokens })
-}
-
-fn unimplemented(path: &str) -> Status {
-    let name: String = path.chars().take(100).collect();
-    let has = |word: &str| name.to_ascii_lowercase().contains(word);
-    let instead = match () {
-        () if has("snapshot") => ": use `quorate backup`",
-        () if has("member") => ": use `quorate cluster`",
-        () if has("auth") => ": use `quorate token` and the setting `etcd_auth`",
-        () if has("/v2") => ": use the v3 API",
-        () => "",
-    };
-    Status::unimplemented(format!("quorate: {name} is not implemented{instead}"))
-}
-
 pub(crate) async fn respond(
     backend: Arc<Backend>,
     client: Arc<Client>,
@@ -136,31 +157,48 @@ pub(crate) async fn respond(
 ) -> Response<ReplyBody> {
     if matches!(*request.method(), Method::GET | Method::HEAD) {
         // Each call copies this future several times, so its rare parts are boxed.
-        return Box::pin(probe(&backend, &request)).await;
+        return Box::pin(probes::respond(&backend, request.uri())).await;
     }
     let is_grpc = request
         .headers()
         .get(CONTENT_TYPE)
         .is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
-    let (format, stats) =
-        (if is_grpc { Format::Grpc } else { Format::Json }, Arc::clone(&backend.hosted.etcd));
-    let result = call(backend, &client, format, request).await;
+    let format = if is_grpc { Format::Grpc } else { Format::Json };
+    let route = find(format, request.uri().path());
+    let meter = route.as_ref().ok().map(|route| backend.metrics.start(route.grpc));
+    let result = call(&backend, &client, format, route, request).await;
+    let stats = &backend.hosted.etcd;
     stats.calls.fetch_add(1, Ordering::Relaxed);
     stats.failures.fetch_add(result.is_err().into(), Ordering::Relaxed);
-    format.respond(result.and_then(|reply| reply.held(client)))
+    let result = result.and_then(|reply| reply.held(client));
+    format.respond(match meter {
+        Some(meter) => meter.finish(result),
+        None => result,
+    })
+}
+
+fn find(format: Format, path: &str) -> Result<&'static Route, Status> {
+    let short =
+        ["/v3/", "/v3beta/", "/v3alpha/"].into_iter().find_map(|prefix| path.strip_prefix(prefix));
+    let route = ROUTES.iter().find(|route| match format {
+        Format::Grpc => route.grpc == path,
+        Format::Json => short.is_some_and(|short| route.json.contains(&short)),
+    });
+    route.ok_or_else(|| errors::unimplemented(path))
 }
 
 async fn call(
-    backend: Arc<Backend>,
+    backend: &Arc<Backend>,
     client: &Client,
     format: Format,
+    route: Result<&'static Route, Status>,
     request: Request<Incoming>,
 ) -> Result<Reply, Status> {
     let (parts, body) = request.into_parts();
     let requires_leader = ["hasleader", "grpc-metadata-hasleader"]
         .iter()
         .any(|it| parts.headers.get(*it).is_some_and(|it| it == "true"));
-    let (route, access) = match admit(&backend, client, format, &parts, requires_leader).await {
+    let (route, access) = match admit(backend, client, route, &parts, requires_leader).await {
         Ok(admitted) => admitted,
         Err(status) => {
             if parts.version < Version::HTTP_2 {
@@ -169,9 +207,9 @@ async fn call(
             return Err(status);
         }
     };
-    let requests = Requests::new(format, &parts.headers, &access, body)?;
+    let requests = Requests::new(&backend.metrics, format, &parts.headers, &access, body)?;
     let call = Call {
-        backend: Arc::clone(&backend),
+        backend: Arc::clone(backend),
         access: access.clone(),
         format,
         requires_leader,
@@ -183,7 +221,7 @@ async fn call(
             access.audit_success(route.needs, route.operation);
         }
         Err(status) if status.code() == Code::PermissionDenied => {
-            access.audit_denial(&backend, route.operation).await;
+            access.audit_denial(backend, route.operation).await;
         }
         _ => {}
     }
@@ -194,18 +232,11 @@ async fn call(
 async fn admit(
     backend: &Backend,
     client: &Client,
-    format: Format,
+    route: Result<&'static Route, Status>,
     parts: &Parts,
     requires_leader: bool,
 ) -> Result<(&'static Route, Access), Status> {
-    let path = parts.uri.path();
-    let short =
-        ["/v3/", "/v3beta/", "/v3alpha/"].into_iter().find_map(|prefix| path.strip_prefix(prefix));
-    let route = ROUTES.iter().find(|route| match format {
-        Format::Grpc => route.grpc == path,
-        Format::Json => short.is_some_and(|short| route.json.contains(&short)),
-    });
-    let route = route.ok_or_else(|| unimplemented(path))?;
+    let route = route?;
     if requires_leader && *backend.is_leaderless.borrow() {
         return Err(errors::no_leader());
     }
@@ -217,43 +248,12 @@ async fn admit(
         access.audit_denial(backend, route.operation).await;
         return Err(status);
     }
-    Ok((route, access))
-}
-
-/// Serves the version and the health checks, which need no token.
-async fn probe(backend: &Backend, request: &Request<Incoming>) -> Response<ReplyBody> {
-    let (document, is_ok) = match request.uri().path() {
-        "/version" => {
-            (json!({ "etcdserver": cluster::VERSION, "etcdcluster": cluster::VERSION }), true)
-        }
-        path @ ("/health" | "/readyz" | "/livez") => {
-            // Without a leader, each such check waits for several seconds.
-            let mut reservation = Reservation::new(false);
-            if path != "/livez"
-                && let Err(exhausted) = reservation.resize(CALL_BYTES)
-            {
-                return Format::Json.respond(Err(errors::overloaded(exhausted)));
-            }
-            let reason = health::problem(backend, path, request.uri().query().unwrap_or("")).await;
-            (
-                json!({ "health": reason.is_none().to_string(), "reason": reason.as_deref().unwrap_or("") }),
-                reason.is_none(),
-            )
-        }
-        path if path.starts_with("/v3") => {
-            let message = "quorate: the JSON gateway needs POST, and WebSocket is not implemented";
-            return Format::Json.respond(Err(Status::unimplemented(message)));
-        }
-        "/metrics" => {
-            return Format::Json.respond(Err(Status::not_found(
-                "quorate: the metrics are on the node's HTTP API",
-            )));
-        }
-        path => return Format::Json.respond(Err(Status::not_found(unimplemented(path).message()))),
-    };
-    let mut response = Format::Json.respond(Ok(Reply::Whole(document.to_string().into())));
-    if !is_ok {
-        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    if !access.caller.is_anonymous() {
+        let state = match backend.replica.current().filter(|_| backend.has_caught_up()) {
+            Some(state) => state,
+            None => Box::pin(backend.read(Consistency::Local)).await?,
+        };
+        backend.check_loaded(&state)?;
     }
-    response
+    Ok((route, access))
 }

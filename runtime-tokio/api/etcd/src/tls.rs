@@ -1,15 +1,24 @@
 //! TLS with the operator's certificates. A server reads the files again when they change.
 
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use der::asn1::AnyRef;
+use der::{Decode, SliceReader};
 use quorate_control::failures::pem_key_error;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
+};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme, SupportedCipherSuite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tracing::{info, warn};
 
@@ -23,6 +32,81 @@ pub struct TlsFiles {
     /// The authorities that may sign the other end's certificate. Without them, a server asks for
     /// none, and a client uses those of the system.
     pub authorities: Option<PathBuf>,
+}
+
+/// Restrictions on a server's connections.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct TlsPolicy {
+    /// A file with lists of revoked client certificates, in PEM or DER.
+    pub revocations: Option<PathBuf>,
+    /// The cipher suites of TLS 1.2, by their IANA names. Empty means all.
+    pub cipher_suites: Vec<String>,
+    /// Whether TLS 1.2 is refused.
+    pub refuses_1_2: bool,
+    /// Whether TLS 1.3 is refused.
+    pub refuses_1_3: bool,
+}
+
+/// A signature, with the certificates of its key.
+pub(crate) struct Signed {
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+    pub(crate) scheme: SignatureScheme,
+    pub(crate) signature: Vec<u8>,
+}
+
+/// Returns the common name of a certificate's subject.
+pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    /// The object identifier 2.5.4.3.
+    const COMMON_NAME: &[u8] = &[0x55, 4, 3];
+    fn children(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+        let mut reader = SliceReader::new(bytes).ok();
+        std::iter::from_fn(move || Some(AnyRef::decode(reader.as_mut()?).ok()?.value()))
+    }
+    let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
+    let attributes = children(certificate.subject()).flat_map(children);
+    let names = attributes.filter_map(|attribute| {
+        let mut parts = children(attribute);
+        parts.next().filter(|kind| *kind == COMMON_NAME).and(parts.next())
+    });
+    // Of several, etcd uses the last.
+    String::from_utf8(names.last()?.to_vec()).ok().filter(|name| !name.is_empty())
+}
+
+impl TlsPolicy {
+    fn provider(&self) -> Result<CryptoProvider, String> {
+        let mut provider = default_provider();
+        let is_listed = |suite: &SupportedCipherSuite| {
+            let name = suite.suite().as_str().unwrap_or_default();
+            // Go also has the names of ChaCha20's suites without their hash.
+            self.cipher_suites.iter().any(|it| it == name || format!("{it}_SHA256") == name)
+        };
+        // As in Go, the list does not apply to TLS 1.3.
+        provider.cipher_suites.retain(|suite| match suite {
+            SupportedCipherSuite::Tls13(_) => !self.refuses_1_3,
+            SupportedCipherSuite::Tls12(_) => {
+                !self.refuses_1_2 && (self.cipher_suites.is_empty() || is_listed(suite))
+            }
+        });
+        let has_1_2 = provider.cipher_suites.iter().any(|it| it.tls13().is_none());
+        let wants_1_2 = self.cipher_suites.iter().any(|it| it.contains("_WITH_"));
+        if provider.cipher_suites.is_empty() || (wants_1_2 && !has_1_2 && !self.refuses_1_2) {
+            return Err(
+                "no cipher suite is left: only ECDHE with GCM or ChaCha20 is supported".into()
+            );
+        }
+        Ok(provider)
+    }
+
+    fn revoked(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
+        let Some(path) = &self.revocations else { return Ok(Vec::new()) };
+        let unreadable = |error: &dyn Error| format!("cannot read {}: {error}", path.display());
+        let bytes = std::fs::read(path).map_err(|error| unreadable(&error))?;
+        let lists: Result<Vec<_>, _> =
+            CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
+        let lists = lists.map_err(|error| unreadable(&error))?;
+        Ok(if lists.is_empty() { vec![bytes.into()] } else { lists })
+    }
 }
 
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
@@ -60,19 +144,70 @@ impl TlsFiles {
             .map_err(|error| format!("cannot use {}: {error}", path.display()))
     }
 
-    fn acceptor(&self) -> Result<TlsAcceptor, String> {
-        let (chain, key) = self.identity()?.ok_or("a server needs a certificate")?;
+    /// Returns the authorities, or those of the system.
+    fn roots_or_system(&self) -> Result<RootCertStore, String> {
+        Ok(self.roots()?.unwrap_or_else(|| {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots
+        }))
+    }
+
+    /// Signs `message` with this end's key.
+    pub(crate) fn sign(&self, message: &[u8]) -> Result<Signed, String> {
+        let (chain, key) = self.identity()?.ok_or("a signature needs a certificate")?;
+        let provider = default_provider();
+        let unusable = |error| format!("cannot use the certificate and its key: {error}");
+        let certified = CertifiedKey::from_der(chain, key, &provider).map_err(unusable)?;
+        let schemes = provider.signature_verification_algorithms.supported_schemes();
+        let signer =
+            certified.key.choose_scheme(&schemes).ok_or("the key's type is unsupported")?;
+        let signature = signer.sign(message).map_err(unusable)?;
+        Ok(Signed { chain: certified.cert, scheme: signer.scheme(), signature })
+    }
+
+    /// Checks that `message` was signed with a trusted certificate for all of `hosts`.
+    pub(crate) fn verify(
+        &self,
+        signed: &Signed,
+        message: &[u8],
+        hosts: &[&str],
+    ) -> Result<(), Box<dyn Error>> {
         let provider = Arc::new(default_provider());
+        let algorithms = provider.signature_verification_algorithms.mapping;
+        let roots = self.roots_or_system()?.into();
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
+        let (own, intermediates) = signed.chain.split_first().ok_or("there is no certificate")?;
+        for host in hosts {
+            let name = ServerName::try_from(host.trim_matches(['[', ']']))?;
+            verifier.verify_server_cert(own, intermediates, &name, &[], UnixTime::now())?;
+        }
+        let own = webpki::EndEntityCert::try_from(own).map_err(|error| error.to_string())?;
+        let of_scheme = algorithms.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+        let mut candidates = of_scheme.flat_map(|(_, algorithms)| algorithms.iter());
+        if !candidates.any(|it| own.verify_signature(*it, message, &signed.signature).is_ok()) {
+            return Err("its signature is invalid".into());
+        }
+        Ok(())
+    }
+
+    fn acceptor(&self, policy: &TlsPolicy) -> Result<TlsAcceptor, String> {
+        let (chain, key) = self.identity()?.ok_or("a server needs a certificate")?;
+        let provider = Arc::new(policy.provider()?);
         let verifier = match self.roots()? {
             Some(roots) => {
                 WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
+                    .with_crls(policy.revoked()?)
+                    .allow_unknown_revocation_status()
                     .build()
             }
             None => Ok(WebPkiClientVerifier::no_client_auth()),
         };
         let verifier = verifier.map_err(|error| error.to_string())?;
+        let mut versions: Vec<_> = provider.cipher_suites.iter().map(|it| it.version()).collect();
+        versions.dedup();
         let builder =
-            ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+            ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions);
         let config = builder
             .and_then(|it| it.with_client_cert_verifier(verifier).with_single_cert(chain, key));
         let mut config =
@@ -82,11 +217,7 @@ impl TlsFiles {
     }
 
     pub(crate) fn connector(&self) -> Result<TlsConnector, String> {
-        let roots = self.roots()?.unwrap_or_else(|| {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            roots
-        });
+        let roots = self.roots_or_system()?;
         let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| error.to_string())?.with_root_certificates(roots);
@@ -109,30 +240,33 @@ impl TlsFiles {
         self.connector().map(drop)
     }
 
-    fn modified(&self) -> [Option<SystemTime>; 3] {
-        [&self.certificate, &self.key, &self.authorities]
+    fn modified(&self, policy: &TlsPolicy) -> [Option<SystemTime>; 4] {
+        [&self.certificate, &self.key, &self.authorities, &policy.revocations]
             .map(|path| path.as_ref()?.metadata().ok()?.modified().ok())
     }
 }
 
 /// A server's TLS configuration, with the times of the files that it was read from.
+#[derive(Clone)]
 pub(crate) struct ServerTls {
     files: TlsFiles,
-    modified: [Option<SystemTime>; 3],
+    policy: TlsPolicy,
+    modified: [Option<SystemTime>; 4],
     acceptor: TlsAcceptor,
 }
 
 impl ServerTls {
-    pub(crate) fn new(files: TlsFiles) -> Result<ServerTls, String> {
-        Ok(ServerTls { modified: files.modified(), acceptor: files.acceptor()?, files })
+    pub(crate) fn new(files: TlsFiles, policy: TlsPolicy) -> Result<ServerTls, String> {
+        let modified = files.modified(&policy);
+        Ok(ServerTls { modified, acceptor: files.acceptor(&policy)?, files, policy })
     }
 
     /// Returns the acceptor for the next connection. If changed files are unusable, the previous
     /// ones stay in use.
     pub(crate) fn acceptor(&mut self) -> TlsAcceptor {
-        let modified = self.files.modified();
+        let modified = self.files.modified(&self.policy);
         if std::mem::replace(&mut self.modified, modified) != modified {
-            match self.files.acceptor() {
+            match self.files.acceptor(&self.policy) {
                 Ok(acceptor) => {
                     info!("reloaded the certificates for etcd clients");
                     self.acceptor = acceptor;

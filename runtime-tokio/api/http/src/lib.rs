@@ -46,7 +46,6 @@ mod consul;
 mod content;
 mod cors;
 mod events;
-mod exposition;
 mod extract;
 mod gateway;
 mod hangup;

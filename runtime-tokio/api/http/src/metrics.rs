@@ -37,8 +37,8 @@ use quorate_runtime_tokio::node::status::Status;
 use self::protocols::StoreState;
 use super::Front;
 use super::access::Caller;
-use super::exposition::{Exposition, Format};
 use super::problem::Problem;
+use quorate_control::exposition::{Exposition, Format};
 use quorate_control::failures::node_failure;
 use quorate_control::protocol::{Reply, Request};
 
@@ -57,7 +57,8 @@ pub(super) async fn metrics(
     let node = &state.hosted.node;
     let status = node.quick_status().await.map_err(node_failure)?;
     let (peers, _) = node.peers().await.map_err(node_failure)?;
-    let format = Format::wanted(&headers);
+    let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let format = Format::wanted(accepted);
     let mut out = Exposition::new(format);
     checks(&mut out, &state).await?;
     process(&mut out, &state);

@@ -91,6 +91,13 @@ pub(super) enum ConfigCommand {
 pub(super) enum Command {
     /// Run a node; the first start creates its key and its main store
     Up(Up),
+    /// Run a node with etcd's flags; a link named `etcd` does the same
+    #[command(disable_help_flag = true)]
+    Etcd {
+        /// etcd's flags; see `quorate etcd --help`
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<OsString>,
+    },
     /// Run a three-node cluster on this machine, and kill, pause or partition its nodes
     Dev(Dev),
     /// Write a commented settings file

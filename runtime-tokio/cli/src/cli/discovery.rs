@@ -37,7 +37,7 @@ pub(super) struct DiscoveryConfig {
     /// The path of the Prometheus `file_sd` file.
     pub(super) file_sd: Option<PathBuf>,
     /// The listener for etcd clients.
-    pub(super) etcd: Option<etcd::Listener>,
+    pub(super) etcd: Option<etcd::Options>,
 }
 
 /// The running discovery endpoints and their background tasks.
@@ -45,7 +45,7 @@ pub(super) struct DiscoveryConfig {
 pub(super) struct Discovery {
     dns: Option<Server>,
     consul: Option<Door>,
-    etcd: etcd::Running,
+    pub(super) etcd: etcd::Running,
     _file: Option<AbortOnDropHandle<()>>,
     _nodes: Option<AbortOnDropHandle<()>>,
     _lan: Option<AbortOnDropHandle<()>>,

@@ -1,11 +1,13 @@
-//! The listener for etcd clients, a registry in etcd, and `quorate reg import`. All need the feature `etcd`.
+//! The listener for etcd clients, etcd's command line, a registry in etcd, and `quorate reg import`. All
+//! need the feature `etcd`.
 #![cfg_attr(not(feature = "etcd"), allow(dead_code, clippy::unused_async, clippy::unused_self))]
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use quorate_control::hosted::Hosted;
-use quorate_control::protocol::Failure;
+use quorate_control::joining::JoinConfig;
+use quorate_control::protocol::{Code, Failure};
 #[cfg(feature = "etcd")]
 use quorate_runtime_tokio::task;
 
@@ -15,6 +17,8 @@ use super::cluster::args::Import;
 mod import;
 #[cfg(feature = "etcd")]
 mod registry;
+#[cfg(feature = "etcd")]
+mod server;
 mod url;
 
 #[cfg(feature = "etcd")]
@@ -22,6 +26,8 @@ pub(super) use import::run as import;
 #[cfg(feature = "etcd")]
 pub(super) use registry::connect;
 pub(super) use url::EtcdUrl;
+#[cfg(feature = "etcd")]
+pub(super) use {quorate_etcd::Options, server::read};
 
 /// The settings of a registry in etcd.
 #[derive(Clone, Debug)]
@@ -39,12 +45,52 @@ pub(super) struct Registry {
 /// The settings of the listener.
 #[derive(Clone, Debug)]
 pub(super) struct Listener {
-    pub(super) address: String,
+    pub(super) addresses: Vec<String>,
+    /// The address for metrics and health checks.
+    pub(super) monitoring: Option<String>,
+    pub(super) snapshot: Option<PathBuf>,
     pub(super) url: Option<String>,
     pub(super) certificate: Option<PathBuf>,
     pub(super) key: Option<PathBuf>,
     pub(super) client_ca: Option<PathBuf>,
     pub(super) needs_tokens: Option<bool>,
+}
+
+/// What etcd's command line asks for.
+pub(super) enum Invocation {
+    /// The help or the version.
+    Print(String),
+    Run(Box<Member>),
+}
+
+/// The settings of a node that was started with etcd's flags.
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    pub(super) data: PathBuf,
+    pub(super) listen: String,
+    pub(super) advertise: String,
+    /// Whether joining needs a peer certificate.
+    pub(super) has_certificate: bool,
+    pub(super) is_verbose: bool,
+    pub(super) logs_json: bool,
+    /// The lines to log about its flags.
+    pub(super) notes: Vec<String>,
+    pub(super) options: Options,
+    pub(super) join: JoinConfig,
+}
+
+/// Refuses a data directory that etcd has written, before anything in it is changed.
+pub(super) fn refuse_etcds_data(data: &Path) -> Result<(), Failure> {
+    if !["member/snap/db", "member/wal"].iter().any(|own| data.join(own).exists()) {
+        return Ok(());
+    }
+    let message = format!(
+        "{} is a data directory of etcd, and was not changed. To migrate, run `etcdctl snapshot \
+         save FILE` while etcd runs, and start each member with an empty data directory and \
+         `--initial-snapshot FILE`. That flag also replaces `etcdutl snapshot restore`",
+        data.display()
+    );
+    Err(Failure::new(Code::Refused, message))
 }
 
 /// The running listener, if there is one.
@@ -55,21 +101,50 @@ pub(super) struct Running {
 }
 
 #[cfg(feature = "etcd")]
+impl From<Listener> for Options {
+    fn from(listener: Listener) -> Options {
+        use quorate_etcd::{Endpoint, TlsFiles};
+        let Listener { addresses, monitoring, certificate, key, client_ca, .. } = listener;
+        let clients =
+            addresses.into_iter().map(|it| Endpoint::for_clients(it, certificate.is_some()));
+        let mut options = Options::default();
+        options.endpoints =
+            clients.chain(monitoring.map(|it| Endpoint::for_monitoring(it, false))).collect();
+        options.urls.extend(listener.url);
+        options.tls = TlsFiles { certificate, key, authorities: client_ca };
+        options.needs_tokens = listener.needs_tokens;
+        options.snapshot = listener.snapshot;
+        options
+    }
+}
+
+/// Verifies the snapshot of a node that does not exist yet, so that a damaged one changes nothing.
+#[cfg(feature = "etcd")]
+pub(super) fn verify_snapshot(options: &Options, data: &Path) -> Result<(), Failure> {
+    let is_new = quorate_runtime_tokio::node::data_dir::node_id(data).is_err();
+    options.snapshot.as_deref().filter(|_| is_new).map_or(Ok(()), quorate_etcd::verify_snapshot)
+}
+
+#[cfg(feature = "etcd")]
 impl Running {
     pub(super) async fn start(
-        listener: Option<Listener>,
+        options: Option<Options>,
         hosted: Hosted,
     ) -> Result<Running, Failure> {
-        use quorate_etcd::{Config, Server, TlsFiles};
-        let Some(Listener { address, url, certificate, key, client_ca, needs_tokens }) = listener
-        else {
+        use quorate_etcd::Server;
+        let Some(options) = options else {
             task::spawn(Server::withdraw(hosted.node));
             return Ok(Running::default());
         };
-        let tls = TlsFiles { certificate, key, authorities: client_ca };
-        Ok(Running {
-            server: Some(Server::open(Config { address, url, tls, needs_tokens }, hosted).await?),
-        })
+        Ok(Running { server: Some(Server::open_with(options, hosted).await?) })
+    }
+
+    /// Calls `on_ready` once clients are served. Returns when the node has to stop.
+    pub(super) async fn run(&self, on_ready: &(dyn Fn() + Sync)) -> Result<(), Failure> {
+        match &self.server {
+            Some(server) => server.run(on_ready).await,
+            None => std::future::pending().await,
+        }
     }
 
     pub(super) fn address(&self) -> Option<SocketAddr> {
@@ -84,9 +159,26 @@ impl Running {
 }
 
 #[cfg(not(feature = "etcd"))]
+pub(super) type Options = Listener;
+
+#[cfg(not(feature = "etcd"))]
+pub(super) fn read(_: &[std::ffi::OsString], _: Option<&Path>) -> Result<Invocation, Failure> {
+    Err(missing())
+}
+
+#[cfg(not(feature = "etcd"))]
+pub(super) fn verify_snapshot(_: &Options, _: &Path) -> Result<(), Failure> {
+    Err(missing())
+}
+
+#[cfg(not(feature = "etcd"))]
 impl Running {
-    pub(super) async fn start(listener: Option<Listener>, _: Hosted) -> Result<Running, Failure> {
-        listener.map_or(Ok(Running {}), |_| Err(missing()))
+    pub(super) async fn start(options: Option<Options>, _: Hosted) -> Result<Running, Failure> {
+        options.map_or(Ok(Running {}), |_| Err(missing()))
+    }
+
+    pub(super) async fn run(&self, _: &(dyn Fn() + Sync)) -> Result<(), Failure> {
+        std::future::pending().await
     }
 
     pub(super) fn address(&self) -> Option<SocketAddr> {
@@ -98,7 +190,7 @@ impl Running {
 
 #[cfg(not(feature = "etcd"))]
 pub(super) async fn import(
-    _: &std::path::Path,
+    _: &Path,
     _: Import,
     _: &mut super::output::Output,
 ) -> Result<(), Failure> {
@@ -108,7 +200,7 @@ pub(super) async fn import(
 #[cfg(not(feature = "etcd"))]
 pub(super) async fn connect(
     _: &quorate_runtime_tokio::Node,
-    _: &std::path::Path,
+    _: &Path,
     _: Registry,
 ) -> Result<tokio_util::task::AbortOnDropHandle<()>, Failure> {
     Err(missing())
@@ -117,5 +209,5 @@ pub(super) async fn connect(
 #[cfg(not(feature = "etcd"))]
 fn missing() -> Failure {
     let message = "this build has no etcd support: build with the feature `etcd`";
-    Failure::new(quorate_control::protocol::Code::Usage, message)
+    Failure::new(Code::Usage, message)
 }

@@ -29,7 +29,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Consensus (strongly consistent)",
-        &["cluster", "reg", "lock", "leader", "wait-leader", "stepdown"],
+        &["cluster", "etcd", "reg", "lock", "leader", "wait-leader", "stepdown"],
     ),
     ("Applications", &["app", "node", "zone", "service", "event", "rollout"]),
     ("Tools", &["shell", "completions", "debug", "sim"]),

@@ -64,7 +64,7 @@ mod up;
 mod zones;
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -87,12 +87,25 @@ const RESTART_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Parses the process's arguments and runs the command.
 pub fn main() -> ExitCode {
-    let args: Vec<OsString> = std::env::args_os().collect();
-    let cli = match help::parse(Cli::command, &args) {
+    let mut cli = match help::parse(Cli::command, &arguments()) {
         Ok(cli) => cli,
         Err(error) => return report_parse_error(&error),
     };
     let json = cli.global.json;
+    if let Command::Etcd { args } = &cli.command {
+        match etcd::read(args, cli.global.data.as_deref()) {
+            Ok(etcd::Invocation::Run(member)) => {
+                cli.global.data = Some(member.data.clone());
+                cli.global.verbose = cli.global.verbose.max(member.is_verbose.into());
+                cli.command = Command::Up(settings::flags::Up::of_member(member));
+            }
+            Ok(etcd::Invocation::Print(text)) => {
+                let printed = Output::new(false).raw(text.as_bytes());
+                return printed.map_or_else(|failure| exit(&failure, json), |()| ExitCode::SUCCESS);
+            }
+            Err(failure) => return exit(&failure, json),
+        }
+    }
     // redb panics on a damaged record log. Those panics are caught and reported as one-line errors,
     // so suppress the default panic message.
     let usual = std::panic::take_hook();
@@ -114,6 +127,18 @@ pub fn main() -> ExitCode {
         Ok(code) => code,
         Err(failure) => exit(&failure, json),
     }
+}
+
+/// Returns the process's arguments. etcd's follow `etcd --`, so that none is taken for Quorate's.
+fn arguments() -> Vec<OsString> {
+    let mut args: Vec<OsString> = std::env::args_os().collect();
+    let is_etcd = |at: usize| args.get(at).is_some_and(|it| Path::new(it).ends_with("etcd"));
+    if is_etcd(0) {
+        args.splice(..1, ["quorate", "etcd", "--"].map(OsString::from));
+    } else if args.get(1).is_some_and(|command| command == "etcd") {
+        args.insert(2, "--".into());
+    }
+    args
 }
 
 /// Runs a command, again if it is a node that has stopped for a repair. Each run has its own tokio
@@ -345,6 +370,7 @@ fn request(command: Command) -> Result<Request, Failure> {
         Command::WaitLeader(wait) => cluster::wait_leader_request(wait),
         Command::Gc(command) => mirror::gc_request(command),
         Command::Up(_)
+        | Command::Etcd { .. }
         | Command::Leader(_)
         | Command::Lock(_)
         | Command::Id { .. }
@@ -418,6 +444,7 @@ fn data_dir(global: &Global) -> Result<PathBuf, Failure> {
             );
             return Err(Failure::new(Code::Usage, message));
         }
+        etcd::refuse_etcds_data(data)?;
         return std::path::absolute(data).map_err(|error| {
             Failure::new(Code::Usage, format!("--data `{}`: {error}", data.display()))
         });

@@ -11,10 +11,11 @@ use std::time::Duration;
 use clap::Args;
 
 use super::discovery::DiscoveryConfig;
+use super::etcd::Member;
 use super::log;
 use super::output::Output;
 use quorate_control::backup_state::Schedule;
-use quorate_control::joining::JoinConfig;
+use quorate_control::joining::{JoinConfig, Secret};
 use quorate_control::protocol::{Code, Failure};
 use quorate_control::session::act_as_owner;
 use quorate_core::mirror::books::Terms;
@@ -116,7 +117,7 @@ impl Settings {
             file_sd: found.path(&table::FILE_SD),
             etcd: groups::etcd_listener(found)?,
         };
-        Ok(Settings {
+        let settings = Settings {
             log: found.one(&table::LOG)?,
             backup: groups::backup_schedule(found)?,
             join: joining::config(found, &listen)?,
@@ -143,7 +144,32 @@ impl Settings {
             rollout,
             apps,
             discovery,
-        })
+        };
+        match &up.member {
+            Some(member) => settings.of_member(member),
+            None => Ok(settings),
+        }
+    }
+
+    /// Applies what etcd's flags have set.
+    fn of_member(mut self, member: &Member) -> Result<Settings, Failure> {
+        let is_guarded = member.has_certificate || self.join.secret.is_some();
+        let why = if self.discovery.etcd.is_some() || self.registry.is_some() {
+            "etcd's flags cannot be combined with the settings `etcd` and `registry`"
+        } else if self.apps && !is_guarded {
+            "whoever joins could run programs here: `apps` needs peer certificates or `secret_file`"
+        } else {
+            // Without a secret of its own a cluster is open to the peers that it expects, like etcd.
+            let public = Secret::parse(b"started with etcd's flags").ok();
+            let secret = self.join.secret.or(public);
+            self.join = JoinConfig { secret, ..member.join.clone() };
+            self.discovery.etcd = Some(member.options.clone());
+            if !self.http_is_explicit {
+                self.http = values::OFF.to_owned();
+            }
+            return Ok(self);
+        };
+        Err(Failure::new(Code::Usage, why))
     }
 
     /// Returns the names of the settings whose values differ from `before`.

@@ -102,7 +102,8 @@ async fn run_line(line: &str, data: &Path, global: &Global, run: Run) -> Result<
             };
         }
     };
-    if let Command::Shell | Command::Up(_) | Command::Mount(_) = cli.command {
+    if let Command::Shell | Command::Up(_) | Command::Etcd { .. } | Command::Mount(_) = cli.command
+    {
         let message = "this command is not available in the shell: run it in another terminal";
         return Err(Failure::new(Code::Usage, message));
     }

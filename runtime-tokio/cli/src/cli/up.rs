@@ -87,7 +87,8 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     // Validate the settings before starting anything, so that errors are reported immediately.
     let set = Settings::of(data, &up)?;
     let settings = set.rollout.as_deref().map(read_rollout).transpose()?;
-    set.certificate.iter().try_for_each(Certificate::check)?;
+    check_files(data, &up, &set)?;
+    let is_etcd = up.member.is_some();
     let bucket = set.mirror.and(set.mirror_bucket.as_deref());
     let bucket = bucket.map(super::bucket::open).transpose()?;
     let opened = open_to_run(data).await?;
@@ -132,11 +133,10 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     }
     task::spawn(trust_once_whole(node.clone(), data.to_owned()));
     task::spawn(save_address_changes(node.clone(), data.to_owned()));
-    service::ready();
-    let http = listener.as_ref().map(|listener| (scheme, listener.address));
-    if let Err(failure) = banner(&whole, data, (http, &discovery), output).await {
-        // Keep running even if stdout is unusable, because other nodes depend on this one.
-        warn!(%failure, "cannot print the startup banner");
+    // Like etcd, a member is ready only once its cluster is.
+    if !is_etcd {
+        let http = listener.as_ref().map(|listener| (scheme, listener.address));
+        announce(&whole, data, (http, &discovery), output).await;
     }
     let fronts = (server, listener, discovery);
     let result = whole.serve(data, set.audit_keep, &mut signals, fronts).await;
@@ -145,6 +145,27 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     }
     flush_traces.await;
     result.map_err(restart::cancel)
+}
+
+/// Checks the files that the settings name, and logs which of etcd's flags are ignored.
+fn check_files(data: &Path, up: &Up, set: &Settings) -> Result<(), Failure> {
+    up.member.iter().flat_map(|member| &member.notes).for_each(|note| warn!("{note}"));
+    set.certificate.iter().try_for_each(Certificate::check)?;
+    set.discovery.etcd.iter().try_for_each(|options| super::etcd::verify_snapshot(options, data))
+}
+
+/// Tells the service manager and the user that the node is ready.
+async fn announce(
+    whole: &Daemon,
+    data: &Path,
+    listeners: (Option<(&str, SocketAddr)>, &Discovery),
+    output: &mut Output,
+) {
+    service::ready();
+    if let Err(failure) = banner(whole, data, listeners, output).await {
+        // Keep running even if stdout is unusable, because other nodes depend on this one.
+        warn!(%failure, "cannot print the startup banner");
+    }
 }
 
 /// Makes the node start again after `failure`, if that rebuilds its damaged log.
@@ -312,6 +333,7 @@ impl Daemon {
             tokio::select! {
                 () = signals.recv() => {}
                 failure = joining => fatal = Some(failure),
+                ended = discovery.etcd.run(&service::ready) => fatal = ended.err(),
                 failure = deletion::watch(data) => fatal = Some(restart_if_it_repairs(data, failure)),
                 file = &mut scrubbing => fatal = Some(scrubber_failure(data, file.ok())),
             }

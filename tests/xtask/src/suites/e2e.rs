@@ -103,8 +103,17 @@ pub(crate) fn api(cx: &Context) -> Result {
 }
 
 pub(crate) fn etcd(cx: &Context) -> Result {
-    let basic =
-        ["test_api", "test_etcdctl", "test_import", "test_differential", "test_backend.Backend"];
+    let basic = [
+        "test_api",
+        "test_etcdctl",
+        "test_import",
+        "test_differential",
+        "test_backend.Backend",
+        "test_members",
+        "test_monitoring",
+        "test_snapshots",
+        "test_users",
+    ];
     etcd_tests(cx, !cx.input.args.is_empty(), &cx.args_or(&basic))
 }
 

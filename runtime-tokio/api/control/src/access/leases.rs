@@ -1,9 +1,11 @@
 //! Looks up what the policy needs to know about a lease.
 
+use std::sync::Arc;
+
 use quorate_access::{Lease, RESERVED};
 use quorate_core::registry::{Level, Registry, Reply};
 use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, Error, List, Query, Read, Refusal, Replica, kv,
+    Cluster, ClusterError, Error, List, Query, Read, Refusal, RegistrySnapshot, Replica, kv,
 };
 
 use super::{Caller, Denial, Permission, Resource};
@@ -22,6 +24,11 @@ impl Caller {
         lease.is_chosen = id >= kv::CHOSEN_LEASES;
         match (self.lease_owner(), lease.is_chosen) {
             _ if self.is_owner() => {}
+            _ if self.rights().is_some_and(|rights| !rights.is_root) => {
+                let state = read(cluster, replica).await?;
+                lease.attached = attached_in(state.registry(), id);
+                lease.attached.extend(state.registry().lease_keys(id).map(|key| key.to_vec()));
+            }
             // Quorate chooses no ids for its own leases.
             (None, true) => {}
             (Some(_), false) => {
@@ -59,6 +66,13 @@ async fn attached(
     replica: Option<&Replica>,
     id: u64,
 ) -> Result<Vec<Vec<u8>>, ClusterError> {
+    Ok(attached_in(read(cluster, replica).await?.registry(), id))
+}
+
+async fn read(
+    cluster: &Cluster,
+    replica: Option<&Replica>,
+) -> Result<Arc<RegistrySnapshot>, ClusterError> {
     let state = match replica {
         Some(replica) => replica.read_at_any_level(Read::Linearizable).await?,
         None => cluster.replica().await?.read_at_any_level(Read::Linearizable).await?,
@@ -66,7 +80,7 @@ async fn attached(
     if state.registry().level() < Level::V3 {
         return Err(Error::Refused(Refusal::Undecodable).into());
     }
-    Ok(attached_in(state.registry(), id))
+    Ok(state)
 }
 
 fn attached_in(registry: &Registry, id: u64) -> Vec<Vec<u8>> {

@@ -9,6 +9,7 @@ use quorate_units::format_size;
 
 use crate::hosted::Hosted;
 use crate::protocol::CheckDoc;
+use crate::protocol::ranges::EtcdDoc;
 
 /// The share of the quota from which `doctor` warns, in percent.
 const WARN_PERCENT: u64 = 80;
@@ -21,7 +22,7 @@ pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
         return Vec::new();
     };
     let quota = cluster.usage().await.ok().flatten().map(|usage| check_quota(status.bytes, usage));
-    let etcd = hosted.etcd.report().map(|etcd| check_etcd(&etcd.url, &status, levels.cluster));
+    let etcd = hosted.etcd.report().map(|etcd| check_etcd(&etcd, &status, levels.cluster));
     quota.into_iter().chain(etcd).collect()
 }
 
@@ -55,7 +56,11 @@ fn check_quota(bytes: u64, usage: Usage) -> CheckDoc {
     )
 }
 
-fn check_etcd(url: &str, status: &Status, level: u8) -> CheckDoc {
+fn check_etcd(etcd: &EtcdDoc, status: &Status, level: u8) -> CheckDoc {
+    if let Some(problem) = &etcd.problem {
+        return CheckDoc::warn("etcd", problem.clone());
+    }
+    let url = &etcd.url;
     let host = url
         .split_once("://")
         .and_then(|(_, address)| address.rsplit_once(':'))

@@ -71,6 +71,9 @@ pub(super) async fn run(hosted: &Arc<Hosted>, joining: &Joining) -> Result<(), F
 
 fn refused(joining: &Joining, why: Refusal) -> Failure {
     let remedy = match why {
+        Refusal::Credential if joining.config().policy.is_some() => {
+            "Start all members with etcd's flags, and with the same QUORATE_SECRET_FILE or none"
+        }
         Refusal::Credential => {
             "Give --secret-file the same secret as on those hosts, or a token from `quorate \
              join-token create`"
@@ -87,6 +90,8 @@ async fn found(hosted: &Hosted, joining: &Joining) -> Result<(), Failure> {
     state::set_enrolling(&hosted.data, true)?;
     if hosted.node.cluster().is_external() {
         state::set_founded(&hosted.data)?;
+    } else if let Some(policy) = &joining.config().policy {
+        policy.found(&hosted.node).await?;
     } else {
         hosted.node.cluster().init().await.map_err(failed)?;
     }
@@ -183,13 +188,21 @@ async fn exchange(
     let is_connected = server::is_connected(&hosted.node, seed).await;
     let is_disconnected = !is_connected.map_err(|failure| io::Error::other(failure.message))?;
     let name = config.name.clone();
-    let signed = SignedRequest { credential: id, proof, request, name, is_disconnected };
+    let attestation = config.policy.as_ref().map(|policy| policy.attest(me, seed)).transpose();
+    let attestation = attestation.map_err(|failure| io::Error::other(failure.message))?;
+    let signed =
+        SignedRequest { credential: id, proof, request, name, is_disconnected, attestation };
     wire::write(&mut stream, &signed).await?;
-    let SignedResponse { proof, response } = wire::read(&mut stream).await.map_err(|_| {
+    let answer = wire::read(&mut stream).await.map_err(|_| {
         io::Error::other("it closed the connection: it is starting, or runs an older version")
-    })?;
+    });
+    let SignedResponse { proof, response, attestation } = answer?;
     if !proof.is_some_and(|proof| credential.check(proof, me, seed)) {
         return Ok((seed, Response::Refused(Refusal::Credential)));
+    }
+    if let Some(policy) = &config.policy {
+        let verified = policy.verify(&attestation.unwrap_or_default(), seed, me, Some(address));
+        verified.map_err(|failure| io::Error::other(failure.message))?;
     }
     if matches!(request, Request::Enroll { .. }) && !matches!(response, Response::Enrolled) {
         // The ticket has the addresses that members advertise, which may not be reachable from here.

@@ -24,7 +24,7 @@ use super::wire::{self, ROOM, SignedRequest, SignedResponse};
 use crate::audit;
 use crate::failures::{node_failure, write_failure};
 use crate::hosted::Hosted;
-use crate::joining_state::Joining;
+use crate::joining_state::{Joining, Secret};
 use crate::names;
 use crate::protocol::joining::JoinRole;
 use crate::protocol::properties::Audit;
@@ -74,7 +74,14 @@ impl Admission {
             Some((proof, role)) => {
                 let response = self.respond(peer, &signed, role).await;
                 let response = response.unwrap_or_else(|why| Response::Unavailable(why.message));
-                SignedResponse { proof: Some(proof), response }
+                let policy = self.joining.config().policy.as_ref();
+                let attestation = policy.map(|it| it.attest(self.hosted.node.id(), peer));
+                let attestation = attestation.transpose().inspect_err(|why| warn!("{why}"));
+                SignedResponse {
+                    proof: Some(proof),
+                    response,
+                    attestation: attestation.unwrap_or(None),
+                }
             }
             None => {
                 let mut next_log = self.next_log.lock().await;
@@ -82,7 +89,8 @@ impl Admission {
                     *next_log = Instant::now() + LOG_EVERY;
                     warn!(peer = %peer.short(), "refused a node with a wrong secret or join token");
                 }
-                SignedResponse { proof: None, response: Response::Refused(Refusal::Credential) }
+                let response = Response::Refused(Refusal::Credential);
+                SignedResponse { proof: None, response, attestation: None }
             }
         };
         let send = async {
@@ -116,10 +124,27 @@ impl Admission {
         role: JoinRole,
     ) -> Result<Response<String>, Failure> {
         let request = signed.request;
+        let node = &self.hosted.node;
+        // A join token admits by itself.
+        let is_by_secret = |it: &Secret| it.credential.verifier().id() == signed.credential;
+        let config = self.joining.config();
+        let policy =
+            config.policy.as_ref().filter(|_| config.secret.as_ref().is_some_and(is_by_secret));
+        let attestation = signed.attestation.as_deref().unwrap_or_default();
+        if let Some(policy) = policy {
+            policy.verify(attestation, peer, node.id(), None).map_err(|why| Failure {
+                message: format!("it refuses this node: {}", why.message),
+                ..why
+            })?;
+        }
         if let Some(response) = self.joining.update(|joiner, now| joiner.on_request(request, now)) {
             return Ok(response);
         }
-        let state = self.hosted.node.standing(peer).await.map_err(node_failure)?;
+        let role = match policy {
+            Some(policy) => policy.admit(node, peer, attestation).await?,
+            None => role,
+        };
+        let state = node.standing(peer).await.map_err(node_failure)?;
         match (request, state) {
             (_, Some(State::Removed | State::Forked)) => Ok(Response::Refused(Refusal::Removed)),
             (Request::Enroll { .. }, Some(State::Active)) => self.enroll(peer, role).await,

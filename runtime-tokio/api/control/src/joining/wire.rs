@@ -27,6 +27,8 @@ pub(super) struct SignedRequest {
     /// under the sender's id is then another machine's.
     #[serde(default)]
     pub(super) is_disconnected: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) attestation: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -34,6 +36,8 @@ pub(super) struct SignedResponse {
     /// Absent if the credential is refused.
     pub(super) proof: Option<Proof>,
     pub(super) response: Response<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) attestation: Option<String>,
 }
 
 pub(super) async fn read<T: DeserializeOwned>(stream: &mut Stream) -> io::Result<T> {

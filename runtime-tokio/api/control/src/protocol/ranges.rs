@@ -138,6 +138,12 @@ pub struct EtcdDoc {
     pub calls: u64,
     /// The number of those that failed.
     pub failures: u64,
+    /// The number of etcd users, if authentication is enabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub users: Option<u64>,
+    /// What needs attention, such as a raised alarm.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
 }
 
 /// An external etcd cluster that keeps the registry.

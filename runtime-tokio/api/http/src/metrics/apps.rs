@@ -8,9 +8,9 @@ use quorate_core::apps::record::State;
 use quorate_core::apps::timeline::{Move, MoveKind, Totals};
 
 use crate::access::Caller;
-use crate::exposition::Exposition;
 use crate::operation::Permission;
 use crate::{Front, zones};
+use quorate_control::exposition::Exposition;
 
 /// A metric's name, its help text, and the function that reads it.
 type Metric<T, V> = (&'static str, &'static str, fn(&T) -> V);

@@ -1,7 +1,7 @@
 //! The metrics of a cluster member's timing and repairs.
 
 use crate::Front;
-use crate::exposition::Exposition;
+use quorate_control::exposition::Exposition;
 
 pub(super) async fn export(out: &mut Exposition, state: &Front) {
     let Ok(condition) = state.hosted.node.cluster().condition().await else { return };

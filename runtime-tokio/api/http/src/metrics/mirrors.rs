@@ -8,7 +8,7 @@ use quorate_core::mirror::Mirror;
 use quorate_core::mirror::books::Reason;
 
 use crate::Front;
-use crate::exposition::Exposition;
+use quorate_control::exposition::Exposition;
 
 type Gauge = (&'static str, &'static str, fn(&MirrorDoc) -> u64);
 

@@ -1,7 +1,7 @@
 //! The metrics of nodes' keys.
 
 use crate::Front;
-use crate::exposition::Exposition;
+use quorate_control::exposition::Exposition;
 
 pub(super) async fn export(out: &mut Exposition, state: &Front) {
     let Ok(keys) = quorate_control::keys::status(&state.hosted).await else { return };

@@ -3,7 +3,7 @@
 use quorate_control::stores::{Store, visit_all};
 
 use crate::Front;
-use crate::exposition::Exposition;
+use quorate_control::exposition::Exposition;
 
 pub(super) async fn export(out: &mut Exposition, state: &Front) {
     let status =

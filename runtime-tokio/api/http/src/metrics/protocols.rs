@@ -8,7 +8,7 @@ use quorate_runtime_tokio::net::link::CloseReason;
 use quorate_runtime_tokio::node::status::Status;
 
 use crate::Front;
-use crate::exposition::Exposition;
+use quorate_control::exposition::Exposition;
 
 /// A store's name, status and counters.
 pub(super) type StoreState = (String, Status, Counters);

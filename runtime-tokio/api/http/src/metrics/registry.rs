@@ -1,7 +1,7 @@
 //! The metrics of the registry's quota and history, from feature level 3, and of etcd clients.
 
 use crate::Front;
-use crate::exposition::Exposition;
+use quorate_control::exposition::Exposition;
 
 pub(super) async fn export(out: &mut Exposition, state: &Front) {
     if let Ok(Some(usage)) = state.hosted.node.cluster().usage().await {

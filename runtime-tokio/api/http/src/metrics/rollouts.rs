@@ -7,7 +7,7 @@ use quorate_control::protocol::{Reply, Request};
 use quorate_core::quorum::Quorum;
 
 use crate::Front;
-use crate::exposition::Exposition;
+use quorate_control::exposition::Exposition;
 
 type Gauge = (&'static str, &'static str, fn(&RolloutDoc) -> usize);
 

@@ -3,7 +3,7 @@
 use quorate_control::protocol::scrub::DamageState;
 
 use crate::Front;
-use crate::exposition::Exposition;
+use quorate_control::exposition::Exposition;
 
 pub(super) fn export(out: &mut Exposition, state: &Front) {
     let status = state.hosted.scrubber.as_ref().map(|it| it.status()).unwrap_or_default();

@@ -326,10 +326,14 @@ fn registry(html: &mut Html, view: &View) {
         .raw(".</p>");
     if let Some(etcd) = &cluster.etcd {
         html.raw("<p>etcd clients: <code>").text(&etcd.url).raw("</code>; connections: ");
-        html.text(grouped(etcd.connections))
-            .raw(", watches: ")
-            .text(grouped(etcd.watches))
-            .raw("</p>");
+        html.text(grouped(etcd.connections)).raw(", watches: ").text(grouped(etcd.watches));
+        if let Some(users) = etcd.users {
+            html.raw(", users: ").text(grouped(users));
+        }
+        if let Some(problem) = &etcd.problem {
+            html.raw("; ").text(problem);
+        }
+        html.raw("</p>");
     }
     html.raw("</section>");
 }

@@ -141,8 +141,11 @@ fn keys(count: u64) -> String {
     format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }
 
-fn describe_listener(EtcdDoc { url, connections, watches, .. }: &EtcdDoc) -> String {
-    format!("{url}; connections: {connections}, watches: {watches}")
+fn describe_listener(etcd: &EtcdDoc) -> String {
+    let EtcdDoc { url, connections, watches, .. } = etcd;
+    let users = etcd.users.map(|count| format!(", users: {count}")).unwrap_or_default();
+    let problem = etcd.problem.as_ref().map(|it| format!("; {it}")).unwrap_or_default();
+    format!("{url}; connections: {connections}, watches: {watches}{users}{problem}")
 }
 
 fn usage_rows(usage: &UsageDoc) -> [(&'static str, String); 3] {

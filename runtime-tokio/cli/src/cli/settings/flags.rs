@@ -7,7 +7,8 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_pars
 
 use super::ConfigFile;
 use super::setting::{Declaration, Kind};
-use super::table::{MIRROR, OF_MIRROR, OF_NODE};
+use super::table::{ADVERTISE, LISTEN, LOG, MIRROR, OF_MIRROR, OF_NODE};
+use crate::cli::etcd::Member;
 
 /// The flags of `quorate up`. Each can also be set in the settings file or the environment.
 #[derive(Clone, Debug)]
@@ -15,6 +16,8 @@ pub(in crate::cli) struct Up {
     /// The values of the flags that were given, by the setting's name.
     pub(super) given: BTreeMap<String, Vec<OsString>>,
     pub(super) config: ConfigFile,
+    /// What etcd's flags have set, if the node was started with those.
+    pub(in crate::cli) member: Option<Box<Member>>,
 }
 
 /// The flags of `quorate mirror serve`.
@@ -35,6 +38,17 @@ fn argument(setting: &Declaration) -> Arg {
 }
 
 impl Up {
+    /// Returns the flags of a node that was started with etcd's.
+    pub(in crate::cli) fn of_member(member: Box<Member>) -> Up {
+        let json = member.logs_json.then_some((&LOG.declaration, "json"));
+        let addresses = [(&LISTEN, &member.listen), (&ADVERTISE, &member.advertise)];
+        let addresses = addresses.map(|(setting, value)| (&setting.declaration, value.as_str()));
+        let all = addresses.into_iter().chain(json);
+        let given = all.map(|(setting, value)| (setting.name(), vec![value.into()])).collect();
+        let config = ConfigFile { config: std::env::var_os("QUORATE_CONFIG").map(Into::into) };
+        Up { given, config, member: Some(member) }
+    }
+
     fn read(&mut self, matches: &ArgMatches, settings: &[Declaration]) {
         for setting in settings {
             let name = setting.name();
@@ -49,7 +63,8 @@ impl Up {
 
 impl FromArgMatches for Up {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Up, clap::Error> {
-        let mut up = Up { given: BTreeMap::new(), config: ConfigFile::from_arg_matches(matches)? };
+        let config = ConfigFile::from_arg_matches(matches)?;
+        let mut up = Up { given: BTreeMap::new(), config, member: None };
         up.read(matches, OF_NODE);
         Ok(up)
     }

@@ -15,7 +15,7 @@ use super::table;
 use super::values::millis;
 use crate::cli::backup::{check_location, passphrase};
 use crate::cli::discovery::DiscoveryConfig;
-use crate::cli::etcd::{Listener, Registry};
+use crate::cli::etcd::{Listener, Options, Registry};
 
 fn usage<T>(message: impl Into<String>) -> Result<T, Failure> {
     Err(Failure::new(Code::Usage, message))
@@ -35,14 +35,34 @@ pub(super) fn certificate(found: &mut Resolver<'_>) -> Result<Option<Certificate
 }
 
 /// Returns the settings of the listener for etcd clients, or `None` if it is off.
-pub(super) fn etcd_listener(found: &mut Resolver<'_>) -> Result<Option<Listener>, Failure> {
-    let address = found.optional(&table::ETCD)?;
+pub(super) fn etcd_listener(found: &mut Resolver<'_>) -> Result<Option<Options>, Failure> {
+    let addresses = found.all(&table::ETCD)?;
     let url = found.optional(&table::ETCD_URL)?;
     let certificate = found.path(&table::ETCD_CERTIFICATE);
     let key = found.path(&table::ETCD_KEY);
     let client_ca = found.path(&table::ETCD_CLIENT_CA);
     let needs_tokens = found.optional(&table::ETCD_AUTH)?;
-    Ok(address.map(|address| Listener { address, url, certificate, key, client_ca, needs_tokens }))
+    let monitoring = found.optional(&table::ETCD_METRICS)?;
+    let snapshot = found.path(&table::ETCD_SNAPSHOT);
+    if addresses.is_empty() {
+        let is_used = monitoring.is_some() || snapshot.is_some();
+        return if is_used {
+            usage("etcd_metrics and etcd_snapshot need `etcd`")
+        } else {
+            Ok(None)
+        };
+    }
+    let listener = Listener {
+        addresses,
+        monitoring,
+        snapshot,
+        url,
+        certificate,
+        key,
+        client_ca,
+        needs_tokens,
+    };
+    Ok(Some(Options::from(listener)))
 }
 
 /// Returns the backup schedule, or `None` if no location is set.

@@ -39,6 +39,7 @@ pub(super) fn config(found: &mut Resolver<'_>, listen: &str) -> Result<JoinConfi
         secret: secret.transpose()?,
         missing_secret,
         name: name.clone().or_else(quorate_platform::host_name),
+        policy: None,
     };
     let count = config.seeds.len();
     match (&config.secret, bootstrap) {

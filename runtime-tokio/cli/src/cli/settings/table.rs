@@ -76,8 +76,8 @@ settings! {
     CONSUL: String = single("ADDR", values::host_and_port);
     /// Write services to this file for Prometheus's `file_sd` service discovery
     FILE_SD: PathBuf = path("FILE");
-    /// Serve etcd's v3 protocol from the registry at this address [default: off]
-    ETCD: String = single("ADDR", values::host_and_port);
+    /// Serve etcd's v3 protocol from the registry at this address (repeatable) [default: off]
+    ETCD: String = list("ADDR", values::host_and_port);
     /// The URL at which etcd clients reach this node [default: from --etcd and --advertise]
     ETCD_URL: String = single("URL", values::client_url);
     /// Serve etcd clients over TLS, with the certificate chain in this PEM file
@@ -89,6 +89,10 @@ settings! {
     /// Whether etcd clients need an access token: `token` or `none` [default: none, but only on loopback or
     /// with --etcd-client-ca]
     ETCD_AUTH: bool = single("MODE", values::needs_tokens);
+    /// Serve etcd's metrics and health checks at this address too, without TLS [default: off]
+    ETCD_METRICS: String = single("ADDR", values::host_and_port);
+    /// Found the cluster from this file of `etcdctl snapshot save`; add the other members afterwards
+    ETCD_SNAPSHOT: PathBuf = path("FILE");
     /// Keep locks, services and applications in this etcd cluster instead of a Quorate cluster:
     /// `etcd://HOST:PORT[,HOST:PORT...][/PREFIX]`, or `etcds://` for TLS
     REGISTRY: (String, EtcdUrl) = single("URL", values::registry_url);

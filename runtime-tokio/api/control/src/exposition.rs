@@ -3,21 +3,18 @@
 
 use std::fmt::{Display, Write};
 
-use axum::http::{HeaderMap, HeaderValue, header};
 use quorate_runtime_tokio::durations::Durations;
 
 /// A metrics exposition format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Format {
+pub enum Format {
     Text,
     OpenMetrics,
 }
 
 impl Format {
-    /// Chooses OpenMetrics if `Accept` lists it and does not prefer plain text.
-    pub(super) fn wanted(headers: &HeaderMap) -> Format {
-        let accepted =
-            headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    /// Chooses OpenMetrics if the `Accept` headers list it and do not prefer plain text.
+    pub fn wanted<'a>(accepted: impl Iterator<Item = &'a str>) -> Format {
         let ranges: Vec<&str> =
             accepted.flat_map(|value| value.split(',')).map(str::trim).collect();
         let weight = |kind: &str| {
@@ -30,11 +27,11 @@ impl Format {
     }
 
     /// Returns the format's media type. Prometheus 3 rejects responses of an unknown type.
-    pub(super) fn content_type(self) -> HeaderValue {
-        HeaderValue::from_static(match self {
+    pub fn content_type(self) -> &'static str {
+        match self {
             Format::Text => "text/plain; version=0.0.4; charset=utf-8",
             Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
-        })
+        }
     }
 }
 
@@ -45,11 +42,11 @@ fn weight_per_mille(range: &str) -> u32 {
 }
 
 /// The labels of a sample, as pairs of a static name and a value.
-pub(super) type Labels<'a> = &'a [(&'static str, &'a str)];
+pub type Labels<'a> = &'a [(&'static str, &'a str)];
 
 /// A metrics document under construction.
 #[derive(Debug)]
-pub(super) struct Exposition {
+pub struct Exposition {
     format: Format,
     text: String,
     /// The name of the metric whose samples are being written.
@@ -57,17 +54,17 @@ pub(super) struct Exposition {
 }
 
 impl Exposition {
-    pub(super) fn new(format: Format) -> Exposition {
+    pub fn new(format: Format) -> Exposition {
         Exposition { format, text: String::new(), name: String::new() }
     }
 
     /// Starts a gauge.
-    pub(super) fn gauge(&mut self, name: &str, help: &str) -> &mut Exposition {
+    pub fn gauge(&mut self, name: &str, help: &str) -> &mut Exposition {
         self.begin(name, name, "gauge", help)
     }
 
     /// Starts a counter. The name must end in `_total`.
-    pub(super) fn counter(&mut self, name: &str, help: &str) -> &mut Exposition {
+    pub fn counter(&mut self, name: &str, help: &str) -> &mut Exposition {
         let family = match self.format {
             Format::Text => name,
             Format::OpenMetrics => name.trim_end_matches("_total"),
@@ -76,7 +73,7 @@ impl Exposition {
     }
 
     /// Starts a histogram of durations. The name must end in `_seconds`.
-    pub(super) fn histogram(&mut self, name: &str, help: &str) -> &mut Exposition {
+    pub fn histogram(&mut self, name: &str, help: &str) -> &mut Exposition {
         self.begin(name, name, "histogram", help)
     }
 
@@ -87,17 +84,13 @@ impl Exposition {
     }
 
     /// Writes one sample of the current metric.
-    pub(super) fn sample(&mut self, labels: Labels<'_>, value: impl Display) -> &mut Exposition {
+    pub fn sample(&mut self, labels: Labels<'_>, value: impl Display) -> &mut Exposition {
         self.line("", labels, &value);
         self
     }
 
     /// Writes the buckets, sum and count of the current histogram.
-    pub(super) fn durations(
-        &mut self,
-        labels: Labels<'_>,
-        durations: &Durations,
-    ) -> &mut Exposition {
+    pub fn durations(&mut self, labels: Labels<'_>, durations: &Durations) -> &mut Exposition {
         for (end_us, count) in durations.up_to() {
             // Use the canonical number format (`0.005`, `1.0`), so that a series has the same
             // labels in both formats.
@@ -111,7 +104,7 @@ impl Exposition {
     }
 
     /// Finishes the document and returns its text.
-    pub(super) fn end(mut self) -> String {
+    pub fn end(mut self) -> String {
         if self.format == Format::OpenMetrics {
             self.text.push_str("# EOF\n");
         }
@@ -167,11 +160,8 @@ mod tests {
 
     #[test]
     fn openmetrics_is_negotiated_from_accept() {
-        let wanted = |accept: &'static str| {
-            let value = HeaderValue::from_static(accept);
-            Format::wanted(&HeaderMap::from_iter([(header::ACCEPT, value)]))
-        };
-        assert_eq!(Format::wanted(&HeaderMap::new()), Format::Text);
+        let wanted = |accept: &str| Format::wanted([accept].into_iter());
+        assert_eq!(Format::wanted([].into_iter()), Format::Text);
         assert_eq!(wanted("*/*"), Format::Text);
         assert_eq!(
             wanted("text/plain;version=0.0.4;q=0.9,application/openmetrics-text;q=0.2"),

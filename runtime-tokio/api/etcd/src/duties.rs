@@ -1,0 +1,129 @@
+//! What a member does once a second: it publishes its URLs, applies its limits if it leads, and
+//! gathers what `doctor` and the metrics show.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use quorate_core::machine::NodeId;
+use quorate_core::registry::Level;
+use quorate_etcd_admin::members::{Member, Members, Stage};
+use quorate_runtime_tokio::node::cluster::{
+    Cluster, ClusterError, Read, RegistrySnapshot, WriteOptions, kv,
+};
+use tokio::time::sleep;
+use tonic::Status;
+use tracing::debug;
+
+use crate::backend::{Backend, short_id};
+use crate::errors::status;
+use crate::members::{self, advertised_url, nominal_peer_url, url_key};
+use crate::options::Retention;
+use crate::peer::texts;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) async fn run(backend: Arc<Backend>) {
+    loop {
+        backend.catch_up().await;
+        let state = backend.replica.current().filter(|it| it.registry().level() >= Level::V3);
+        if let Some(state) = state
+            && let Err(status) = perform(&backend, &state).await
+        {
+            debug!(why = status.message(), "a duty towards etcd clients is postponed");
+        }
+        backend.metrics.sample_peers(&backend.hosted.node).await;
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn perform(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Status> {
+    report(backend, state).await?;
+    if backend.condition.get(state)?.is_loading() {
+        return Ok(());
+    }
+    publish(backend).await?;
+    let is_leader = backend.view.borrow().leading.is_some();
+    if is_leader { apply_limits(backend, state).await } else { Ok(()) }
+}
+
+/// Keeps this member's name and URLs in the registry, for the others' lists.
+pub(crate) async fn publish(backend: &Backend) -> Result<(), Status> {
+    let me = backend.me();
+    let state = backend.read(Read::Local).await?;
+    let is_listed = backend.members.get(&state)?.of(me).is_some_and(Member::has_started);
+    // Afterwards an operator may update the peer URLs, in preparation for the next start.
+    if !is_listed || !backend.has_published.load(Ordering::Relaxed) {
+        let peer = backend.options.peer.as_ref();
+        let peer_urls = peer.map_or_else(|| vec![nominal_peer_url(me)], |peer| texts(&peer.urls));
+        let mut own = Member::new(short_id(&me.0), peer_urls, Stage::Started);
+        own.name = peer.map(|peer| peer.name.clone()).unwrap_or_default();
+        own.client_urls.clone_from(&backend.options.urls);
+        let start = |table: &mut Members, seated: &[NodeId]| {
+            table.start(me, &own, seated).map_err(members::refused)
+        };
+        members::update(&backend.cluster, start).await?;
+        backend.members.get(&*backend.read(Read::Linearizable).await?)?;
+        backend.has_published.store(true, Ordering::Relaxed);
+    }
+    // This comes second, because a URL without an entry in the table means an older version.
+    let url = &backend.options.urls[0];
+    if advertised_url(&state, me).as_ref() != Some(url) {
+        let put = backend.cluster.put(url_key(me), url.clone(), WriteOptions::default());
+        put.await.map_err(status)?;
+    }
+    Ok(())
+}
+
+/// Removes the URL of a node that no longer serves etcd clients, once it has caught up.
+pub(crate) async fn withdraw(cluster: Cluster, me: NodeId) -> Result<(), ClusterError> {
+    let mut view = cluster.life().await?;
+    view.wait_for(|view| view.leader.is_some()).await.map_err(|_| ClusterError::Stopped)?;
+    sleep(INTERVAL).await;
+    if cluster.get(url_key(me), Read::Local).await?.1.is_some() {
+        cluster.delete(url_key(me), WriteOptions::default()).await?;
+    }
+    Ok(())
+}
+
+async fn apply_limits(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Status> {
+    let quota = state.registry().quota();
+    let bytes = backend.options.quota_bytes.filter(|bytes| *bytes != quota.bytes);
+    let history_ms = match backend.options.retention {
+        Some(Retention::Period(period)) => Some(period.as_millis() as u64),
+        Some(Retention::Revisions(kept)) => {
+            let oldest = state.revision().saturating_sub(kept);
+            // The margin keeps each compaction, which takes a revision, from causing the next.
+            if oldest > state.registry().oldest() + kept / 10 + 100 {
+                backend.cluster.execute(kv::Command::Compact(oldest)).await.map_err(status)?;
+            }
+            None
+        }
+        None => None,
+    };
+    let history_ms = history_ms.filter(|ms| *ms != quota.history_ms);
+    if bytes.is_some() || history_ms.is_some() {
+        let set = kv::Command::SetQuota { bytes, history_bytes: None, history_ms };
+        backend.cluster.execute(set).await.map_err(status)?;
+    }
+    Ok(())
+}
+
+async fn report(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Status> {
+    let condition = backend.condition.get(state)?;
+    let users = backend.users.get(state)?;
+    let outdated = if users.is_enabled { members::outdated(backend).await? } else { None };
+    let problem = if condition.is_loading() {
+        Some("etcd clients are refused until the founder has loaded its snapshot".to_owned())
+    } else if !condition.alarms().is_empty() {
+        Some("an alarm refuses etcd clients' writes: see `etcdctl alarm list` and `disarm`".into())
+    } else {
+        outdated.map(|node| {
+            format!("{} serves etcd clients without checking users: upgrade it", node.short())
+        })
+    };
+    let mut shown = backend.hosted.etcd.condition.lock().unwrap_or_else(PoisonError::into_inner);
+    shown.users = users.is_enabled.then_some(users.users.len() as u64);
+    shown.problem = problem;
+    Ok(())
+}

@@ -1,0 +1,125 @@
+//! The settings of the server.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use quorate_control::protocol::{Code, Failure};
+use quorate_core::registry::MAX_OPS;
+use quorate_runtime_tokio::node::cluster::kv::MAX_VALUE_BYTES;
+
+use crate::peer::Peer;
+use crate::tls::{TlsFiles, TlsPolicy};
+
+/// The settings of one listener for etcd clients. [`Options`] has more.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Config {
+    /// The address to listen on.
+    pub address: String,
+    /// The advertised client URL. By default it has the node's advertised host.
+    pub url: Option<String>,
+    /// The certificates. Without one of its own the listener does not use TLS.
+    pub tls: TlsFiles,
+    /// Whether clients need an access token. `None` means no, but only on a loopback address or
+    /// with client certificates.
+    pub needs_tokens: Option<bool>,
+}
+
+/// An address to listen on.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Endpoint {
+    /// The host and port.
+    pub address: String,
+    /// Whether it uses TLS.
+    pub is_secure: bool,
+    /// Whether it serves etcd's API. Every endpoint serves the metrics and the health checks.
+    pub serves_clients: bool,
+}
+
+/// How much history to retain, instead of the registry's own limit on its age.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Retention {
+    /// The revisions of this period.
+    Period(Duration),
+    /// This many revisions.
+    Revisions(u64),
+}
+
+/// All settings of the server.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The addresses to listen on. At least one must serve clients.
+    pub endpoints: Vec<Endpoint>,
+    /// The advertised client URLs. By default there is one, with the node's advertised host.
+    pub urls: Vec<String>,
+    /// The certificates of the endpoints with TLS.
+    pub tls: TlsFiles,
+    /// Further restrictions on them.
+    pub tls_policy: TlsPolicy,
+    /// Whether the common name of a client's certificate is its user.
+    pub certificates_name_users: bool,
+    /// See [`Config::needs_tokens`].
+    pub needs_tokens: Option<bool>,
+    /// Maximum size of a write, in bytes. It can only lower the registry's limit.
+    pub max_request_bytes: usize,
+    /// Maximum number of operations in a branch of a transaction, likewise.
+    pub max_txn_ops: usize,
+    /// The quota that this node sets while it is the leader.
+    pub quota_bytes: Option<u64>,
+    /// The retention that it applies while it is the leader.
+    pub retention: Option<Retention>,
+    /// The cost of new password hashes.
+    pub bcrypt_cost: u32,
+    /// A snapshot from which the cluster is founded.
+    pub snapshot: Option<PathBuf>,
+    /// Set if the node was started with etcd's flags. Like etcd, it then accepts clients only once it
+    /// can serve them, and stops when it is removed.
+    pub peer: Option<Peer>,
+}
+
+impl Endpoint {
+    /// Returns an endpoint that serves etcd's API.
+    #[must_use]
+    pub fn for_clients(address: String, is_secure: bool) -> Endpoint {
+        Endpoint { address, is_secure, serves_clients: true }
+    }
+
+    /// Returns an endpoint that serves only the metrics and the health checks.
+    #[must_use]
+    pub fn for_monitoring(address: String, is_secure: bool) -> Endpoint {
+        Endpoint { address, is_secure, serves_clients: false }
+    }
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            endpoints: Vec::new(),
+            urls: Vec::new(),
+            tls: TlsFiles::default(),
+            tls_policy: TlsPolicy::default(),
+            certificates_name_users: true,
+            needs_tokens: None,
+            max_request_bytes: MAX_VALUE_BYTES,
+            max_txn_ops: MAX_OPS,
+            quota_bytes: None,
+            retention: None,
+            bcrypt_cost: 10,
+            snapshot: None,
+            peer: None,
+        }
+    }
+}
+
+impl From<Config> for Options {
+    fn from(Config { address, url, tls, needs_tokens }: Config) -> Options {
+        let endpoints = vec![Endpoint::for_clients(address, tls.certificate.is_some())];
+        Options { endpoints, urls: Vec::from_iter(url), tls, needs_tokens, ..Options::default() }
+    }
+}
+
+pub(crate) fn usage(message: &str) -> Failure {
+    Failure::new(Code::Usage, format!("etcd: {message}"))
+}

@@ -1,0 +1,179 @@
+//! How members that were started with etcd's flags found a cluster and admit each other.
+//!
+//! As in etcd, a node may join if the cluster expects a member with its peer URL. With peer
+//! certificates it must also prove that it has one for the host of that URL. Nodes encrypt their
+//! connections with keys of their own, so the proof is a signature of both ends' keys.
+
+use std::path::PathBuf;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use quorate_control::joining::JoinPolicy;
+use quorate_control::protocol::joining::JoinRole;
+use quorate_control::protocol::{Code, Failure};
+use quorate_core::apps::service::host_of;
+use quorate_core::machine::NodeId;
+use quorate_etcd_admin::Record;
+use quorate_etcd_admin::members::{Error, Member, Members, Stage};
+use quorate_runtime_tokio::Node;
+use rustls::pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+
+use crate::errors::failure;
+use crate::options::usage;
+use crate::tls::{Signed, TlsFiles, common_name};
+use crate::url::Url;
+use crate::{founding, members};
+
+/// A member's identity among its peers.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Peer {
+    /// The member's name.
+    pub name: String,
+    /// Its advertised peer URLs. Other members dial the first.
+    pub urls: Vec<Url>,
+    /// The peer URLs of each member with which a cluster would be founded.
+    pub initial: Vec<Vec<Url>>,
+    /// Its peer certificate, and the authorities of the others'.
+    pub tls: Option<TlsFiles>,
+    /// The common names that their certificates may have. Empty means any.
+    pub allowed_names: Vec<String>,
+    /// A snapshot from which the cluster would be founded.
+    pub snapshot: Option<PathBuf>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Attestation {
+    urls: Vec<String>,
+    /// The certificates in base64, if it has any.
+    chain: Vec<String>,
+    scheme: u16,
+    signature: String,
+}
+
+pub(crate) fn texts(urls: &[Url]) -> Vec<String> {
+    urls.iter().map(ToString::to_string).collect()
+}
+
+fn refused(why: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::Refused, why.to_string())
+}
+
+fn statement(from: NodeId, to: NodeId, urls: &[String]) -> String {
+    format!("quorate etcd peer {from} to {to} at {}", urls.join(","))
+}
+
+impl Attestation {
+    fn read(text: &str) -> Result<Attestation, Failure> {
+        serde_json::from_str(text).map_err(|_| refused("one of the two lacks etcd's flags"))
+    }
+
+    fn signed(&self) -> Option<Signed> {
+        let decode = |text: &String| BASE64_STANDARD.decode(text).ok();
+        let chain = self.chain.iter().map(|it| decode(it).map(CertificateDer::from));
+        Some(Signed {
+            chain: chain.collect::<Option<_>>()?,
+            scheme: self.scheme.into(),
+            signature: decode(&self.signature)?,
+        })
+    }
+}
+
+impl Peer {
+    /// Checks that the peer certificate can be used.
+    ///
+    /// # Errors
+    ///
+    /// Returns which file is unusable, or that other members would refuse the certificate.
+    pub fn check(&self) -> Result<(), Failure> {
+        let any = NodeId([0; 32]);
+        let verified = self.verify(&self.attest(any, any)?, any, any, None);
+        verified.map_err(|why| usage(&why.message))
+    }
+}
+
+impl JoinPolicy for Peer {
+    fn found<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, Result<(), Failure>> {
+        let found = async move {
+            let mut table = Members::default();
+            for urls in &self.initial {
+                let member = Member::new(members::random_id(), texts(urls), Stage::Initial);
+                table.add(member, &[]).map_err(|_| usage("two members have the same peer URL"))?;
+            }
+            let claimed = table.claim(node.id(), &texts(&self.urls), &[]);
+            claimed.map_err(|_| usage("this member is not in --initial-cluster"))?;
+            let records = vec![(Members::KEY, table.encode())];
+            founding::found(node, records, self.snapshot.clone()).await
+        };
+        found.boxed()
+    }
+
+    fn attest(&self, me: NodeId, to: NodeId) -> Result<String, Failure> {
+        let urls = texts(&self.urls);
+        let statement = statement(me, to, &urls);
+        let mut attestation =
+            Attestation { urls, chain: Vec::new(), scheme: 0, signature: String::new() };
+        if let Some(tls) = &self.tls {
+            let signed = tls.sign(statement.as_bytes()).map_err(|why| usage(&why))?;
+            attestation.chain = signed.chain.iter().map(|it| BASE64_STANDARD.encode(it)).collect();
+            attestation.scheme = signed.scheme.into();
+            attestation.signature = BASE64_STANDARD.encode(signed.signature);
+        }
+        Ok(serde_json::to_string(&attestation).expect("it has only strings and numbers"))
+    }
+
+    fn verify(
+        &self,
+        attestation: &str,
+        from: NodeId,
+        me: NodeId,
+        dialled: Option<&str>,
+    ) -> Result<(), Failure> {
+        let attestation = Attestation::read(attestation)?;
+        let Some(tls) = &self.tls else { return Ok(()) };
+        let urls = attestation.urls.iter().map(|url| Url::parse(url).map(|url| url.address));
+        let mut addresses: Vec<String> = urls.collect::<Result<_, _>>().map_err(refused)?;
+        addresses.extend(dialled.map(String::from));
+        let hosts: Vec<&str> = addresses.iter().map(|address| host_of(address)).collect();
+        let signed = attestation.signed().filter(|it| !it.chain.is_empty() && !hosts.is_empty());
+        let signed = signed.ok_or_else(|| refused("one of the two has no peer certificate"))?;
+        let statement = statement(from, me, &attestation.urls);
+        tls.verify(&signed, statement.as_bytes(), &hosts)
+            .map_err(|why| refused(format!("the peer certificate of {}: {why}", hosts[0])))?;
+        let name = common_name(&signed.chain[0]).unwrap_or_default();
+        if !self.allowed_names.is_empty() && !self.allowed_names.contains(&name) {
+            let name = name.escape_debug();
+            return Err(refused(format!("`{name}` is not in --peer-cert-allowed-cn")));
+        }
+        Ok(())
+    }
+
+    fn admit<'a>(
+        &'a self,
+        node: &'a Node,
+        peer: NodeId,
+        attestation: &'a str,
+    ) -> BoxFuture<'a, Result<JoinRole, Failure>> {
+        let admit = async move {
+            let urls = Attestation::read(attestation)?.urls;
+            let claim = |table: &mut Members, seated: &[NodeId]| {
+                let advice = match table.claim(peer, &urls, seated) {
+                    Ok(member) if member.is_learner => return Ok(JoinRole::Learner),
+                    Ok(_) => return Ok(JoinRole::Voter),
+                    Err(Error::AlreadyStarted) => {
+                        "this member has started before, with another data directory: run \
+                         `etcdctl member remove` for it, and then `etcdctl member add`"
+                    }
+                    Err(_) => "its cluster expects no such member: run `etcdctl member add`",
+                };
+                Err(Status::failed_precondition(advice))
+            };
+            members::update(&node.cluster(), claim).await.map_err(|status| failure(&status))
+        };
+        admit.boxed()
+    }
+}

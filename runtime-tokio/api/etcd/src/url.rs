@@ -1,0 +1,58 @@
+//! The URLs of etcd's flags and of its members.
+
+use std::fmt;
+
+/// Maximum length of a URL, in bytes.
+const MAX_URL_BYTES: usize = 512;
+
+/// An `http` or `https` URL with a host and a port, and nothing else.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Url {
+    /// Whether its scheme is `https`.
+    pub is_secure: bool,
+    /// The host and the port, in lower case.
+    pub address: String,
+}
+
+/// Why a text is not such a URL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct InvalidUrl;
+
+impl fmt::Display for InvalidUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("expected http://HOST:PORT or https://HOST:PORT")
+    }
+}
+
+impl std::error::Error for InvalidUrl {}
+
+impl Url {
+    /// Parses a URL.
+    ///
+    /// # Errors
+    ///
+    /// It has another scheme, no port, or further parts.
+    pub fn parse(text: &str) -> Result<Url, InvalidUrl> {
+        let text = text.trim().to_ascii_lowercase();
+        let (is_secure, address) = match text.split_once("://") {
+            Some(("http", address)) => (false, address),
+            Some(("https", address)) => (true, address),
+            _ => return Err(InvalidUrl),
+        };
+        let address = address.strip_suffix('/').unwrap_or(address);
+        let authority: hyper::http::uri::Authority = address.parse().map_err(|_| InvalidUrl)?;
+        let is_plain = !address.contains('@') && address.len() <= MAX_URL_BYTES;
+        if !is_plain || authority.port_u16().is_none() || authority.host().is_empty() {
+            return Err(InvalidUrl);
+        }
+        Ok(Url { is_secure, address: address.to_owned() })
+    }
+}
+
+impl fmt::Display for Url {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", if self.is_secure { "https" } else { "http" }, self.address)
+    }
+}

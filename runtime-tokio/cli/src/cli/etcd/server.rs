@@ -1,0 +1,293 @@
+//! `quorate etcd`, or the binary under the name `etcd`: translates etcd's flags into `quorate up`.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_control::joining::JoinConfig;
+use quorate_control::protocol::Failure;
+use quorate_core::bootstrap::MAX_SEEDS;
+use quorate_etcd::{Endpoint, Options, Peer, Retention, TlsFiles, TlsPolicy, Url, VERSION};
+use quorate_runtime_tokio::node::data_dir::node_id;
+
+use super::{Invocation, Member};
+
+mod flags;
+
+use flags::{Flags, USED, usage};
+
+const CLIENT_URL: &str = "http://localhost:2379";
+const PEER_URL: &str = "http://localhost:2380";
+
+/// The most voters that a cluster can have.
+const MAX_INITIAL_MEMBERS: usize = 7;
+
+/// `data` is the data directory unless a flag names one.
+pub(in crate::cli) fn read(args: &[OsString], data: Option<&Path>) -> Result<Invocation, Failure> {
+    let mut flags = Flags::read(args, std::env::vars_os())?;
+    if flags.is_on("version") {
+        let own = env!("CARGO_PKG_VERSION");
+        return Ok(Invocation::Print(format!("etcd Version: {VERSION}\nQuorate Version: {own}\n")));
+    }
+    if flags.is_on("help") || flags.is_on("h") {
+        return Ok(Invocation::Print(help()));
+    }
+    let name = flags.text("name").unwrap_or("default").to_owned();
+    let data = path(&flags, "data-dir").or(data.map(Path::to_path_buf));
+    let data = data.unwrap_or_else(|| format!("{name}.etcd").into());
+    let listen = peer_address(&mut flags)?;
+    let mut options = client_options(&flags)?;
+    set_limits(&mut flags, &mut options)?;
+    let (peer, join) = membership(&flags, name, node_id(&data).is_err())?;
+    let advertise = peer.urls[0].address.clone();
+    options.snapshot.clone_from(&peer.snapshot);
+    let has_certificate = peer.tls.is_some();
+    options.peer = Some(peer);
+    Ok(Invocation::Run(Box::new(Member {
+        data,
+        listen,
+        advertise,
+        has_certificate,
+        is_verbose: flags.text("log-level") == Some("debug"),
+        logs_json: flags.text("log-format") == Some("json"),
+        notes: flags.notes,
+        options,
+        join,
+    })))
+}
+
+fn help() -> String {
+    let names = USED.split_whitespace().filter(|name| *name != "h?");
+    let lines: String = names.map(|name| format!("  --{}\n", name.trim_end_matches('?'))).collect();
+    format!(
+        "Runs a Quorate node with etcd's flags, ETCD_* variables or YAML file.\n\n\
+         These flags mean what they do in etcd, except that --initial-snapshot FILE founds the\n\
+         cluster from a file of `etcdctl snapshot save`:\n{lines}\n\
+         etcd's other flags are ignored with a line in the log, or refused if that would be unsafe.\n"
+    )
+}
+
+fn path(flags: &Flags, name: &str) -> Option<PathBuf> {
+    flags.text(name).map(PathBuf::from)
+}
+
+fn url(flag: &str, text: &str) -> Result<Url, Failure> {
+    // In a URL, a password may precede it.
+    let shown = text.rsplit('@').next().unwrap_or(text);
+    Url::parse(text).map_err(|why| usage(format!("--{flag} `{shown}`: {why}")))
+}
+
+fn urls(flags: &Flags, name: &str, default: Option<&str>) -> Result<Vec<Url>, Failure> {
+    let mut all = Vec::new();
+    let default = default.filter(|_| flags.list(name).next().is_none());
+    for text in flags.list(name).chain(default) {
+        let url = url(name, text)?;
+        if !all.contains(&url) {
+            all.push(url);
+        }
+    }
+    Ok(all)
+}
+
+/// A node has one listener for its peers. The advertised address, or a wildcard, is the one they use.
+fn peer_address(flags: &mut Flags) -> Result<String, Failure> {
+    let all = urls(flags, "listen-peer-urls", Some(PEER_URL))?;
+    let advertised = urls(flags, "initial-advertise-peer-urls", Some(PEER_URL))?;
+    let is_local =
+        |url: &&Url| ["127.", "localhost:", "[::1]"].iter().any(|it| url.address.starts_with(it));
+    let chosen = all.iter().find(|url| url.address == advertised[0].address);
+    let chosen = chosen.or_else(|| all.iter().find(|url| !is_local(url))).unwrap_or(&all[0]);
+    if all.len() > 1 {
+        flags.notes.push(format!("of --listen-peer-urls, only {chosen} is used"));
+    }
+    Ok(chosen.address.clone())
+}
+
+fn tls_files(flags: &Flags, prefix: &str) -> Result<TlsFiles, Failure> {
+    let file = |name: &str| path(flags, &format!("{prefix}{name}-file"));
+    let files =
+        TlsFiles { certificate: file("cert"), key: file("key"), authorities: file("trusted-ca") };
+    if flags.is_on(&format!("{prefix}client-cert-auth")) && files.authorities.is_none() {
+        return Err(usage(format!("--{prefix}client-cert-auth needs --{prefix}trusted-ca-file")));
+    }
+    Ok(files)
+}
+
+fn client_options(flags: &Flags) -> Result<Options, Failure> {
+    let mut options = Options::default();
+    // etcd lets anyone connect until its operator enables authentication.
+    options.needs_tokens = Some(false);
+    let mut listened = urls(flags, "listen-client-urls", Some(CLIENT_URL))?;
+    listened.extend(urls(flags, "listen-client-http-urls", None)?);
+    let clients = listened.into_iter().map(|it| Endpoint::for_clients(it.address, it.is_secure));
+    let monitored = urls(flags, "listen-metrics-urls", None)?.into_iter();
+    let monitors = monitored.map(|it| Endpoint::for_monitoring(it.address, it.is_secure));
+    options.endpoints = clients.chain(monitors).collect();
+    options.urls = urls(flags, "advertise-client-urls", None)?.iter().map(Url::to_string).collect();
+    if !options.endpoints.iter().any(|endpoint| endpoint.is_secure) {
+        if flags.text("cert-file").is_some() || flags.is_on("client-cert-auth") {
+            return Err(usage(
+                "the flags for clients' TLS are given, but no URL to listen on has https",
+            ));
+        }
+        return Ok(options);
+    }
+    options.tls = tls_files(flags, "")?;
+    if options.tls.certificate.is_none() {
+        return Err(usage("an https URL for clients needs --cert-file and --key-file"));
+    }
+    options.certificates_name_users = flags.is_on("client-cert-auth");
+    options.tls_policy = tls_policy(flags)?;
+    if options.tls_policy.revocations.is_some() && options.tls.authorities.is_none() {
+        return Err(usage("--client-crl-file needs --trusted-ca-file"));
+    }
+    Ok(options)
+}
+
+fn tls_policy(flags: &Flags) -> Result<TlsPolicy, Failure> {
+    let is = |name: &str, version: &str| match flags.text(name) {
+        None | Some("TLS1.2" | "TLS1.3") => Ok(flags.text(name) == Some(version)),
+        Some(other) => Err(usage(format!("--{name} `{other}`: expected TLS1.2 or TLS1.3"))),
+    };
+    let mut policy = TlsPolicy::default();
+    policy.revocations = path(flags, "client-crl-file");
+    policy.cipher_suites = flags.list("cipher-suites").map(String::from).collect();
+    policy.refuses_1_2 = is("tls-min-version", "TLS1.3")?;
+    policy.refuses_1_3 = is("tls-max-version", "TLS1.2")?;
+    Ok(policy)
+}
+
+fn set_limits(flags: &mut Flags, options: &mut Options) -> Result<(), Failure> {
+    let limits = [
+        ("max-request-bytes", &mut options.max_request_bytes),
+        ("max-txn-ops", &mut options.max_txn_ops),
+    ];
+    for (name, limit) in limits {
+        match flags.number(name)?.and_then(|it| usize::try_from(it).ok()).filter(|it| *it > 0) {
+            Some(lower) if lower <= *limit => *limit = lower,
+            Some(_) => flags.notes.push(format!("--{name} cannot be raised, and stays at {limit}")),
+            None => {}
+        }
+    }
+    // 0 stands for the default, and a negative number for no quota.
+    let quota = flags.number("quota-backend-bytes")?.filter(|bytes| *bytes != 0);
+    options.quota_bytes = quota.map(|bytes| u64::try_from(bytes).unwrap_or(1 << 53));
+    if let Some(cost) = flags.number("bcrypt-cost")? {
+        let valid = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost));
+        options.bcrypt_cost = valid.ok_or_else(|| usage("--bcrypt-cost must be from 4 to 31"))?;
+    }
+    options.retention = retention(flags)?;
+    Ok(())
+}
+
+fn retention(flags: &Flags) -> Result<Option<Retention>, Failure> {
+    let Some(text) = flags.text("auto-compaction-retention").filter(|it| *it != "0") else {
+        return Ok(None);
+    };
+    let invalid =
+        |expected| usage(format!("--auto-compaction-retention `{text}`: expected {expected}"));
+    let retention = match (flags.text("auto-compaction-mode"), text.parse::<u32>()) {
+        (Some("revision"), count) => {
+            Retention::Revisions(count.map_err(|_| invalid("a number of revisions"))?.into())
+        }
+        (None | Some("periodic"), Ok(hours)) => {
+            Retention::Period(Duration::from_hours(hours.into()))
+        }
+        (None | Some("periodic"), Err(_)) => {
+            let period = quorate_units::parse_go_duration(text);
+            match period.map_err(|_| invalid("hours, or a time such as 30m"))? {
+                Duration::ZERO => return Ok(None),
+                period => Retention::Period(period),
+            }
+        }
+        (Some(_), _) => {
+            return Err(usage("--auto-compaction-mode must be `periodic` or `revision`"));
+        }
+    };
+    Ok(Some(retention))
+}
+
+/// Returns the names and peer URLs of `--initial-cluster`.
+fn initial_cluster(flags: &Flags) -> Result<Vec<(&str, Vec<Url>)>, Failure> {
+    let mut members = Vec::<(&str, Vec<Url>)>::new();
+    for entry in flags.list("initial-cluster") {
+        let (name, text) = entry.split_once('=').unwrap_or_default();
+        if name.is_empty() {
+            return Err(usage("--initial-cluster: expected NAME=URL,NAME=URL…"));
+        }
+        let url = url("initial-cluster", text)?;
+        if members.iter().flat_map(|(_, urls)| urls).any(|other| other.address == url.address) {
+            return Err(usage(format!("--initial-cluster has {url} twice")));
+        }
+        match members.iter_mut().find(|(other, _)| *other == name) {
+            Some((_, urls)) => urls.push(url),
+            None => members.push((name, vec![url])),
+        }
+    }
+    Ok(members)
+}
+
+/// As in etcd, the initial cluster is checked only at the first start.
+fn membership(flags: &Flags, name: String, is_first: bool) -> Result<(Peer, JoinConfig), Failure> {
+    let mut peer = Peer::default();
+    peer.urls = urls(flags, "initial-advertise-peer-urls", Some(PEER_URL))?;
+    let mut initial = initial_cluster(flags)?;
+    if initial.is_empty() {
+        initial.push((&name, peer.urls.clone()));
+    }
+    let is_same =
+        |own: &[Url]| own.len() == peer.urls.len() && own.iter().all(|it| peer.urls.contains(it));
+    match initial.iter().find(|(other, _)| *other == name) {
+        Some((_, own)) if is_same(own) => peer.urls.clone_from(own),
+        _ if !is_first => {}
+        Some(_) => {
+            return Err(usage(format!(
+                "--initial-cluster has other URLs for `{name}` than --initial-advertise-peer-urls"
+            )));
+        }
+        None => {
+            return Err(usage(format!("--initial-cluster lacks this member's --name, `{name}`")));
+        }
+    }
+    let bootstrap = match flags.text("initial-cluster-state") {
+        None | Some("new") => true,
+        Some("existing") => false,
+        Some(_) => return Err(usage("--initial-cluster-state must be `new` or `existing`")),
+    };
+    let limit = if bootstrap && is_first { MAX_INITIAL_MEMBERS } else { MAX_SEEDS };
+    if initial.len() > limit {
+        return Err(usage(format!("--initial-cluster can have at most {limit} members")));
+    }
+    if is_first && !bootstrap && initial.len() == 1 {
+        return Err(usage(
+            "--initial-cluster-state=existing needs the other members in --initial-cluster",
+        ));
+    }
+    let seeds = initial.iter().map(|(_, urls)| urls[0].address.clone()).collect();
+    peer.initial = initial.into_iter().map(|(_, urls)| urls).collect();
+    peer.snapshot = path(flags, "initial-snapshot");
+    peer.tls = peer_tls(flags, &peer.urls)?;
+    peer.allowed_names = flags.list("peer-cert-allowed-cn").map(String::from).collect();
+    peer.name.clone_from(&name);
+    // An expired certificate must not keep a member from restarting, which does not use it.
+    if is_first {
+        peer.check()?;
+    }
+    let policy = Some(Arc::new(peer.clone()) as _);
+    Ok((peer, JoinConfig { seeds, bootstrap, name: Some(name), policy, ..JoinConfig::default() }))
+}
+
+/// Connections between nodes are always encrypted, so `--peer-auto-tls` needs nothing.
+fn peer_tls(flags: &Flags, advertised: &[Url]) -> Result<Option<TlsFiles>, Failure> {
+    let files = tls_files(flags, "peer-")?;
+    if files.certificate.is_some() {
+        return Ok(Some(files));
+    }
+    let wants_checks = files.authorities.is_some() || flags.text("peer-cert-allowed-cn").is_some();
+    let is_secure = advertised.iter().any(|url| url.is_secure) && !flags.is_on("peer-auto-tls");
+    if wants_checks || is_secure {
+        return Err(usage("peer TLS needs --peer-cert-file and --peer-key-file"));
+    }
+    Ok(None)
+}

@@ -1,0 +1,196 @@
+"""Nodes that are started with etcd's flags, and administered with etcdctl."""
+
+import json
+import os
+import shutil
+import socket
+import subprocess
+
+from quorate_harness import TIMEOUT_S, free_port, run
+from quorate_harness.process import attempt
+from servers import BINARY, Case, Member, b64, certificate, etcdctl, eventually, serving
+
+
+def listed(member):
+    members = json.loads(etcdctl(member, "member", "list", "-w", "json"))["members"]
+    return {it.get("name", ""): it for it in members}
+
+
+def hex_id(entry):
+    return f"{entry['ID']:x}"
+
+
+class CommandLine(Case):
+    def refusal(self, *flags, **options):
+        done = attempt(BINARY, "etcd", f"--data-dir={self.servers.root}/refused", *flags, **options)
+        self.assertNotEqual(done.returncode, 0)
+        self.assertFalse((self.servers.root / "refused").exists(), "a refusal changes nothing")
+        return done.stderr.decode()
+
+    def test_a_flag_that_changes_safety_is_refused_by_name(self):
+        for flag in ["--force-new-cluster", "--discovery-srv=example.org", "--auto-tls", "--peer-crl-file=x", "--tyop"]:
+            self.assertIn(flag.split("=")[0], self.refusal(flag))
+        self.assertIn("--enable-v2", self.refusal(env=os.environ | {"ETCD_ENABLE_V2": "true"}))
+        self.assertIn("--trusted-ca-file", self.refusal("--client-cert-auth", "--listen-client-urls=https://[::1]:0"))
+        self.assertIn("no URL to listen on has https", self.refusal("--cert-file=server.pem"))
+        self.assertIn("lacks this member's --name", self.refusal("--initial-cluster=other=http://localhost:2380"))
+
+    def test_variables_as_in_a_unit_and_a_notification_once_the_cluster_serves(self):
+        members = [self.servers.add(Member) for _ in range(2)]
+        manager = self.enterContext(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        manager.bind(str(self.servers.root / "notify"))
+        first = members[0]
+        variables = {
+            "ETCD_NAME": first.data.name,
+            "ETCD_DATA_DIR": str(first.data),
+            "ETCD_LISTEN_CLIENT_URLS": first.url,
+            "ETCD_ADVERTISE_CLIENT_URLS": first.url,
+            "ETCD_LISTEN_PEER_URLS": first.peer_url,
+            "ETCD_INITIAL_ADVERTISE_PEER_URLS": first.peer_url,
+            "ETCD_INITIAL_CLUSTER": ",".join(f"{it.data.name}={it.peer_url}" for it in members),
+            "ETCD_SNAPSHOT_COUNT": "10000",
+            "NOTIFY_SOCKET": manager.getsockname(),
+        }
+        first.spawn(first.binary, env=os.environ | variables)
+        eventually(lambda: "waiting for all hosts of --initial-cluster" in first.log.read_text())
+        manager.settimeout(0)
+        with self.assertRaises(BlockingIOError):
+            while b"READY" not in manager.recv(1000):
+                pass
+        members[1].start(members=members)
+        manager.settimeout(TIMEOUT_S)
+        while b"READY=1" not in manager.recv(1000):
+            pass
+        first.gateway().put("a", "1")
+        self.assertEqual(first.log.read_text().count("--snapshot-count"), 1)
+
+    def test_a_yaml_file_with_limits_and_two_client_urls(self):
+        member = self.servers.add(Member)
+        second = f"http://127.0.0.1:{free_port()}"
+        settings = f"""\ufeffname: from-file
+            data-dir: {member.data}
+            wal-dir:
+            listen-client-urls: {member.url},{second}
+            listen-peer-urls: {member.peer_url}
+            initial-advertise-peer-urls: {member.peer_url}
+            max-txn-ops: 2
+            max-request-bytes: 1000
+            quota-backend-bytes: 5000000
+            auto-compaction-retention: "1"
+            log-outputs: [stderr]"""
+        file = self.servers.root / "etcd.yml"
+        file.write_text("\r\n".join(line.strip() for line in settings.splitlines()))
+        member.spawn(member.binary, "--config-file", file)
+        serving(member)
+        self.assertIn("from-file", run("etcdctl", "--endpoints", second, "member", "list"))
+        gateway = member.gateway()
+        self.refused(3, "request is too large", gateway.put, "a", "x" * 1000)
+        self.refused(3, "too many operations", gateway.call, "kv/txn", compare=[{"key": b64("a")}] * 3)
+        eventually(lambda: "etcd_server_quota_backend_bytes 5000000" in member.get("/metrics")[1])
+
+    def test_etcds_own_data_directory_is_left_alone(self):
+        etcd = self.servers.etcd()
+        etcd.stop()
+        before = {path: path.stat().st_mtime_ns for path in etcd.data.rglob("*")}
+        for command in (["etcd", "--data-dir", etcd.data], ["--data", etcd.data, "up"], ["--data", etcd.data, "id"]):
+            done = attempt(BINARY, *command)
+            self.assertEqual(done.returncode, 4)
+            self.assertIn(b"--initial-snapshot", done.stderr)
+        self.assertEqual({path: path.stat().st_mtime_ns for path in etcd.data.rglob("*")}, before)
+
+
+class Membership(Case):
+    def test_a_cluster_grows_restarts_and_shrinks(self):
+        members = self.servers.members(3)
+        members[0].gateway().put("a", "1")
+        fourth = self.servers.add(Member)
+        etcdctl(members[1], "member", "add", "any", "--learner", "--peer-urls", fourth.peer_url)
+        added = listed(members[1])[""]
+        self.refused(9, "in sync with leader", members[1].gateway().call, "cluster/member/promote", ID=added["ID"])
+        self.refused(9, "already exists", members[0].gateway().call, "cluster/member/add", peerURLs=[fourth.peer_url])
+        members.append(fourth.start("--initial-cluster-state=existing", members=[*members, fourth]))
+        serving(fourth)
+        self.assertEqual(fourth.get("/readyz/non_learner")[0], 503)
+        eventually(lambda: etcdctl(members[2], "member", "promote", hex_id(added)))
+        ids = {name: entry["ID"] for name, entry in listed(members[2]).items()}
+        self.assertEqual((set(ids), ids[fourth.data.name]), ({it.data.name for it in members}, added["ID"]))
+        for member in members:
+            member.stop()
+            serving(member.start(members=members))
+            header = member.gateway().call("maintenance/status")["header"]
+            self.assertEqual(int(header["member_id"]), ids[member.data.name])
+        # Each removes itself, so the founder and the leader are among them.
+        while len(members) > 1:
+            leaving = members.pop(0)
+            etcdctl(leaving, "member", "remove", f"{ids[leaving.data.name]:x}")
+            self.assertEqual(leaving.exit_code(), 0)
+            self.assertEqual(set(listed(members[0])), {it.data.name for it in members})
+        self.assertEqual(etcdctl(fourth, "get", "a"), "a\n1\n")
+        self.refused(9, "not enough started", fourth.gateway().call, "cluster/member/remove", ID=added["ID"])
+        fourth.gateway().put("b", "2")
+        self.assertEqual(leaving.start(members=[leaving, fourth]).exit_code(), 4)
+
+    def test_a_member_that_lost_its_disk_is_replaced(self):
+        members = self.servers.members(3)
+        members[0].gateway().put("a", "1")
+        for lost, other in zip(members, members[1:] + members[:1], strict=True):
+            lost.kill()
+            shutil.rmtree(lost.data)
+            lost.start(members=members)
+            eventually(lambda lost=lost: "has started before" in lost.log.read_text())
+            lost.kill()
+            etcdctl(other, "member", "remove", hex_id(listed(other)[lost.data.name]))
+            etcdctl(other, "member", "add", lost.data.name, "--peer-urls", lost.peer_url)
+            serving(lost.start("--initial-cluster-state=existing", members=members))
+            self.assertEqual(etcdctl(lost, "get", "a"), "a\n1\n")
+            eventually(lambda lost=lost: lost.get("/readyz")[0] == 200)
+        self.assertEqual(set(listed(members[0])), {it.data.name for it in members})
+
+    def test_a_peer_needs_an_invitation_and_a_certificate_of_the_authority(self):
+        root = self.servers.root
+        for name, authority in [("ca", None), ("other-ca", None), ("peer", "ca"), ("stranger", "other-ca")]:
+            certificate(root, name, authority)
+
+        def tls(name, authority="ca"):
+            files = {"cert": f"{name}.pem", "key": f"{name}.key", "trusted-ca": f"{authority}.pem"}
+            return [f"--peer-{kind}-file={root / file}" for kind, file in files.items()]
+
+        def join(advice, *flags):
+            second.start("--initial-cluster-state=existing", *flags, members=[first, second])
+            eventually(lambda: advice in second.log.read_text())
+            second.kill()
+            self.assertNotIn(second.data.name, listed(first))
+
+        (first,) = self.servers.members(1, "--peer-client-cert-auth", *tls("peer"))
+        second = self.servers.add(Member)
+        join("expects no such member", *tls("peer"))
+        etcdctl(first, "member", "add", "any", "--peer-urls", second.peer_url)
+        join("has no peer certificate")
+        (root / "both.pem").write_text((root / "ca.pem").read_text() + (root / "other-ca.pem").read_text())
+        join("UnknownIssuer", *tls("stranger", "both"))
+        serving(second.start("--initial-cluster-state=existing", *tls("peer"), members=[first, second]))
+
+    def test_a_revoked_certificate_and_an_old_protocol_are_refused(self):
+        root = self.servers.root
+        for name, authority in [("ca", None), ("server", "ca"), ("good", "ca"), ("revoked", "ca")]:
+            certificate(root, name, authority)
+        (root / "index").touch()
+        (root / "number").write_text("01\n")
+        (root / "ca.conf").write_text(
+            "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ncrlnumber=number\ndefault_md=sha256"
+        )
+        ca = "openssl ca -config ca.conf -cert ca.pem -keyfile ca.key".split()
+        run(*ca, "-revoke", "revoked.pem", cwd=root)
+        run(*ca, "-gencrl", "-crldays", 1, "-out", "crl.pem", cwd=root)
+        member = self.servers.add(Member)
+        member.url = member.url.replace("http", "https")
+        files = {"cert": "server.pem", "key": "server.key", "trusted-ca": "ca.pem", "client-crl": "crl.pem"}
+        member.start("--tls-min-version=TLS1.3", *(f"--{kind}-file={root / file}" for kind, file in files.items()))
+
+        def curl(name, *flags):
+            identity = ["--cacert", "ca.pem", "--cert", f"{name}.pem", "--key", f"{name}.key"]
+            return run("curl", "-fsS", *identity, *flags, f"{member.url}/health", cwd=root)
+
+        eventually(lambda: curl("good"))
+        self.assertRaises(subprocess.CalledProcessError, curl, "revoked")
+        self.assertRaises(subprocess.CalledProcessError, curl, "good", "--tls-max", "1.2")

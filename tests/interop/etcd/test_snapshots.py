@@ -1,0 +1,142 @@
+"""Data goes from etcd to Quorate and back by snapshots. `MEGABYTES` sets its size."""
+
+import hashlib
+import json
+import os
+import random
+import time
+
+from quorate_harness import run
+from quorate_harness.process import attempt
+from servers import BINARY, Case, Etcd, Member, Node, b64, etcdctl, eventually, serving
+from test_users import enable, log_in
+
+MEGABYTES = int(os.environ.get("MEGABYTES", "8"))
+PATIENCE_S = 60 + MEGABYTES
+
+
+def fill(gateway):
+    """Writes objects of Kubernetes' sizes, some twice, some deleted, and some with leases."""
+    dice = random.Random(1)
+    leases = [gateway.call("lease/grant", TTL=3600 + number)["ID"] for number in range(300)]
+    for batch in range(4 * MEGABYTES):
+        puts = []
+        for number in range(64):
+            value = dice.randbytes(dice.choice([0, 300, 3000, 5000, 12000]))
+            put = {"key": b64(f"/registry/pods/{number}/{batch}"), "value": b64(value)}
+            puts.append({"request_put": put | ({"lease": dice.choice(leases[1:])} if number % 8 == 0 else {})})
+        gateway.call("kv/txn", success=puts)
+        gateway.put(f"/registry/pods/1/{dice.randrange(batch + 1)}", "again")
+        gateway.call("kv/deleterange", key=b64(f"/registry/pods/2/{dice.randrange(batch + 1)}"))
+    gateway.put(b"\0\xff", dice.randbytes(1_400_000))
+
+
+def contents(gateway):
+    """Returns a digest of the keys with their revisions, their number, and the leases."""
+    digest = hashlib.sha256()
+    count = 0
+    for prefix in range(64):
+        page = gateway.call(
+            "kv/range", key=b64(f"/registry/pods/{prefix}/"), range_end=b64(f"/registry/pods/{prefix}0")
+        )
+        digest.update(json.dumps(page["kvs"], sort_keys=True).encode())
+        count += len(page["kvs"])
+    digest.update(json.dumps(gateway.call("kv/range", key=b64(b"\0\xff"))["kvs"], sort_keys=True).encode())
+    ids = sorted(it["ID"] for it in gateway.call("lease/leases")["leases"])
+    return digest.hexdigest(), count, {it: gateway.call("lease/timetolive", ID=it)["grantedTTL"] for it in ids}
+
+
+class Snapshots(Case):
+    def save(self, server, *flags):
+        file = self.servers.root / f"{server.data.name}.db"
+        etcdctl(server, *flags, "snapshot", "save", file, timeout=PATIENCE_S)
+        return file
+
+    def etcd_from(self, file):
+        etcd = self.servers.add(Etcd)
+        cluster = [f"--name={etcd.data.name}", f"--initial-cluster={etcd.data.name}={etcd.peer_url}"]
+        flags = [*cluster, f"--initial-advertise-peer-urls={etcd.peer_url}", f"--data-dir={etcd.data}"]
+        run("etcdutl", "snapshot", "restore", file, *flags, timeout=PATIENCE_S)
+        serving(etcd.start("--unsafe-no-fsync", "--quota-backend-bytes=8000000000"))
+        return etcd
+
+    def test_there_and_back(self):
+        etcd = self.servers.etcd()
+        fill(etcd.gateway())
+        expected = contents(etcd.gateway())
+        enable(etcd)
+        file = self.save(etcd, "--user=root:secret")
+        etcd.kill()
+        begun = time.monotonic()
+        members = [self.servers.add(Member) for _ in range(3)]
+        for member in members:
+            member.start(f"--initial-snapshot={file}", members=members)
+        root = eventually(lambda: log_in(members[2], "root", "secret"), PATIENCE_S)
+        loaded = time.monotonic()
+        self.assertEqual(contents(root), expected)
+        self.refused(7, "permission denied", log_in(members[1], "ada", "first").put, "b")
+        revision = root.put("a/new", "written in Quorate")
+
+        before = members[1].memory()
+        saving = time.monotonic()
+        file = self.save(members[1], "--user=root:secret")
+        saved = time.monotonic()
+        growth = members[1].memory() - before
+        print(f"\n{file.stat().st_size >> 20} MiB: loaded in {loaded - begun:.1f} s, saved in {saved - saving:.1f} s")
+        self.assertLess(growth, 100 << 20)
+        self.assertEqual(json.loads(run("etcdutl", "snapshot", "status", file, "-w", "json"))["revision"], revision)
+        for member in members:
+            member.kill()
+        etcd = self.etcd_from(file)
+        root = log_in(etcd, "root", "secret")
+        self.assertEqual(contents(root), expected)
+        self.assertGreater(log_in(etcd, "ada", "first").put("a/1"), revision)
+        # This makes etcd merge and free every page of the file.
+        deleted = root.call("kv/deleterange", key=b64("\0"), range_end=b64("\0"))
+        root.call("kv/compaction", revision=deleted["header"]["revision"], physical=True)
+        self.assertEqual(root.items(), [])
+
+    def test_an_empty_registry_and_one_with_quorates_own_lease(self):
+        (node,) = self.servers.cluster()
+        self.assertEqual(self.etcd_from(self.save(node)).gateway().items(), [])
+        node.run("reg", "put", "leased", "1", "--lease", node.json("reg", "lease", "grant", "--ttl", "10m")["lease"])
+        gateway = self.etcd_from(self.save(node)).gateway()
+        gateway.call("lease/revoke", ID=gateway.items()[0]["lease"])
+        self.assertEqual(gateway.items(), [])
+
+    def test_a_damaged_snapshot_is_refused_before_anything_changes(self):
+        etcd = self.servers.etcd()
+        etcd.gateway().put("a", "1")
+        whole = self.save(etcd).read_bytes()
+        database = whole[:-32]
+        file = self.servers.root / "damaged.db"
+        data = self.servers.root / "new"
+        zeroed = database[:8192] + bytes(len(database) - 8192)
+        flipped = whole[:9000] + bytes([whole[9000] ^ 1]) + whole[9001:]
+        for damaged in [b"", database, whole[:-4096], whole[:-1], flipped, zeroed + hashlib.sha256(zeroed).digest()]:
+            file.write_bytes(damaged)
+            done = attempt(BINARY, "etcd", "--data-dir", data, "--initial-snapshot", file)
+            self.assertEqual((done.returncode, data.exists()), (4, False), done.stderr)
+
+    def test_a_load_that_is_interrupted_serves_nothing_and_is_repeated(self):
+        etcd = self.servers.etcd()
+        fill(etcd.gateway())
+        file = self.save(etcd)
+        node = self.servers.add(Node).start("--etcd-snapshot", file)
+        eventually(lambda: node.json("cluster", "status").get("keys", 0) > 0)
+        node.kill()
+        node.start("--etcd-snapshot", file)
+        eventually(lambda: node.gateway().call("kv/range", key=b64("any")), PATIENCE_S)
+        self.assertEqual(contents(node.gateway()), contents(etcd.gateway()))
+        node.gateway().put("/registry/pods/3/0", "newer")
+        expected = contents(node.gateway())
+        node.stop()
+        node.start("--etcd-snapshot", file)
+        self.assertEqual(eventually(lambda: contents(node.gateway())), expected)
+
+    def test_an_existing_cluster_does_not_pretend_to_restore(self):
+        (member,) = self.servers.members(1)
+        file = self.save(member)
+        member.stop()
+        self.assertEqual(member.start(f"--initial-snapshot={file}").exit_code(), 4)
+        self.assertIn("was not founded from this snapshot", member.log.read_text())
