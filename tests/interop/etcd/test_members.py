@@ -179,7 +179,7 @@ class Membership(Case):
         (root / "ca.conf").write_text(
             "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ncrlnumber=number\ndefault_md=sha256"
         )
-        ca = "openssl ca -config ca.conf -cert ca.pem -keyfile ca.key".split()
+        ca = ["openssl", "ca", "-config", "ca.conf", "-cert", "ca.pem", "-keyfile", "ca.key"]
         run(*ca, "-revoke", "revoked.pem", cwd=root)
         run(*ca, "-gencrl", "-crldays", 1, "-out", "crl.pem", cwd=root)
         member = self.servers.add(Member)

@@ -7,14 +7,26 @@ from quorate_harness import free_port
 from servers import Case, Member, eventually, serving
 
 # What etcd's dashboard and alerts query.
-NAMES = """etcd_disk_backend_commit_duration_seconds_bucket etcd_disk_wal_fsync_duration_seconds_bucket
-    etcd_mvcc_db_total_size_in_bytes etcd_mvcc_db_total_size_in_use_in_bytes etcd_server_quota_backend_bytes
-    etcd_network_client_grpc_received_bytes_total etcd_network_client_grpc_sent_bytes_total
-    etcd_network_peer_received_bytes_total etcd_network_peer_sent_bytes_total
-    etcd_network_peer_round_trip_time_seconds_bucket etcd_network_peer_sent_failures_total
-    etcd_server_has_leader etcd_server_leader_changes_seen_total etcd_server_proposals_failed_total
-    grpc_server_started_total grpc_server_handled_total grpc_server_handling_seconds_bucket
-    process_resident_memory_bytes""".split()
+NAMES = [
+    "etcd_disk_backend_commit_duration_seconds_bucket",
+    "etcd_disk_wal_fsync_duration_seconds_bucket",
+    "etcd_mvcc_db_total_size_in_bytes",
+    "etcd_mvcc_db_total_size_in_use_in_bytes",
+    "etcd_server_quota_backend_bytes",
+    "etcd_network_client_grpc_received_bytes_total",
+    "etcd_network_client_grpc_sent_bytes_total",
+    "etcd_network_peer_received_bytes_total",
+    "etcd_network_peer_sent_bytes_total",
+    "etcd_network_peer_round_trip_time_seconds_bucket",
+    "etcd_network_peer_sent_failures_total",
+    "etcd_server_has_leader",
+    "etcd_server_leader_changes_seen_total",
+    "etcd_server_proposals_failed_total",
+    "grpc_server_started_total",
+    "grpc_server_handled_total",
+    "grpc_server_handling_seconds_bucket",
+    "process_resident_memory_bytes",
+]
 
 
 def total(member, name, *labels):
@@ -27,8 +39,16 @@ class Monitoring(Case):
         etcd = self.servers.etcd()
         port = free_port()
         (member,) = self.servers.members(1, f"--listen-metrics-urls=http://127.0.0.1:{port}")
-        for path in """/health /health?serializable=true /livez /livez?verbose /livez/serializable_read /readyz
-            /readyz/linearizable_read?verbose /readyz/data_corruption""".split():
+        for path in [
+            "/health",
+            "/health?serializable=true",
+            "/livez",
+            "/livez?verbose",
+            "/livez/serializable_read",
+            "/readyz",
+            "/readyz/linearizable_read?verbose",
+            "/readyz/data_corruption",
+        ]:
             self.assertEqual(member.get(path, port), Member.get(etcd, path), path)
         self.assertEqual(member.get("/readyz/other", port)[0], 404)
         monitor = member.gateway()
