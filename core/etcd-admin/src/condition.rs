@@ -16,15 +16,15 @@ pub const MAX_ALARMS: usize = 256;
 pub enum Alarm {
     /// Refuses puts and new leases.
     NoSpace,
-    /// Refuses reads of keys, and all writes.
+    /// Refuses all writes.
     Corrupt,
 }
 
-/// What a request does to the keys.
+/// What a write does to the keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Effect {
-    /// It reads, deletes or compacts.
+    /// It deletes or compacts.
     NeedsNoSpace,
     /// It may put a key or grant a lease.
     NeedsSpace,

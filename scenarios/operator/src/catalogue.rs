@@ -148,6 +148,7 @@ const CASUAL: &[&str] = &[
     "app snapshot create shop",
     "app snapshot list shop",
     "app snapshot export shop exported.db",
+    "node status @host",
     "node label @host rack=1",
     "node window @host 02:00-04:00",
     "zone status",

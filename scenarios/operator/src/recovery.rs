@@ -139,7 +139,7 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
         }
     }
     // Takes back an `invite` that was typed on the wrong host.
-    if let Some((_, invited)) = finding.split_once("not connected: ").filter(|_| host == REMOTE) {
+    if let Some((_, invited)) = finding.split_once("unreachable: ").filter(|_| host == REMOTE) {
         world.run(host, &format!("remove {}", &invited[..10])).await;
     }
     // Takes back a pool of two that was applied to the zone of one host.

@@ -73,6 +73,7 @@ class CommandLine(Case):
             listen-client-urls: {member.url},{second}
             listen-peer-urls: {member.peer_url}
             initial-advertise-peer-urls: {member.peer_url}
+            enable-pprof: no
             max-txn-ops: 2
             max-request-bytes: 1000
             quota-backend-bytes: 5000000
@@ -129,6 +130,30 @@ class Membership(Case):
         self.refused(9, "not enough started", fourth.gateway().call, "cluster/member/remove", ID=added["ID"])
         fourth.gateway().put("b", "2")
         self.assertEqual(leaving.start(members=[leaving, fourth]).exit_code(), 4)
+
+    def test_a_member_keeps_its_peer_url_without_the_initial_flags(self):
+        first, second = self.servers.members(2)
+        second.stop()
+        listen = [f"--listen-client-urls={second.url}", f"--listen-peer-urls={second.peer_url}"]
+        serving(second.spawn(second.binary, f"--name={second.data.name}", f"--data-dir={second.data}", *listen))
+        self.assertEqual(listed(second)[second.data.name]["peerURLs"], [second.peer_url])
+        first.stop()
+        serving(first.start(members=[first, second]))
+
+    def test_members_with_other_tokens_found_no_cluster(self):
+        members = [self.servers.add(Member) for _ in range(2)]
+        for member, token in zip(members, ["production", "staging"], strict=True):
+            member.start(f"--initial-cluster-token={token}", members=members)
+        eventually(lambda: all("another --initial-cluster-token" in it.log.read_text() for it in members))
+
+    def test_a_member_that_was_removed_while_it_was_stopped_exits(self):
+        members = self.servers.members(3)
+        # Only a member that joined earlier can remove another from the mesh.
+        founder = min(members, key=lambda it: it.peer_url)
+        removed = next(it for it in members if it is not founder)
+        removed.stop()
+        eventually(lambda: etcdctl(founder, "member", "remove", hex_id(listed(founder)[removed.data.name])))
+        self.assertEqual(removed.start(members=members).exit_code(), 4)
 
     def test_a_member_that_lost_its_disk_is_replaced(self):
         members = self.servers.members(3)

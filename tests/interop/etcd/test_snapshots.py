@@ -134,6 +134,13 @@ class Snapshots(Case):
         node.start("--etcd-snapshot", file)
         self.assertEqual(eventually(lambda: contents(node.gateway())), expected)
 
+    def test_no_cluster_forms_unless_every_member_has_the_snapshot(self):
+        file = self.save(self.servers.etcd())
+        members = [self.servers.add(Member) for _ in range(2)]
+        members[0].start(members=members)
+        members[1].start(f"--initial-snapshot={file}", members=members)
+        eventually(lambda: all("the same --initial-snapshot" in it.log.read_text() for it in members))
+
     def test_an_existing_cluster_does_not_pretend_to_restore(self):
         (member,) = self.servers.members(1)
         file = self.save(member)

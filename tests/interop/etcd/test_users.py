@@ -167,6 +167,7 @@ class Users(Case):
         etcdctl(member, *identity("ada"), "put", "a/1", "1")
         etcdctl(member, *identity("root"), "put", "b", "2")
         etcdctl(member, *identity("eve"), "--user", "root:secret", "put", "b", "3")
+        etcdctl(member, *identity("eve"), "endpoint", "health")
         for name in ("ada", "eve"):
             with self.assertRaises(subprocess.CalledProcessError) as raised:
                 etcdctl(member, *identity(name), "get", "b")
@@ -188,3 +189,13 @@ class Alarms(Case):
                 eventually(lambda: "alarm" in run(BINARY, "--data", self.servers.added[-1].data, "doctor"))
             etcdctl(server, "alarm", "disarm")
             gateway.put("a", "2")
+
+    def test_a_refused_write_shows_as_an_alarm_until_there_is_room(self):
+        (member,) = self.servers.members(1, "--quota-backend-bytes=1000000")
+        eventually(lambda: "backend_bytes 1000000" in member.get("/metrics")[1])
+        gateway = member.gateway()
+        gateway.put("a", "x" * 600_000)
+        self.refused(8, "database space exceeded", gateway.put, "b", "x" * 600_000)
+        self.assertEqual((member.get("/health")[0], "NOSPACE" in etcdctl(member, "alarm", "list")), (503, True))
+        etcdctl(member, "del", "a")
+        self.assertEqual((member.get("/health")[0], etcdctl(member, "alarm", "list")), (200, ""))

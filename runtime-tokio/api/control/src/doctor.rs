@@ -40,8 +40,22 @@ pub(super) async fn examine(
     trust_disk: bool,
     replies: &Replies,
 ) -> Result<(), Failure> {
+    let checks = checks(hosted, trust_disk).await?;
+    let well = checks.iter().all(|check| check.ok);
+    for check in checks {
+        send(replies, Reply::Check(check)).await?;
+    }
+    // With `--trust-disk` the operator is about to start the node, so a stopped node is no error.
+    if well && !trust_disk && !hosted.running && address::read(&hosted.data).is_some() {
+        let message = "the node is not running: start it with `quorate up`. If it stopped by itself, its log has the cause";
+        return Err(Failure::new(Code::Unreachable, message));
+    }
+    Ok(())
+}
+
+pub(super) async fn checks(hosted: &Hosted, trust_disk: bool) -> Result<Vec<CheckDoc>, Failure> {
     if let Err(failure) = super::stores::check_disk(hosted).await {
-        return send(replies, Reply::Check(CheckDoc::fail("disk", failure.message))).await;
+        return Ok(vec![CheckDoc::fail("disk", failure.message)]);
     }
     let untrusted = if trust_disk { super::stores::trust_disk(hosted).await? } else { Vec::new() };
     let status = hosted.node.quick_status().await.map_err(node_failure)?;
@@ -88,16 +102,7 @@ pub(super) async fn examine(
     checks.extend(super::recorder::examine(hosted));
     checks.extend(super::audit::examine(hosted));
     checks.extend(super::traces::examine());
-    let well = checks.iter().all(|check| check.ok);
-    for check in checks {
-        send(replies, Reply::Check(check)).await?;
-    }
-    // With `--trust-disk` the operator is about to start the node, so a stopped node is no error.
-    if well && !trust_disk && !hosted.running && address::read(&hosted.data).is_some() {
-        let message = "the node is not running: start it with `quorate up`. If it stopped by itself, its log has the cause";
-        return Err(Failure::new(Code::Unreachable, message));
-    }
-    Ok(())
+    Ok(checks)
 }
 
 /// Runs the checks that apply to every store.
@@ -233,7 +238,7 @@ fn unreachable_suffix(away: &[NodeId], node_names: &BTreeMap<String, String>) ->
     };
     match listed(away.iter().map(who)) {
         none if none.is_empty() => none,
-        names => format!("; not connected: {names}"),
+        names => format!("; unreachable: {names}"),
     }
 }
 

@@ -116,6 +116,9 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
             let mut status = stores::status(hosted, quick).await?;
             status.restoring = crate::backup::is_restoring(hosted);
             status.split = cluster::split::describe(hosted).await;
+            if hosted.running && !quick {
+                status.health = Some(Box::pin(crate::health::assess(hosted, &status)).await?);
+            }
             send(replies, Reply::Status(Box::new(status))).await
         }
         Request::Peers => peers(node, replies).await,

@@ -58,6 +58,9 @@ pub trait JoinPolicy: std::fmt::Debug + Send + Sync {
         dialled: Option<&str>,
     ) -> Result<(), Failure>;
 
+    /// Checks that the author of a verified attestation would found the same cluster as this node.
+    fn compare_founding(&self, attestation: &str) -> Result<(), Failure>;
+
     /// Admits the author of a verified attestation, and returns its role. It can be repeated.
     fn admit<'a>(
         &'a self,

@@ -27,6 +27,7 @@ pub mod execute;
 #[doc(hidden)]
 pub mod exposition;
 pub mod failures;
+mod health;
 pub mod hosted;
 mod ids;
 mod import;

@@ -14,6 +14,7 @@ mod blob;
 pub mod cluster;
 pub mod event;
 mod failure;
+pub mod health;
 mod item;
 pub mod joining;
 pub mod key;

@@ -43,11 +43,13 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
     let (bytes_in, bytes_out) =
         traffic.fold((0, 0), |(i, o), traffic| (i + traffic.bytes_in, o + traffic.bytes_out));
     let membership = status.members.iter().find(|member| member.node == me);
+    let backup = hosted.backups.as_ref().map(Backups::status);
     StatusDoc {
         node: me.to_string(),
         version: env!("CARGO_PKG_VERSION").into(),
         data: hosted.data.display().to_string(),
         running: hosted.running,
+        health: None,
         listens: hosted.first.as_ref().unwrap_or(&hosted.node).listens().map(Into::into),
         address: hosted.node.address().map(Into::into),
         store: status.founding.map(|founding| founding.store().to_string()),
@@ -57,11 +59,7 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
         writable: node.writable,
         write_refusal: None,
         stores: Vec::new(),
-        backup: hosted
-            .backups
-            .as_ref()
-            .map(Backups::status)
-            .filter(|status| *status != Default::default()),
+        backup: backup.filter(|status| *status != Default::default()),
         scrub: hosted.scrubber.as_ref().map(Scrubber::status),
         restoring: false,
         split: None,

@@ -41,7 +41,7 @@ pub(crate) struct Client {
     pub(crate) place: Connection,
     /// The uid of a local client. It is looked up once, and only if the node has confined programs.
     user: OnceCell<Option<u32>>,
-    /// The common name of its certificate, if that names a user.
+    /// The common name of its certificate, if certificates name users. It may be empty.
     pub(crate) certified_name: OnceLock<String>,
 }
 
@@ -131,22 +131,25 @@ async fn identify_user(
     client: &Client,
     token: Option<&str>,
     name: Option<&str>,
-) -> Result<(Rights, [u8; 32]), Status> {
+) -> Result<(Rights, Option<[u8; 32]>), Status> {
     let find = |users: &Users| {
         let name = token.map_or(name, |token| users.bearer(token, now_ms()))?;
-        Some((users.rights(name)?, users.users.get(name)?.credential()))
+        Some((users.rights(name)?, Some(users.users.get(name)?.credential())))
     };
     // A change that another member has acknowledged must apply here.
     let is_known = find(&backend.users.last()).is_some();
-    find(&*read_users(backend, backend.best_read(), is_known).await?).ok_or_else(|| {
-        if token.is_some() {
+    match find(&*read_users(backend, backend.best_read(), is_known).await?) {
+        Some(user) => Ok(user),
+        None if token.is_some() => {
             log_refusal("a token", client.peer, &"it has expired, or its user has changed");
-            return Status::unauthenticated("etcdserver: invalid auth token");
+            Err(Status::unauthenticated("etcdserver: invalid auth token"))
         }
-        let name = name.unwrap_or_default().escape_debug();
-        log_refusal("a certificate", client.peer, &format!("there is no user `{name}`"));
-        permission_denied()
-    })
+        // Health checks have such certificates. They may read the status, but no key.
+        None => {
+            let name = name.unwrap_or_default().to_owned();
+            Ok((Rights::new(name, false, Vec::new(), Vec::new()), None))
+        }
+    }
 }
 
 impl Access {
@@ -179,7 +182,7 @@ impl Access {
             }
             (_, Some(_)) if has_users => {
                 let (rights, own) = Box::pin(identify_user(backend, client, token, name)).await?;
-                credential = Some(own);
+                credential = own;
                 Caller::user(rights)
             }
             _ if backend.needs_tokens || has_users => return Ok(Access::anonymous(client)),

@@ -51,11 +51,15 @@ async fn perform(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Stat
 pub(crate) async fn publish(backend: &Backend) -> Result<(), Status> {
     let me = backend.me();
     let state = backend.read(Read::Local).await?;
-    let is_listed = backend.members.get(&state)?.of(me).is_some_and(Member::has_started);
+    let listed = backend.members.get(&state)?.of(me).filter(|own| own.has_started()).cloned();
     // Afterwards an operator may update the peer URLs, in preparation for the next start.
-    if !is_listed || !backend.has_published.load(Ordering::Relaxed) {
+    if listed.is_none() || !backend.has_published.load(Ordering::Relaxed) {
         let peer = backend.options.peer.as_ref();
-        let peer_urls = peer.map_or_else(|| vec![nominal_peer_url(me)], |peer| texts(&peer.urls));
+        let peer_urls = match (peer, listed) {
+            (Some(peer), Some(listed)) if peer.keeps_urls => listed.peer_urls,
+            (Some(peer), _) => texts(&peer.urls),
+            (None, _) => vec![nominal_peer_url(me)],
+        };
         let mut own = Member::new(short_id(&me.0), peer_urls, Stage::Started);
         own.name = peer.map(|peer| peer.name.clone()).unwrap_or_default();
         own.client_urls.clone_from(&backend.options.urls);

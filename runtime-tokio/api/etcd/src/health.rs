@@ -36,8 +36,12 @@ async fn failure(backend: &Backend) -> Result<(), Status> {
 
 /// Unlike a client's read, this does not wait for an election.
 async fn probe_read(backend: &Backend, read: Read) -> Result<(), Status> {
-    if backend.lacks_leader() && (read == Read::Linearizable || !backend.has_caught_up()) {
+    if backend.lacks_leader() && read == Read::Linearizable {
         return Err(errors::no_leader());
+    }
+    // This is also a liveness probe, and restarting a member that waits for a quorum does not help.
+    if read == Read::Local && !backend.has_caught_up() {
+        return failure(backend).await;
     }
     backend.check_loaded(&*backend.read(read).await?)
 }
@@ -50,7 +54,7 @@ async fn run_check(backend: &Backend, name: &str) -> Result<(), Status> {
             true => Err(Status::data_loss("alarm activated: CORRUPT")),
             false => Ok(()),
         },
-        _ => match backend.cluster.status().await.map_err(errors::status)?.role {
+        _ => match backend.cluster.volatile_status().await.map_err(errors::status)?.role {
             Role::Learner => Err(Status::failed_precondition("not supported for learner")),
             _ => Ok(()),
         },

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
 use quorate_control::access::budget::{self, Reservation};
-use quorate_etcd_admin::condition::Effect;
 use quorate_runtime_tokio::node::cluster::{Item, Query, Read, Refusal, Relation, kv};
 use tokio::task::spawn_blocking;
 use tonic::Status;
@@ -242,7 +241,6 @@ pub(crate) async fn txn(
     access.executes(&txn)?;
     let is_read_only = txn.is_read_only();
     let reply = if is_read_only {
-        backend.check_alarms(Effect::NeedsNoSpace)?;
         let read = if is_serializable(&request) { Read::Local } else { Read::Linearizable };
         Box::pin(backend.read(read)).await?.registry().read_txn(&txn).map_err(status)?
     } else if request.encoded_len() > backend.options.max_request_bytes.min(MAX_REQUEST_BYTES) {
@@ -348,7 +346,6 @@ pub(crate) async fn range(mut call: Call) -> Result<Reply, Status> {
     let request: RangeRequest = call.request().await?;
     let select = select(&request)?;
     call.access.reads(&select.keys)?;
-    call.backend.check_alarms(Effect::NeedsNoSpace)?;
     let state = call
         .backend
         .read(if request.serializable { Read::Local } else { Read::Linearizable })

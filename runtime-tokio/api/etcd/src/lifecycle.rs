@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_control::failures::node_failure;
 use quorate_control::protocol::{Code, Failure};
-use quorate_core::membership::State;
+use quorate_control::report;
 use quorate_etcd_admin::condition::{Expected, Start};
 use quorate_runtime_tokio::node::cluster::{Read, Role, Seat};
 use tokio::time::{Instant, sleep, timeout};
@@ -89,6 +89,7 @@ async fn until_ready(backend: &Arc<Backend>) -> Result<(), Failure> {
         // A node that is joining reports its own progress.
         if Instant::now() >= next_report && has_joined(backend) {
             next_report = Instant::now() + REPORT_INTERVAL;
+            check_not_removed(backend).await?;
             warn!(why, "not serving clients yet: see `quorate doctor`");
         }
         sleep(POLL_INTERVAL).await;
@@ -103,14 +104,22 @@ async fn is_outside(backend: &Backend) -> bool {
     backend.cluster.status().await.is_ok_and(|status| status.role == Role::Outside)
 }
 
+/// A member that was removed while it was stopped learns that only from its peers' refusals.
+async fn check_not_removed(backend: &Backend) -> Result<(), Failure> {
+    let status = backend.hosted.node.quick_status().await.map_err(node_failure)?;
+    let status = report::status(&backend.hosted, status);
+    if status.standing == "removed" || status.reaches_nobody {
+        Err(refused(REMOVED))
+    } else {
+        Ok(())
+    }
+}
+
 /// Founds the cluster of a node that is alone with its snapshot.
 async fn prepare(backend: &Backend) -> Result<(), Failure> {
     let Backend { hosted, options, .. } = backend;
+    check_not_removed(backend).await?;
     let status = hosted.node.quick_status().await.map_err(node_failure)?;
-    let own = status.members.iter().find(|member| member.node == backend.me());
-    if own.is_some_and(|own| own.state == State::Removed) {
-        return Err(refused(REMOVED));
-    }
     let is_alone = options.peer.is_none() && has_joined(backend) && status.members.len() <= 1;
     if is_alone && !status.in_cluster {
         founding::found(&hosted.node, Vec::new(), options.snapshot.clone()).await?;

@@ -264,10 +264,8 @@ async fn serve(
     let accepted = accepted.await.ok_or(STOPPING)??;
     let stream = accepted.inspect_err(|error| log_handshake_failure(peer, error))?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let name =
-        certificate.filter(|_| backend.options.certificates_name_users).and_then(common_name);
-    if let Some(name) = name {
-        client.certified_name.get_or_init(|| name);
+    if let Some(certificate) = certificate.filter(|_| backend.options.certificates_name_users) {
+        client.certified_name.get_or_init(|| common_name(certificate).unwrap_or_default());
     }
     serve_calls(stream, backend, client, serves_clients).await
 }

@@ -11,7 +11,7 @@ use quorate_runtime_tokio::node::cluster::{Read, RegistrySnapshot, Role, Seat, k
 use tonic::Status;
 
 use crate::access::Access;
-use crate::backend::Backend;
+use crate::backend::{Backend, room_bytes};
 use crate::errors::{self, status};
 use crate::kv::{blocking, key_value};
 use crate::proto::{
@@ -35,9 +35,12 @@ pub(crate) fn alarm_name(alarm: Alarm) -> &'static str {
     if alarm == Alarm::NoSpace { "NOSPACE" } else { "CORRUPT" }
 }
 
-fn is_full(state: &RegistrySnapshot) -> bool {
+fn is_full(backend: &Backend, state: &RegistrySnapshot) -> bool {
+    let room = room_bytes(state);
+    let mut too_little = backend.too_little_room();
+    too_little.take_if(|too_little| room > *too_little);
     let quota = state.registry().quota().bytes;
-    state.size().1 + (kv::MAX_VALUE_BYTES as u64).min(quota / 100) > quota
+    too_little.is_some() || room < (kv::MAX_VALUE_BYTES as u64).min(quota / 100)
 }
 
 /// Returns the alarms that were raised, and one for a full registry, which ends by itself.
@@ -45,7 +48,7 @@ pub(crate) fn alarms(backend: &Backend) -> Result<Vec<(u64, Alarm)>, Status> {
     let Some(state) = backend.replica.current() else { return Ok(Vec::new()) };
     let mut alarms = backend.condition.get(&state)?.alarms().to_vec();
     let full = (backend.member_id(backend.me()), Alarm::NoSpace);
-    if is_full(&state) && !alarms.contains(&full) {
+    if is_full(backend, &state) && !alarms.contains(&full) {
         alarms.push(full);
     }
     Ok(alarms)
@@ -105,7 +108,8 @@ pub(crate) async fn alarm(
             let is_affected =
                 access.administer(backend, name, alarm_name(kind).into(), update).await?;
             backend.changed().await?;
-            Vec::from_iter(is_affected.then_some((member_id, kind)))
+            let was_refusing = action != RAISE && backend.too_little_room().take().is_some();
+            Vec::from_iter((is_affected || was_refusing).then_some((member_id, kind)))
         }
     };
     let describe =

@@ -150,7 +150,7 @@ impl Drop for Meter {
 
 pub(crate) async fn export(backend: &Backend) -> Result<String, Status> {
     let out = &mut Exposition::new(Format::Text);
-    let status = backend.cluster.status().await.map_err(errors::status)?;
+    let status = backend.cluster.volatile_status().await.map_err(errors::status)?;
     server(out, backend, &status);
     calls(out, &backend.metrics);
     let host = backend.hosted.node.metrics().await.map_err(|_| errors::stopped())?;

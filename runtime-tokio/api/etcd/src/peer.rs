@@ -20,10 +20,12 @@ use quorate_etcd_admin::members::{Error, Member, Members, Stage};
 use quorate_runtime_tokio::Node;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use tonic::Status;
 
 use crate::errors::failure;
 use crate::options::usage;
+use crate::snapshot::read::stored_hash;
 use crate::tls::{Signed, TlsFiles, common_name};
 use crate::url::Url;
 use crate::{founding, members};
@@ -44,6 +46,10 @@ pub struct Peer {
     pub allowed_names: Vec<String>,
     /// A snapshot from which the cluster would be founded.
     pub snapshot: Option<PathBuf>,
+    /// The token of the cluster that it would found, or `None` if it would only join one.
+    pub cluster_token: Option<String>,
+    /// Whether `urls` were not given, so that those in the table of members stay.
+    pub keeps_urls: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -53,6 +59,14 @@ struct Attestation {
     chain: Vec<String>,
     scheme: u16,
     signature: String,
+    founding: Option<Founding>,
+}
+
+/// What all initial members must agree on, apart from their addresses.
+#[derive(Serialize, Deserialize)]
+struct Founding {
+    token_hash: [u8; 32],
+    snapshot_hash: Option<[u8; 32]>,
 }
 
 pub(crate) fn texts(urls: &[Url]) -> Vec<String> {
@@ -84,6 +98,12 @@ impl Attestation {
 }
 
 impl Peer {
+    fn founding(&self) -> Result<Option<Founding>, Failure> {
+        let Some(token) = &self.cluster_token else { return Ok(None) };
+        let snapshot_hash = self.snapshot.as_deref().map(stored_hash).transpose()?.flatten();
+        Ok(Some(Founding { token_hash: Sha256::digest(token).into(), snapshot_hash }))
+    }
+
     /// Checks that the peer certificate can be used.
     ///
     /// # Errors
@@ -115,8 +135,9 @@ impl JoinPolicy for Peer {
     fn attest(&self, me: NodeId, to: NodeId) -> Result<String, Failure> {
         let urls = texts(&self.urls);
         let statement = statement(me, to, &urls);
+        let founding = self.founding()?;
         let mut attestation =
-            Attestation { urls, chain: Vec::new(), scheme: 0, signature: String::new() };
+            Attestation { urls, chain: Vec::new(), scheme: 0, signature: String::new(), founding };
         if let Some(tls) = &self.tls {
             let signed = tls.sign(statement.as_bytes()).map_err(|why| usage(&why))?;
             attestation.chain = signed.chain.iter().map(|it| BASE64_STANDARD.encode(it)).collect();
@@ -148,6 +169,20 @@ impl JoinPolicy for Peer {
         if !self.allowed_names.is_empty() && !self.allowed_names.contains(&name) {
             let name = name.escape_debug();
             return Err(refused(format!("`{name}` is not in --peer-cert-allowed-cn")));
+        }
+        Ok(())
+    }
+
+    fn compare_founding(&self, attestation: &str) -> Result<(), Failure> {
+        let Some((own, other)) = self.founding()?.zip(Attestation::read(attestation)?.founding)
+        else {
+            return Ok(());
+        };
+        if own.token_hash != other.token_hash {
+            return Err(refused("it has another --initial-cluster-token"));
+        }
+        if own.snapshot_hash != other.snapshot_hash {
+            return Err(refused("all members need the same --initial-snapshot, or none"));
         }
         Ok(())
     }

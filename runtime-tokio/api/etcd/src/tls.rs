@@ -109,6 +109,9 @@ impl TlsPolicy {
     }
 }
 
+const SUPPORTED: &str =
+    "A certificate must have version 3, and a key of RSA, P-256, P-384 or Ed25519";
+
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
@@ -157,7 +160,8 @@ impl TlsFiles {
     pub(crate) fn sign(&self, message: &[u8]) -> Result<Signed, String> {
         let (chain, key) = self.identity()?.ok_or("a signature needs a certificate")?;
         let provider = default_provider();
-        let unusable = |error| format!("cannot use the certificate and its key: {error}");
+        let unusable =
+            |error| format!("cannot use the certificate and its key: {error}. {SUPPORTED}");
         let certified = CertifiedKey::from_der(chain, key, &provider).map_err(unusable)?;
         let schemes = provider.signature_verification_algorithms.supported_schemes();
         let signer =
@@ -210,8 +214,9 @@ impl TlsFiles {
             ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions);
         let config = builder
             .and_then(|it| it.with_client_cert_verifier(verifier).with_single_cert(chain, key));
-        let mut config =
-            config.map_err(|error| format!("cannot use the certificate and its key: {error}"))?;
+        let mut config = config.map_err(|error| {
+            format!("cannot use the certificate and its key: {error}. {SUPPORTED}")
+        })?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Arc::new(config).into())
     }

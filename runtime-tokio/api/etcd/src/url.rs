@@ -1,6 +1,9 @@
 //! The URLs of etcd's flags and of its members.
 
 use std::fmt;
+use std::net::{Ipv6Addr, SocketAddr};
+
+use socket2::{Domain, Socket, Type};
 
 /// Maximum length of a URL, in bytes.
 const MAX_URL_BYTES: usize = 512;
@@ -48,6 +51,20 @@ impl Url {
             return Err(InvalidUrl);
         }
         Ok(Url { is_secure, address: address.to_owned() })
+    }
+
+    /// Returns the address to bind. For etcd, as for all programs in Go, `0.0.0.0` includes IPv6.
+    #[must_use]
+    pub fn bind_address(&self) -> String {
+        let is_dual_stack = || {
+            let socket = Socket::new(Domain::IPV6, Type::STREAM, None)?;
+            socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)).into())?;
+            socket.only_v6().map(|is_only| !is_only)
+        };
+        match self.address.strip_prefix("0.0.0.0:") {
+            Some(port) if is_dual_stack().unwrap_or(false) => format!("[::]:{port}"),
+            _ => self.address.clone(),
+        }
     }
 }
 

@@ -28,6 +28,9 @@ use crate::{errors, members, records};
 /// The lifetime of a login token. Clients log in again when it has expired.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
 
+/// bcrypt would ignore the rest of a longer password.
+const MAX_PASSWORD_BYTES: usize = 72;
+
 /// Anyone can ask for a password to be hashed, so that may take at most one processor.
 static HASHING: Semaphore = Semaphore::const_new(1);
 
@@ -86,6 +89,8 @@ async fn with_password(backend: &Backend, password: String, hashed: &str) -> Res
         let valid = decoded.filter(|hash| hash.parse::<bcrypt::HashParts>().is_ok());
         valid
             .ok_or_else(|| Status::invalid_argument("quorate: that is no bcrypt hash in base64"))?
+    } else if password.len() > MAX_PASSWORD_BYTES {
+        return Err(Status::invalid_argument("quorate: a password can have at most 72 bytes"));
     } else {
         let hashed = hashing(move || bcrypt::hash(password, cost)).await?;
         hashed.map_err(|error| Status::internal(format!("quorate: {error}")))?

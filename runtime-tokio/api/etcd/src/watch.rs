@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
-use quorate_core::machine::sorted::SortedSet;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_runtime_tokio::node::cluster::{Read, kv};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
@@ -36,6 +36,9 @@ struct WatchStream {
     progress_at: Instant,
     /// The watches whose large revisions may be split.
     fragmented: SortedSet<i64>,
+    /// The watches that begin at a compaction, with its revision. As in etcd, their first events have
+    /// no previous values, which are compacted.
+    at_compaction: SortedMap<i64, u64>,
     /// The responses to one request or update.
     queue: VecDeque<WatchResponse>,
 }
@@ -52,6 +55,7 @@ pub(crate) async fn watch(call: Call) -> Result<Reply, Status> {
         next_id: 0,
         progress_at,
         fragmented,
+        at_compaction: SortedMap::new(),
         queue,
     };
     let responses = stream::try_unfold(state, |mut state| async move {
@@ -129,6 +133,7 @@ impl WatchStream {
                 .subscription
                 .with(|it, stream| it.remove(stream, cancel.watch_id).then(|| it.revision()));
             self.fragmented.remove(&cancel.watch_id);
+            self.at_compaction.remove(&cancel.watch_id);
             let response = removed.map(|revision| WatchResponse {
                 canceled: true,
                 ..self.response(cancel.watch_id, revision)
@@ -156,6 +161,13 @@ impl WatchStream {
         if matches!(&watch.keys, kv::Keys::Range { start, end: Some(end) } if start >= end) {
             return Err("mvcc: watcher range is empty".into());
         }
+        let follows_compacted = |from: &u64| {
+            let before =
+                kv::Select { revision: from.checked_sub(1), ..kv::Select::new(watch.keys.clone()) };
+            let read = self.call.backend.replica.current().map(|it| it.registry().select(before));
+            matches!(read, Some(Err(kv::Error::Compacted { .. })))
+        };
+        let compaction = watch.from.filter(follows_compacted);
         let (id, revision, added) = self.subscription.with(|watches, stream| {
             let mut id = request.watch_id;
             if id == 0 {
@@ -168,6 +180,7 @@ impl WatchStream {
         match added {
             Ok(()) => {
                 self.fragmented.extend(request.fragment.then_some(id));
+                self.at_compaction.extend(compaction.map(|revision| (id, revision)));
                 self.queue.push_back(created);
             }
             Err(kv::WatchError::Compacted { oldest }) => {
@@ -186,7 +199,11 @@ impl WatchStream {
 
     fn on_update(&mut self, update: kv::Update) {
         match update {
-            kv::Update::Events { watch, events } => {
+            kv::Update::Events { watch, mut events } => {
+                let compaction = self.at_compaction.remove(&watch);
+                for event in events.iter_mut().take_while(|it| Some(it.revision) == compaction) {
+                    event.previous = None;
+                }
                 // Some clients resume after the header's revision, so it must not be ahead of the events.
                 let empty = self.response(watch, events.last().map_or(0, |last| last.revision));
                 let max_bytes =
@@ -205,6 +222,7 @@ impl WatchStream {
             }
             kv::Update::Compacted { watch, oldest } => {
                 self.fragmented.remove(&watch);
+                self.at_compaction.remove(&watch);
                 let compact_revision = oldest.cast_signed();
                 self.queue.push_back(WatchResponse {
                     canceled: true,

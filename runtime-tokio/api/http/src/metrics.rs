@@ -40,6 +40,7 @@ use super::access::Caller;
 use super::problem::Problem;
 use quorate_control::exposition::{Exposition, Format};
 use quorate_control::failures::node_failure;
+use quorate_control::protocol::health::Verdict;
 use quorate_control::protocol::{Reply, Request};
 
 /// The traffic classes, highest priority first: control messages, new entries, and bulk transfers.
@@ -103,6 +104,11 @@ async fn checks(out: &mut Exposition, state: &Front) -> Result<(), Problem> {
         Reply::Check(check) => Some(check),
         _ => None,
     });
+    out.gauge("quorate_health", "1 for the verdict of `quorate status`, and 0 for the others");
+    let current = Verdict::of(checks.clone());
+    for verdict in Verdict::ALL {
+        out.sample(&[("state", verdict.as_str())], u8::from(verdict == current));
+    }
     out.gauge("quorate_check_failed", "Whether a `quorate doctor` check is failing");
     for check in checks.clone() {
         out.sample(&[("reason", &check.check)], u8::from(!check.ok));

@@ -132,11 +132,12 @@ pub(super) enum Command {
         #[arg(long, group = "given")]
         remove: bool,
     },
-    /// Show the status of the node and its store
+    /// Show the health of the nodes, the quorum and the applications
     Status,
     /// List the known peers and their connections
     Peers,
     /// Run health checks on the node and suggest fixes
+    #[command(after_help = "A check that fails is marked `!!`, and one with a warning `??`.")]
     Doctor {
         /// Lift the write fence although the data directory looks like an old copy; entries missing
         /// from it are lost
@@ -298,7 +299,7 @@ pub(super) enum Command {
     /// Replicate applications to a standby site (disaster recovery)
     #[command(subcommand)]
     Zone(ZoneCommand),
-    /// Drain, cordon and label the nodes that run applications
+    /// Inspect, drain, cordon and label nodes
     #[command(subcommand)]
     Node(NodeCommand),
     /// Register and find services (service discovery)

@@ -71,6 +71,7 @@ pub(super) struct Member {
     pub(super) advertise: String,
     /// Whether joining needs a peer certificate.
     pub(super) has_certificate: bool,
+    pub(super) max_election_timeout: std::time::Duration,
     pub(super) is_verbose: bool,
     pub(super) logs_json: bool,
     /// The lines to log about its flags.

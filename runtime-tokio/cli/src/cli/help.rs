@@ -6,7 +6,7 @@
 
 use std::ffi::OsString;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, FromArgMatches};
 
 use super::args::Cli;
@@ -35,6 +35,36 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Tools", &["shell", "completions", "debug", "sim"]),
 ];
 
+/// Commands that people know from other tools, and what to use instead.
+const GUESSES: &[(&[&str], &str)] = &[
+    (
+        &["logs", "log"],
+        "`quorate app logs APP` shows an application's output. A node logs to stderr",
+    ),
+    (
+        &["run", "deploy", "apply"],
+        "`quorate app init` writes a definition, and `quorate app apply FILE` runs it",
+    ),
+    (
+        &["kv"],
+        "`quorate reg` has the strongly consistent keys, and `quorate put` and `get` those of a store",
+    ),
+    (
+        &["snapshot", "restore"],
+        "`quorate backup` saves and restores everything, and `quorate app snapshot` one application",
+    ),
+    (
+        &["down", "stop"],
+        "a node stops on Ctrl-C or SIGTERM. `quorate app stop APP` stops an application",
+    ),
+    (&["start", "serve", "server", "agent"], "`quorate up` runs a node"),
+    (
+        &["members", "nodes", "health", "ps"],
+        "`quorate status` shows the nodes and the applications",
+    ),
+    (&["version"], "`quorate --version` prints it"),
+];
+
 /// The examples of all commands, in sections separated by blank lines.
 ///
 /// A section starts with the command's path in brackets, such as `[app logs]`, or `[]` for the top
@@ -54,6 +84,14 @@ pub(super) fn parse(build: impl Fn() -> Command, args: &[OsString]) -> Result<Cl
         result => result?,
     };
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut build()))
+}
+
+/// Returns what to use instead of a command that does not exist, if it is a common guess.
+pub(super) fn advice_for_guess(error: &clap::Error) -> Option<&'static str> {
+    let Some(ContextValue::String(guess)) = error.get(ContextKind::InvalidSubcommand) else {
+        return None;
+    };
+    GUESSES.iter().find(|(guesses, _)| guesses.contains(&guess.as_str())).map(|(_, advice)| *advice)
 }
 
 fn shows_help(error: &clap::Error) -> bool {

@@ -61,14 +61,19 @@ pub(super) struct LogConfig {
     pub(super) verbose: u8,
     /// Whether the command runs a node, which by default logs peers connecting and disconnecting.
     pub(super) long_lived: bool,
+    /// Whether it prints what a person at a terminal needs to know, who then gets only warnings.
+    pub(super) has_banner: bool,
 }
 
 /// Initializes logging. `RUST_LOG` takes precedence. Otherwise a node logs at INFO level and other
 /// commands log nothing, and each `-v` raises the level. A command's own failure is printed as an
 /// error message rather than logged.
 pub(super) fn start(wanted: LogConfig) -> Result<(), Failure> {
-    let LogConfig { format, verbose, long_lived } = wanted;
+    let LogConfig { format, verbose, long_lived, has_banner } = wanted;
+    let is_watched = has_banner && format == Format::Text && sys::stderr().is_terminal();
     let level = match (verbose, long_lived) {
+        (0, true) if is_watched => LevelFilter::WARN,
+        (1, true) if is_watched => LevelFilter::INFO,
         (0, false) => LevelFilter::OFF,
         (0, true) | (1, false) => LevelFilter::INFO,
         (1, true) | (2, _) => LevelFilter::DEBUG,

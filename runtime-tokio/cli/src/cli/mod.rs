@@ -28,6 +28,7 @@ mod discovery;
 mod etcd;
 mod events;
 mod export;
+mod health;
 mod help;
 mod import;
 mod input;
@@ -137,6 +138,8 @@ fn arguments() -> Vec<OsString> {
         args.splice(..1, ["quorate", "etcd", "--"].map(OsString::from));
     } else if args.get(1).is_some_and(|command| command == "etcd") {
         args.insert(2, "--".into());
+    } else if args.len() == 2 && args[1] == "version" {
+        args[1] = "--version".into();
     }
     args
 }
@@ -190,6 +193,9 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
         if is_missing_put_value(error) && !sys::stdin().is_terminal() {
             note("\n  tip: `-` as the value reads standard input");
         }
+        if let Some(advice) = help::advice_for_guess(error) {
+            note(&format!("\n  tip: {advice}"));
+        }
         return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Code::Usage as u8));
     }
     exit(&usage(error), true)
@@ -220,7 +226,12 @@ fn log_config(cli: &Cli) -> Result<log::LogConfig, Failure> {
         None => log::Format::Text,
     };
     let long_lived = up.is_some() || matches!(cli.command, Command::Mount(_));
-    Ok(log::LogConfig { format, verbose: cli.global.verbose, long_lived })
+    Ok(log::LogConfig {
+        format,
+        verbose: cli.global.verbose,
+        long_lived,
+        has_banner: up.is_some_and(|up| up.member.is_none()),
+    })
 }
 
 /// Runs one command and returns the process's exit code.
@@ -273,6 +284,9 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
         Command::App(app::AppCommand::Init(init)) => return app::init::run(&init, &mut output),
         Command::App(app::AppCommand::Snapshot(command)) => {
             return backup::snapshot::run(&data, command, &mut output).await;
+        }
+        Command::Node(app::NodeCommand::Status { node }) => {
+            return health::node_status(&data, node, &mut output).await;
         }
         Command::Dev(dev) => return dev::run(&data, dev, &mut output).await,
         Command::Debug(command) => return debug::run(&data, command, &mut output).await,

@@ -9,6 +9,7 @@ use quorate_runtime_tokio::node::values::{Row, RowValue};
 use super::output::{Output, OutputKind, Show};
 use super::store;
 use super::text::{KEY_COLUMN, column, line, short, size, utc};
+use quorate_control::protocol::health::NodeState;
 use quorate_control::protocol::proof::ProofTreeDoc;
 use quorate_control::protocol::{
     CheckDoc, ImportedDoc, ItemDoc, LongValuesDoc, PeerDoc, ReplacedDoc, Reply, StatusDoc,
@@ -198,11 +199,8 @@ fn anomalies(status: &StatusDoc, row: &mut impl FnMut(&'static str, String)) {
             format!("{author} signed two entries with sequence number {seq}; proof {proof}"),
         );
     }
-    for (name, counts) in [
-        ("refused", &status.refused),
-        ("disconnected", &status.disconnected),
-        ("closed", &status.closed),
-    ] {
+    // Healthy nodes close connections all the time, so only the JSON has that count.
+    for (name, counts) in [("refused", &status.refused), ("disconnected", &status.disconnected)] {
         for (reason, count) in counts {
             row(name, format!("{count} {reason}"));
         }
@@ -226,7 +224,11 @@ fn anomalies(status: &StatusDoc, row: &mut impl FnMut(&'static str, String)) {
 
 impl Show for StatusDoc {
     fn show(&self, output: &mut Output) -> io::Result<()> {
+        let backup = self.backup.as_ref().map(super::backup::status_line);
         let mut rows: Vec<(&str, String)> = Vec::new();
+        if let Some(health) = &self.health {
+            super::health::overview(output, health, backup.as_deref())?;
+        }
         let mut row = |name, text: String| rows.push((name, text));
         row("node", self.node.clone());
         row("data", self.data.clone());
@@ -245,15 +247,7 @@ impl Show for StatusDoc {
             row("encryption", store::encryption_status(self.sealing.as_ref()));
         }
         row("digest", self.digest.clone().unwrap_or_default());
-        let writes = match (self.writable || self.standing != "active", self.suspect) {
-            _ if self.reaches_nobody => ", but another member reports that it was removed".into(),
-            // The `writes` row gives the reason.
-            _ if self.write_refusal.is_some() && !self.suspect => String::new(),
-            (true, _) => String::new(),
-            (false, true) => ", refuses writes: the data directory looks like an old copy".into(),
-            (false, false) => ", fetching its own latest entry from peers".into(),
-        };
-        row("membership", format!("{}{writes}", self.standing));
+        row("membership", membership(self));
         self.write_refusal.iter().for_each(|why| row("writes", why.clone()));
         self.joining.iter().for_each(|progress| row("joining", progress.clone()));
         if !self.awaits.is_empty() {
@@ -276,8 +270,13 @@ impl Show for StatusDoc {
         self.proof_tree.iter().for_each(|tree| row("proofs", proof_tree(tree)));
         self.mounts.iter().for_each(|point| row("mounted", point.escape_debug().to_string()));
         let active = self.members.iter().filter(|member| member.state == "active").count();
-        row("members", format!("{active} active, {} connected", self.links));
-        for member in &self.members {
+        let removed = match self.members.iter().filter(|it| it.state == "removed").count() {
+            0 => String::new(),
+            count => format!(", {count} removed"),
+        };
+        row("members", format!("{active} active, {} connected{removed}", self.links));
+        // The overview has the nodes, and says more about each.
+        for member in self.members.iter().filter(|_| self.health.is_none()) {
             let (node, state, entries) = (column(&member.node), &member.state, member.entries);
             let me = if member.node == self.node { "  (this node)" } else { "" };
             row("", format!("{node}  {state:<8} {entries:>8} entries{me}"));
@@ -285,7 +284,7 @@ impl Show for StatusDoc {
         for (n, store) in self.stores.iter().enumerate() {
             row(if n == 0 { "stores" } else { "" }, secondary_store(store));
         }
-        self.backup.iter().for_each(|backup| row("backup", super::backup::status_line(backup)));
+        backup.into_iter().filter(|_| self.health.is_none()).for_each(|line| row("backup", line));
         self.scrub.iter().for_each(|it| row("scrub", quorate_control::scrub::summary(it)));
         if let Some(limit) = self.flight_recorder_bytes.map(size) {
             row("recorder", format!("keeps up to {limit}: `quorate debug capture` saves it"));
@@ -295,6 +294,18 @@ impl Show for StatusDoc {
         row("traffic", format!("{} in, {} out", size(self.bytes_in), size(self.bytes_out)));
         rows.iter().try_for_each(|(name, text)| writeln!(output, "{name:<13}{text}"))
     }
+}
+
+fn membership(status: &StatusDoc) -> String {
+    let writes = match (status.writable || status.standing != "active", status.suspect) {
+        _ if status.reaches_nobody => ", but another member reports that it was removed",
+        // The `writes` row gives the reason.
+        _ if status.write_refusal.is_some() && !status.suspect => "",
+        (true, _) => "",
+        (false, true) => ", refuses writes: the data directory looks like an old copy",
+        (false, false) => ", fetching its own latest entry from peers",
+    };
+    format!("{}{writes}", status.standing)
 }
 
 fn secondary_store(StoreStatusDoc { name, entries, write_refusal }: &StoreStatusDoc) -> String {
@@ -327,7 +338,7 @@ impl Show for PeerDoc {
         if output.shown() == 1 {
             writeln!(
                 output,
-                "{}  {:<9}{:<22}{:>8} {:>9}  {:<9}{:>10} {:>10}{:>6}",
+                "{}  {:<12}{:<22}{:>8} {:>9}  {:<9}{:>9} {:>9}{:>6}",
                 column("node"),
                 "state",
                 "address",
@@ -346,9 +357,9 @@ impl Show for PeerDoc {
         let bulk = pages.checked_div(all.bytes_in + all.bytes_out);
         writeln!(
             output,
-            "{}  {:<9}{:<22}{rtt:>8} {clock:>9}  {:<9}{:>10} {:>10}{:>6}",
+            "{}  {:<12}{:<22}{rtt:>8} {clock:>9}  {:<9}{:>9} {:>9}{:>6}",
             column(&self.node),
-            self.state,
+            NodeState::of("", Some(self), false).as_str(),
             // A secondary store's address has a `/ROOM` suffix after the port.
             self.address.as_deref().and_then(|address| address.split('/').next()).unwrap_or("-"),
             self.last_sync.as_deref().unwrap_or("-"),

@@ -144,7 +144,7 @@ async fn a_singleton_fails_over_when_its_node_is_killed_or_hangs() {
     ben.until_shop("the dead node is listed", is_down).await;
     let listed = ben.run(&["node", "list"]).ok();
     let dead = listed.lines().find(|line| line.starts_with(&first[..10]));
-    assert!(dead.is_some_and(|line| line.contains("down")), "{listed}");
+    assert!(dead.is_some_and(|line| line.contains("unreachable")), "{listed}");
     let (hung, cai) = if second == ben.id { (&*ben, &*cai) } else { (&*cai, &*ben) };
     // Restart the killed node, so that the next failure leaves a quorum.
     killed.start();

@@ -4,7 +4,10 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use crate::process::{TestNode, packages, quorate};
+use serde_json::Value as Json;
+
+use crate::process::conditions::cluster_of;
+use crate::process::{TestNode, heeding, packages, quorate};
 
 /// C source of a preload library that advances the real-time clock by `AHEAD` seconds.
 #[cfg(target_os = "linux")]
@@ -81,4 +84,48 @@ fn commands_wait_for_a_node_that_starts() {
     assert!(sync.code == 5 && sync.err.contains("no other node is connected"), "{sync:?}");
     assert!(second.code == 4 && second.err.contains("in use"), "{second:?}");
     assert!(status.ok().contains("\"running\":true"));
+}
+
+#[tokio::test]
+async fn every_view_names_a_dead_voter_in_the_same_words_and_clears_it() {
+    let mut nodes = cluster_of(3);
+    let has_verdict =
+        |verdict: &'static str| move |status: &Json| status["health"]["verdict"] == verdict;
+    nodes[0].until("the cluster is healthy", has_verdict("healthy")).await;
+    let dead = nodes[2].id.clone();
+    nodes[2].kill();
+    let is_degraded =
+        |status: &Json| has_verdict("degraded")(status) && status["health"]["quorum"]["up"] == 2;
+    let health = nodes[0].until("a voter is missed", is_degraded).await["health"].take();
+    let problems = health["problems"].as_array().unwrap();
+    let quorum = problems.iter().find(|check| check["check"] == "quorum").unwrap();
+    for command in ["status", "doctor"] {
+        let text = nodes[0].run(&[command]).ok();
+        assert!(text.contains(quorum["finding"].as_str().unwrap()), "{text}");
+    }
+    for command in [&["status"][..], &["peers"], &["cluster", "members"]] {
+        let text = nodes[0].run(command).ok();
+        let mut rows = text.lines().filter(|line| !line.contains("voters"));
+        assert!(
+            rows.any(|row| row.contains(&dead[..10]) && row.contains(" unreachable")),
+            "{text}"
+        );
+    }
+    assert!(
+        nodes[0].run(&["node", "status", &dead[..8]]).ok().contains("state        unreachable")
+    );
+    nodes[0].run(&["node", "status", "nobody"]).refused(3);
+    nodes[2].start();
+    nodes[0].until("the voter is back", has_verdict("healthy")).await;
+}
+
+#[test]
+fn a_guessed_command_works_or_names_the_right_one() {
+    let node = TestNode::new();
+    let version = heeding(env!("CARGO_BIN_EXE_quorate")).arg("version").output().unwrap();
+    assert!(version.stdout.starts_with(b"quorate 0."), "{version:?}");
+    for (guess, advice) in [("logs", "app logs"), ("kv", "quorate reg"), ("snapshot", "backup")] {
+        let done = node.run(&[guess]);
+        assert!(done.code == 2 && done.err.contains(advice), "{done:?}");
+    }
 }

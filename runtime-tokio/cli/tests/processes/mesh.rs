@@ -1,7 +1,9 @@
 //! Meshes of real processes: import, invitation, SIGKILL during a sync, and joining while the
 //! founder is down.
 
-use crate::process::{TestNode, newer_packages, packages};
+use std::time::{Duration, Instant};
+
+use crate::process::{PATIENCE, TestNode, newer_packages, packages};
 use quorate_core::transfer::{PAGE_BYTES, WINDOW};
 
 /// Number of rows to import. An import packs many rows into one entry.
@@ -20,7 +22,11 @@ async fn killed_in_the_middle(founder: &TestNode, total: u64) -> (TestNode, u64)
     for _ in 0..10 {
         let mut node = TestNode::up();
         founder.admit(&node);
-        node.until("a good part", |status| number(status, "entries") > total / 4).await;
+        let began = Instant::now();
+        while node.entries() <= total / 4 {
+            assert!(began.elapsed() < PATIENCE, "the sync does not advance");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         node.kill();
         let entries = number(&node.status(), "entries");
         if entries < total {

@@ -18,7 +18,7 @@ use serde_json::Value as Json;
 use tokio::net::TcpSocket;
 
 /// Timeout for a polled condition.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// Polling interval.
 const LOOK: Duration = Duration::from_millis(10);
 
@@ -314,16 +314,22 @@ impl TestNode {
 
     /// Returns the node's status, whether or not it is running.
     pub(crate) fn status(&self) -> Json {
-        let status = self.status_of_running().ok().filter(|status| status["reply"] == "status");
+        let status =
+            self.status_of_running(false).ok().filter(|status| status["reply"] == "status");
         status
             .unwrap_or_else(|| serde_json::from_str(&self.run(&["status", "--json"]).ok()).unwrap())
     }
 
+    /// Returns the number of entries, without the digest and the checks that a full status waits for.
+    pub(crate) fn entries(&self) -> u64 {
+        self.status_of_running(true).unwrap()["entries"].as_u64().unwrap()
+    }
+
     /// Reads the status directly from the control socket, so that polling is cheap.
-    fn status_of_running(&self) -> std::io::Result<Json> {
+    fn status_of_running(&self, quick: bool) -> std::io::Result<Json> {
         let mut socket = UnixStream::connect(self.data.join("control.sock"))?;
         socket.set_read_timeout(Some(PATIENCE))?;
-        writeln!(socket, "{}", serde_json::json!({ "request": "status" }))?;
+        writeln!(socket, "{}", serde_json::json!({ "request": "status", "quick": quick }))?;
         let mut line = String::new();
         BufReader::new(socket).read_line(&mut line)?;
         Ok(serde_json::from_str(&line)?)

@@ -9,7 +9,7 @@ use quorate_node::Command as NodeCommand;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
-use super::{Cluster, ClusterError, Condition, TimingBounds};
+use super::{Cluster, ClusterError, Condition, Status, TimingBounds};
 use crate::disk::journal::{Monitor, Place};
 use crate::disk::snapshot_files::SnapshotFiles;
 
@@ -105,6 +105,13 @@ impl Cluster {
     /// Returns [`ClusterError::Stopped`] if the node has stopped.
     pub async fn condition(&self) -> Result<Condition, ClusterError> {
         Ok(self.handle.peek(|machine| machine.cluster().condition()).await?)
+    }
+
+    /// Like [`status`](Self::status) for a cluster of Quorate's own, but does not wait for the disk.
+    /// It is for monitoring, because a power failure may undo what it shows.
+    #[doc(hidden)]
+    pub async fn volatile_status(&self) -> Result<Status, ClusterError> {
+        Ok(self.handle.peek(|machine| machine.cluster().status()).await?)
     }
 
     /// Sets the range within which the election timeout follows the network, until the node stops.

@@ -49,7 +49,7 @@ impl Cluster {
     ///
     /// Returns [`ClusterError::Stopped`] if the node has stopped.
     pub async fn halted(&self) -> Result<Option<Halt>, ClusterError> {
-        Ok(self.handle.query(|machine, _| machine.cluster().halted()).await?)
+        Ok(self.handle.peek(|machine| machine.cluster().halted()).await?)
     }
 
     /// Raises the feature level if `error` is for the lack of it, and the cluster may do that by itself.

@@ -359,7 +359,8 @@ async fn document(
         RestoreError::Earlier(None) => {
             let message = format!(
                 "there is no history of `{database}`: history is recorded once the program uses \
-                 the database, unless the definition sets `keep = \"0s\"`"
+                 the database, unless the definition sets `keep = \"0s\"` or the disk is nearly \
+                 full, which the node's log reports"
             );
             Failure::new(Code::NotFound, message)
         }

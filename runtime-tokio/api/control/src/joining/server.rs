@@ -136,6 +136,9 @@ impl Admission {
                 message: format!("it refuses this node: {}", why.message),
                 ..why
             })?;
+            if self.joining.is_alone() {
+                policy.compare_founding(attestation)?;
+            }
         }
         if let Some(response) = self.joining.update(|joiner, now| joiner.on_request(request, now)) {
             return Ok(response);

@@ -385,3 +385,16 @@ pub struct NodeDoc {
     /// The applications that run on the node.
     pub apps: Vec<String>,
 }
+
+impl NodeDoc {
+    /// Returns why the node takes no new instances, if it does not.
+    #[must_use]
+    pub fn restriction(&self) -> Option<&'static str> {
+        match self {
+            NodeDoc { draining: true, apps, .. } if apps.is_empty() => Some("drained"),
+            NodeDoc { draining: true, .. } => Some("draining"),
+            NodeDoc { cordoned: true, .. } => Some("cordoned"),
+            _ => None,
+        }
+    }
+}

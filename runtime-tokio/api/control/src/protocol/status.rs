@@ -14,6 +14,9 @@ pub struct StatusDoc {
     pub version: String,
     pub data: String,
     pub running: bool,
+    /// The verdict, and the state of the nodes and applications, if this node is running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<super::health::HealthDoc>,
     pub listens: Option<String>,
     pub address: Option<String>,
     pub store: Option<String>,

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use super::html::{Html, grouped, short};
 use super::view::View;
 use quorate_bulk::lines::size;
-use quorate_control::protocol::app::NodeDoc;
 use quorate_control::protocol::cluster::{SeatDoc, SeatedDoc};
+use quorate_control::protocol::health::NodeState;
 use quorate_control::protocol::{ClassDoc, MemberDoc, PeerDoc};
 use quorate_runtime_tokio::node::stores::FIRST;
 
@@ -25,13 +25,12 @@ struct NodeRow<'a> {
 }
 
 impl NodeRow<'_> {
-    fn is_unreachable(&self, view: &View) -> bool {
-        let is_silent = match self.peer {
-            Some(peer) => peer.state != "open",
-            // In a large mesh this node cannot know whether a non-neighbour is up.
-            None => !view.status.large,
-        };
-        is_silent && self.member.is_none_or(|member| member.state == "active")
+    fn state(&self, view: &View) -> NodeState {
+        let membership = self.member.map_or("active", |member| member.state.as_str());
+        match NodeState::of(membership, self.peer, view.status.large) {
+            NodeState::Up if self.seated.is_some_and(|it| !it.reachable) => NodeState::Unreachable,
+            state => state,
+        }
     }
 }
 
@@ -62,7 +61,7 @@ pub(super) fn nodes(html: &mut Html, view: &View) {
     // In a large mesh, list the neighbours first. Among thousands of nodes they would otherwise be
     // cut off.
     let mut rows: Vec<_> = all.iter().collect();
-    rows.sort_by_key(|(_, info)| (!info.is_unreachable(view), info.peer.is_none()));
+    rows.sort_by_key(|(_, info)| (info.state(view) != NodeState::Unreachable, info.peer.is_none()));
     for (node, info) in rows.into_iter().take(MAX_NODES) {
         row(html, view, node, info);
     }
@@ -135,16 +134,12 @@ fn row(html: &mut Html, view: &View, node: &str, info: &NodeRow<'_>) {
         html.raw(" <small>").text(role).raw("</small>");
     }
     html.raw("</th><td>");
-    let state = info.member.map_or("active", |member| member.state.as_str());
-    let (mark, label) = match info.peer.map(|peer| peer.state.as_str()) {
+    let (mark, label) = match info.state(view) {
         _ if is_me => ("<span class=\"good\">", "this node"),
-        _ if ["removed", "forked", "revoked"].contains(&state) => ("<span class=\"gone\">", state),
-        Some("open") => ("<span class=\"good\">", "connected"),
-        Some("greeting") => ("<span class=\"away\">", "connecting"),
-        Some("silent") => ("<span class=\"bad\">", "unresponsive"),
-        // In a large mesh this node cannot know whether a non-neighbour is up.
-        None if view.status.large => ("<span class=\"quiet\">", "not a neighbour"),
-        _ => ("<span class=\"away\">", "disconnected"),
+        state @ NodeState::Up => ("<span class=\"good\">", state.as_str()),
+        state @ NodeState::Unreachable => ("<span class=\"bad\">", state.as_str()),
+        state @ NodeState::Unknown => ("<span class=\"quiet\">", state.as_str()),
+        state => ("<span class=\"gone\">", state.as_str()),
     };
     html.raw(mark).text(label).raw("</span>");
     if let Some(relay) = info.peer.and_then(|peer| peer.relay.as_ref()) {
@@ -187,19 +182,13 @@ fn scheduling(view: &View, node: &str) -> Vec<String> {
     let Some(doc) = view.overview.nodes.iter().find(|doc| doc.node == node) else {
         return Vec::new();
     };
-    let restriction = match doc {
-        NodeDoc { draining: true, apps, .. } if apps.is_empty() => Some("drained"),
-        NodeDoc { draining: true, .. } => Some("draining"),
-        NodeDoc { cordoned: true, .. } => Some("cordoned"),
-        _ => None,
-    };
     let runs = match doc.apps.len() {
         0 => None,
         1..=MAX_NAMED_APPS => Some(format!("runs {}", doc.apps.join(", "))),
         count => Some(format!("runs {count} applications")),
     };
     let runs = runs.filter(|_| view.overview.is_current);
-    restriction.map(str::to_owned).into_iter().chain(runs).collect()
+    doc.restriction().map(str::to_owned).into_iter().chain(runs).collect()
 }
 
 /// Returns a node's role, if it is more than a plain member.

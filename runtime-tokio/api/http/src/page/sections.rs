@@ -13,6 +13,7 @@ use quorate_bulk::lines::size;
 use quorate_control::date::utc;
 use quorate_control::mirror::stores::{describe_blobs, describe_bucket};
 use quorate_control::protocol::cluster::SeatDoc;
+use quorate_control::protocol::health::Verdict;
 use quorate_control::protocol::mirror::{MirrorDoc, MirroredBlobsDoc, SideDoc};
 use quorate_control::protocol::rollout::{ProposalDoc, RolloutDoc};
 use quorate_control::protocol::{CheckDoc, StatusDoc};
@@ -57,14 +58,15 @@ fn health_summary(html: &mut Html, checks: &[CheckDoc], conflicts: usize, near: 
     let warnings: Vec<&CheckDoc> = checks.iter().filter(|check| check.warning).collect();
     let title = match count {
         0 if warnings.is_empty() => "All checks pass".to_owned(),
-        0 => "Running with warnings".to_owned(),
+        0 => "Degraded".to_owned(),
         1 => "1 check is failing".to_owned(),
         _ => format!("{count} checks are failing"),
     };
     html.raw("<section id=\"well\" data-title=\"").text(&title);
     match wrong.next() {
         None => {
-            html.raw("\" class=\"good\"><h1>").text(&title).raw(".</h1>");
+            let class = if Verdict::of(checks) == Verdict::Healthy { "good" } else { "degraded" };
+            html.raw("\" class=\"").raw(class).raw("\"><h1>").text(&title).raw(".</h1>");
         }
         Some(first) => {
             html.raw("\" class=\"bad\"><h1>");

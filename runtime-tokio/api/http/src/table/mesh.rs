@@ -54,7 +54,7 @@ pub(super) const ROUTES: &[Route] = &[
             Ok(Request::Status { quick: false })
         })
         .returns(of::<StatusDoc>)
-        .cli(&["status", "id"])],
+        .cli(&["status", "id", "node status"])],
     ),
     commands(
         "/v1/peers",

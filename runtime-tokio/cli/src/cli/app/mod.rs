@@ -166,6 +166,12 @@ pub(super) enum AppCommand {
 pub(super) enum NodeCommand {
     /// List the nodes that run applications
     List,
+    /// Show a node's state, role, connection and applications
+    Status {
+        /// The node: an id, id prefix or name [default: this node]
+        #[arg(value_name = "NODE-ID")]
+        node: Option<String>,
+    },
     /// Move every instance that can run elsewhere off a node, and wait until done; fails if the
     /// drain stalls
     Drain {
@@ -281,6 +287,7 @@ pub(super) fn parse_point_in_time(text: &str) -> Result<u64, String> {
 pub(super) fn node_request(command: NodeCommand) -> Request {
     let (node, change) = match command {
         NodeCommand::List => return wrap_request(AppAsk::Nodes),
+        NodeCommand::Status { .. } => unreachable!("this command is handled by the caller"),
         NodeCommand::Drain { node } => (node, NodeChange::Drain),
         NodeCommand::Cordon { node } => (node, NodeChange::Cordon),
         NodeCommand::Uncordon { node } => (node, NodeChange::Uncordon),

@@ -12,6 +12,7 @@ use quorate_control::protocol::app::{
     AppAnswer, AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, NodeDoc, OwnerDoc, RestoreDoc, RingDoc,
     TransferDoc,
 };
+use quorate_control::protocol::health::NodeState;
 use quorate_units::format_millis;
 
 /// Number of moves in the status of an application. `--json` has all that are kept.
@@ -137,7 +138,7 @@ impl Show for AppDoc {
             }
         }
         for node in down {
-            writeln!(out, "  {}  down", column(node))?;
+            writeln!(out, "  {}  unreachable", column(node))?;
         }
         databases.iter().try_for_each(|database| print_database(name, database, out))?;
         if let Some(ring) = ring {
@@ -262,17 +263,15 @@ fn instance_status(instance: &InstanceDoc) -> String {
 impl Show for NodeDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
         let state = match self {
-            NodeDoc { down: true, .. } => "down",
-            NodeDoc { draining: true, apps, .. } if !apps.is_empty() => "draining",
-            NodeDoc { draining: true, .. } => "drained",
-            NodeDoc { cordoned: true, .. } => "cordoned",
-            NodeDoc { up: true, .. } => "up",
+            NodeDoc { down: true, .. } => NodeState::Unreachable.as_str(),
+            _ if let Some(restriction) = self.restriction() => restriction,
+            NodeDoc { up: true, .. } => NodeState::Up.as_str(),
             NodeDoc { idle: true, .. } => "idle",
             _ => "away",
         };
-        write!(out, "{}  {state:<9}", column(&self.node))?;
-        if self.down && (self.draining || self.cordoned) {
-            write!(out, "  {}", if self.draining { "drained" } else { "cordoned" })?;
+        write!(out, "{}  {state:<11}", column(&self.node))?;
+        if let Some(restriction) = self.restriction().filter(|_| self.down) {
+            write!(out, "  {restriction}")?;
         }
         if let Some(capacity) = self.capacity {
             write!(out, "  capacity {capacity}")?;

@@ -81,6 +81,7 @@ pub(in crate::cli) enum ClusterCommand {
         limit: RequestTimeout,
     },
     /// Show this node's view of the cluster; works without a quorum
+    #[command(aliases = ["members", "list"])]
     Status,
 }
 
@@ -173,6 +174,7 @@ pub(in crate::cli) enum RegCommand {
         limit: RequestTimeout,
     },
     /// Set a key's value and print the new revision
+    #[command(alias = "set")]
     Put {
         /// The key to set
         key: OsString,

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_control::address;
 use quorate_control::joining::JoinConfig;
 use quorate_control::protocol::Failure;
 use quorate_core::bootstrap::MAX_SEEDS;
@@ -39,7 +40,7 @@ pub(in crate::cli) fn read(args: &[OsString], data: Option<&Path>) -> Result<Inv
     let listen = peer_address(&mut flags)?;
     let mut options = client_options(&flags)?;
     set_limits(&mut flags, &mut options)?;
-    let (peer, join) = membership(&flags, name, node_id(&data).is_err())?;
+    let (peer, join) = membership(&flags, name, &data)?;
     let advertise = peer.urls[0].address.clone();
     options.snapshot.clone_from(&peer.snapshot);
     let has_certificate = peer.tls.is_some();
@@ -49,12 +50,20 @@ pub(in crate::cli) fn read(args: &[OsString], data: Option<&Path>) -> Result<Inv
         listen,
         advertise,
         has_certificate,
+        max_election_timeout: max_election_timeout(&flags)?,
         is_verbose: flags.text("log-level") == Some("debug"),
         logs_json: flags.text("log-format") == Some("json"),
         notes: flags.notes,
         options,
         join,
     })))
+}
+
+/// etcd's leader keeps its role however slow the disks are. Here an election waits for several fsyncs,
+/// so the timeout must be able to grow well beyond etcd's. It stays short while the disks are fast.
+fn max_election_timeout(flags: &Flags) -> Result<Duration, Failure> {
+    let ms = flags.number("election-timeout")?.unwrap_or(1_000).clamp(1_000, 6_000);
+    Ok(Duration::from_millis(10 * ms.cast_unsigned()))
 }
 
 fn help() -> String {
@@ -101,7 +110,7 @@ fn peer_address(flags: &mut Flags) -> Result<String, Failure> {
     if all.len() > 1 {
         flags.notes.push(format!("of --listen-peer-urls, only {chosen} is used"));
     }
-    Ok(chosen.address.clone())
+    Ok(chosen.bind_address())
 }
 
 fn tls_files(flags: &Flags, prefix: &str) -> Result<TlsFiles, Failure> {
@@ -120,9 +129,10 @@ fn client_options(flags: &Flags) -> Result<Options, Failure> {
     options.needs_tokens = Some(false);
     let mut listened = urls(flags, "listen-client-urls", Some(CLIENT_URL))?;
     listened.extend(urls(flags, "listen-client-http-urls", None)?);
-    let clients = listened.into_iter().map(|it| Endpoint::for_clients(it.address, it.is_secure));
+    let clients =
+        listened.into_iter().map(|it| Endpoint::for_clients(it.bind_address(), it.is_secure));
     let monitored = urls(flags, "listen-metrics-urls", None)?.into_iter();
-    let monitors = monitored.map(|it| Endpoint::for_monitoring(it.address, it.is_secure));
+    let monitors = monitored.map(|it| Endpoint::for_monitoring(it.bind_address(), it.is_secure));
     options.endpoints = clients.chain(monitors).collect();
     options.urls = urls(flags, "advertise-client-urls", None)?.iter().map(Url::to_string).collect();
     if !options.endpoints.iter().any(|endpoint| endpoint.is_secure) {
@@ -229,9 +239,13 @@ fn initial_cluster(flags: &Flags) -> Result<Vec<(&str, Vec<Url>)>, Failure> {
 }
 
 /// As in etcd, the initial cluster is checked only at the first start.
-fn membership(flags: &Flags, name: String, is_first: bool) -> Result<(Peer, JoinConfig), Failure> {
+fn membership(flags: &Flags, name: String, data: &Path) -> Result<(Peer, JoinConfig), Failure> {
     let mut peer = Peer::default();
-    peer.urls = urls(flags, "initial-advertise-peer-urls", Some(PEER_URL))?;
+    let is_first = node_id(data).is_err();
+    // Operators remove the `initial` flags once a member has started.
+    let before = address::read(data).map(|address| format!("http://{address}"));
+    peer.keeps_urls = before.is_some() && flags.text("initial-advertise-peer-urls").is_none();
+    peer.urls = urls(flags, "initial-advertise-peer-urls", before.as_deref().or(Some(PEER_URL)))?;
     let mut initial = initial_cluster(flags)?;
     if initial.is_empty() {
         initial.push((&name, peer.urls.clone()));
@@ -267,6 +281,8 @@ fn membership(flags: &Flags, name: String, is_first: bool) -> Result<(Peer, Join
     let seeds = initial.iter().map(|(_, urls)| urls[0].address.clone()).collect();
     peer.initial = initial.into_iter().map(|(_, urls)| urls).collect();
     peer.snapshot = path(flags, "initial-snapshot");
+    let token = flags.text("initial-cluster-token").unwrap_or("etcd-cluster");
+    peer.cluster_token = bootstrap.then(|| token.to_owned());
     peer.tls = peer_tls(flags, &peer.urls)?;
     peer.allowed_names = flags.list("peer-cert-allowed-cn").map(String::from).collect();
     peer.name.clone_from(&name);

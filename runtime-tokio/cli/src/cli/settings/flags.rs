@@ -7,7 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_pars
 
 use super::ConfigFile;
 use super::setting::{Declaration, Kind};
-use super::table::{ADVERTISE, LISTEN, LOG, MIRROR, OF_MIRROR, OF_NODE};
+use super::table::{ADVERTISE, LISTEN, LOG, MAX_ELECTION_TIMEOUT, MIRROR, OF_MIRROR, OF_NODE};
 use crate::cli::etcd::Member;
 
 /// The flags of `quorate up`. Each can also be set in the settings file or the environment.
@@ -43,7 +43,10 @@ impl Up {
         let json = member.logs_json.then_some((&LOG.declaration, "json"));
         let addresses = [(&LISTEN, &member.listen), (&ADVERTISE, &member.advertise)];
         let addresses = addresses.map(|(setting, value)| (&setting.declaration, value.as_str()));
-        let all = addresses.into_iter().chain(json);
+        let timeout = format!("{}ms", member.max_election_timeout.as_millis());
+        let timeout = (&MAX_ELECTION_TIMEOUT.declaration, timeout.as_str());
+        let is_set = std::env::var_os(timeout.0.variable()).is_some();
+        let all = addresses.into_iter().chain(json).chain((!is_set).then_some(timeout));
         let given = all.map(|(setting, value)| (setting.name(), vec![value.into()])).collect();
         let config = ConfigFile { config: std::env::var_os("QUORATE_CONFIG").map(Into::into) };
         Up { given, config, member: Some(member) }

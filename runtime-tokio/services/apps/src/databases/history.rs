@@ -37,6 +37,13 @@ use crate::guard::boot_ns;
 const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 /// The history leaves 1/`RESERVE_DIVISOR` of the disk free for the database itself.
 const RESERVE_DIVISOR: u64 = 10;
+/// On a large disk, this much is enough, unless the database is larger.
+const AMPLE_RESERVE_BYTES: u64 = 2 << 30;
+
+/// Returns the space that the history leaves free.
+fn reserve(disk_bytes: u64, database_bytes: u64) -> u64 {
+    (disk_bytes / RESERVE_DIVISOR).min(database_bytes.max(AMPLE_RESERVE_BYTES))
+}
 
 /// Interval at which an out-of-sync replica checks whether it is back in sync.
 const IN_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -158,8 +165,12 @@ impl BackgroundTasks<'_> {
             // The pages are written twice: to a temporary file, and to the history.
             let size = 2 * theirs.lacks(&now);
             let (free, all) = disk_space(&database).unwrap_or((u64::MAX, 0));
-            if free < size + all / RESERVE_DIVISOR {
-                return Err("less than a tenth of the disk would remain free".to_owned());
+            let reserve = reserve(all, fs::metadata(&database).map_err(error_text)?.len());
+            if free < size + reserve {
+                return Err(format!(
+                    "less than {} MiB of the disk would remain free",
+                    reserve >> 20
+                ));
             }
             let gathered = fs::create(&scratch_path).and_then(|file| {
                 fs::remove_file(&scratch_path)?;
@@ -187,5 +198,18 @@ impl BackgroundTasks<'_> {
                 warn!(%error, "cannot compact the database's history");
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::reserve;
+
+    #[test]
+    fn a_large_disk_that_is_nearly_full_still_has_room_for_a_history() {
+        const GIB: u64 = 1 << 30;
+        assert_eq!(reserve(10 * GIB, 0), GIB);
+        assert_eq!(reserve(1_000 * GIB, GIB), 2 * GIB);
+        assert_eq!(reserve(1_000 * GIB, 30 * GIB), 30 * GIB);
     }
 }

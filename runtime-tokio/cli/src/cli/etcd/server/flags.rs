@@ -20,12 +20,12 @@ pub(super) const USED: &str = "name data-dir config-file version? help? h? \
     tls-min-version tls-max-version peer-cert-file peer-key-file peer-trusted-ca-file \
     peer-client-cert-auth? peer-cert-allowed-cn peer-auto-tls? quota-backend-bytes \
     auto-compaction-mode auto-compaction-retention max-request-bytes max-txn-ops bcrypt-cost \
-    log-level log-format";
+    initial-cluster-token election-timeout log-level log-format";
 
 /// The flags that tune what Quorate does not have, or decides by itself.
 const IGNORED: &str = "wal-dir max-wals max-snapshots snapshot-count snapshot-catchup-entries \
-    heartbeat-interval election-timeout initial-election-tick-advance? pre-vote? \
-    strict-reconfig-check? initial-cluster-token max-learners feature-gates v2-deprecation \
+    heartbeat-interval initial-election-tick-advance? pre-vote? \
+    strict-reconfig-check? max-learners feature-gates v2-deprecation \
     backend-bbolt-freelist-type backend-batch-interval backend-batch-limit memory-mlock? \
     bootstrap-defrag-threshold-megabytes unsafe-no-fsync? corrupt-check-time \
     compact-hash-check-time compaction-batch-limit compaction-sleep-interval downgrade-check-time \
@@ -89,8 +89,9 @@ fn is_known(name: &str) -> bool {
 
 fn boolean(name: &str, value: &str) -> Result<bool, Failure> {
     match &*value.to_ascii_lowercase() {
-        "1" | "t" | "true" => Ok(true),
-        "0" | "f" | "false" => Ok(false),
+        // YAML 1.1, which etcd reads, has the longer words.
+        "1" | "t" | "true" | "y" | "yes" | "on" => Ok(true),
+        "0" | "f" | "false" | "n" | "no" | "off" => Ok(false),
         _ => Err(usage(format!("--{name} `{value}`: expected `true` or `false`"))),
     }
 }

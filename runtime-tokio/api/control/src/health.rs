@@ -1,0 +1,143 @@
+//! Gathers the [health](crate::protocol::health) that `status` and the web page show. Its verdict is
+//! the sum of the checks of `doctor`, so the three cannot disagree.
+
+use std::collections::BTreeMap;
+
+use quorate_core::apps::record::State;
+use quorate_core::apps::service::State as ServiceState;
+use quorate_core::apps::service::catalog::Filter;
+use quorate_runtime_tokio::node::cluster::{self, Seat};
+
+use crate::failures::node_failure;
+use crate::hosted::Hosted;
+use crate::protocol::app::{AppDoc, NodeDoc};
+use crate::protocol::health::{
+    AppHealthDoc, HealthDoc, NodeHealthDoc, NodeState, QuorumDoc, Verdict,
+};
+use crate::protocol::{CheckDoc, Failure, MemberDoc, PeerDoc, StatusDoc};
+use crate::report::{self, Overview};
+use crate::{doctor, names};
+
+/// What is known about all nodes.
+struct Sources<'a> {
+    status: &'a StatusDoc,
+    peers: BTreeMap<&'a str, &'a PeerDoc>,
+    aliases: BTreeMap<String, String>,
+    cluster: Option<cluster::Status>,
+    overview: &'a Overview,
+}
+
+pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<HealthDoc, Failure> {
+    // A node that cannot be examined is when its status is needed most.
+    let unexamined = |failure: Failure| vec![CheckDoc::fail("doctor", failure.message)];
+    let mut problems = doctor::checks(hosted, false).await.unwrap_or_else(unexamined);
+    problems.retain(|check| !check.ok || check.warning);
+    problems.sort_by_key(|check| check.ok);
+    let (peers, metrics) = hosted.node.peers().await.map_err(node_failure)?;
+    let let_go = hosted.node.let_go().await.map_err(node_failure)?.into_iter().collect();
+    let peers = Vec::from_iter(report::peers(peers, &let_go, &metrics));
+    let cluster = hosted.node.cluster();
+    let overview = Overview::read(hosted).await;
+    let sources = Sources {
+        status,
+        peers: peers.iter().map(|peer| (peer.node.as_str(), peer)).collect(),
+        aliases: names::all(hosted.first.as_ref().unwrap_or(&hosted.node)).await?,
+        cluster: cluster
+            .status()
+            .await
+            .ok()
+            .filter(|it| it.cluster.is_some() && !cluster.is_external()),
+        overview: &overview,
+    };
+    let mut nodes: Vec<NodeHealthDoc> = status.members.iter().map(|it| sources.node(it)).collect();
+    nodes.sort_by_key(|it| {
+        (it.node != status.node, it.state != NodeState::Unreachable, it.name.clone())
+    });
+    let quorum = sources.cluster.as_ref().map(|cluster| {
+        let voters = cluster.members.iter().filter(|member| member.seat != Seat::Learner);
+        QuorumDoc {
+            voters: voters.clone().count() as u64,
+            up: voters.filter(|voter| voter.reachable).count() as u64,
+            leader: cluster.leader.map(|leader| leader.to_string()),
+        }
+    });
+    let mut addresses = addresses(hosted);
+    let app = |(app, _): &(AppDoc, _)| {
+        describe_app(app, addresses.remove(&app.name).unwrap_or_default(), overview.is_current)
+    };
+    let apps = overview.apps.iter().map(app).collect();
+    let health = HealthDoc { verdict: Verdict::of(&problems), problems, nodes, quorum, apps };
+    Ok(crate::concealment::filter(health))
+}
+
+impl Sources<'_> {
+    fn node(&self, member: &MemberDoc) -> NodeHealthDoc {
+        let id = member.node.as_str();
+        let peer = self.peers.get(id).copied();
+        let mut seats = self.cluster.iter().flat_map(|cluster| &cluster.members);
+        let seat = seats.find(|seat| seat.node.to_string() == id);
+        let is_me = id == self.status.node;
+        let state = match NodeState::of(&member.state, peer, self.status.large) {
+            NodeState::Unreachable | NodeState::Unknown if is_me => NodeState::Up,
+            // The cluster notices a silent member sooner than the mesh does.
+            NodeState::Up if seat.is_some_and(|seat| !seat.reachable) => NodeState::Unreachable,
+            state => state,
+        };
+        let role = match seat.map(|seat| (seat.node, seat.seat)) {
+            Some((node, _)) if self.cluster.as_ref().is_some_and(|it| it.leader == Some(node)) => {
+                Some("leader")
+            }
+            Some((_, Seat::Voter)) => Some("voter"),
+            Some((_, Seat::Witness)) => Some("witness"),
+            Some((_, Seat::Learner)) => Some("learner"),
+            None => (member.state == "mirror").then_some("mirror"),
+        };
+        let address =
+            if is_me { &self.status.address } else { peer.map_or(&None, |it| &it.address) };
+        let scheduled = self.overview.nodes.iter().find(|doc| doc.node == id);
+        let current = scheduled.filter(|_| self.overview.is_current);
+        NodeHealthDoc {
+            node: id.to_owned(),
+            name: self.aliases.get(id).cloned(),
+            state,
+            role: role.map(String::from),
+            // A secondary store's address has a suffix after the port.
+            address: address.as_ref().and_then(|it| it.split('/').next()).map(String::from),
+            round_trip_us: peer.and_then(|peer| peer.rtt_us).filter(|_| state == NodeState::Up),
+            clock_offset_ms: peer.and_then(|peer| peer.clock_offset_ms),
+            restriction: scheduled.and_then(NodeDoc::restriction).map(String::from),
+            labels: scheduled.iter().flat_map(|doc| &doc.labels).map(ToString::to_string).collect(),
+            apps: current.map(|doc| doc.apps.clone()).unwrap_or_default(),
+            remarks: peer.map(PeerDoc::remarks).unwrap_or_default(),
+        }
+    }
+}
+
+/// Returns the addresses of the services that pass their checks, by application.
+fn addresses(hosted: &Hosted) -> BTreeMap<String, Vec<String>> {
+    let mut all = BTreeMap::<String, Vec<String>>::new();
+    let Some(known) = hosted.services.as_ref().map(|services| services.known()) else { return all };
+    let Some(catalog) = &*known.borrow() else { return all };
+    for instance in catalog.find(&Filter::default()).map(|found| found.instance) {
+        if let Some(app) =
+            instance.app.as_ref().filter(|_| instance.state != ServiceState::Critical)
+        {
+            let (open, close) = if instance.address.contains(':') { ("[", "]") } else { ("", "") };
+            let address = format!("{open}{}{close}:{}", instance.address, instance.service.port);
+            all.entry(app.to_string()).or_default().push(address);
+        }
+    }
+    all
+}
+
+fn describe_app(app: &AppDoc, addresses: Vec<String>, is_current: bool) -> AppHealthDoc {
+    let ready = app.instances.iter().filter(|it| is_current && it.state == State::Ready);
+    AppHealthDoc {
+        name: app.name.clone(),
+        state: if is_current { app.state.clone() } else { "unknown".to_owned() },
+        ready: if is_current { app.ready } else { 0 },
+        wanted: app.wanted,
+        nodes: ready.map(|instance| instance.node.clone()).collect(),
+        addresses: if is_current { addresses } else { Vec::new() },
+    }
+}

@@ -1,0 +1,143 @@
+//! The health of a node and of its cluster, in the words that every front end shows.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::status::{CheckDoc, PeerDoc};
+
+/// The sum of a node's checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Verdict {
+    /// Every check passes.
+    Healthy,
+    /// No check fails, but one has a warning, such as lost redundancy.
+    Degraded,
+    /// A check fails.
+    Failing,
+}
+
+impl Verdict {
+    pub const ALL: [Verdict; 3] = [Verdict::Healthy, Verdict::Degraded, Verdict::Failing];
+
+    #[must_use]
+    pub fn of<'a>(checks: impl IntoIterator<Item = &'a CheckDoc>) -> Verdict {
+        checks.into_iter().fold(Verdict::Healthy, |verdict, check| match verdict {
+            _ if !check.ok => Verdict::Failing,
+            Verdict::Healthy if check.warning => Verdict::Degraded,
+            verdict => verdict,
+        })
+    }
+
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Verdict::Healthy => "healthy",
+            Verdict::Degraded => "degraded",
+            Verdict::Failing => "failing",
+        }
+    }
+}
+
+/// The state of a node, as another one sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum NodeState {
+    Up,
+    /// It has no connection, or does not answer on it.
+    Unreachable,
+    /// In a large mesh, a node knows only its neighbours.
+    Unknown,
+    Removed,
+    /// Its key has signed two entries with one number.
+    Forked,
+    Revoked,
+}
+
+impl NodeState {
+    /// `membership` is the node's state in the store, and `peer` its connection if it has had one.
+    #[must_use]
+    pub fn of(membership: &str, peer: Option<&PeerDoc>, is_large_mesh: bool) -> NodeState {
+        match (membership, peer) {
+            ("removed", _) => NodeState::Removed,
+            ("forked", _) => NodeState::Forked,
+            ("revoked", _) => NodeState::Revoked,
+            (_, Some(peer)) if peer.state == "open" => NodeState::Up,
+            (_, None) if is_large_mesh => NodeState::Unknown,
+            _ => NodeState::Unreachable,
+        }
+    }
+
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            NodeState::Up => "up",
+            NodeState::Unreachable => "unreachable",
+            NodeState::Unknown => "unknown",
+            NodeState::Removed => "removed",
+            NodeState::Forked => "forked",
+            NodeState::Revoked => "revoked",
+        }
+    }
+}
+
+/// What a running node knows about its own health and that of its cluster.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct HealthDoc {
+    pub verdict: Verdict,
+    /// The checks of `quorate doctor` that fail, and then those with a warning.
+    pub problems: Vec<CheckDoc>,
+    /// This node, then those that it cannot reach, then the others.
+    pub nodes: Vec<NodeHealthDoc>,
+    /// Absent unless the node is in a cluster of Quorate's own.
+    pub quorum: Option<QuorumDoc>,
+    pub apps: Vec<AppHealthDoc>,
+}
+
+/// One node of the mesh.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct NodeHealthDoc {
+    pub node: String,
+    pub name: Option<String>,
+    pub state: NodeState,
+    /// `leader`, `voter`, `witness`, `learner` or `mirror`.
+    pub role: Option<String>,
+    pub address: Option<String>,
+    pub round_trip_us: Option<u64>,
+    pub clock_offset_ms: Option<i64>,
+    /// `cordoned`, `draining` or `drained`.
+    pub restriction: Option<String>,
+    pub labels: Vec<String>,
+    /// The applications that run there. Empty while the cluster has no leader.
+    pub apps: Vec<String>,
+    /// Why there is no connection, and other details of it.
+    pub remarks: Vec<String>,
+}
+
+/// The voters of a cluster.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct QuorumDoc {
+    pub voters: u64,
+    pub up: u64,
+    pub leader: Option<String>,
+}
+
+/// One application.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct AppHealthDoc {
+    pub name: String,
+    /// As in `quorate app status`, or `unknown` while the cluster has no leader.
+    pub state: String,
+    pub ready: u64,
+    pub wanted: u64,
+    /// The nodes on which an instance is ready.
+    pub nodes: Vec<String>,
+    /// The addresses of its services that pass their checks.
+    pub addresses: Vec<String>,
+}

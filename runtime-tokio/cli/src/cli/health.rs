@@ -1,0 +1,151 @@
+//! The overview at the top of `quorate status`, and `quorate node status`.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use quorate_control::protocol::health::{
+    AppHealthDoc, HealthDoc, NodeHealthDoc, NodeState, QuorumDoc, Verdict,
+};
+use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::session::Session;
+
+use super::output::{Output, Show};
+use super::text::{column, name_of, short};
+
+/// Maximum number of nodes, and of applications, in the overview.
+const MAX_ROWS: usize = 12;
+/// Maximum number of an application's nodes or addresses in its row.
+const MAX_NAMED: usize = 3;
+
+/// Writes lines under one label, and names the command that lists those that do not fit.
+fn section(output: &mut Output, label: &str, lines: &[String], all: &str) -> io::Result<()> {
+    let more = lines.len().checked_sub(MAX_ROWS).filter(|more| *more > 0);
+    let more = more.map(|more| format!("{more} more: `{all}`"));
+    let mut labels = [label].into_iter();
+    let mut shown = lines.iter().take(MAX_ROWS).chain(&more);
+    shown.try_for_each(|line| {
+        writeln!(output, "{:<13}{}", labels.next().unwrap_or(""), line.trim_end())
+    })
+}
+
+fn abridged(all: &[impl AsRef<str>]) -> String {
+    let mut named: Vec<&str> = all.iter().take(MAX_NAMED).map(AsRef::as_ref).collect();
+    named.extend((all.len() > MAX_NAMED).then_some("…"));
+    named.join(", ")
+}
+
+fn node_line(node: &NodeHealthDoc, is_me: bool) -> String {
+    let notes = node.restriction.as_deref().into_iter().chain(is_me.then_some("(this node)"));
+    format!(
+        "{}  {:<13}{:<9}{:<22}{}",
+        column(&node.node),
+        node.state.as_str(),
+        node.role.as_deref().unwrap_or("-"),
+        node.address.as_deref().unwrap_or("-"),
+        Vec::from_iter(notes).join("  "),
+    )
+}
+
+fn quorum_line(QuorumDoc { voters, up, leader, .. }: &QuorumDoc) -> String {
+    let margin = match up.checked_sub(voters / 2 + 1) {
+        None => "no quorum".to_owned(),
+        Some(0) => "no more may fail".to_owned(),
+        Some(spare) => format!("{spare} more may fail"),
+    };
+    let leader =
+        leader.as_ref().map_or("no leader".to_owned(), |it| format!("{} leads", short(it)));
+    format!("{up} of {voters} voters up, {margin}; {leader}")
+}
+
+fn app_line(app: &AppHealthDoc, width: usize) -> String {
+    let nodes: Vec<&str> = app.nodes.iter().map(|it| name_of(it).unwrap_or(short(it))).collect();
+    let on = if nodes.is_empty() { String::new() } else { format!("  on {}", abridged(&nodes)) };
+    let at = if app.addresses.is_empty() { "" } else { "  at " };
+    let AppHealthDoc { name, state, ready, wanted, addresses, .. } = app;
+    format!("{name:<width$}  {state:<10}{ready}/{wanted}{on}{at}{}", abridged(addresses))
+}
+
+impl Show for HealthDoc {
+    fn show(&self, output: &mut Output) -> io::Result<()> {
+        let verdict = self.verdict.as_str();
+        let mut lines = vec![match self.verdict {
+            Verdict::Healthy => format!("{verdict}: all checks pass"),
+            _ => verdict.to_owned(),
+        }];
+        let problems = self.problems.iter();
+        lines.extend(problems.map(|it| format!("{}: {}", it.check, it.finding)));
+        section(output, "health", &lines, "quorate doctor")?;
+        let current = self.nodes.iter().enumerate();
+        let current = current.filter(|(at, node)| *at == 0 || node.state != NodeState::Removed);
+        let nodes: Vec<String> = current.map(|(at, node)| node_line(node, at == 0)).collect();
+        section(output, "nodes", &nodes, "quorate --json status")?;
+        section(output, "quorum", &Vec::from_iter(self.quorum.as_ref().map(quorum_line)), "")?;
+        let width = self.apps.iter().map(|app| app.name.len()).max().unwrap_or(0);
+        let apps: Vec<String> = self.apps.iter().map(|app| app_line(app, width)).collect();
+        section(output, "applications", &apps, "quorate app status")
+    }
+}
+
+/// Writes the overview, and the empty line that separates it from the node's details.
+pub(super) fn overview(
+    output: &mut Output,
+    health: &HealthDoc,
+    backup: Option<&str>,
+) -> io::Result<()> {
+    health.show(output)?;
+    let none = "none by this node: see `quorate backup create`, and the setting `backup`";
+    writeln!(output, "{:<13}{}\n", "backup", backup.unwrap_or(none))
+}
+
+fn details(node: &NodeHealthDoc) -> String {
+    let joined = |all: &[String], by: &str| (!all.is_empty()).then(|| all.join(by));
+    let rows = [
+        ("node", Some(node.node.clone())),
+        ("name", node.name.clone()),
+        ("state", Some(node.state.as_str().to_owned())),
+        ("role", node.role.clone()),
+        ("address", node.address.clone()),
+        ("round trip", node.round_trip_us.map(|us| format!("{:.1} ms", us as f64 / 1e3))),
+        ("clock", node.clock_offset_ms.map(|ms| format!("{ms:+} ms"))),
+        ("connection", joined(&node.remarks, "; ")),
+        ("scheduling", node.restriction.clone()),
+        ("labels", joined(&node.labels, " ")),
+        ("applications", joined(&node.apps, ", ")),
+    ];
+    rows.into_iter().filter_map(|(label, text)| Some(format!("{label:<13}{}\n", text?))).collect()
+}
+
+/// Prints what this node knows about the node `who`, or about itself.
+pub(super) async fn node_status(
+    data: &Path,
+    who: Option<String>,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let mut session = Session::open_soon(data, true).await?;
+    session.ask(Request::Status { quick: false }).await?;
+    let Some(Reply::Status(status)) = session.next().await? else {
+        return Err(Failure::new(Code::Failed, "the node did not send its status"));
+    };
+    let outdated = || Failure::new(Code::Refused, "the running node is older: restart it");
+    let nodes = status.health.ok_or_else(outdated)?.nodes;
+    let who = who.unwrap_or(status.node);
+    let named =
+        nodes.iter().find(|it| it.state != NodeState::Removed && it.name.as_ref() == Some(&who));
+    let by_id: Vec<_> = nodes.iter().filter(|it| it.node.starts_with(&who)).collect();
+    let node = match (named, &by_id[..]) {
+        (Some(node), _) | (None, &[node]) => node,
+        (None, []) => {
+            let message =
+                format!("no node has the name or id prefix `{who}`: see `quorate status`");
+            return Err(Failure::new(Code::NotFound, message));
+        }
+        (None, all) => {
+            let message =
+                format!("the ids of {} nodes begin with `{who}`: give more digits", all.len());
+            return Err(Failure::new(Code::Usage, message));
+        }
+    };
+    let text =
+        if output.is_json() { format!("{}\n", serde_json::json!(node)) } else { details(node) };
+    output.raw(text.as_bytes())
+}
