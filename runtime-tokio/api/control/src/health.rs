@@ -77,7 +77,8 @@ impl Sources<'_> {
         let mut seats = self.cluster.iter().flat_map(|cluster| &cluster.members);
         let seat = seats.find(|seat| seat.node.to_string() == id);
         let is_me = id == self.status.node;
-        let state = match NodeState::of(&member.state, peer, self.status.large) {
+        let state = match NodeState::of(&member.state, peer.map(|it| &*it.state), self.status.large)
+        {
             NodeState::Unreachable | NodeState::Unknown if is_me => NodeState::Up,
             // The cluster notices a silent member sooner than the mesh does.
             NodeState::Up if seat.is_some_and(|seat| !seat.reachable) => NodeState::Unreachable,

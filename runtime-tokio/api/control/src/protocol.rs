@@ -46,6 +46,7 @@ pub use blob::{Blob, unhex};
 use cluster::{Answer, Ask};
 use event::{EventAnswer, EventAsk};
 pub use failure::{Code, Failure};
+pub use health::CheckDoc;
 pub use item::{ItemDoc, UpdateDoc, ValueDoc, VersionDoc};
 use joining::{JoinTokenAnswer, JoinTokenAsk};
 use key::{KeyAnswer, KeyAsk};
@@ -56,8 +57,8 @@ use scrub::ScrubReportDoc;
 use service::{ServiceAnswer, ServiceAsk};
 use snapshot::{SnapshotAnswer, SnapshotAsk};
 pub use status::{
-    CarriedDoc, CheckDoc, ClassDoc, ForkDoc, LongValuesDoc, MemberDoc, OrphansDoc, PeerDoc,
-    ReplacedDoc, StatusDoc, StoreStatusDoc, TracesDoc,
+    CarriedDoc, ClassDoc, ForkDoc, LongValuesDoc, MemberDoc, OrphansDoc, PeerDoc, ReplacedDoc,
+    StatusDoc, StoreStatusDoc, TracesDoc,
 };
 use store::{StoreAnswer, StoreAsk};
 use tagged::tagged;

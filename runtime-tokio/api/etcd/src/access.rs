@@ -28,8 +28,8 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use crate::backend::Backend;
-use crate::call::CALL_BYTES;
 use crate::errors::{self, permission_denied, status};
+use crate::options::CALL_BYTES;
 
 /// Interval at which the token of a call that waits is checked again.
 const REVALIDATION_INTERVAL: Duration = Duration::from_secs(1);

@@ -18,6 +18,7 @@ use crate::backend::Backend;
 use crate::decode::Decoder;
 use crate::errors;
 use crate::metrics::Metrics;
+use crate::options::CALL_BYTES;
 use crate::reply::{Format, Message, Reply};
 
 /// Maximum size of a write, as in etcd, in bytes.
@@ -28,9 +29,6 @@ const MAX_MESSAGE_BYTES: usize = MAX_REQUEST_BYTES + (512 << 10);
 
 /// Maximum size of a message from a client that has not authenticated. A login needs less.
 const MAX_ANONYMOUS_BYTES: usize = 2 << 10;
-
-/// The memory of a call apart from its messages, in bytes.
-pub(crate) const CALL_BYTES: usize = 4 << 10;
 
 /// The copies of a message between the socket and the log.
 const COPIES: usize = 4;

@@ -24,6 +24,7 @@ mod decode;
 mod duties;
 mod election;
 mod errors;
+mod exposition;
 mod founding;
 mod health;
 mod json;
@@ -58,8 +59,7 @@ pub use tls::TlsFiles;
 #[doc(hidden)]
 pub use {
     maintenance::VERSION,
-    options::{Endpoint, Options, Retention},
-    peer::Peer,
+    options::{Endpoint, Options, Peer, Retention},
     snapshot::read::verify_snapshot,
     tls::TlsPolicy,
     url::{InvalidUrl, Url},

@@ -7,8 +7,33 @@ use quorate_control::protocol::{Code, Failure};
 use quorate_core::registry::MAX_OPS;
 use quorate_runtime_tokio::node::cluster::kv::MAX_VALUE_BYTES;
 
-use crate::peer::Peer;
 use crate::tls::{TlsFiles, TlsPolicy};
+use crate::url::Url;
+
+/// The memory of a call apart from its messages, in bytes.
+pub(crate) const CALL_BYTES: usize = 4 << 10;
+
+/// A member's identity among its peers.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Peer {
+    /// The member's name.
+    pub name: String,
+    /// Its advertised peer URLs. Other members dial the first.
+    pub urls: Vec<Url>,
+    /// The peer URLs of each member with which a cluster would be founded.
+    pub initial: Vec<Vec<Url>>,
+    /// Its peer certificate, and the authorities of the others'.
+    pub tls: Option<TlsFiles>,
+    /// The common names that their certificates may have. Empty means any.
+    pub allowed_names: Vec<String>,
+    /// A snapshot from which the cluster would be founded.
+    pub snapshot: Option<PathBuf>,
+    /// The token of the cluster that it would found, or `None` if it would only join one.
+    pub cluster_token: Option<String>,
+    /// Whether `urls` were not given, so that those in the table of members stay.
+    pub keeps_urls: bool,
+}
 
 /// The settings of one listener for etcd clients. [`Options`] has more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,8 +4,6 @@
 //! certificates it must also prove that it has one for the host of that URL. Nodes encrypt their
 //! connections with keys of their own, so the proof is a signature of both ends' keys.
 
-use std::path::PathBuf;
-
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::FutureExt;
@@ -24,33 +22,11 @@ use sha2::{Digest, Sha256};
 use tonic::Status;
 
 use crate::errors::failure;
-use crate::options::usage;
+use crate::options::{Peer, usage};
 use crate::snapshot::read::stored_hash;
-use crate::tls::{Signed, TlsFiles, common_name};
+use crate::tls::{Signed, common_name};
 use crate::url::Url;
 use crate::{founding, members};
-
-/// A member's identity among its peers.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Peer {
-    /// The member's name.
-    pub name: String,
-    /// Its advertised peer URLs. Other members dial the first.
-    pub urls: Vec<Url>,
-    /// The peer URLs of each member with which a cluster would be founded.
-    pub initial: Vec<Vec<Url>>,
-    /// Its peer certificate, and the authorities of the others'.
-    pub tls: Option<TlsFiles>,
-    /// The common names that their certificates may have. Empty means any.
-    pub allowed_names: Vec<String>,
-    /// A snapshot from which the cluster would be founded.
-    pub snapshot: Option<PathBuf>,
-    /// The token of the cluster that it would found, or `None` if it would only join one.
-    pub cluster_token: Option<String>,
-    /// Whether `urls` were not given, so that those in the table of members stay.
-    pub keeps_urls: bool,
-}
 
 #[derive(Serialize, Deserialize)]
 struct Attestation {

@@ -3,15 +3,15 @@
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode, Uri};
 use quorate_control::access::budget::Reservation;
-use quorate_control::exposition;
+use quorate_control::exposition::Format::Text;
 use serde_json::json;
 use tonic::Status;
 
 use crate::backend::Backend;
-use crate::call::CALL_BYTES;
 use crate::maintenance::VERSION;
+use crate::options::CALL_BYTES;
 use crate::reply::{Format, Reply, ReplyBody};
-use crate::{errors, health, metrics};
+use crate::{errors, exposition, health};
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -46,9 +46,7 @@ async fn answer(
             Ok(((true, document.to_string()), JSON))
         }
         "/health" => Ok((health::health(backend, query).await, JSON)),
-        "/metrics" => {
-            Ok(((true, metrics::export(backend).await?), exposition::Format::Text.content_type()))
-        }
+        "/metrics" => Ok(((true, exposition::export(backend).await?), Text.content_type())),
         _ if path.starts_with("/v3") => Err(Status::unimplemented(
             "quorate: the JSON gateway needs POST on a client URL, and WebSocket is not implemented",
         )),

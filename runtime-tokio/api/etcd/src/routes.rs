@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt};
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
@@ -18,6 +20,7 @@ use tonic::{Code, Status};
 use crate::access::{Access, Client};
 use crate::backend::Backend;
 use crate::call::{Call, Requests, drain};
+use crate::metrics::Meter;
 use crate::reply::{Format, Reply, ReplyBody};
 use crate::{
     election, errors, health, kv, lease, maintenance, members, probes, snapshot, users, watch,
@@ -172,7 +175,7 @@ pub(crate) async fn respond(
     stats.failures.fetch_add(result.is_err().into(), Ordering::Relaxed);
     let result = result.and_then(|reply| reply.held(client));
     format.respond(match meter {
-        Some(meter) => meter.finish(result),
+        Some(meter) => metered(meter, result),
         None => result,
     })
 }
@@ -256,4 +259,28 @@ async fn admit(
         backend.check_loaded(&state)?;
     }
     Ok((route, access))
+}
+
+/// Counts a call's result. A stream ends when its last message has been taken.
+fn metered(mut meter: Meter, result: Result<Reply, Status>) -> Result<Reply, Status> {
+    match result {
+        Ok(Reply::Chunks(mut chunks)) => {
+            let counted = stream::poll_fn(move |cx| {
+                let next = std::task::ready!(chunks.poll_next_unpin(cx));
+                match &next {
+                    Some(Ok(bytes)) => meter.count_sent(bytes),
+                    Some(Err(status)) => meter.code = status.code(),
+                    None => meter.code = Code::Ok,
+                }
+                Poll::Ready(next)
+            });
+            return Ok(Reply::Chunks(counted.boxed()));
+        }
+        Ok(Reply::Whole(ref bytes)) => {
+            meter.count_sent(bytes);
+            meter.code = Code::Ok;
+        }
+        Err(ref status) => meter.code = status.code(),
+    }
+    result
 }

@@ -359,7 +359,7 @@ impl Show for PeerDoc {
             output,
             "{}  {:<12}{:<22}{rtt:>8} {clock:>9}  {:<9}{:>9} {:>9}{:>6}",
             column(&self.node),
-            NodeState::of("", Some(self), false).as_str(),
+            NodeState::of("", Some(&self.state), false).as_str(),
             // A secondary store's address has a `/ROOM` suffix after the port.
             self.address.as_deref().and_then(|address| address.split('/').next()).unwrap_or("-"),
             self.last_sync.as_deref().unwrap_or("-"),

@@ -3,7 +3,44 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::status::{CheckDoc, PeerDoc};
+/// The result of one check of `quorate doctor`: passed, passed with a warning, or failed.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct CheckDoc {
+    pub check: String,
+    /// Whether the check passed. A check with a warning counts as passed.
+    pub ok: bool,
+    /// Whether the check passed with a warning, such as reduced redundancy. `doctor --strict`
+    /// treats a warning as a failure.
+    #[serde(default)]
+    pub warning: bool,
+    pub finding: String,
+}
+
+impl CheckDoc {
+    /// A check that passed if `ok`, and failed otherwise.
+    #[must_use]
+    pub fn new(check: &str, ok: bool, finding: impl Into<String>) -> CheckDoc {
+        CheckDoc { check: check.to_owned(), ok, warning: false, finding: finding.into() }
+    }
+
+    /// A check that passed.
+    #[must_use]
+    pub fn pass(check: &str, finding: impl Into<String>) -> CheckDoc {
+        CheckDoc::new(check, true, finding)
+    }
+
+    /// A check that passed with a warning.
+    #[must_use]
+    pub fn warn(check: &str, finding: impl Into<String>) -> CheckDoc {
+        CheckDoc { warning: true, ..CheckDoc::pass(check, finding) }
+    }
+
+    /// A check that failed.
+    #[must_use]
+    pub fn fail(check: &str, finding: impl Into<String>) -> CheckDoc {
+        CheckDoc::new(check, false, finding)
+    }
+}
 
 /// The sum of a node's checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -57,14 +94,14 @@ pub enum NodeState {
 }
 
 impl NodeState {
-    /// `membership` is the node's state in the store, and `peer` its connection if it has had one.
+    /// `membership` is the node's state in the store, and `connection` that of its connection if it has had one.
     #[must_use]
-    pub fn of(membership: &str, peer: Option<&PeerDoc>, is_large_mesh: bool) -> NodeState {
-        match (membership, peer) {
+    pub fn of(membership: &str, connection: Option<&str>, is_large_mesh: bool) -> NodeState {
+        match (membership, connection) {
             ("removed", _) => NodeState::Removed,
             ("forked", _) => NodeState::Forked,
             ("revoked", _) => NodeState::Revoked,
-            (_, Some(peer)) if peer.state == "open" => NodeState::Up,
+            (_, Some("open")) => NodeState::Up,
             (_, None) if is_large_mesh => NodeState::Unknown,
             _ => NodeState::Unreachable,
         }

@@ -27,7 +27,7 @@ struct NodeRow<'a> {
 impl NodeRow<'_> {
     fn state(&self, view: &View) -> NodeState {
         let membership = self.member.map_or("active", |member| member.state.as_str());
-        match NodeState::of(membership, self.peer, view.status.large) {
+        match NodeState::of(membership, self.peer.map(|it| &*it.state), view.status.large) {
             NodeState::Up if self.seated.is_some_and(|it| !it.reachable) => NodeState::Unreachable,
             state => state,
         }
