@@ -51,7 +51,7 @@ pub enum Start {
     Load,
     /// Wait for the member that loads it.
     Wait,
-    /// Stop, because this member has to load the snapshot and lacks the file.
+    /// Stop, because this member must load the snapshot but was started without it.
     LacksSnapshot,
     /// Stop, because the cluster has other data than the operator expects.
     OtherOrigin,

@@ -96,7 +96,7 @@ pub enum Error {
     NoRootUser,
     /// Enabling needs the user [`ROOT`] to have that role.
     NoRootRole,
-    /// The change would lock everybody out.
+    /// The change would leave no user who can administer the cluster.
     LocksOut,
     /// A user's name is empty.
     EmptyUser,

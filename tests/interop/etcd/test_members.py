@@ -33,7 +33,7 @@ class CommandLine(Case):
         self.assertIn("--enable-v2", self.refusal(env=os.environ | {"ETCD_ENABLE_V2": "true"}))
         self.assertIn("--trusted-ca-file", self.refusal("--client-cert-auth", "--listen-client-urls=https://[::1]:0"))
         self.assertIn("no URL to listen on has https", self.refusal("--cert-file=server.pem"))
-        self.assertIn("lacks this member's --name", self.refusal("--initial-cluster=other=http://localhost:2380"))
+        self.assertIn("has no entry for --name", self.refusal("--initial-cluster=other=http://localhost:2380"))
 
     def test_variables_as_in_a_unit_and_a_notification_once_the_cluster_serves(self):
         members = [self.servers.add(Member) for _ in range(2)]

@@ -18,7 +18,7 @@ use crate::protocol::{CheckDoc, Failure, MemberDoc, PeerDoc, StatusDoc};
 use crate::report::{self, Overview};
 use crate::{doctor, names};
 
-/// What is known about all nodes.
+/// The data from which each node's health is derived.
 struct Sources<'a> {
     status: &'a StatusDoc,
     peers: BTreeMap<&'a str, &'a PeerDoc>,

@@ -1,4 +1,4 @@
-//! Finds out who has sent a call, and puts its requests to the shared access policy. The sender is an
+//! Authenticates a call, and checks its requests against the shared access policy. The caller is an
 //! etcd user, or the bearer of an access token, who logs in with its name and the token.
 
 use std::net::SocketAddr;
@@ -169,7 +169,7 @@ impl Access {
         let is_page = headers.contains_key(ORIGIN);
         let name = client.certified_name.get().filter(|_| !is_page).map(String::as_str);
         let access_token = token.filter(|token| Authenticator::recognizes(token));
-        // These need no registry, so a node without one can tell a client what it lacks.
+        // These cases do not read the registry, so a node outside a cluster can still report them.
         let is_decided = access_token.is_some() || (token.is_none() && name.is_none());
         let has_users =
             !(backend.needs_tokens && is_decided) && current_users(backend).await?.is_enabled;

@@ -51,7 +51,7 @@ pub(crate) struct Backend {
     pub(crate) is_leaving: watch::Sender<bool>,
     /// Whether this run of the node has written its entry in the table of members.
     pub(crate) has_published: AtomicBool,
-    /// The room that the registry had when it last refused a write for the lack of it, in bytes.
+    /// The registry's free space when the quota last rejected a write, in bytes.
     too_little_room: Mutex<Option<u64>>,
     pub(crate) authenticator: Authenticator,
     pub(crate) is_leaderless: watch::Sender<bool>,

@@ -27,7 +27,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a member whose removal has not happened serves clients again.
 const LEAVING_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time for a removed member to tell the others that it leaves the mesh.
+/// Time that a removed member waits before it exits, so that its removal from the mesh replicates.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Calls `on_ready` once the member serves clients. Returns when the node has to stop.

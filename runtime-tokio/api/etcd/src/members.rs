@@ -211,7 +211,7 @@ pub(crate) async fn promote(backend: &Arc<Backend>, access: &Access, it: MemberR
 }
 
 pub(crate) async fn remove(backend: &Arc<Backend>, access: &Access, it: MemberRequest) -> Listed {
-    // This node cannot read the list any more once it has removed itself.
+    // A node that has removed itself can no longer read the member list.
     let mut list = listed(backend, Read::Linearizable).await?;
     list.members.retain(|member| member.id != it.id);
     let subject = format!("{:x}", it.id);

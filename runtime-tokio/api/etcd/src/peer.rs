@@ -59,7 +59,8 @@ fn statement(from: NodeId, to: NodeId, urls: &[String]) -> String {
 
 impl Attestation {
     fn read(text: &str) -> Result<Attestation, Failure> {
-        serde_json::from_str(text).map_err(|_| refused("one of the two lacks etcd's flags"))
+        serde_json::from_str(text)
+            .map_err(|_| refused("both nodes must be started with etcd's flags"))
     }
 
     fn signed(&self) -> Option<Signed> {

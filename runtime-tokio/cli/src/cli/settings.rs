@@ -157,7 +157,7 @@ impl Settings {
         let why = if self.discovery.etcd.is_some() || self.registry.is_some() {
             "etcd's flags cannot be combined with the settings `etcd` and `registry`"
         } else if self.apps && !is_guarded {
-            "whoever joins could run programs here: `apps` needs peer certificates or `secret_file`"
+            "`apps` needs peer certificates or `secret_file`: any node that joins can run programs"
         } else {
             // Without a secret of its own a cluster is open to the peers that it expects, like etcd.
             let public = Secret::parse(b"started with etcd's flags").ok();

@@ -261,7 +261,7 @@ fn membership(flags: &Flags, name: String, data: &Path) -> Result<(Peer, JoinCon
             )));
         }
         None => {
-            return Err(usage(format!("--initial-cluster lacks this member's --name, `{name}`")));
+            return Err(usage(format!("--initial-cluster has no entry for --name `{name}`")));
         }
     }
     let bootstrap = match flags.text("initial-cluster-state") {
