@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the commands in the documentation, and checks the links between its pages.
+"""Runs the commands in the documentation, and compares their output with the samples.
 
     cargo xtask python tests/e2e/guides/run_guides.py [-v] [--jobs N] BINARY [PAGE...]
 
@@ -11,19 +11,33 @@ HOME and working directory and with `quorate` on PATH. Each page has its own net
 (loopback only) and PID namespace, so pages can use fixed ports and no process outlives its page.
 This needs `unshare` and unprivileged user namespaces, but not root.
 
-    $ command                          must exit with 0; other lines are sample output, not compared
-    $ command \\                        continues on the next line
-    $ command  # exits 3               must exit with 3
-    $ command  # may take a moment     is retried until it succeeds (may be combined with `exits`)
-    $ command &                        runs in the background; `kill %1` and `$!` work
+    $ command                 must exit with 0, and print the lines that follow it
+    $ command \\               continues on the next line; a here-document continues to its end
+    $ command  # exits 3      must exit with 3
+    $ command &               runs in the background; `kill %1` and `$!` work
+
+Each line of a sample must equal a line of the terminal, in any order. The terminal may have more
+lines, and includes stderr and background jobs. These parts of a line may differ:
+
+- `…` stands for any text, as does a shortened id such as `27aab1…`;
+- spacing, ids, times, durations, sizes, revisions and tokens (see VOLATILE), and HOME, which a
+  sample calls /home/ada;
+- the nodes n1, n2 and n3 of `quorate dev` are interchangeable until a command's argument names one.
+
+A reader who is faster than the cluster repeats a command, and so does this test: for 40 seconds,
+until its exit code and output are right. It never repeats a command that should have failed but
+succeeded. `<!-- no retry -->` on the line before a block makes its first attempts count.
 
 A fenced block whose first line is a comment with only a file name (`# shop.toml`, `// app.js`,
-`-- schema.sql`) is written to that file, without that line.
+`-- schema.sql`) is written to that file, without that line. The top-level README also finds `docs`.
+
+A page that needs a missing `jq`, `sqlite3` or etcd 3.5 is reported as not run. etcd is also found in
+target/etcd, where `cargo xtask test etcd` puts it.
 
 `sh` blocks hold commands that cannot run here, because they need other machines, systemd or S3.
 The test checks that their `quorate` subcommands and long flags exist.
 
-Relative links must point to an existing file and, if they have a fragment, to one of its headings.
+tests/lint/doc_links.py checks the links.
 """
 
 import argparse
@@ -31,7 +45,9 @@ import fcntl
 import functools
 import os
 import re
+import select
 import shlex
+import shutil
 import socket
 import struct
 import subprocess
@@ -49,9 +65,40 @@ PAGE_TIMEOUT_SECONDS = 120
 RETRY_SECONDS = 40
 IN_NAMESPACE = "--in-namespace"
 UNSHARE = ["unshare", "-rn", "--pid", "--fork", "--kill-child", "--mount-proc"]
+SEARCH_PATH = f"{ROOT}/target/etcd/server/usr/bin:{os.environ['PATH']}"
+OPTIONAL_TOOLS = ("etcdctl", "etcdutl", "jq", "sqlite3")
 
 FENCE = re.compile(r"^( *)```(\w*)[^\n]*\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 FILE_NAME = re.compile(r"(?:#|//|--) ((?:[\w-]+/)*[\w.-]+\.\w+)")
+HERE_DOCUMENT = re.compile(r"(?<!<)<<'?([A-Z]+)'?")
+WILDCARD = re.compile(r"(?:\w*\d\w*)?…")
+DEV_NODE = re.compile(r"\bn[123]\b")
+# The parts of an output that change from run to run.
+VOLATILE = re.compile(
+    r"""
+      (\d{4}-\d\d-\d\d[ T])?\d\d:\d\d:\d\d(\.\d+)?Z?
+    | \b[0-9a-f]{8,}\b
+    | \b\d+(\.\d+)?\ ?(µs|ms|s|min|m|h|bytes|[kMG]B|[KMG]iB)\b
+    | \b(revision|token|lease|epoch|change|pid)"?[ :]+\d+
+    | (?<=\d):\d{5}\b
+    """,
+    re.VERBOSE,
+)
+
+
+@dataclass(frozen=True)
+class Step:
+    """A command at line `number` of a page, and the output that the page shows for it."""
+
+    number: int
+    command: str
+    sample: list[str]
+    may_retry: bool = False
+
+    @property
+    def exit_code(self) -> int:
+        exits = re.search(r"#.*\bexits (\d+)", self.command.partition("<<")[0])
+        return int(exits[1]) if exits else 0
 
 
 @dataclass(frozen=True)
@@ -61,90 +108,164 @@ class Block:
     language: str
     start: int
     lines: list[str]
+    may_retry: bool
 
-    def commands(self, prompt: str) -> Iterator[tuple[int, str]]:
-        """Yields each command that follows `prompt`, with its line number and continuation lines."""
+    def steps(self, prompt: str) -> list[Step]:
+        """Returns each command that follows `prompt`."""
+        steps: list[Step] = []
         lines = enumerate(self.lines, self.start)
         for number, line in lines:
-            if line.startswith(prompt):
-                command = line.removeprefix(prompt)
-                while command.endswith("\\"):
-                    command += "\n" + next(lines, (0, ""))[1]
-                yield number, command
+            if not line.startswith(prompt):
+                if steps:
+                    steps[-1].sample.append(line)
+                continue
+            command = line.removeprefix(prompt)
+            while command.endswith("\\"):
+                command += "\n" + next(lines, (0, ""))[1]
+            if document := HERE_DOCUMENT.search(command):
+                while not command.endswith(f"\n{document[1]}"):
+                    command += "\n" + next(lines, (0, document[1]))[1]
+            steps.append(Step(number, command, [], self.may_retry))
+        return steps
 
 
 def blocks(text: str) -> Iterator[Block]:
     for match in FENCE.finditer(text):
         lines = [line.removeprefix(match[1]) for line in match[3].splitlines()]
-        yield Block(match[2], text.count("\n", 0, match.start(3)) + 1, lines)
+        may_retry = not text[: match.start()].rstrip().endswith("<!-- no retry -->")
+        yield Block(match[2], text.count("\n", 0, match.start(3)) + 1, lines, may_retry)
 
 
-def step(number: int, command: str) -> str:
-    """Returns bash code that runs one command, and ends the script if its exit code is wrong."""
-    echo = f"printf '$ %s\\n' {shlex.quote(command)}\n"
-    if command.endswith(" &"):
-        return f"{echo}{command}\n"
-    exits = re.search(r"#.*\bexits (\d+)", command)
-    expected = exits[1] if exits else "0"
-    patience = RETRY_SECONDS if re.search(r"#.*\bmay take a moment", command) else 0
-    return f"""{echo}_deadline=$((SECONDS + {patience}))
-while :; do
-    eval {shlex.quote(command)}
-    _code=$?
-    [ $_code = {expected} ] && break
-    [ $SECONDS -lt $_deadline ] || {{ echo "line {number}: exit code $_code, expected {expected}"; exit 1; }}
-    sleep 0.2
-done
-"""
-
-
-def script(text: str) -> str | None:
-    """Returns the bash script for a page, or None if the page has no `console` block."""
-    parts = []
+def page_steps(text: str) -> list[Step]:
+    """Returns the steps of a page, or none if it has no `console` block."""
+    steps = []
     for block in blocks(text):
         if block.lines and (name := FILE_NAME.fullmatch(block.lines[0])):
-            content = shlex.quote("\n".join(block.lines[1:]))
-            parts.append(f"mkdir -p {Path(name[1]).parent}; printf '%s\\n' {content} > {name[1]}\n")
+            content = "\n".join(block.lines[1:])
+            command = f"mkdir -p {Path(name[1]).parent}; cat > {name[1]} <<'FILE'\n{content}\nFILE"
+            steps.append(Step(block.start, command, []))
         elif block.language == "console":
-            parts.extend(step(number, command) for number, command in block.commands("$ "))
-    return "".join(parts) if any(block.language == "console" for block in blocks(text)) else None
+            steps.extend(block.steps("$ "))
+    return steps if any(block.language == "console" for block in blocks(text)) else []
 
 
-def run_in_namespace(path: str) -> int:
-    """Brings up the loopback interface and runs a script. As PID 1, this process reaps orphans."""
+def missing_line(sample: list[str], output: str, named_nodes: set[str]) -> str | None:
+    """Returns the first line of `sample` that `output` lacks. A line of the output counts once."""
+
+    def normalize(line: str) -> str:
+        line = DEV_NODE.sub(lambda node: node[0] if node[0] in named_nodes else "n?", VOLATILE.sub("?", line))
+        return " ".join(line.split())
+
+    unused = [normalize(line) for line in output.splitlines()]
+    # Exact lines come first, so that a wildcard does not take theirs.
+    for line in sorted(sample, key=lambda line: "…" in line):
+        if line.strip() in ("", "…"):
+            continue
+        pattern = re.compile(".*".join(re.escape(normalize(part)) for part in WILDCARD.split(line)))
+        found = next(filter(pattern.fullmatch, unused), None)
+        if found is None:
+            return line
+        unused.remove(found)
+    return None
+
+
+class Terminal:
+    """A bash process that writes its commands' output to files in `base`, and their exit codes to its stdout."""
+
+    def __init__(self, process: subprocess.Popen[bytes], base: Path) -> None:
+        assert process.stdin and process.stdout
+        self.input, self.exit_codes = process.stdin, process.stdout
+        self.home = base / "home"
+        # Two files, because a value is printed without a newline where the output is not a terminal.
+        self.logs = [base / "stdout", base / "stderr"]
+        self.logs[0].touch()
+        self.deadline = time.monotonic() + PAGE_TIMEOUT_SECONDS
+        self.named_nodes: set[str] = set()
+        self.transcript: list[str] = []
+        self.input.write(f"exec 3>&1 >>{self.logs[0]}\n".encode())
+
+    def execute(self, command: str) -> int:
+        self.input.write(f"eval {shlex.quote(command)} </dev/null 3>&-; echo $? >&3\n".encode())
+        if not select.select([self.exit_codes], [], [], max(0, self.deadline - time.monotonic()))[0]:
+            raise TimeoutError(f"the page timed out after {PAGE_TIMEOUT_SECONDS} s")
+        if not (code := self.exit_codes.readline()):
+            raise BrokenPipeError("the shell has exited")
+        return int(code)
+
+    def output(self, offsets: list[int]) -> str:
+        parts = (log.read_bytes()[offset:].rstrip() for log, offset in zip(self.logs, offsets, strict=True))
+        return b"\n".join(filter(None, parts)).decode(errors="replace").replace(str(self.home), "/home/ada")
+
+    def run(self, step: Step) -> str | None:
+        """Runs a step until it does what the page says. Returns the problem if it never does."""
+        self.named_nodes.update(DEV_NODE.findall(re.sub(r"\bdev n[123]\b", "", step.command)))
+        deadline = time.monotonic() + RETRY_SECONDS
+        is_background = step.command.endswith(" &")
+        offsets, code, attempts = [0, 0], 0, 0
+
+        def find_problem() -> str | None:
+            if code != step.exit_code:
+                return f"exit code {code}, expected {step.exit_code}"
+            line = missing_line(step.sample, self.output(offsets), self.named_nodes)
+            return line and f"the output lacks this line (write … for a part that varies): {line}"
+
+        try:
+            while True:
+                if attempts == 0 or not is_background:
+                    offsets, attempts = [log.stat().st_size for log in self.logs], attempts + 1
+                    code = self.execute(step.command)
+                if find_problem():
+                    time.sleep(0.2)  # A background job may still print the missing line.
+                problem = find_problem()
+                may_retry = step.may_retry and (code != 0 or step.exit_code == 0)
+                if not problem or not (may_retry or is_background) or time.monotonic() > deadline:
+                    return problem
+        except OSError as error:
+            return str(error)
+        finally:
+            note = f"   [attempt {attempts}]" if attempts > 1 else ""
+            self.transcript += [f"$ {step.command}{note}", *self.output(offsets).splitlines()]
+
+
+def run_in_namespace() -> int:
+    """Brings up the loopback interface and runs bash on stdin. As PID 1, this process reaps orphans."""
     siocsifflags, iff_up = 0x8914, 1
     with socket.socket() as sock:
         fcntl.ioctl(sock, siocsifflags, struct.pack("16sH22x", b"lo", iff_up))
-    shell = subprocess.Popen(["bash", path])
+    shell = subprocess.Popen(["bash", "-s"])
     while True:
         pid, status = os.wait()
         if pid == shell.pid:
             return os.waitstatus_to_exitcode(status)
 
 
-def run_script(binary: Path, code: str) -> tuple[bool, str]:
-    """Runs a page's script in new namespaces. Returns whether it passed, and its output."""
+def run_steps(binary: Path, page: Path, steps: list[Step]) -> tuple[str | None, list[str]]:
+    """Runs a page's steps in new namespaces. Returns the first problem, and the transcript."""
     # A short path, because the length of a Unix socket's path is limited.
     with tempfile.TemporaryDirectory(prefix="guide", dir="/tmp") as name:
         base = Path(name)
-        home, bin_dir, log, path = base / "home", base / "bin", base / "log", base / "page.sh"
+        home, bin_dir = base / "home", base / "bin"
         home.mkdir()
         bin_dir.mkdir()
         (bin_dir / "quorate").symlink_to(binary)
-        path.write_text(code)
-        env = {"HOME": str(home), "PATH": f"{bin_dir}:{os.environ['PATH']}", "LANG": "C.UTF-8"}
-        command = [*UNSHARE, sys.executable, str(Path(__file__).resolve()), IN_NAMESPACE, str(path)]
-        with log.open("ab") as output:
-            process = subprocess.Popen(
-                command, cwd=home, env=env, stdin=subprocess.DEVNULL, stdout=output, stderr=output
-            )
-            try:
-                process.wait(PAGE_TIMEOUT_SECONDS)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
-                output.write(f"timed out after {PAGE_TIMEOUT_SECONDS} s\n".encode())
-        return process.returncode == 0, log.read_text(errors="replace")
+        # At a terminal, curl shows no progress meter between its output.
+        (base / ".curlrc").write_text("no-progress-meter\n")
+        if page.resolve().parent == ROOT:
+            (home / "docs").symlink_to(ROOT / "docs")
+        env = {"HOME": str(home), "CURL_HOME": name, "PATH": f"{bin_dir}:{SEARCH_PATH}", "LANG": "C.UTF-8"}
+        command = [*UNSHARE, sys.executable, str(Path(__file__).resolve()), IN_NAMESPACE]
+        with (
+            (base / "stderr").open("ab") as output,
+            subprocess.Popen(
+                command, bufsize=0, cwd=home, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=output
+            ) as process,
+        ):
+            terminal = Terminal(process, base)
+            for step in steps:
+                if problem := terminal.run(step):
+                    process.kill()
+                    return f"line {step.number}: {problem}", terminal.transcript
+        return None, terminal.transcript
 
 
 @functools.cache
@@ -189,44 +310,31 @@ def check_commands(binary: Path, text: str) -> Iterator[str]:
     start = r"(?:^|[$|;&(]|\bsudo(?: -u \S+)?|\bnohup|\bexec|\b[A-Z_]+=\S+)\s*quorate +([^|;&<>)#\n]*)"
     for block in blocks(text):
         if block.language == "sh":
-            for number, command in block.commands(""):
-                unquoted = re.sub(r"'[^']*'|\"[^\"]*\"", "QUOTED", command.replace("\\\n", " "))
+            for step in block.steps(""):
+                unquoted = re.sub(r"'[^']*'|\"[^\"]*\"", "QUOTED", step.command.replace("\\\n", " "))
                 for arguments in re.findall(start, unquoted):
                     if word := unknown_argument(binary, arguments.split()):
-                        yield f"line {number}: quorate has no `{word}` in: {command}"
-
-
-def anchors(page: Path) -> set[str]:
-    """Returns the fragments that GitHub generates for a page's headings."""
-    headings = re.findall(r"^#+ (.*)$", FENCE.sub("", page.read_text()), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
-def check_links(page: Path, text: str) -> Iterator[str]:
-    """Yields a message for each broken relative link in a page."""
-    prose = re.sub(r"`[^`\n]*`", "", FENCE.sub("", text))
-    for link in re.findall(r"\]\((?![a-z]+:)([^)\s]+)\)", prose):
-        name, _, fragment = link.partition("#")
-        target = page.parent / name if name else page
-        if not target.exists():
-            yield f"link to a missing file: {link}"
-        elif fragment and target.suffix == ".md" and fragment not in anchors(target):
-            yield f"link to a missing heading: {link}"
+                        yield f"line {step.number}: quorate has no `{word}` in: {step.command}"
 
 
 def check_page(binary: Path, verbose: bool, page: Path) -> bool:
     """Tests one page and prints the result. Returns whether the page passed."""
     started = time.monotonic()
     text = page.read_text()
-    problems = [*check_links(page, text), *check_commands(binary, text)]
-    code = script(text)
-    passed, output = run_script(binary, code) if code else (True, "")
-    if not passed:
-        problems.append("a command failed:\n" + "\n".join(output.splitlines()[-30:]))
-    if problems or code:
+    problems = list(check_commands(binary, text))
+    steps = page_steps(text)
+    used = {word for step in steps for word in step.command.split()}
+    if missing := [tool for tool in OPTIONAL_TOOLS if tool in used and not shutil.which(tool, path=SEARCH_PATH)]:
+        print(f"not run: {os.path.relpath(page)} needs {', '.join(missing)}", flush=True)
+        steps = []
+    problem, transcript = run_steps(binary, page, steps) if steps else (None, [])
+    if problem:
+        problems.append(problem)
+    if problems or steps:
         verdict = "FAILED" if problems else "ok"
         title = f"{verdict:6} {os.path.relpath(page)} ({time.monotonic() - started:.1f} s)"
-        print("\n".join([title, *([output] if verbose else []), *(f"  {p}" for p in problems)]), flush=True)
+        shown = transcript if verbose else transcript[-30:] if problem else []
+        print("\n".join([title, *shown, *(f"  {p}" for p in problems)]), flush=True)
     return not problems
 
 
@@ -240,7 +348,7 @@ def all_pages() -> list[Path]:
 
 def main() -> int:
     if sys.argv[1:2] == [IN_NAMESPACE]:
-        return run_in_namespace(sys.argv[2])
+        return run_in_namespace()
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=Path)
     parser.add_argument("pages", type=Path, nargs="*")
