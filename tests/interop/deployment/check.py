@@ -114,7 +114,7 @@ def discovered(program: Path, home: Path) -> None:
 
 def check_page(node: Node, home: Path, pictures: Path) -> None:
     """The page shows a conflict, and a click settles it."""
-    address = f"http://{node.http}/"
+    address = f"http://{node.http}/#status"
     with Browser(home / "desktop", 1280, 900) as browser:
         browser.open(address)
         browser.until("document.querySelectorAll('#conflicts button').length === 2")
@@ -150,7 +150,7 @@ def proxied(node: Node, home: Path) -> None:
         for store, path in [("main", "/kv/"), ("orders", "/kv/stores/orders")]:
             token = node.text("--store", store, "token", "create", "page")
             with Browser(home / f"proxied-{store}", 1280, 900) as browser:
-                browser.open(f"http://127.0.0.1:{port}{path}")
+                browser.open(f"http://127.0.0.1:{port}{path}#status")
                 assert browser.value("document.styleSheets[0].cssRules.length > 0")
                 browser.value(f"secret.value = '{token}'; document.querySelector('#token button').click()")
                 browser.until("document.querySelector('#put form') !== null")

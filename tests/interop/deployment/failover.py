@@ -61,7 +61,7 @@ def watch(nodes: dict[str, Node], browser: Browser, pictures: Path) -> None:
 
     shop = "[...document.querySelectorAll('.apps > li')].find((it) => it.querySelector('h3').innerText === 'shop')"
     failovers = "moves.innerText.split('shop failed over from cai').length"
-    browser.open(f"http://{nodes['ada'].http}/")
+    browser.open(f"http://{nodes['ada'].http}/#status")
     browser.until("document.querySelector('#apps .problem h3')?.innerText === 'worker'")
     nodes["ada"].run("app", "move", "shop", "cai")
     capture("before", f"{shop}.querySelector('.serves')?.innerText === 'cai ready'")

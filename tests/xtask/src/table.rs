@@ -36,6 +36,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("installed",      Nightly, Static, install::and_run,       ""),
     suite("clients",        Nightly, Timing, clients::packages,      "BINARY"),
     suite("access",         Nightly, Timing, e2e::access,            "BINARY [--update]"),
+    suite("console",        Nightly, Timing, e2e::console,           "BINARY [NAME...]"),
     suite("damage",         Nightly, Timing, e2e::damage,            "BINARY [OPTION...]"),
     suite("programs",       Nightly, Timing, e2e::programs,          "BINARY [OPTION...]"),
     suite("conditions",     Nightly, Timing, rust::conditions,       "[CONDITION...]"),

@@ -41,6 +41,7 @@ mod bodies;
 pub mod calls;
 mod changes;
 mod command;
+mod console;
 mod constraints;
 mod consul;
 mod content;

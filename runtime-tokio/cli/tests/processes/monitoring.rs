@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use crate::http::{Answer, request};
 use crate::process::TestNode;
@@ -42,6 +42,29 @@ fn the_page_shows_health_and_escapes_user_data() {
     }
     let part = get(&node, "/page/now?prefix=x", &[]);
     assert!(part.body.starts_with("<section") && !part.body.contains("alert(1)"));
+}
+
+#[test]
+fn the_console_is_served_to_anyone_and_learns_what_its_user_may_do() {
+    let node = place(&[]);
+    let stranger = "X-Forwarded-For: 192.0.2.1";
+    for (path, root) in [("/console", "."), ("/console/", "..")] {
+        let shell = get(&node, path, &[stranger]);
+        assert!(shell.header("content-security-policy").unwrap().starts_with("default-src 'self'"));
+        let script = between(&shell.body, " src=\"", "\"").strip_prefix(root).unwrap();
+        let script = get(&node, script, &[stranger]);
+        assert_eq!(script.header("content-type"), Some("text/javascript; charset=utf-8"));
+    }
+    assert_eq!(get(&node, "/console/another-version/main.js", &[]).status, 404);
+
+    let session = |headers: &[&str]| {
+        serde_json::from_str::<Json>(&get(&node, "/console/session", headers).body).unwrap()
+    };
+    let token = node.run(&["token", "create", "ops", "--read-only"]).ok();
+    let bearer = format!("Authorization: Bearer {}", token.trim());
+    assert_eq!(session(&[]), json!({ "owner": true, "writes": true, "token": null }));
+    assert_eq!(session(&[&bearer]), json!({ "owner": false, "writes": false, "token": "ops" }));
+    assert_eq!(session(&[stranger])["status"], 401);
 }
 
 #[test]

@@ -46,6 +46,17 @@ pub(crate) fn access(cx: &Context) -> Result {
     Ok(cmd!(cx.sh, "python3 tests/e2e/access/access_links.py {binary}").run()?)
 }
 
+/// Operators' tasks in a browser, and axe-core on every view. Screenshots go to `target/console`.
+pub(crate) fn console(cx: &Context) -> Result {
+    tools::programs(cx, &["chromium"], "chromium")?;
+    let bin = tools::pip(cx, "playwright", "python3", "playwright==1.66.1")?;
+    let axe = tools::npm(cx, "axe", "axe-core@4.14.1")?.join("axe-core/axe.min.js");
+    let binary = cx.binary()?;
+    let names = &cx.input.args;
+    let script = "tests/e2e/console/run_console.py";
+    Ok(cmd!(cx.sh, "{bin}/python {script} {binary} {axe} {names...}").run()?)
+}
+
 /// By default, a sample of the cases for each kind of file: all of them take hours.
 pub(crate) fn damage(cx: &Context) -> Result {
     let binary = cx.binary()?;

@@ -28,8 +28,8 @@ pub(crate) fn clippy(cx: &Context) -> Result {
 pub(crate) fn scripts(cx: &Context) -> Result {
     let sh = &cx.sh;
     let cache = cx.target.join("lint");
-    // The Python client and its tests import h11 and pytest.
-    let bin = tools::pip(cx, "lint", "python3", "ruff==0.17.8 mypy h11 pytest")?;
+    // The Python client and its tests import h11 and pytest, and the console's test playwright.
+    let bin = tools::pip(cx, "lint", "python3", "ruff==0.17.8 mypy h11 pytest playwright")?;
     sh.set_var("RUFF_CACHE_DIR", cache.join("ruff"));
     let all = cmd!(sh, "git ls-files '*.py'").read()?;
     cmd!(sh, "{bin}/ruff check --line-length 120").args(all.lines()).quiet().run()?;
@@ -55,5 +55,12 @@ pub(crate) fn scripts(cx: &Context) -> Result {
               runtime-tokio/api/http/src/page/page.js"
     )
     .run()?;
+    let console = "runtime-tokio/api/http/src/console/web";
+    cmd!(sh, "{tsc} --project {console}").run()?;
+    let biome = tools::npm(cx, "biome", "@biomejs/biome@2.6.12")?.join(".bin/biome");
+    {
+        let _inside = sh.push_dir(console);
+        cmd!(sh, "{biome} ci --error-on-warnings").run()?;
+    }
     Ok(cmd!(sh, "{tsc} --project runtime-tokio/clients/javascript --outDir {cache}/types").run()?)
 }

@@ -1,6 +1,7 @@
 //! The status web page: a one-sentence summary of the node's health, followed by the details. The
 //! page is rendered on the server, so it is complete without JavaScript. Its script keeps it up to
-//! date and submits its forms to the API.
+//! date and submits its forms to the API. At the bare address of the node, it opens the
+//! [console](super::console) instead.
 //!
 //! The modules, from the bottom up: [`html`] escapes text; [`view`] gathers the data from the node;
 //! [`apps`], [`nodes`] and [`sections`] render it; and this file has the handlers.
@@ -41,7 +42,7 @@ const POLICY: &str =
     "default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 /// The `Cache-Control` value for static files. Their URLs contain a content hash, so they can be
 /// cached indefinitely.
-const CACHE_FOREVER: &str = "max-age=31536000, immutable";
+pub(super) const CACHE_FOREVER: &str = "max-age=31536000, immutable";
 
 /// The page template in three parts: before the title, between the title and the content, and after
 /// the content.
@@ -147,7 +148,7 @@ fn locked(port: u16) -> String {
     html.into_string()
 }
 
-fn typed(body: impl IntoResponse, kind: &'static str, cached: &'static str) -> Response {
+pub(super) fn typed(body: impl IntoResponse, kind: &'static str, cached: &'static str) -> Response {
     let headers: [(HeaderName, HeaderValue); 3] = [
         (header::CONTENT_TYPE, HeaderValue::from_static(kind)),
         (header::CACHE_CONTROL, HeaderValue::from_static(cached)),

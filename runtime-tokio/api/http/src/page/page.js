@@ -191,4 +191,6 @@ forget.addEventListener('click', () => {
 });
 search.addEventListener('input', filter);
 filter();
-follow();
+// The node's bare address leads to the console. With a query or a fragment, such as `#status`, this page stays.
+if (pagePath === ROOT && !location.search && !location.hash) location.replace(`${ROOT}/console/`);
+else follow();

@@ -1,9 +1,10 @@
-//! The routes of the status page, the metrics and the health probes.
+//! The routes of the console, the status page, the metrics and the health probes.
 
 use super::common::{LIST_QUERY, on};
 use crate::operation::{Operation, Permission, Route};
 use crate::routing::get;
-use crate::{health, metrics, page};
+use crate::schemas::of;
+use crate::{console, health, metrics, page};
 
 const PAGE_QUERY: &[(&str, &str)] = LIST_QUERY.split_at(4).0;
 
@@ -63,6 +64,41 @@ pub(super) const ROUTES: &[Route] = &[
         operations: &[Operation {
             gives: "image/svg+xml",
             ..on("GET", "pageIcon", Permission::Nothing, "Get the status page's icon")
+        }],
+    },
+    Route {
+        path: "/console",
+        handlers: || get(console::shell),
+        operations: &[Operation {
+            gives: "text/html",
+            ..on("GET", "console", Permission::Nothing, "Get the web console")
+        }],
+    },
+    Route {
+        path: "/console/",
+        handlers: || get(console::shell),
+        operations: &[Operation {
+            gives: "text/html",
+            ..on("GET", "consoleIndex", Permission::Nothing, "Get the web console")
+        }],
+    },
+    Route {
+        path: "/console/session",
+        handlers: || get(console::session),
+        operations: &[on(
+            "GET",
+            "consoleSession",
+            Permission::ReadAll,
+            "Get the caller's name, and which of the console's actions it may take",
+        )
+        .returns(of::<console::ConsoleSession>)],
+    },
+    Route {
+        path: "/console/{*file}",
+        handlers: || get(console::file),
+        operations: &[Operation {
+            gives: "text/javascript",
+            ..on("GET", "consoleFile", Permission::Nothing, "Get one of the console's files")
         }],
     },
     Route {

@@ -1,0 +1,141 @@
+// Actions on an application.
+
+import { href } from '../lib/address.js';
+import { hasStatus, send, url } from '../lib/api.js';
+import { duration, quorate, utc } from '../lib/format.js';
+import { nodeName } from '../lib/status.js';
+import { ask } from '../parts/dialog.js';
+
+/**
+ * Sends a request about an application, and returns `message` with the node's note.
+ * @param {string} method
+ * @param {string} path
+ * @param {string} message
+ * @param {object} [document]
+ */
+export async function perform(method, path, message, document) {
+  const { note } = await send(method, path, document);
+  return note ? `${message} Note: ${note}` : message;
+}
+
+/** @param {App} app */
+export function restart({ name, mode }) {
+  ask({
+    title: `Restart ${name}?`,
+    text: mode === 'singleton' ? 'It is down until it has started again.' : 'Its instances restart one at a time.',
+    verb: 'Restart',
+    isDestructive: true,
+    command: () => quorate('app', 'restart', name),
+    run: () => perform('POST', url`/v1/apps/${name}/restart`, `${name} is restarting.`),
+  });
+}
+
+/** @param {App} app */
+export function stop({ name }) {
+  ask({
+    title: `Stop ${name}?`,
+    text: 'All of its instances stop, and it serves nothing until it is started again. Its data remains.',
+    verb: 'Stop',
+    isDestructive: true,
+    command: () => quorate('app', 'stop', name),
+    run: () => perform('POST', url`/v1/apps/${name}/stop`, `${name} is stopping.`),
+  });
+}
+
+/** @param {App} app */
+export function start({ name }) {
+  ask({
+    title: `Start ${name}?`,
+    text: 'The cluster places it and starts its instances.',
+    verb: 'Start',
+    command: () => quorate('app', 'start', name),
+    run: () => perform('POST', url`/v1/apps/${name}/start`, `${name} is starting.`),
+  });
+}
+
+/**
+ * @param {App} app
+ * @param {NodeHealth[]} targets
+ */
+export function move({ name }, targets) {
+  ask({
+    title: `Move ${name}`,
+    text: 'It stops where it runs and starts on the chosen node. It is down in between.',
+    verb: 'Move',
+    fields: [{ name: 'node', label: 'To the node', options: targets.map((it) => [it.node, nodeName(it.node)]) }],
+    command: ({ node }) => quorate('app', 'move', name, nodeName(node)),
+    run: ({ node }) => perform('POST', url`/v1/apps/${name}/move?node=${node}`, `${name} is moving.`),
+  });
+}
+
+/** @param {App} app */
+export function rollBack({ name }) {
+  ask({
+    title: `Roll back ${name}?`,
+    text: 'It returns to the definition from before the last change, and restarts if that affects it. Its data is not rolled back.',
+    verb: 'Roll back',
+    isDestructive: true,
+    command: () => quorate('app', 'rollback', name),
+    run: () => perform('POST', url`/v1/apps/${name}/rollback`, `${name} has its previous definition.`),
+  });
+}
+
+/** @param {string} name */
+export function remove(name) {
+  ask({
+    title: `Remove ${name}?`,
+    text: 'It stops, and its definition is deleted. Its data remains on the nodes.',
+    verb: 'Remove',
+    isDestructive: true,
+    command: () => quorate('app', 'remove', name),
+    run: async () => {
+      const message = await perform('DELETE', url`/v1/apps/${name}`, `${name} was removed.`);
+      location.hash = href(['apps']);
+      return message;
+    },
+  });
+}
+
+/** @param {string} name */
+export function snapshot(name) {
+  ask({
+    title: `Take a snapshot of ${name}?`,
+    text: 'Its definition, databases and files are copied to its snapshot location. It keeps running.',
+    verb: 'Take snapshot',
+    command: () => quorate('app', 'snapshot', 'create', name),
+    run: () => perform('POST', url`/v1/apps/${name}/snapshots`, 'The snapshot was taken.'),
+  });
+}
+
+/**
+ * Asks the node for its last restore point up to a time, and offers to restore that.
+ * @param {string} name
+ * @param {string | undefined} database Needed only if the application has several.
+ * @param {number} atMs
+ */
+export async function restore(name, database, atMs) {
+  const path = url`/v1/apps/${name}/restore`;
+  const point = await send('POST', path, { at_ms: atMs, database }).catch((error) => {
+    if (hasStatus(error, 409) && error.problem.preview) return error.problem.preview;
+    throw error;
+  });
+  ask({
+    title: `Restore ${name}?`,
+    text: `The database ${point.database} returns to its state at ${utc(point.at_ms)} UTC, ${duration(point.ago_ms)} ago. All later commits are undone on every replica, and the program restarts. The current database is quarantined.`,
+    verb: 'Restore',
+    isDestructive: true,
+    command: () => quorate('app', 'restore', name, '--at', utc(atMs), ...(database ? ['--database', database] : [])),
+    run: () => perform('POST', `${path}?yes=true`, `${name} was restored.`, { at_ms: point.at_ms, database }),
+  });
+}
+
+export function rebalance() {
+  ask({
+    title: 'Rebalance the applications?',
+    text: 'Singletons move to nodes with less load, one at a time. Each is down while it moves.',
+    verb: 'Rebalance',
+    isDestructive: true,
+    command: () => quorate('app', 'rebalance'),
+    run: async () => `Applications moved: ${(await send('POST', '/v1/rebalance')).moves.length}.`,
+  });
+}

@@ -1,0 +1,284 @@
+// The API's documents, reduced to the fields that the console reads. /v1/openapi.json has all of them.
+
+/** Bytes in JSON: text if they are UTF-8. */
+type Bytes = string | { hex: string };
+/** A 64-bit integer, which is a string where a number would lose digits. */
+type Integer = number | string;
+type Tone = 'good' | 'warn' | 'bad' | 'idle';
+
+interface Session {
+  owner: boolean;
+  writes: boolean;
+  token: string | null;
+}
+
+/** What every view is given. */
+interface Context {
+  session: Session;
+  status: Status;
+  /** False while requests that need the cluster's leader would only time out. */
+  hasLeader: boolean;
+  /** The address's path, without the section. */
+  path: string[];
+  query: URLSearchParams;
+}
+
+interface Status {
+  node: string;
+  address: string | null;
+  version: string;
+  data: string;
+  slots: number;
+  health: Health;
+  backup?: BackupStatus | null;
+}
+
+interface Health {
+  verdict: 'healthy' | 'degraded' | 'failing';
+  problems: Check[];
+  nodes: NodeHealth[];
+  quorum: { voters: number; up: number; leader: string | null } | null;
+  apps: AppHealth[];
+}
+
+interface Check {
+  check: string;
+  ok: boolean;
+  warning: boolean;
+  finding: string;
+}
+
+interface NodeHealth {
+  node: string;
+  name: string | null;
+  state: string;
+  role: string | null;
+  address: string | null;
+  round_trip_us: number | null;
+  clock_offset_ms: number | null;
+  restriction: string | null;
+  labels: string[];
+  apps: string[];
+  remarks: string[];
+}
+
+interface AppHealth {
+  name: string;
+  state: string;
+  ready: number;
+  wanted: number;
+  nodes: string[];
+  addresses: string[];
+}
+
+interface App {
+  name: string;
+  mode: string;
+  state: string;
+  ready: number;
+  wanted: number;
+  why?: string;
+  help?: string;
+  warnings?: string[];
+  update?: string;
+  instances: Instance[];
+  down?: string[];
+  databases?: Database[];
+  ring?: { partitions: number; moving: number; unowned: number; shares: Share[] };
+  moves?: Move[];
+}
+
+interface Instance {
+  node: string;
+  state: string;
+  current: boolean;
+  failures: number;
+  since_ms: number;
+  why?: string;
+  checks?: Record<string, { history: string; why?: string }>;
+}
+
+interface Database {
+  name: string;
+  path: string;
+  wanted: number;
+  copies: { node: string; state: string; lacks?: number; why?: string; aside?: string }[];
+}
+
+interface Share {
+  node: string;
+  owns: number;
+  address?: string;
+}
+
+interface Move {
+  at_ms: number;
+  duration_ms: number | null;
+  from: string | null;
+  to: string;
+  kind: string;
+}
+
+interface Placement {
+  node: string;
+  score: number | null;
+  reasons: { bars: boolean; text: string }[];
+}
+
+interface Snapshots {
+  location: string;
+  damaged: string[];
+  snapshots: { id: string; created_ms: number; bytes: number; increments?: { count: number; until_ms: number } }[];
+}
+
+interface Cluster {
+  cluster: string | null;
+  revision: number;
+  oldest_revision: number;
+  keys: number;
+  bytes: number;
+  leases: number;
+  names: number;
+  usage?: { quota_bytes: number };
+}
+
+interface BackupStatus {
+  location: string | null;
+  every_ms: number | null;
+  failures: number;
+  error: string | null;
+  last: { id: string; created_ms: number; bytes: number; location: string } | null;
+}
+
+interface AuditRecord {
+  id: string;
+  at_ms: number;
+  action: string;
+  subject: string;
+  actor: string;
+  source: string;
+  node: string;
+  outcome: string;
+}
+
+interface RegistryKey {
+  key: Bytes;
+  value: Bytes;
+  create_revision: number;
+  mod_revision: number;
+  version: number;
+  lease?: Integer;
+}
+
+type StoreValue = Bytes | Bytes[] | number;
+
+interface StoreKey {
+  key: Bytes;
+  type: string;
+  value: StoreValue;
+  conflict: boolean;
+}
+
+interface StoreWrite {
+  author: string;
+  change: string;
+  head: boolean;
+  value?: StoreValue;
+  written_ms: number;
+}
+
+interface Store {
+  name: string;
+  store: string;
+  entries: number | null;
+  archived: boolean;
+  only_for: string[] | null;
+}
+
+interface LockState {
+  holder: { node: string; token: number; lease: Integer; value: Bytes; stepping_down: boolean } | null;
+  waiting: number;
+}
+
+interface Service {
+  service: string;
+  instances: number;
+  well: number;
+  tags: string[];
+}
+
+interface ServiceInstance {
+  id: string;
+  service: string;
+  address: string;
+  port: number;
+  node: string;
+  state: string;
+  tags: string[];
+  meta: Record<string, string>;
+  app?: string;
+  why?: string;
+}
+
+interface Zone {
+  name: string;
+  state: string;
+  owner: string;
+  epoch: number;
+  on_partition: string;
+  warning?: string;
+  others: { zone: string; addresses: string[] }[];
+  copies: { node: string; whole: boolean; current: boolean; lag_ms?: number; why?: string }[];
+}
+
+interface Rollouts {
+  network: string;
+  installed: string | null;
+  quorum: number;
+  held: boolean;
+  maintainers: unknown[];
+  proposals: Release[];
+}
+
+interface Release {
+  action: string;
+  version: string;
+  signed_by: string[];
+  has_quorum: boolean;
+  halted: boolean;
+  inadmissible: string | null;
+  outcome: { outcome: string; reason: string } | null;
+}
+
+interface Mirror {
+  mirror: string;
+  linked: boolean;
+  entries: number | null;
+  bytes: number | null;
+  said_ms: number | null;
+  lease_ms: number | null;
+  audit: string | null;
+  lost: string | null;
+  refusal: string | null;
+}
+
+interface MirrorHost {
+  mirror: { held_bytes: number; quota_bytes: number; owners: number };
+  stores: { store: string; bytes: number; leases: { owner: string; left_ms: number }[] }[];
+}
+
+interface Token {
+  id: string;
+  name: string;
+  prefix: Bytes;
+  read_only: boolean;
+  write_only?: boolean;
+  created_ms: number;
+  expires_ms: number | null;
+}
+
+interface JoinToken {
+  id: string;
+  role: string;
+  expires_ms: number;
+}

@@ -1,0 +1,127 @@
+// Requests to the node's public HTTP API.
+
+/** The path under which the node is served: empty unless a proxy adds one. */
+export const ROOT = location.pathname.replace(/\/console\/?$/, '');
+/** Shared with the status page. It includes the root, because one proxy may serve several nodes. */
+const TOKEN_KEY = `quorate-token${ROOT}`;
+/** Longer than the node waits for a leader, so that its explanation arrives. */
+const READ_TIMEOUT_MS = 15_000;
+
+export class ApiError extends Error {
+  /**
+   * @param {string} message
+   * @param {number} status 0 if the node did not answer.
+   * @param {Record<string, any>} [problem]
+   */
+  constructor(message, status, problem = {}) {
+    super(message);
+    this.status = status;
+    this.problem = problem;
+  }
+}
+
+/**
+ * @param {unknown} error
+ * @param {number[]} statuses
+ * @returns {error is ApiError}
+ */
+export function hasStatus(error, ...statuses) {
+  return error instanceof ApiError && statuses.includes(error.status);
+}
+
+export function savedToken() {
+  return sessionStorage.getItem(TOKEN_KEY);
+}
+
+/** @param {string | null} token */
+export function saveToken(token) {
+  if (token === null) sessionStorage.removeItem(TOKEN_KEY);
+  else sessionStorage.setItem(TOKEN_KEY, token);
+}
+
+/**
+ * A template tag that percent-encodes its values.
+ * @param {TemplateStringsArray} parts
+ * @param {(string | number)[]} values
+ */
+export function url(parts, ...values) {
+  return String.raw(parts, ...values.map(encodeURIComponent));
+}
+
+/**
+ * Sends a request, and throws an `ApiError` unless it succeeds.
+ * @param {string} method
+ * @param {string} path
+ * @param {{ body?: BodyInit, headers?: Record<string, string>, signal?: AbortSignal }} [options]
+ */
+export async function request(method, path, options = {}) {
+  const headers = new Headers({ Accept: 'application/json', ...options.headers });
+  const token = savedToken();
+  if (token) headers.set('Authorization', `Bearer ${token}`);
+  const doubt = method === 'GET' ? '' : '; the change may or may not have been made';
+  const response = await fetch(ROOT + path, { ...options, method, headers }).catch(() => {
+    throw new ApiError(`the node is not responding${doubt}`, 0);
+  });
+  if (response.ok) return response;
+  const problem = await response.json().catch(() => ({}));
+  const fallback = `HTTP ${response.status}${response.status >= 500 ? doubt : ''}`;
+  throw new ApiError(problem.detail ?? fallback, response.status, problem);
+}
+
+/**
+ * @param {string} path
+ * @param {AbortSignal} [signal]
+ */
+export function read(path, signal) {
+  const timeout = AbortSignal.timeout(READ_TIMEOUT_MS);
+  return request('GET', path, { signal: signal ? AbortSignal.any([signal, timeout]) : timeout });
+}
+
+/**
+ * Parses a response, keeping the digits of counters and lease ids that a number cannot hold.
+ * @param {Response} response
+ * @returns {Promise<any>}
+ */
+export async function parse(response) {
+  /** @type {(key: string, value: unknown, context?: { source?: string }) => unknown} */
+  const exact = (_, value, context) =>
+    Number.isInteger(value) && !Number.isSafeInteger(value) ? (context?.source ?? value) : value;
+  return JSON.parse(await response.text(), exact);
+}
+
+/**
+ * @param {string} path
+ * @param {AbortSignal} [signal]
+ */
+export async function get(path, signal) {
+  return parse(await read(path, signal));
+}
+
+/**
+ * @param {string} method
+ * @param {string} path
+ * @param {object} [document]
+ */
+export async function send(method, path, document) {
+  const options = document && { body: JSON.stringify(document), headers: { 'Content-Type': 'application/json' } };
+  return parse(await request(method, path, options));
+}
+
+/**
+ * Yields the documents of an event stream. `EventSource` cannot send a token.
+ * @param {string} path
+ * @param {AbortSignal} signal
+ * @returns {AsyncGenerator<any>}
+ */
+export async function* events(path, signal) {
+  const response = await request('GET', path, { signal, headers: { Accept: 'text/event-stream' } });
+  const reader = /** @type {ReadableStream} */ (response.body).pipeThrough(new TextDecoderStream()).getReader();
+  let partial = '';
+  for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
+    const lines = (partial + chunk.value).split('\n');
+    partial = lines.pop() ?? '';
+    for (const line of lines) {
+      if (line.startsWith('data:')) yield JSON.parse(line.slice('data:'.length));
+    }
+  }
+}

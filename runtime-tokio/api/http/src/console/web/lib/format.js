@@ -1,0 +1,102 @@
+// Numbers, times and commands as text. Times are in UTC, as on the command line.
+
+/** @type {[string, number][]} */
+const TIME_UNITS = [
+  ['d', 86_400_000],
+  ['h', 3_600_000],
+  ['min', 60_000],
+  ['s', 1000],
+];
+const SIZE_UNITS = ['B', 'kB', 'MB', 'GB', 'TB'];
+const SHORT_ID_CHARS = 10;
+
+/** @param {number} value */
+export function number(value) {
+  return value.toLocaleString('en', { maximumFractionDigits: 1 });
+}
+
+/**
+ * @param {number} count
+ * @param {string} noun
+ */
+export function counted(count, noun) {
+  return `${number(count)} ${noun}${count === 1 ? '' : 's'}`;
+}
+
+/** @param {number} bytes */
+export function size(bytes) {
+  const power = Math.min(Math.floor(Math.log10(Math.max(bytes, 1)) / 3), SIZE_UNITS.length - 1);
+  return `${number(bytes / 1000 ** power)} ${SIZE_UNITS[power]}`;
+}
+
+/** @param {number} ms */
+export function duration(ms) {
+  const [unit, unitMs] = TIME_UNITS.find(([, length]) => ms >= length) ?? ['ms', 1];
+  return `${number(ms < 10 * unitMs ? ms / unitMs : Math.round(ms / unitMs))} ${unit}`;
+}
+
+/** @param {number} atMs */
+export function relative(atMs) {
+  const distance = Math.abs(Date.now() - atMs);
+  const unit = TIME_UNITS.find(([, length]) => distance >= length);
+  if (!unit) return 'now';
+  const text = `${Math.round(distance / unit[1])} ${unit[0]}`;
+  return atMs < Date.now() ? `${text} ago` : `in ${text}`;
+}
+
+/** @param {number} atMs */
+export function utc(atMs) {
+  return new Date(atMs).toISOString().slice(0, 19).replace('T', ' ');
+}
+
+/** @param {number} atMs */
+export function clock(atMs) {
+  return utc(atMs).slice(11);
+}
+
+/** @param {string} id */
+export function short(id) {
+  return id.slice(0, SHORT_ID_CHARS);
+}
+
+/** @param {string} text */
+export function capitalized(text) {
+  return text.charAt(0).toUpperCase() + text.slice(1);
+}
+
+/**
+ * @param {string} text
+ * @param {number} maxChars
+ */
+export function clipped(text, maxChars) {
+  return text.length > maxChars ? `${text.slice(0, maxChars)}…` : text;
+}
+
+/** @param {string} text */
+export function words(text) {
+  return text.split(/\s+/).filter(Boolean);
+}
+
+/**
+ * Returns a command line that is safe to paste into a shell.
+ * @param {(Bytes | number)[]} parts
+ */
+export function quorate(...parts) {
+  return ['quorate', ...parts].map(quoted).join(' ');
+}
+
+/** @param {Bytes | number} word */
+function quoted(word) {
+  if (typeof word === 'object') return `$'${word.hex.replace(/../g, '\\x$&')}'`;
+  const text = String(word);
+  return /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+}
+
+/**
+ * Returns an option with its value, or nothing if that is empty.
+ * @param {string} name
+ * @param {string} value
+ */
+export function option(name, value) {
+  return value ? [name, value] : [];
+}

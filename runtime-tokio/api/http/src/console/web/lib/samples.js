@@ -1,0 +1,68 @@
+// The data of graphs. The node keeps no history, so the console records what it reads while a graph is shown.
+
+import { read } from './api.js';
+import { poll } from './live.js';
+
+const SAMPLE_MS = 5000;
+const MAX_AGE_MS = 600_000;
+/** A longer interval between samples is a gap, over which no line is drawn and no rate is computed. */
+export const MAX_GAP_MS = 4 * SAMPLE_MS;
+
+/** @typedef {{ atMs: number, value: number }} Sample */
+
+/** @type {Map<string, Sample[]>} */
+const series = new Map();
+
+/**
+ * @param {string} name
+ * @param {number | undefined} value
+ */
+export function record(name, value) {
+  if (value === undefined) return;
+  const atMs = Date.now();
+  series.set(name, [...samples(name).filter((it) => atMs - it.atMs < MAX_AGE_MS), { atMs, value }]);
+}
+
+/** @param {string} name */
+export function samples(name) {
+  return series.get(name) ?? [];
+}
+
+/**
+ * Returns a counter's increase per second. A counter that fell was reset by a restart.
+ * @param {string} name
+ * @returns {Sample[]}
+ */
+export function rates(name) {
+  return samples(name).flatMap((sample, index, all) => {
+    const before = all[index - 1];
+    const elapsedMs = before ? sample.atMs - before.atMs : 0;
+    if (elapsedMs <= 0 || elapsedMs > MAX_GAP_MS || sample.value < before.value) return [];
+    return [{ atMs: sample.atMs, value: ((sample.value - before.value) * 1000) / elapsedMs }];
+  });
+}
+
+const METRICS = [
+  'memory_bytes',
+  'disk_free_bytes',
+  'open_files',
+  'conflicts',
+  'records_total',
+  'cluster_revision',
+  'sent_bytes_total',
+  'http_request_duration_seconds_count',
+];
+const METRIC_LINE = new RegExp(`^quorate_(${METRICS.join('|')})(?:\\{.*\\})? (\\S+)$`, 'gm');
+
+/** Records each of `METRICS` under its name, summed over its labels, and returns the latest values. */
+export function watchMetrics() {
+  const load = async (/** @type {AbortSignal} */ signal) => {
+    const text = await (await read('/metrics', signal)).text();
+    /** @type {Map<string, number>} */
+    const sums = new Map();
+    for (const [, name, value] of text.matchAll(METRIC_LINE)) sums.set(name, (sums.get(name) ?? 0) + Number(value));
+    for (const [name, sum] of sums) record(name, sum);
+    return sums;
+  };
+  return poll('metrics', load, SAMPLE_MS);
+}

@@ -1,0 +1,61 @@
+// Draws the view that the address names, whenever the address or any live data changes.
+
+import { current } from './lib/address.js';
+import { hasStatus } from './lib/api.js';
+import { capitalized } from './lib/format.js';
+import { drawWith, refresh, SLOW_POLL_MS, watch } from './lib/live.js';
+import { watchStatus } from './lib/status.js';
+import { focusView, frame, setMenu } from './parts/frame.js';
+import { empty, heading, loaded } from './parts/layout.js';
+import { SECTIONS, usedSections } from './sections.js';
+import { html, render } from './vendor/lit-html/lit-html.js';
+import { signInView } from './views/sign-in.js';
+
+function page() {
+  /** @type {import('./lib/live.js').Live<Session>} */
+  const session = watch('/console/session', SLOW_POLL_MS);
+  // 421: without a token, the node does not trust a host name.
+  if (hasStatus(session.error, 401, 403, 421)) {
+    document.title = 'Sign in · Quorate';
+    return signInView(session.error);
+  }
+  if (!session.data) return html`<main class="alone">${loaded(session, () => '')}</main>`;
+  return signedIn(session.data);
+}
+
+/** @param {Session} session */
+function signedIn(session) {
+  const { path, query } = current();
+  const [id = 'overview', ...rest] = path;
+  const sections = SECTIONS.filter((it) => session.owner || !it.needsOwner);
+  const section = sections.find((it) => it.id === id);
+  const status = watchStatus();
+  const health = status.data?.health;
+  const hasLeader = !health?.quorum || health.quorum.leader !== null;
+  const context = status.data && { session, status: status.data, hasLeader, path: rest, query };
+  const used = context && usedSections(context);
+  const links = sections.map((it) => ({ ...it, isCurrent: it === section, isUsed: used?.includes(it) ?? false }));
+  const warning = health && health.verdict !== 'healthy' ? `${capitalized(health.verdict)} · ` : '';
+  document.title = `${warning}${section?.label ?? 'Not found'} · Quorate`;
+  const show = (rest.length > 0 ? section?.detail : section?.view) ?? notFoundView;
+  return frame({ links: used ? links : [], session, status, view: context ? show(context) : loaded(status, () => '') });
+}
+
+function notFoundView() {
+  return [heading({ title: 'Not found' }), empty('There is no such view, or you may not see it.')];
+}
+
+addEventListener('hashchange', () => {
+  setMenu(false);
+  scrollTo(0, 0);
+  focusView();
+});
+document.addEventListener('visibilitychange', () => document.hidden || refresh());
+document.addEventListener('keydown', (event) => {
+  const isTyping = event.target instanceof Element && event.target.closest('input, textarea, select, dialog');
+  const search = document.querySelector('input[type=search]');
+  if (event.key !== '/' || isTyping || !(search instanceof HTMLElement)) return;
+  event.preventDefault();
+  search.focus();
+});
+drawWith(() => render(page(), /** @type {HTMLElement} */ (document.getElementById('console'))));

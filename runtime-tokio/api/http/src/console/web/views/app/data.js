@@ -1,0 +1,141 @@
+// Restoring an application's database to a point in time, and its snapshots.
+
+import { restore, snapshot } from '../../actions/apps.js';
+import { replaceQuery } from '../../lib/address.js';
+import { hasStatus, url } from '../../lib/api.js';
+import { capitalized, clock, number, relative, size, utc } from '../../lib/format.js';
+import { redraw, watch } from '../../lib/live.js';
+import { nodeName } from '../../lib/status.js';
+import { button, empty, loaded, notice, panel } from '../../parts/layout.js';
+import { table } from '../../parts/table.js';
+import { NONE, sentence } from '../../parts/text.js';
+import { html, nothing, svg } from '../../vendor/lit-html/lit-html.js';
+
+const MINUTE_MS = 60_000;
+/** @type {[string, number][]} */
+const PRESETS = [
+  ['1 minute ago', MINUTE_MS],
+  ['5 minutes ago', 5 * MINUTE_MS],
+  ['1 hour ago', 60 * MINUTE_MS],
+  ['12 hours ago', 720 * MINUTE_MS],
+];
+const DEFAULT_AGE_MS = 5 * MINUTE_MS;
+const MIN_SPAN_MS = 15 * MINUTE_MS;
+const MAX_SNAPSHOTS = 20;
+/** Each listing reads the snapshots' location, which may be a bucket. */
+const SNAPSHOT_POLL_MS = 60_000;
+
+/** The reason why the node cannot restore the time in the address. */
+let refusal = { address: '', text: '' };
+/** The timeline's ends, which stay put while the slider is dragged. */
+let range = { startMs: 0, endMs: 0 };
+
+/**
+ * @param {App} app
+ * @param {Context} context
+ */
+export function dataTab(app, context) {
+  return [panel('Point-in-time restore', restoreForm(app, context)), snapshots(app.name)];
+}
+
+/** @param {number} atMs */
+function choose(atMs) {
+  replaceQuery({ at: utc(atMs).replace(' ', 'T') });
+}
+
+/** @param {string | null} text A time in UTC, without its zone. */
+function parseTime(text) {
+  return /^\d{4}-\d\d-\d\dT/.test(text ?? '') ? Date.parse(`${text}Z`) : Number.NaN;
+}
+
+/**
+ * @param {App} app
+ * @param {Context} context
+ */
+function restoreForm({ name, databases = [], moves = [] }, { status, query }) {
+  const atMs = parseTime(query.get('at')) || Date.now() - DEFAULT_AGE_MS;
+  if (!query.has('at')) choose(atMs);
+  const database = databases.find((it) => it.name === query.get('database')) ?? databases[0];
+  const primary = database.copies.find((it) => it.state === 'writes')?.node;
+  const submit = async (/** @type {Event} */ event) => {
+    event.preventDefault();
+    const address = location.hash;
+    const attempt = restore(name, databases.length > 1 ? database.name : undefined, atMs);
+    refusal = {
+      address,
+      text: await attempt.then(
+        () => '',
+        (error) => capitalized(error.message),
+      ),
+    };
+    redraw();
+  };
+  const typed = (/** @type {{ target: HTMLInputElement }} */ { target }) =>
+    target.value && replaceQuery({ at: target.value });
+  const picked = (/** @type {{ target: HTMLSelectElement }} */ { target }) => replaceQuery({ database: target.value });
+  const choice = html`<label class="field"><span>Database</span><select @change=${picked}>
+    ${databases.map((it) => html`<option ?selected=${it === database}>${it.name}</option>`)}
+  </select></label>`;
+  const elsewhere = primary && primary !== status.node;
+  return html`<form class="padded" @submit=${submit}>
+    ${elsewhere ? notice('idle', `A running application is restored on its primary, ${nodeName(primary)}. Use that node's console, or first move the application to ${nodeName(status.node)}.`) : nothing}
+    ${timeline(atMs, moves)}
+    <div class="actions">${PRESETS.map(([label, ageMs]) => button(label, () => choose(Date.now() - ageMs)))}</div>
+    <div class="row">
+      ${databases.length > 1 ? choice : nothing}
+      <label class="field"><span>Time (UTC)</span>
+        <input type="datetime-local" step="1" required .value=${utc(atMs).replace(' ', 'T')} @change=${typed}>
+      </label>
+      <button class="primary">Review restore</button>
+    </div>
+    <div role="alert">${refusal.text && refusal.address === location.hash ? notice('bad', sentence(refusal.text)) : nothing}</div>
+  </form>`;
+}
+
+/**
+ * @param {number} atMs
+ * @param {Move[]} moves
+ */
+function timeline(atMs, moves) {
+  const isDragged = document.activeElement?.matches('.timeline input');
+  if (!isDragged) {
+    const endMs = Date.now();
+    range = { startMs: endMs - Math.max(MIN_SPAN_MS, 2 * (endMs - atMs)), endMs };
+  }
+  const { startMs, endMs } = range;
+  const mark = (/** @type {Move} */ it) => {
+    const x = `${(100 * (it.at_ms - startMs)) / (endMs - startMs)}%`;
+    return svg`<circle cx=${x} cy="6" r="4"><title>${it.kind} at ${clock(it.at_ms)} UTC</title></circle>`;
+  };
+  const seconds = (/** @type {number} */ ms) => Math.floor(ms / 1000);
+  const slid = (/** @type {{ target: HTMLInputElement }} */ { target }) => choose(target.valueAsNumber * 1000);
+  return html`<div class="timeline">
+    <p><b>${relative(atMs)}</b> <small>Dots mark starts and moves.</small></p>
+    <svg aria-hidden="true">${moves.filter((it) => it.at_ms >= startMs).map(mark)}</svg>
+    <input type="range" aria-label="Timeline" aria-valuetext="${utc(atMs)} UTC" min=${seconds(startMs)}
+      max=${seconds(endMs)} .value=${String(seconds(atMs))} @input=${slid}>
+    <p><small>${relative(startMs)}</small><small>now</small></p>
+  </div>`;
+}
+
+/** @param {string} name */
+function snapshots(name) {
+  const live = watch(url`/v1/apps/${name}/snapshots`, SNAPSHOT_POLL_MS);
+  if (!live.data && hasStatus(live.error, 409)) return panel('Snapshots', empty(sentence(live.error.message)));
+  const show = (/** @type {Snapshots} */ { snapshots, damaged, location }) => {
+    const latest = snapshots.toSorted((a, b) => b.created_ms - a.created_ms).slice(0, MAX_SNAPSHOTS);
+    return html`${damaged.map((it) => notice('bad', `Damaged: ${it}`))}
+      ${table(latest, [
+        ['Taken (UTC)', (it) => utc(it.created_ms)],
+        ['Size', (it) => size(it.bytes)],
+        [
+          'Increments',
+          (it) => (it.increments ? `${number(it.increments.count)}, until ${utc(it.increments.until_ms)}` : NONE),
+        ],
+        ['Id', (it) => html`<code>${it.id}</code>`],
+      ])}
+      <p class="padded quiet"><span>${latest.length} of ${snapshots.length} in <code>${location}</code>. To restore one, use
+        <code>quorate backup restore --app</code>.</span></p>`;
+  };
+  return panel('Snapshots', loaded(live, show), live.data && button('Take snapshot', () => snapshot(name)));
+}

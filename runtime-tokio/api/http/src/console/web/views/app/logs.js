@@ -1,0 +1,95 @@
+// An application's output, followed across moves.
+
+import { current } from '../../lib/address.js';
+import { events, url } from '../../lib/api.js';
+import { display, toArray } from '../../lib/bytes.js';
+import { clipped, clock } from '../../lib/format.js';
+import { POLL_MS, pause, redraw, subscribe } from '../../lib/live.js';
+import { nodeName } from '../../lib/status.js';
+import { loaded } from '../../parts/layout.js';
+import { filter, toggle } from '../../parts/table.js';
+import { html, nothing } from '../../vendor/lit-html/lit-html.js';
+
+const MAX_LINES = 1000;
+const FIRST_LINES = 200;
+const MAX_LINE_CHARS = 4000;
+/** The escape sequences with which programs colour their output, as `display` shows them. */
+const COLOURS = /\\u\{1b\}\[[\d;]*m/g;
+
+/** @typedef {{ node: string, text: string, atMs?: number, isNote?: boolean, isOpen?: boolean }} Line */
+
+/** @type {Line[] | undefined} */
+let frozen;
+
+/**
+ * @param {string} name
+ * @param {string} [node] By default, the node where the application runs.
+ */
+export function logsTab(name, node) {
+  const { query } = current();
+  const path = url`/v1/apps/${name}/logs/watch?lines=${FIRST_LINES}` + (node ? url`&node=${node}` : '');
+  const live = subscribe(path, (/** @type {import('../../lib/live.js').Live<Line[]>} */ state, signal) => {
+    frozen = undefined;
+    return follow(path, state, signal);
+  });
+  frozen = query.has('paused') ? (frozen ?? live.data) : undefined;
+  const wanted = (query.get('q') ?? '').toLowerCase();
+  const show = (/** @type {Line[]} */ latest) => {
+    const lines = (frozen ?? latest).filter((it) => it.text.toLowerCase().includes(wanted));
+    return html`<div class="log" tabindex="0" role="region" aria-label="Output">
+      <div>${lines.length > 0 ? lines.map(line) : html`<p><small>No output${wanted && ' matches the filter'}.</small></p>`}</div>
+    </div>`;
+  };
+  return html`<div class="panel">
+    <header>${filter('Filter lines')}${toggle('Pause', 'paused')}</header>
+    ${loaded(live, show)}
+  </div>`;
+}
+
+/** @param {Line} line */
+function line({ node, text, atMs, isNote }) {
+  return html`<p><small>${atMs ? clock(atMs) : nothing} ${nodeName(node)}</small
+    ><bdi class=${isNote ? 'note' : nothing}>${text}</bdi></p>`;
+}
+
+/**
+ * @param {string} path
+ * @param {import('../../lib/live.js').Live<Line[]>} state
+ * @param {AbortSignal} signal
+ */
+async function follow(path, state, signal) {
+  while (!signal.aborted) {
+    // A new stream repeats the latest lines.
+    /** @type {Line[]} */
+    let lines = [];
+    try {
+      for await (const output of events(path, signal)) {
+        lines = appended(lines, output);
+        Object.assign(state, { data: lines, error: undefined });
+        redraw();
+      }
+    } catch (error) {
+      state.error = /** @type {Error} */ (error);
+      redraw();
+    }
+    await pause(POLL_MS, signal);
+  }
+}
+
+/**
+ * @param {Line[]} before
+ * @param {{ node: string, text: Bytes, times_ms?: number[], note?: string }} output
+ * @returns {Line[]}
+ */
+function appended(before, { node, text, times_ms = [], note }) {
+  const lines = note ? [...before, { node, text: note, isNote: true }] : [...before];
+  const decoded = typeof text === 'string' ? text : new TextDecoder().decode(toArray(text.hex));
+  for (const [index, piece] of (decoded.match(/[^\n]*\n|[^\n]+/g) ?? []).entries()) {
+    const last = lines.at(-1);
+    const start = last?.isOpen && last.node === node ? lines.pop() : undefined;
+    const shown = display(piece.replace(/\r?\n$/, '')).replace(COLOURS, '');
+    const whole = clipped((start?.text ?? '') + shown, MAX_LINE_CHARS);
+    lines.push({ node, text: whole, atMs: start?.atMs ?? times_ms[index], isOpen: !piece.endsWith('\n') });
+  }
+  return lines.slice(-MAX_LINES);
+}

@@ -1,0 +1,124 @@
+// An application's status. Each function in `PANELS` draws one subject, or nothing if the application lacks it.
+
+import { capitalized, counted, duration, number } from '../../lib/format.js';
+import { samples } from '../../lib/samples.js';
+import { graph } from '../../parts/graph.js';
+import { empty, notice, panel } from '../../parts/layout.js';
+import { table } from '../../parts/table.js';
+import { badge, joined, NONE, nodeLink, sentence, time, toneOf } from '../../parts/text.js';
+import { html, nothing } from '../../vendor/lit-html/lit-html.js';
+
+const MAX_MOVES = 8;
+
+/** @type {((app: App, context: Context) => unknown)[]} */
+const PANELS = [problems, addresses, instances, databases, partitions, history];
+
+/**
+ * @param {App} app
+ * @param {Context} context
+ */
+export function statusTab(app, context) {
+  return PANELS.map((show) => show(app, context));
+}
+
+/** @param {App} app */
+function problems({ state, why, help, warnings = [] }) {
+  const cause = html`<b>${sentence(capitalized(why ?? ''))}</b>${help && html`<p>${sentence(help)}</p>`}`;
+  return [why ? notice(toneOf(state), cause) : nothing, warnings.map((it) => notice('warn', sentence(it)))];
+}
+
+/**
+ * @param {App} app
+ * @param {Context} context
+ */
+function addresses({ name }, { status }) {
+  const all = status.health.apps.find((it) => it.name === name)?.addresses ?? [];
+  return all.length > 0 ? html`<p>Serves at ${joined(all, (it) => html`<code>${it}</code>`)}</p>` : nothing;
+}
+
+/** @param {App} app */
+function instances({ instances, down = [] }) {
+  const lost = down.filter((node) => !instances.some((it) => it.node === node));
+  /** @type {Instance[]} */
+  const rows = [
+    ...instances,
+    ...lost.map((node) => ({ node, state: 'down', current: true, failures: 0, since_ms: 0 })),
+  ];
+  if (rows.length === 0) return panel('Instances', empty('No node has an instance.'));
+  return panel(
+    'Instances',
+    table(rows, [
+      ['Node', (it) => nodeLink(it.node)],
+      ['State', (it) => badge(it.state)],
+      ['Since', (it) => (it.since_ms ? time(it.since_ms) : NONE)],
+      ['Definition', (it) => (it.state === 'down' ? NONE : it.current ? 'latest' : 'previous')],
+      ['Failures', (it) => number(it.failures)],
+      rows.some((it) => it.checks) && ['Checks', checks],
+      rows.some((it) => it.why) && ['Cause', (it) => sentence(it.why ?? '')],
+    ]),
+  );
+}
+
+/** @param {Instance} instance */
+function checks({ checks }) {
+  if (!checks) return NONE;
+  return Object.entries(checks).map(([name, { history, why }]) => {
+    const results = [...history];
+    const summary = `${results.filter((it) => it === '+').length} of the last ${results.length} passed`;
+    const marks = results.map((it) => html`<i class=${it === '+' ? 'good' : it === '-' ? 'bad' : 'warn'}></i>`);
+    return html`<p>${name} <span class="results" role="img" aria-label=${summary} title=${summary}>${marks}</span>
+      ${why && html`<small>${sentence(why)}</small>`}</p>`;
+  });
+}
+
+/** @param {App} app */
+function databases({ databases = [] }) {
+  return databases.map(({ name, path, wanted, copies }) =>
+    panel(
+      `Database ${name}`,
+      table(copies, [
+        ['Replica', (it) => nodeLink(it.node)],
+        ['State', (it) => badge(it.state)],
+        ['Lag', (it) => (it.lacks === undefined ? NONE : counted(it.lacks, 'change'))],
+        copies.some((it) => it.why) && ['Problem', (it) => sentence(it.why ?? '')],
+        copies.some((it) => it.aside) && ['Quarantined', (it) => it.aside && html`<code>${it.aside}</code>`],
+      ]),
+      html`<small><code>${path}</code>, a commit needs ${counted(wanted, 'node')}</small>`,
+    ),
+  );
+}
+
+/** @param {App} app */
+function partitions({ ring }) {
+  if (!ring) return nothing;
+  return panel(
+    'Partitions',
+    table(ring.shares, [
+      ['Node', (it) => nodeLink(it.node)],
+      ['Owns', (it) => `${it.owns} of ${ring.partitions}`],
+      ['Address', (it) => it.address ?? NONE],
+    ]),
+    html`<small>${ring.moving} moving, ${ring.unowned} without an owner</small>`,
+  );
+}
+
+/** @param {App} app */
+function history({ name, moves = [], databases }) {
+  const item = (/** @type {Move} */ { kind, from, to, at_ms, duration_ms }) => {
+    const took = duration_ms ? `${kind === 'start' ? 'ready after' : 'down for'} ${duration(duration_ms)}` : '';
+    return html`<li class=${kind === 'failover' ? 'warn' : 'good'}>
+      <span><b>${capitalized(kind)}</b> ${from ? html`from ${nodeLink(from)} to` : 'on'} ${nodeLink(to)}
+        <small>${took}</small>
+      </span>${time(at_ms)}
+    </li>`;
+  };
+  const latest = moves.slice(-MAX_MOVES).reverse();
+  const graphs = html`<div class="graphs">
+    ${graph('Ready instances', samples(`ready ${name}`), number)}
+    ${databases ? graph('Largest replica lag', samples(`lag ${name}`), (it) => counted(it, 'change')) : nothing}
+  </div>`;
+  return html`<div class="columns">
+    ${panel('Moves', latest.length > 0 ? html`<ol class="events">${latest.map(item)}</ol>` : empty('None yet.'))}
+    ${panel('Graphs', graphs)}
+  </div>`;
+}

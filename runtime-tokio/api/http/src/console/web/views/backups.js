@@ -1,0 +1,60 @@
+// This node's backup schedule and latest backup.
+
+import { send } from '../lib/api.js';
+import { duration, number, quorate, size, utc } from '../lib/format.js';
+import { watch } from '../lib/live.js';
+import { ask } from '../parts/dialog.js';
+import { button, empty, facts, heading, loaded, notice, panel } from '../parts/layout.js';
+import { sentence, time } from '../parts/text.js';
+import { html, nothing } from '../vendor/lit-html/lit-html.js';
+
+/** @param {Context} context */
+export function backupsView({ session }) {
+  const live = watch('/v1/backup/schedule');
+  const location = live.data?.location;
+  return html`${heading({
+    title: 'Backups',
+    summary:
+      "A backup has all stores, the registry and the applications' data. These are the ones that this node makes.",
+    actions: session.owner && location && button('Back up now', () => backUp(location), 'primary'),
+  })}${loaded(live, details)}`;
+}
+
+/** @param {BackupStatus} backups */
+function details({ location, every_ms, failures, error, last }) {
+  const latest =
+    last &&
+    facts([
+      ['Made', html`${utc(last.created_ms)} UTC, ${time(last.created_ms)}`],
+      ['Size', size(last.bytes)],
+      ['Location', html`<code>${last.location}</code>`],
+      ['Id', html`<code>${last.id}</code>`],
+    ]);
+  const schedule =
+    location &&
+    facts([
+      ['Location', html`<code>${location}</code>`],
+      ['Every', every_ms && duration(every_ms)],
+      ['Failures', number(failures)],
+    ]);
+  return [
+    error ? notice('bad', html`The last scheduled backup failed: ${sentence(error)}`) : nothing,
+    panel('Latest backup', latest ?? empty('This node has made none.', 'quorate backup create /var/backups/quorate/')),
+    panel('Schedule', schedule ?? empty(sentence('There is none. The setting `backup` names a folder or a bucket.'))),
+  ];
+}
+
+/** @param {string} location */
+function backUp(location) {
+  ask({
+    title: 'Back up now?',
+    text: `The scheduled backup to ${location} runs now. Older backups beyond the retention are deleted, as after any other.`,
+    verb: 'Back up',
+    command: () => quorate('backup', 'create', location),
+    run: async () => {
+      const { bytes, complete, missing } = await send('POST', '/v1/backup/schedule');
+      if (!complete) throw new Error(`the backup was written, but lacks: ${missing.join('; ')}`);
+      return `Backed up ${size(bytes)}.`;
+    },
+  });
+}

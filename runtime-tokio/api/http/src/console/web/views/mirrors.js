@@ -1,0 +1,77 @@
+// The mirrors that keep this node's store, and the stores that it keeps for others.
+
+import { send } from '../lib/api.js';
+import { duration, number, quorate, short, size } from '../lib/format.js';
+import { SLOW_POLL_MS, watch } from '../lib/live.js';
+import { nodeName } from '../lib/status.js';
+import { ask } from '../parts/dialog.js';
+import { button, empty, heading, loaded, panel } from '../parts/layout.js';
+import { pagedTable, table } from '../parts/table.js';
+import { badge, joined, NONE, sentence, time } from '../parts/text.js';
+import { html, nothing } from '../vendor/lit-html/lit-html.js';
+
+/** @param {Context} context */
+export function mirrorsView({ session }) {
+  const used = watch('/v1/mirrors');
+  const host = watch('/v1/mirror', SLOW_POLL_MS).data;
+  const actions = used.data?.length > 0 && [button('Audit', audit), button('Renew leases', renew)];
+  return html`${heading({
+    title: 'Mirrors',
+    summary: 'A mirror keeps a store available while its members are offline.',
+    actions: session.owner && actions,
+  })}
+  ${panel('Mirrors of this store', loaded(used, mirrors))} ${host?.mirror ? hosted(host) : nothing}`;
+}
+
+/** @param {Mirror[]} all */
+function mirrors(all) {
+  if (all.length === 0) return empty('This node uses no mirror.', 'quorate mirror use ID@HOST:PORT');
+  const state = (/** @type {Mirror} */ it) => {
+    const problem = it.lost ?? it.refusal;
+    if (problem) return html`${badge('failing')} <small>${sentence(problem)}</small>`;
+    return badge(it.linked ? 'connected' : 'disconnected');
+  };
+  return table(all, [
+    ['Mirror', (it) => nodeName(it.mirror)],
+    ['State', state],
+    ['Entries', (it) => (it.entries === null ? NONE : number(it.entries))],
+    ['Size', (it) => (it.bytes === null ? NONE : size(it.bytes))],
+    ['Lease expires', (it) => (it.said_ms && it.lease_ms ? time(it.said_ms + it.lease_ms) : NONE)],
+    ['Last audit', (it) => it.audit ?? NONE],
+  ]);
+}
+
+/** @param {MirrorHost} host */
+function hosted({ mirror, stores }) {
+  return html`<h2>Kept for others: ${size(mirror.held_bytes)} of ${size(mirror.quota_bytes)}</h2>
+    ${pagedTable({
+      label: 'Filter by store or owner',
+      rows: stores,
+      text: (it) => [it.store, ...it.leases.map(({ owner }) => `${owner} ${nodeName(owner)}`)].join(' '),
+      columns: [
+        ['Store', (it) => html`<code>${short(it.store)}</code>`],
+        ['Size', (it) => size(it.bytes)],
+        ['Leases', (it) => joined(it.leases, ({ owner, left_ms }) => `${nodeName(owner)} for ${duration(left_ms)}`)],
+      ],
+    })}`;
+}
+
+function audit() {
+  ask({
+    title: 'Audit the mirrors?',
+    text: 'Each mirror must prove that it still has the store.',
+    verb: 'Audit',
+    command: () => quorate('mirror', 'audit'),
+    run: () => send('POST', '/v1/mirrors/audit', {}).then(() => 'The audit has ended. The table has its results.'),
+  });
+}
+
+function renew() {
+  ask({
+    title: 'Renew the leases?',
+    text: "Each mirror extends this store's lease.",
+    verb: 'Renew',
+    command: () => quorate('mirror', 'renew'),
+    run: () => send('POST', '/v1/mirrors/renew', {}).then(() => 'The renewal has ended. The table has the leases.'),
+  });
+}

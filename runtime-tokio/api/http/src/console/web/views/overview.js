@@ -1,0 +1,176 @@
+// The verdict with its causes, and a map of the nodes with what runs on them.
+
+import { href } from '../lib/address.js';
+import { ROOT } from '../lib/api.js';
+import { capitalized, counted, duration, number, size } from '../lib/format.js';
+import { SLOW_POLL_MS, watch } from '../lib/live.js';
+import { rates, samples, watchMetrics } from '../lib/samples.js';
+import { nodeName } from '../lib/status.js';
+import { graph } from '../parts/graph.js';
+import { icon } from '../parts/icons.js';
+import { empty, loaded, notice, panel, tiles } from '../parts/layout.js';
+import { appLink, badge, joined, nodeLink, sentence, time, toneOf } from '../parts/text.js';
+import { html, nothing } from '../vendor/lit-html/lit-html.js';
+import { auditSubject } from './audit.js';
+
+const MAX_NODES = 12;
+const MAX_APPS_PER_NODE = 8;
+const MAX_NAMED_APPS = 5;
+const RECENT_RECORDS = 5;
+
+/** @param {Context} context */
+export function overviewView({ status, query }) {
+  const conflicts = watchMetrics().data?.get('conflicts');
+  const listed = html`<a href="${ROOT}/#conflicts">The status page lists them</a>`;
+  return html`${verdict(status.health, query.has('checks'))}
+    ${conflicts ? notice('idle', html`Keys with conflicting values: ${number(conflicts)}. ${listed}.`) : nothing}
+    ${summary(status)} ${map(status)}
+    <div class="columns">
+      ${panel('Recent changes', recentChanges(), html`<a href=${href(['audit'])}>Audit log</a>`)}
+      ${panel(`Load on ${nodeName(status.node)}`, load(status), nodeDetails(status))}
+    </div>`;
+}
+
+/** @param {Status} status */
+function nodeDetails({ node }) {
+  return html`<a href=${href(['nodes', node])}>Details</a>`;
+}
+
+/**
+ * @param {Health} health
+ * @param {boolean} showsAll
+ */
+function verdict({ verdict, problems, apps }, showsAll) {
+  const failed = problems.filter((it) => !it.ok).length;
+  const counts = [
+    failed > 0 && counted(failed, 'failed check'),
+    problems.length > failed && counted(problems.length - failed, 'warning'),
+  ];
+  const broken = apps.filter((it) => toneOf(it.state) === 'bad').map((it) => it.name);
+  return html`<section class="hero ${toneOf(verdict)}">
+    <header>
+      ${icon(toneOf(verdict))}
+      <div aria-live="polite">
+        <h1>${capitalized(verdict)}</h1><p>${counts.filter(Boolean).join(', ') || 'All checks pass'}</p>
+      </div>
+      <a href=${href(['overview'], { checks: showsAll ? '' : 'all' })}>${showsAll ? 'Only problems' : 'All checks'}</a>
+    </header>
+    ${showsAll ? loaded(watch('/v1/doctor'), checks) : checks(problems)}
+    ${broken.length > 0 ? html`<p class="next">Open ${joined(broken, appLink, MAX_NAMED_APPS)}</p>` : nothing}
+  </section>`;
+}
+
+/** @param {Check[]} all */
+function checks(all) {
+  const tone = (/** @type {Check} */ it) => (it.ok ? (it.warning ? 'warn' : 'good') : 'bad');
+  if (all.length === 0) return nothing;
+  return html`<ul class="checks">${all.map(
+    (it) => html`<li><b class=${tone(it)}>${icon(tone(it))}${it.check}</b><span>${sentence(it.finding)}</span></li>`,
+  )}</ul>`;
+}
+
+/** @param {Status} status */
+function summary({ health, backup }) {
+  const nodes = health.nodes.filter((it) => it.state !== 'removed');
+  const unreachable = nodes.filter((it) => it.state === 'unreachable').length;
+  return tiles([
+    {
+      label: 'Nodes',
+      value: `${nodes.filter((it) => it.state === 'up').length} of ${nodes.length} up`,
+      note: unreachable > 0 ? `${unreachable} unreachable` : 'None unreachable',
+      tone: unreachable > 0 ? 'bad' : undefined,
+      link: href(['nodes']),
+    },
+    { label: 'Quorum', ...quorumTile(health.quorum) },
+    { label: 'Applications', link: href(['apps']), ...appsTile(health.apps) },
+    {
+      label: 'Latest backup',
+      value: backup?.last ? time(backup.last.created_ms) : 'None',
+      note: backup?.every_ms ? `Every ${duration(backup.every_ms)}` : 'No schedule on this node',
+      tone: backup?.error ? 'bad' : undefined,
+      link: href(['backups']),
+    },
+  ]);
+}
+
+/**
+ * @param {Health['quorum']} quorum
+ * @returns {{ value: string, note: string, tone?: Tone }}
+ */
+function quorumTile(quorum) {
+  if (!quorum) return { value: 'None', note: 'This node is in no consensus cluster' };
+  const value = `${quorum.up} of ${counted(quorum.voters, 'voter')}`;
+  if (!quorum.leader) return { value, note: 'No leader', tone: 'bad' };
+  const spare = quorum.up - Math.floor(quorum.voters / 2) - 1;
+  const note = `${nodeName(quorum.leader)} leads; ${spare > 0 ? spare : 'no'} more may fail`;
+  return { value, note, tone: quorum.up < quorum.voters ? 'warn' : undefined };
+}
+
+/**
+ * @param {AppHealth[]} apps
+ * @returns {{ value: string, note: string, tone?: Tone }}
+ */
+function appsTile(apps) {
+  if (apps.length === 0) return { value: 'None', note: 'Nothing is defined' };
+  if (apps.every((it) => it.state === 'unknown')) return { value: 'Unknown', note: `${apps.length} defined` };
+  const others = apps.map((it) => it.state).filter((it) => it !== 'ready');
+  const counts = [...new Set(others)].map((state) => `${others.filter((it) => it === state).length} ${state}`);
+  const instances = apps.reduce((sum, it) => sum + it.ready, 0);
+  return {
+    value: `${apps.length - others.length} of ${apps.length} ready`,
+    note: counts.join(', ') || counted(instances, 'instance'),
+    tone: /** @type {Tone[]} */ (['bad', 'warn']).find((tone) => others.some((it) => toneOf(it) === tone)),
+  };
+}
+
+/** @param {Status} status */
+function map({ node: here, health }) {
+  const nodes = health.nodes.filter((it) => it.state !== 'removed');
+  const apps = new Map(health.apps.map((it) => [it.name, it]));
+  /** @type {(node: NodeHealth, name: string) => unknown} */
+  const chip = (node, name) => {
+    const isReady = node.state === 'up' && apps.get(name)?.nodes.includes(node.node);
+    return html`<a class="chip ${isReady ? 'good' : 'warn'}" href=${href(['apps', name])}
+      >${name}${isReady ? nothing : html` <small>not ready</small>`}</a>`;
+  };
+  const card = (/** @type {NodeHealth} */ it) => {
+    const distance = it.node === here ? 'this node' : it.round_trip_us && duration(it.round_trip_us / 1000);
+    const more = it.apps.length - MAX_APPS_PER_NODE;
+    return html`<li class="node ${toneOf(it.state)}">
+      <header>${icon('nodes')}<h3>${nodeLink(it.node)}</h3>${it.restriction && badge(it.restriction)}${badge(it.state)}</header>
+      <small>${[it.role, it.address, it.state === 'up' && distance].filter(Boolean).join(' · ')}</small>
+      <div class="chips">
+        ${it.apps.slice(0, MAX_APPS_PER_NODE).map((name) => chip(it, name))}
+        ${more > 0 ? html`<a href=${href(['nodes', it.node])}>${more} more</a>` : nothing}
+        ${it.apps.length === 0 && it.state !== 'up' ? html`<small>${it.remarks[0]}</small>` : nothing}
+      </div>
+    </li>`;
+  };
+  return html`<section>
+    <h2 class="spoken">Nodes</h2>
+    <ul class="map">${nodes.slice(0, MAX_NODES).map(card)}</ul>
+    ${nodes.length > MAX_NODES ? html`<p class="next"><a href=${href(['nodes'])}>All ${nodes.length} nodes</a></p>` : nothing}
+  </section>`;
+}
+
+/** @param {Status} status */
+function load({ health }) {
+  const perSecond = (/** @type {number} */ it) => `${number(it)}/s`;
+  return html`<div class="graphs">
+    ${graph('Memory', samples('memory_bytes'), size)}
+    ${graph('Traffic to peers', rates('sent_bytes_total'), (it) => `${size(it)}/s`)}
+    ${graph('Store records', rates('records_total'), perSecond)}
+    ${health.quorum ? graph('Registry revisions', rates('cluster_revision'), perSecond) : nothing}
+  </div>`;
+}
+
+function recentChanges() {
+  const item = (/** @type {AuditRecord} */ it) => html`<li class=${toneOf(it.outcome)}>
+    <span><b>${capitalized(it.action)}</b> ${auditSubject(it)}
+      <small>by ${it.actor} on ${nodeName(it.node)}${it.outcome === 'succeeded' ? '' : `: ${it.outcome}`}</small>
+    </span>${time(it.at_ms)}
+  </li>`;
+  return loaded(watch(`/v1/audit?limit=${RECENT_RECORDS}`, SLOW_POLL_MS), (/** @type {AuditRecord[]} */ records) =>
+    records.length > 0 ? html`<ol class="events">${records.toReversed().map(item)}</ol>` : empty('No changes yet.'),
+  );
+}

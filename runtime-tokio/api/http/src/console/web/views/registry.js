@@ -1,0 +1,70 @@
+// The registry: the cluster's linearizable keys, and its locks.
+
+import { createCluster } from '../actions/nodes.js';
+import { href } from '../lib/address.js';
+import { number, option, quorate, size } from '../lib/format.js';
+import { watch } from '../lib/live.js';
+import { button, empty, heading, loaded, needsLeader, tabs, tiles } from '../parts/layout.js';
+import { NONE } from '../parts/text.js';
+import { html, nothing } from '../vendor/lit-html/lit-html.js';
+import { hexParameter, keyBrowser } from './keys/browser.js';
+import { lockLookup } from './keys/lock.js';
+import { registryKey } from './keys/registry-key.js';
+
+/** @type {import('../actions/keys.js').KeySpace} */
+const REGISTRY = {
+  address: ['registry'],
+  path: '/v1/registry',
+  guarantee: 'The value is saved only if nobody has changed the key since you opened it.',
+  command: (verb, operands, version) => {
+    const lease = verb === 'put' ? option('--lease', String(version?.lease ?? '')) : [];
+    return quorate('reg', verb, ...operands, '--prev-revision', version?.tag ?? 0, ...lease);
+  },
+};
+
+/** @type {import('../parts/table.js').Column<RegistryKey>[]} */
+const COLUMNS = [
+  ['Version', (it) => number(it.version)],
+  ['Revision', (it) => String(it.mod_revision)],
+  ['Lease', (it) => it.lease ?? NONE],
+];
+
+/** @param {Context} context */
+export function registryView(context) {
+  const live = watch('/v1/cluster');
+  const isAbsent = live.data && !live.data.cluster;
+  return html`${heading({
+    title: 'Registry',
+    summary: html`Strongly consistent keys and locks: a write needs a quorum. For data that any node can write alone, see
+      <a href=${href(['stores'])}>stores</a>.`,
+    actions: isAbsent && context.session.owner && button('Create cluster', createCluster, 'primary'),
+  })}
+  ${isAbsent ? empty('The registry needs a cluster, and this node is in none.') : loaded(live, (it) => contents(it, context))}`;
+}
+
+/**
+ * @param {Cluster} cluster
+ * @param {Context} context
+ */
+function contents(cluster, context) {
+  const { session, query, hasLeader } = context;
+  const key = hexParameter(query, 'key');
+  const mayWrite = session.writes && hasLeader;
+  const warning = hasLeader
+    ? nothing
+    : needsLeader("This is the node's own replica, which may be outdated and cannot be changed.");
+  if (key) return [warning, registryKey(REGISTRY, key, mayWrite)];
+  const showsLocks = query.has('locks');
+  return html`${warning}
+    ${tiles([
+      { label: 'Keys', value: number(cluster.keys), note: "With Quorate's own" },
+      { label: 'Size', value: size(cluster.bytes), note: cluster.usage && `of ${size(cluster.usage.quota_bytes)}` },
+      { label: 'Revision', value: number(cluster.revision), note: `History from ${number(cluster.oldest_revision)}` },
+      { label: 'Leases', value: number(cluster.leases), note: `Locks and elections: ${number(cluster.names)}` },
+    ])}
+    ${tabs('Registry', [
+      { label: 'Keys', link: href(['registry']), isCurrent: !showsLocks },
+      { label: 'Locks', link: href(['registry'], { locks: 'yes' }), isCurrent: showsLocks },
+    ])}
+    ${showsLocks ? lockLookup(context) : keyBrowser(REGISTRY, { query, mayWrite, options: 'read=local&keys_only=true&' }, COLUMNS)}`;
+}

@@ -1,0 +1,31 @@
+// The service catalogue.
+
+import { href } from '../lib/address.js';
+import { watch } from '../lib/live.js';
+import { empty, heading, loaded } from '../parts/layout.js';
+import { pagedTable } from '../parts/table.js';
+import { badge, tags } from '../parts/text.js';
+import { html } from '../vendor/lit-html/lit-html.js';
+
+export function servicesView() {
+  return html`${heading({ title: 'Services', summary: 'What programs can find through DNS and the API.' })}
+    ${loaded(watch('/v1/services'), list)}`;
+}
+
+/** @param {{ services: Service[] }} catalogue */
+function list({ services }) {
+  if (services.length === 0) return empty('No service is registered.', 'quorate service register postgres --port 5432');
+  const state = (/** @type {Service} */ it) =>
+    it.well === it.instances ? 'passing' : it.well > 0 ? 'warning' : 'critical';
+  return pagedTable({
+    label: 'Filter by name or tag',
+    rows: services.toSorted((a, b) => Number(a.well === a.instances) - Number(b.well === b.instances)),
+    text: (it) => [it.service, state(it), ...it.tags].join(' '),
+    columns: [
+      ['Service', (it) => html`<a href=${href(['services', it.service])}>${it.service}</a>`],
+      ['State', (it) => badge(state(it))],
+      ['Healthy instances', (it) => `${it.well} of ${it.instances}`],
+      ['Tags', (it) => tags(it.tags)],
+    ],
+  });
+}

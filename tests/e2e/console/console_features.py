@@ -1,0 +1,117 @@
+"""The views of optional features, each with that feature in use."""
+
+import os
+
+from console_site import Console, Site
+from console_views import Inspector
+from playwright.sync_api import expect
+from quorate_harness import Node, Process, until
+
+
+def locks_leases_and_history(site: Site, console: Console, inspector: Inspector) -> None:
+    # Earlier values are kept from this level on, which a new cluster reaches by itself.
+    until("the cluster is at feature level 3", lambda: site.ada.json("cluster", "status")["feature_level"] >= 3)
+    lease = site.ada.json("reg", "lease", "grant", "--ttl", "1h")["lease"]
+    site.ada.run("reg", "put", "leased", "first", "--lease", lease)
+    console.go("Registry", "leased")
+    console.press("Edit")
+    console.dialog.get_by_label("Value").fill("second")
+    console.confirm("Save", f"--lease {lease}")
+    expect(console.main.get_by_role("cell", name="first")).to_be_visible()
+    assert site.ada.json("reg", "get", "leased")["lease"] == lease
+    with Process(site.home / "leader.log").spawn(*site.nodes["ben"].command("leader", "nightly")) as holder:
+        console.go("Registry", "Locks")
+        console.main.get_by_role("searchbox").fill("nightly")
+        expect(console.main.get_by_role("link", name="ben")).to_be_visible()
+        inspector.inspect(console, "used lock")
+        console.press("Step down")
+        console.confirm("Step down", "quorate stepdown nightly")
+        site.audited("step", "nightly")
+        holder.kill()
+
+
+def zones(site: Site, console: Console, inspector: Inspector) -> None:
+    site.apply("ledger", 'run = ["sleep", "1000000"]\ndatabase.main = { path = "main.db", copies = 1 }')
+    until("ledger runs", lambda: site.ready_on("ledger"))
+    console.page.get_by_text("Not in use").click()
+    console.go("Zones")
+    console.press("Invite a standby")
+    console.dialog.get_by_label("Application").select_option("ledger")
+    console.confirm("Create ticket", "quorate zone invite ledger")
+    ticket = console.dialog.locator(".command code").inner_text()
+    console.page.keyboard.press("Escape")
+    with Node(site.ada.binary, site.home / "far", "--apps").start() as far:
+        with site.console(f"http://{far.http}/console/#/registry") as standby:
+            standby.press("Create cluster")
+            standby.confirm("Create cluster", "quorate cluster init")
+            standby.open("zones")
+            standby.press("Follow a zone")
+            standby.dialog.get_by_label("Zone ticket").fill(ticket)
+            standby.confirm("Follow", "quorate zone follow")
+            expect(standby.main.get_by_role("cell", name="current")).to_be_visible()
+            inspector.inspect(standby, "used zones")
+            standby.press("Promote")
+            standby.confirm("Switch over", "quorate zone promote ledger --lossless")
+            expect(standby.dialog).to_have_count(0)
+            assert far.json("zone", "status", "ledger")["state"] == "owns"
+            standby.press("Stop replicating")
+            standby.confirm("Stop replicating", "quorate zone part ledger")
+            standby.shows("No application is replicated")
+    site.ada.run("app", "remove", "ledger")
+
+
+def backups_and_mirrors(site: Site, _: Console, inspector: Inspector) -> None:
+    (site.home / "backups").mkdir()
+    mirror = Node(site.ada.binary, site.home / "mirror", "--quota", "1GB")
+    node = Node(site.ada.binary, site.home / "edge", "--backup", f"{site.home}/backups/")
+    with mirror.start(subcommand="mirror serve"), node.start():
+        node.run("mirror", "use", mirror.text("mirror", "token", node.id))
+        with site.console(f"http://{node.http}/") as console:
+            console.go("Backups")
+            console.press("Back up now")
+            console.confirm("Back up", "quorate backup create")
+            console.shows(node.json("status")["backup"]["last"]["id"])
+            inspector.inspect(console, "used backups")
+            console.go("Mirrors")
+            expect(console.main.get_by_role("row", name=mirror.id[:10])).to_contain_text("connected")
+            console.press("Audit")
+            console.confirm("Audit", "quorate mirror audit")
+            console.shows(node.json("mirror", "list")["audit"])
+            inspector.inspect(console, "used mirrors")
+        with site.console(f"http://{mirror.http}/") as console:
+            console.go("Mirrors")
+            console.shows(node.json("status")["store"][:10])
+            inspector.inspect(console, "used mirror host")
+
+
+def rollouts(site: Site, _: Console, inspector: Inspector) -> None:
+    home = site.home / "rollout"
+    home.mkdir()
+    node = Node(site.ada.binary, home / "node", "--rollout", home / "rollout.toml")
+    # The maintainer's key is kept in the user's home.
+    node.env = {"HOME": str(home), "PATH": os.environ["PATH"]}
+    node.run("rollout", "keys", "new")
+    (home / "app-1.2.0").write_text("1.2.0")
+    (home / "rollout.toml").write_text(f"""
+        network = "demo"
+        follow = ["{node.text("rollout", "keys", "show")}"]
+        quorum = 1
+        artifact = {{ source = "{home}/app-{{version}}", place = "{home}/app" }}
+        action.run = ["true"]
+    """)
+    with node.start(), site.console(f"http://{node.http}/") as console:
+        console.go("Rollouts")
+        console.press("Pause")
+        console.confirm("Pause", "quorate rollout hold")
+        node.run("rollout", "sign", "upgrade", "--version=1.2.0", "--artifact", home / "app-1.2.0", "--network=demo")
+        release = console.main.get_by_role("row", name="1.2.0")
+        expect(release).to_contain_text("paused")
+        assert not (home / "app").exists()
+        console.press("Resume")
+        console.confirm("Resume", "quorate rollout resume")
+        expect(release).to_contain_text("success")
+        assert (home / "app").read_text() == "1.2.0"
+        inspector.inspect(console, "used rollouts")
+
+
+FEATURES = [locks_leases_and_history, zones, backups_and_mirrors, rollouts]

@@ -1,0 +1,156 @@
+"""A cluster with applications, and a browser that operates it as a person would: by names and labels."""
+
+import json
+import sqlite3
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from playwright.sync_api import Browser, Locator, Page, expect
+from quorate_harness import TIMEOUT_S, Node, form_cluster, free_address, until
+
+NAMES = ("ada", "ben", "cai")
+MARKUP = "<img src=x onerror=alert(1)>"
+DEFINITIONS = {
+    "shop": f"""
+        run = ["{sys.executable}", "{Path(__file__).resolve().with_name("console_program.py")}", "{MARKUP}"]
+        database.main.path = "main.db"
+        health.disk = {{ run = ["true"], every = "2s" }}
+        service.shop = {{ port = 8080, tags = ["public"] }}
+        place.prefer = ["rack=a"]
+    """,
+    "web": """
+        run = ["sleep", "1000000"]
+        mode = "pool"
+        count = 2
+        service.web = { port = 8081, tags = ["public", "v2"] }
+    """,
+    "mailer": 'run = ["sleep", "1000000"]',
+}
+
+
+@dataclass
+class Site:
+    """Three voters that run applications. The browser talks to `ada`."""
+
+    home: Path
+    nodes: dict[str, Node]
+    browser: Browser
+
+    @property
+    def ada(self) -> Node:
+        return self.nodes["ada"]
+
+    def apply(self, name: str, definition: str) -> None:
+        file = self.home / f"{name}.toml"
+        file.write_text(f'name = "{name}"\n{definition}')
+        self.ada.run("app", "apply", file)
+
+    def ready_on(self, app: str) -> set[str]:
+        """Returns the names of the nodes on which an application is ready."""
+        status = self.ada.attempt("--json", "app", "status", app).stdout
+        ready = {it["node"] for it in json.loads(status or "{}").get("instances", []) if it["state"] == "ready"}
+        return {name for name, node in self.nodes.items() if node.id in ready}
+
+    def orders(self) -> list[float]:
+        """Returns the times at which `shop` has committed on `ada`."""
+        with closing(sqlite3.connect(f"file:{self.ada.data}/apps/shop/files/main.db?mode=ro", uri=True)) as database:
+            return [at for (at,) in database.execute("SELECT at FROM orders")]
+
+    def audited(self, action: str, subject: str) -> None:
+        """Waits for the record of a change that the owner made over HTTP."""
+
+        def is_recorded() -> bool:
+            records = self.ada.documents("audit", "--action", action, "--subject", subject)
+            found = [(it["actor"], it["source"].split()[0], it["outcome"]) for it in records if it["source"]]
+            return ("owner", "http", "succeeded") in found
+
+        until(f"the audit log has `{action} {subject}`", is_recorded)
+
+    @contextmanager
+    def console(self, address: str = "", is_remote: bool = False) -> Iterator["Console"]:
+        """Opens the console in a new profile, and fails if a script throws or the page's policy blocks anything."""
+        with self.browser.new_context(viewport={"width": 1280, "height": 800}) as context:
+            context.set_default_timeout(TIMEOUT_S * 1000)
+            if is_remote:
+                # The node never takes a request that a proxy has passed on for its owner's.
+                context.set_extra_http_headers({"X-Forwarded-For": "192.0.2.1"})
+            page = context.new_page()
+            errors: list[str] = []
+            page.on("pageerror", lambda error: errors.append(str(error)))
+            page.on("dialog", lambda dialog: errors.append(f"a script ran: {dialog.message}"))
+            page.on("console", lambda it: errors.append(it.text) if "Content Security" in it.text else None)
+            page.goto(address or f"http://{self.ada.http}/")
+            try:
+                yield Console(page)
+            except Exception as failure:
+                failure.add_note(f"errors: {errors}\nthe page shows: {page.inner_text('body')}")
+                raise
+            assert not errors, errors
+
+
+@dataclass
+class Console:
+    page: Page
+
+    @property
+    def main(self) -> Locator:
+        return self.page.get_by_role("main")
+
+    @property
+    def dialog(self) -> Locator:
+        return self.page.get_by_role("dialog")
+
+    def go(self, section: str, *links: str) -> None:
+        """Opens a section, and follows links from there."""
+        sections = self.page.get_by_role("navigation", name="Sections")
+        sections.get_by_role("link", name=section).click()
+        expect(sections.get_by_role("link", name=section)).to_have_attribute("aria-current", "page")
+        if section != "Overview":
+            expect(self.main.get_by_role("heading", level=1)).to_have_text(section)
+        for link in links:
+            self.main.get_by_role("link", name=link, exact=True).first.click()
+
+    def open(self, view: str) -> None:
+        """Opens a view by its address, and waits for its data."""
+        self.page.evaluate("view => { location.hash = view }", f"#/{view}")
+        self.page.evaluate("new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))")
+        expect(self.main.get_by_role("heading", level=1)).to_be_visible()
+        expect(self.main.locator(".loading")).to_have_count(0)
+
+    def press(self, label: str) -> None:
+        self.main.get_by_role("button", name=label, exact=True).click()
+
+    def confirm(self, verb: str, command: str) -> None:
+        """Checks the command that the dialog shows, confirms it, and waits until it has succeeded."""
+        expect(self.dialog.locator(".command code")).to_contain_text(command)
+        confirmation = self.dialog.get_by_role("button", name=verb, exact=True)
+        confirmation.click()
+        expect(self.dialog.get_by_role("button", name="Working…").or_(confirmation)).to_have_count(0)
+
+    def shows(self, text: str) -> None:
+        expect(self.main).to_contain_text(text)
+
+    def sign_in(self, token: str) -> None:
+        self.page.get_by_label("Access token").fill(token)
+        self.press("Sign in")
+
+
+@contextmanager
+def running_site(binary: Path, home: Path, browser: Browser) -> Iterator[Site]:
+    with ExitStack() as stack:
+        nodes = {}
+        for name in NAMES:
+            node = Node(binary, home / name, "--apps", listen=free_address(), http=free_address())
+            nodes[name] = stack.enter_context(node).start()
+        form_cluster(list(nodes.values()))
+        site = Site(home, nodes, browser)
+        for name, node in nodes.items():
+            site.ada.run("name", node.id, name)
+        site.ada.retry("node", "label", "ada", "rack=a")
+        for name, definition in DEFINITIONS.items():
+            site.apply(name, definition)
+        until("the applications are ready", lambda: all(site.ready_on(name) for name in DEFINITIONS))
+        yield site
