@@ -14,12 +14,16 @@
 //! mounts = ["/var/lib/shop:/data"]
 //! ```
 
+mod mount;
+
 use alloc::format;
 use alloc::string::String;
 
 use crate::definition::{Definition, MAX_LISTED, MAX_WORDS, MAX_WORDS_BYTES};
 use crate::process::Commands;
 use crate::words::{Ready, Wrong, check_command};
+
+pub use mount::{Device, Mount};
 
 /// Maximum length of a systemd unit name, in bytes.
 const MAX_UNIT_BYTES: usize = 255;
@@ -47,6 +51,16 @@ impl Definition {
                 Backend::Process(self.backend.as_ref().map_or(&self.run, |it| &it.start))
             }
         }
+    }
+
+    /// Returns whether the container has a setting that earlier versions refuse: `entrypoint`,
+    /// `devices`, a named volume, or a mount option other than `ro`.
+    #[must_use]
+    pub fn has_container_options(&self) -> bool {
+        let mut mounts = self.mounts.iter().filter_map(|mount| Mount::read(mount));
+        self.entrypoint.is_some()
+            || !self.devices.is_empty()
+            || mounts.any(|mount| mount.is_volume() || !["", "ro"].contains(&mount.options))
     }
 
     fn check_custom(&self, Commands { start, stop, status, kill }: &Commands) -> Result<(), Wrong> {
@@ -93,9 +107,14 @@ impl Definition {
             Backend::Unit(unit) => self.check_unit(unit)?,
             Backend::Container(image) => self.check_container(image)?,
         }
-        let of_containers =
-            [("args", &self.args), ("mounts", &self.mounts), ("ports", &self.ports)];
-        if let Some((key, _)) = of_containers.iter().find(|(_, list)| !list.is_empty())
+        let of_containers = [
+            ("args", !self.args.is_empty()),
+            ("mounts", !self.mounts.is_empty()),
+            ("ports", !self.ports.is_empty()),
+            ("entrypoint", self.entrypoint.is_some()),
+            ("devices", !self.devices.is_empty()),
+        ];
+        if let Some((key, _)) = of_containers.iter().find(|(_, is_set)| *is_set)
             && self.image.is_none()
         {
             return wrong(format!("`{key}` applies only to containers: set `image`, or remove it"));
@@ -141,17 +160,33 @@ impl Definition {
                 image.escape_debug()
             ));
         }
-        if self.mounts.len() > MAX_LISTED || self.ports.len() > MAX_LISTED {
+        if [&self.mounts, &self.ports, &self.devices].iter().any(|list| list.len() > MAX_LISTED) {
             return wrong(format!(
-                "`mounts` and `ports` can have at most {MAX_LISTED} entries each"
+                "`mounts`, `ports` and `devices` can have at most {MAX_LISTED} entries each"
             ));
         }
-        if let Some(mount) = self.mounts.iter().find(|mount| !is_mount(mount)) {
+        if let Some(mount) = self.mounts.iter().find(|mount| Mount::read(mount).is_none()) {
             return wrong(format!(
-                "`mounts`: `{}` is not a valid mount: give the host path and then the container \
-                 path, as in \"/var/lib/shop:/data\"; append \":ro\" to make it read-only",
+                "`mounts`: `{}` is not a valid mount: give an absolute host path or a volume's \
+                 name, and then the container path, as in \"/var/lib/shop:/data\"; append any \
+                 options as in \":ro\" or \":ro,z\"",
                 mount.escape_debug()
             ));
+        }
+        if let Some(device) = self.devices.iter().find(|device| Device::read(device).is_none()) {
+            return wrong(format!(
+                "`devices`: `{}` is not a valid device: give its path, as in \"/dev/dri\" or \
+                 \"/dev/ttyUSB0:/dev/modem:rw\"",
+                device.escape_debug()
+            ));
+        }
+        if let Some(entrypoint) = &self.entrypoint
+            && entrypoint.first().or(self.args.first()).is_none_or(String::is_empty)
+        {
+            return wrong(
+                "`entrypoint` must begin with the program, as in [\"/bin/sh\", \"-c\"], or be [] \
+                 with the program in `args`",
+            );
         }
         if let Some(port) = self.ports.iter().find(|port| Port::read(port).is_none()) {
             return wrong(format!(
@@ -169,15 +204,17 @@ impl Definition {
     }
 
     fn check_args_and_env(&self) -> Result<(), Wrong> {
-        let lists = self.run.iter().chain(&self.args).chain(&self.mounts);
+        let entrypoint = self.entrypoint.as_deref().unwrap_or_default();
+        let lists = self.run.iter().chain(&self.args).chain(entrypoint);
+        let lists = lists.chain(&self.mounts).chain(&self.devices);
         let words = lists.chain(self.env.keys()).chain(self.env.values()).chain(&self.dir);
         let bytes: usize = words.clone().map(String::len).sum();
-        let most = self.run.len().max(self.args.len());
+        let most = self.run.len().max(self.args.len()).max(entrypoint.len());
         let count = most + 2 * self.env.len();
         if count > 3 * MAX_WORDS || most > MAX_WORDS || bytes > MAX_WORDS_BYTES {
             return wrong(format!(
-                "`run`, `args` and `env` can have at most {MAX_WORDS} entries each and \
-                 {MAX_WORDS_BYTES} bytes in total: move the rest into a file"
+                "`run`, `args`, `entrypoint` and `env` can have at most {MAX_WORDS} entries each \
+                 and {MAX_WORDS_BYTES} bytes in total: move the rest into a file"
             ));
         }
         if words.clone().any(|word| word.contains('\0')) {
@@ -213,14 +250,6 @@ fn check_program(program: &str) -> Result<(), Wrong> {
         ));
     }
     Ok(())
-}
-
-fn is_mount(text: &str) -> bool {
-    let text = text.strip_suffix(":ro").unwrap_or(text);
-    let parts = text.split_once(':');
-    parts.is_some_and(|(from, to)| {
-        [from, to].iter().all(|path| path.starts_with('/')) && !to.contains(':')
-    })
 }
 
 /// A mapping from a host port to a container port.
@@ -299,11 +328,39 @@ mod tests {
     }
 
     #[test]
+    fn only_what_earlier_versions_refuse_is_a_container_option() {
+        let has_options = |change: fn(&mut Definition)| {
+            let mut shop = container();
+            change(&mut shop);
+            assert_eq!(shop.check(), Ok(()));
+            shop.has_container_options()
+        };
+        assert!(!has_options(|it| it.mounts = vec!["/a:/b".into(), "/a:/c:ro".into()]));
+        assert!(has_options(|it| it.mounts = vec!["/a:/b:rw".into()]));
+        assert!(has_options(|it| it.mounts = vec!["/a:/b:ro,z".into()]));
+        assert!(has_options(|it| it.mounts = vec!["data:/b".into()]));
+        assert!(has_options(|it| it.devices = vec!["/dev/dri".into()]));
+        assert!(has_options(|it| it.entrypoint = Some(vec!["./start".into()])));
+        assert!(has_options(|it| (it.entrypoint, it.args) = (Some(vec![]), vec!["sh".into()])));
+    }
+
+    #[test]
+    fn entrypoint_and_devices_are_validated() {
+        assert!(refused(container(), |it| it.entrypoint = Some(vec![])).contains("`entrypoint`"));
+        assert!(refused(container(), |it| it.devices = vec!["dri".into()]).contains("`devices`"));
+        let zero = refused(container(), |it| it.entrypoint = Some(vec!["a\0".into()]));
+        assert!(zero.contains("zero byte"));
+        let process = Definition::new("shop".parse().unwrap(), vec!["shop".into()]);
+        let why = refused(process, |it| it.entrypoint = Some(vec!["sh".into()]));
+        assert!(why.contains("`entrypoint` applies only to containers"));
+    }
+
+    #[test]
     fn container_settings_are_validated() {
         let mut shop = container();
         shop.mounts = vec!["/a:/b".into(), "/a:/c:ro".into()];
         shop.ports = vec!["8080:80".into(), "[::1]:53:53/udp".into()];
-        for bad in ["", "a:/b", "/a", "/a:b", "/a:/b:rw", "/a:/b:ro:ro"] {
+        for bad in ["", "a:/b", "/a", "/a:b", "/a:/b:wr", "/a:/b:ro:ro"] {
             assert!(
                 refused(shop.clone(), |it| it.mounts = vec![bad.into()]).contains("`mounts`"),
                 "{bad}"

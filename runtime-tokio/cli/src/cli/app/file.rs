@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_compose::{Variables, dotenv};
 use quorate_core::apps::definition::{Definition, MAX_WORDS_BYTES};
+use serde::Deserialize;
 use serde::de::IgnoredAny;
 use toml::Spanned;
+use toml::de::{DeTable, DeValue, Deserializer};
 
 use crate::cli::input;
 use quorate_control::protocol::{Code, Failure};
@@ -18,7 +21,7 @@ pub(in crate::cli) fn read(path: &Path) -> Result<Definition, Failure> {
     let text = input::read(path, MAX_FILE_BYTES)?;
     let source =
         if path == Path::new("-") { "standard input".into() } else { path.display().to_string() };
-    parse(&text).map_err(|(line, why)| {
+    parse_in(path.parent().unwrap_or(path), &text).map_err(|(line, why)| {
         let at = line.map_or(String::new(), |line| format!(":{line}"));
         Failure::new(Code::Usage, format!("{source}{at}: {why}"))
     })
@@ -31,7 +34,15 @@ pub(super) fn write(definition: &Definition) -> Result<String, toml::ser::Error>
 
 type ParseError = (Option<usize>, String);
 
-fn parse(text: &[u8]) -> Result<Definition, ParseError> {
+/// Returns this process's environment variables, except those that are not UTF-8.
+pub(super) fn environment() -> Variables {
+    std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .collect()
+}
+
+/// Parses and validates a definition whose `env_file` is relative to `directory`.
+pub(super) fn parse_in(directory: &Path, text: &[u8]) -> Result<Definition, ParseError> {
     let text = std::str::from_utf8(text).map_err(|_| {
         (None, "the file is not valid UTF-8: a definition is a TOML file; see `quorate app apply --help`".to_owned())
     })?;
@@ -51,7 +62,17 @@ fn parse(text: &[u8]) -> Result<Definition, ParseError> {
         (at, format!("invalid TOML: {}", error.message().replace('\n', " ")))
     };
     let keys: BTreeMap<String, Spanned<IgnoredAny>> = toml::from_str(text).map_err(syntax)?;
-    let definition: Definition = toml::from_str(text).map_err(wrong)?;
+    let mut table = DeTable::parse(text).map_err(syntax)?;
+    // Only files have this key: the registry gets its variables.
+    let env_file = table.get_mut().remove("env_file");
+    let mut definition: Definition =
+        Deserialize::deserialize(Deserializer::from(table)).map_err(wrong)?;
+    if let Some(files) = env_file {
+        let mut env = read_env_files(directory, files.get_ref())
+            .map_err(|why| (line(files.span().start), format!("`env_file`: {why}")))?;
+        env.append(&mut definition.env);
+        definition.env = env;
+    }
     definition.check().map_err(|wrong| {
         let why = wrong.to_string();
         // The message quotes the offending key in backticks. Use that to find the line.
@@ -60,6 +81,21 @@ fn parse(text: &[u8]) -> Result<Definition, ParseError> {
         (at.and_then(|value| line(value.span().start)), why)
     })?;
     Ok(definition)
+}
+
+/// Reads the dotenv files that `env_file` names. A later one overrides an earlier one.
+fn read_env_files(directory: &Path, files: &DeValue<'_>) -> Result<Variables, String> {
+    let paths: Option<Vec<&str>> = match files.as_array() {
+        Some(list) => list.iter().map(|path| path.get_ref().as_str()).collect(),
+        None => files.as_str().map(|path| vec![path]),
+    };
+    let environment = environment();
+    let mut variables = Variables::new();
+    for path in paths.ok_or("expected a path such as \"shop.env\", or a list of paths")? {
+        dotenv::read(&directory.join(path), &environment, &mut variables)
+            .map_err(|error| error.to_string())?;
+    }
+    Ok(variables)
 }
 
 /// Returns the key whose value contains the byte offset `at`, or `None` if `at` points to a key.
@@ -106,6 +142,8 @@ fn reword_serde_error(text: &str) -> String {
     match text.strip_prefix("missing field ") {
         Some(key) => format!("missing key {key}"),
         None if text.starts_with("unknown field") => {
+            // A file has one more key than a stored definition.
+            let text = text.replace("`network`, `env`, ", "`network`, `env`, `env_file`, ");
             text.replace("unknown field", "unknown key").replace(", expected", "; expected")
         }
         None => text.to_owned(),
@@ -116,10 +154,15 @@ fn reword_serde_error(text: &str) -> String {
 mod tests {
     use super::*;
 
+    fn parse(text: &[u8]) -> Result<Definition, ParseError> {
+        parse_in(Path::new(""), text)
+    }
+
     #[test]
     fn definitions_in_the_guides_parse() {
         let guides = [
             include_str!("../../../../../docs/guides/applications.md"),
+            include_str!("../../../../../docs/guides/compose.md"),
             include_str!("../../../../../docs/guides/discovery.md"),
             include_str!("../../../../../docs/guides/rings.md"),
         ];
@@ -192,6 +235,9 @@ mod tests {
                 Some(3),
                 "`place.need`: `a b` is not a valid label",
             ),
+            ("envfile = 1", Some(3), "`env`, `env_file`, "),
+            ("env_file = [1]", Some(3), "`env_file`: expected a path"),
+            ("env_file = \"no-such.env\"", Some(3), "`env_file`: no-such.env: No such file"),
             ("count = 3", Some(3), "pool"),
             ("ttl = \"1ms\"", Some(3), "`ttl` must be between"),
             ("run = 1", Some(3), "duplicate"),

@@ -2,10 +2,11 @@
 //! afterwards, so only data in its mounts persists.
 
 use std::io::{self, Write};
+use std::path::Path;
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
-use quorate_core::apps::backend::Port;
+use quorate_core::apps::backend::{Device, Port};
 use quorate_core::apps::definition::Definition;
 use quorate_runtime_tokio::task;
 use serde_json::{Value as Json, json};
@@ -88,6 +89,16 @@ impl<'a> Container<'a> {
         if !args.is_empty() {
             document["Cmd"] = json!(args);
         }
+        match self.definition.entrypoint.as_deref() {
+            // Engines take an empty list for the image's own.
+            Some([]) => document["Entrypoint"] = json!([""]),
+            Some(entrypoint) => document["Entrypoint"] = json!(entrypoint),
+            None => {}
+        }
+        if !self.definition.devices.is_empty() {
+            let devices = self.definition.devices.iter().filter_map(|it| Device::read(it));
+            document["HostConfig"]["Devices"] = devices.map(device_mapping).collect();
+        }
         if let Some(dir) = dir {
             document["WorkingDir"] = json!(dir);
         }
@@ -112,9 +123,17 @@ impl<'a> Container<'a> {
         document
     }
 
-    /// Fails if the engine lacks the network, or would ignore a limit, as a rootless one may.
+    /// Fails if a device or the network is missing, or if the engine would ignore a limit, as a
+    /// rootless one may.
     async fn check_settings(&self) -> Result<(), String> {
-        let Definition { network, limits, .. } = self.definition;
+        let Definition { network, limits, devices, .. } = self.definition;
+        let mut devices = devices.iter().filter_map(|it| Device::read(it));
+        if let Some(Device { host, .. }) = devices.find(|it| !Path::new(it.host).exists()) {
+            return Err(format!(
+                "there is no device {host} on this machine: attach it, or use `place` to choose \
+                 the nodes that have it"
+            ));
+        }
         if let Some(name) = network.as_deref().filter(|it| !BUILT_IN_NETWORKS.contains(it)) {
             let found =
                 self.engine.request(Method::GET, &format!("/networks/{name}"), None).await?;
@@ -324,6 +343,14 @@ impl ExternalWorkload for Container<'_> {
         let _ = self.engine.request(Method::POST, &self.path("/kill?signal=KILL"), None).await;
         self.remove().await;
     }
+}
+
+fn device_mapping(device: Device<'_>) -> Json {
+    json!({
+        "PathOnHost": device.host,
+        "PathInContainer": device.inside,
+        "CgroupPermissions": device.permissions,
+    })
 }
 
 /// Returns the command of a container's `HEALTHCHECK`.

@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quorate_core::apps::backend::Mount;
 use quorate_core::apps::definition::Definition;
 use serde_json::{Value as Json, json};
 
@@ -18,7 +19,9 @@ const DIRECTORY: &str = "QUORATE_FILES_";
 
 /// Adds the wrapper and the databases to `request`. `image` is the image's configuration.
 pub(super) fn add(request: &mut Json, definition: &Definition, image: &Json) -> Result<(), String> {
-    let (mut mounts, mut env) = (definition.mounts.clone(), Vec::new());
+    let mut mounts: Vec<String> =
+        definition.mounts.iter().map(|mount| resolve_volume(mount, definition)).collect();
+    let mut env = Vec::new();
     for (name, value) in definition.env.iter().filter(|(name, _)| *name != "QUORATE_DATA") {
         let inside = if name == SOCKET {
             mounts.push(format!("{value}:{INSIDE}/gate"));
@@ -33,9 +36,7 @@ pub(super) fn add(request: &mut Json, definition: &Definition, image: &Json) -> 
         };
         env.push(format!("{name}={inside}"));
     }
-    let words = |list: &Json| list.as_array().cloned().unwrap_or_default();
-    let args = if definition.args.is_empty() { &image["Cmd"] } else { &request["Cmd"] };
-    let command = [words(&image["Entrypoint"]), words(args)].concat();
+    let command = command(definition, image);
     if command.is_empty() {
         return Err("the image has no command: set `args`".to_owned());
     }
@@ -45,12 +46,36 @@ pub(super) fn add(request: &mut Json, definition: &Definition, image: &Json) -> 
     Ok(())
 }
 
+/// Returns what the engine would run. An `entrypoint` also discards the image's arguments.
+fn command(definition: &Definition, image: &Json) -> Vec<Json> {
+    let args = json!(definition.args);
+    let (entrypoint, args) = match &definition.entrypoint {
+        Some(entrypoint) => (&json!(entrypoint), &args),
+        None if definition.args.is_empty() => (&image["Entrypoint"], &image["Cmd"]),
+        None => (&image["Entrypoint"], &args),
+    };
+    [entrypoint, args].into_iter().filter_map(Json::as_array).flatten().cloned().collect()
+}
+
+/// Replaces a volume that is an entry of `files` with that replicated directory.
+fn resolve_volume(text: &str, definition: &Definition) -> String {
+    let resolve = |mount: Mount<'_>| {
+        let index = definition.files.iter().position(|entry| entry == mount.source)?;
+        let directory = definition.env.get(&format!("{DIRECTORY}{}", index + 1))?;
+        // Engines accept `nocopy` only for their own volumes.
+        let options: Vec<&str> = mount.options.split(',').filter(|it| *it != "nocopy").collect();
+        let resolved = format!("{directory}:{}:{}", mount.target, options.join(","));
+        Some(resolved.trim_end_matches(':').to_owned())
+    };
+    Mount::read(text).filter(Mount::is_volume).and_then(resolve).unwrap_or_else(|| text.to_owned())
+}
+
 /// Returns a database's path in the container. Its directory is mounted at the same path, unless a
 /// mount has it already. The WAL and its index must be shared with the node too.
 fn mount_database(mounts: &mut Vec<String>, database: &Path) -> Result<PathBuf, String> {
     let inside = |mount: &String| {
-        let (from, to) = mount.split_once(':').filter(|_| !mount.ends_with(":ro"))?;
-        Some(Path::new(to).join(database.strip_prefix(from).ok()?))
+        let mount = Mount::read(mount).filter(|mount| !mount.is_read_only())?;
+        Some(Path::new(mount.target).join(database.strip_prefix(mount.source).ok()?))
     };
     if mounts.iter().any(|mount| mount.split(':').next().is_some_and(|it| database == it)) {
         let database = database.display();
@@ -98,9 +123,38 @@ fn mount_wrapper(mounts: &mut Vec<String>) -> Result<Vec<String>, String> {
 mod tests {
     use super::*;
 
+    fn definition(mut settings: Json) -> Definition {
+        settings["name"] = json!("shop");
+        settings["image"] = json!("shop:7");
+        serde_json::from_value(settings).unwrap()
+    }
+
+    #[test]
+    fn an_entrypoint_replaces_the_whole_command_of_the_image() {
+        let image = json!({ "Entrypoint": ["init"], "Cmd": ["serve"] });
+        for (settings, expected) in [
+            (json!({}), json!(["init", "serve"])),
+            (json!({ "args": ["a"] }), json!(["init", "a"])),
+            (json!({ "entrypoint": ["e"] }), json!(["e"])),
+            (json!({ "entrypoint": ["e"], "args": ["a"] }), json!(["e", "a"])),
+            (json!({ "entrypoint": [], "args": ["a"] }), json!(["a"])),
+        ] {
+            assert_eq!(json!(command(&definition(settings), &image)), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_volume_in_files_becomes_a_replicated_directory() {
+        let env = json!({ "QUORATE_FILES_1": "/srv", "QUORATE_FILES_2": "/node/data" });
+        let shop = definition(json!({ "files": ["/srv", "data"], "env": env }));
+        assert_eq!(resolve_volume("data:/data", &shop), "/node/data:/data");
+        assert_eq!(resolve_volume("data:/data:nocopy,z", &shop), "/node/data:/data:z");
+        assert_eq!(resolve_volume("cache:/cache:nocopy", &shop), "cache:/cache:nocopy");
+    }
+
     #[test]
     fn a_database_is_found_through_a_writable_mount_or_gets_one() {
-        let mut mounts = vec!["/srv:/backup:ro".to_owned(), "/srv/shop:/data".to_owned()];
+        let mut mounts = vec!["/srv:/backup:ro,z".to_owned(), "/srv/shop:/data:z".to_owned()];
         let mut inside = |path: &str| mount_database(&mut mounts, Path::new(path));
         assert_eq!(inside("/srv/shop/db/main.db"), Ok("/data/db/main.db".into()));
         assert_eq!(inside("/srv/shop2/a.db"), Ok("/srv/shop2/a.db".into()));

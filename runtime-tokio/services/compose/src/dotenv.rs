@@ -1,0 +1,185 @@
+//! Reads dotenv files in Compose's dialect.
+
+use std::path::Path;
+
+use crate::error::{Error, Located, Problem};
+use crate::interpolate::{Scope, Variables};
+use crate::text::{self, MAX_BYTES};
+
+const BLANKS: [char; 3] = [' ', '\t', '\u{a0}'];
+
+/// Adds the variables of the file at `path` to `variables`. A `$NAME` in a value refers to these,
+/// or else to `environment`.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read or is invalid, or if a value refers to a variable that is not
+/// set. That is often a password with a `$`, which would otherwise be cut short.
+pub fn read(path: &Path, environment: &Variables, variables: &mut Variables) -> Result<(), Error> {
+    let unset = load(path, &Variables::new(), environment, variables)?;
+    match unset.into_iter().next() {
+        Some((line, name)) => Err(Located(line, Problem::Unset(name)).in_file(path)),
+        None => Ok(()),
+    }
+}
+
+/// Like [`read`], but a `$NAME` refers first to `overrides`, and one that is not set is empty.
+/// Returns the lines and names of the variables that have such a reference.
+pub(crate) fn load(
+    path: &Path,
+    overrides: &Variables,
+    defaults: &Variables,
+    variables: &mut Variables,
+) -> Result<Vec<(usize, String)>, Error> {
+    parse(&text::read(path)?, overrides, defaults, variables).map_err(|it| it.in_file(path))
+}
+
+fn parse(
+    mut text: &str,
+    overrides: &Variables,
+    defaults: &Variables,
+    variables: &mut Variables,
+) -> Result<Vec<(usize, String)>, Located> {
+    let mut incomplete = Vec::new();
+    let mut line = 1;
+    let mut bytes = 0;
+    while !text.is_empty() {
+        let layers = [overrides, &*variables, defaults];
+        let mut scope = Scope::new(&layers);
+        let (assignment, rest) = statement(text, &mut scope).map_err(|it| Located(line, it))?;
+        if let Some((name, value)) = assignment {
+            if !scope.unset.is_empty() {
+                incomplete.push((line, name.to_owned()));
+            }
+            bytes += value.len();
+            variables.insert(name.to_owned(), value);
+        }
+        if bytes > MAX_BYTES {
+            return Err(Located(line, Problem::TooLarge(MAX_BYTES, "bytes after substitution")));
+        }
+        line += text[..text.len() - rest.len()].matches('\n').count();
+        text = rest;
+    }
+    Ok(incomplete)
+}
+
+type Assignment<'a> = (&'a str, String);
+
+/// Reads one line, or several if a value is quoted, and also returns the text after it.
+fn statement<'a>(
+    text: &'a str,
+    scope: &mut Scope<'_>,
+) -> Result<(Option<Assignment<'a>>, &'a str), Problem> {
+    if let Some(rest) = skip_empty_line(text) {
+        return Ok((None, rest));
+    }
+    let text = text.trim_start_matches(BLANKS);
+    let exported = text.strip_prefix("export").filter(|rest| rest.starts_with(BLANKS));
+    let text = exported.unwrap_or(text).trim_start_matches(BLANKS);
+    let end = text.find(|char: char| !char.is_alphanumeric() && !"_.-[]".contains(char));
+    let (name, rest) = text.split_at(end.unwrap_or(text.len()));
+    if name.is_empty() {
+        return Err(Problem::Assignment);
+    }
+    if let Some(rest) = skip_empty_line(rest) {
+        return Ok((scope.get(name).map(|value| (name, value.to_owned())), rest));
+    }
+    let rest = rest.trim_start_matches(BLANKS).strip_prefix(['=', ':']);
+    let rest = rest.ok_or(Problem::Assignment)?;
+    let (value, rest) = match rest.trim_start_matches(BLANKS).split_at_checked(1) {
+        Some((quote @ ("\"" | "'"), inside)) => {
+            let is_literal = quote == "'";
+            let (value, rest) = unquote(inside, is_literal)
+                .and_then(|(value, rest)| Some((value, skip_empty_line(rest)?)))
+                .ok_or_else(|| Problem::Quotes(name.to_owned()))?;
+            (if is_literal { value } else { scope.expand(&value)? }, rest)
+        }
+        _ => {
+            let (value, rest) = split_line(rest);
+            let comment = value.match_indices('#').find(|(at, _)| value[..*at].ends_with(BLANKS));
+            let value = comment.map_or(value, |(at, _)| &value[..at]);
+            (scope.expand(value.trim_matches(BLANKS))?, rest)
+        }
+    };
+    Ok((Some((name, value)), rest))
+}
+
+fn split_line(text: &str) -> (&str, &str) {
+    text.split_once('\n').unwrap_or((text, ""))
+}
+
+/// Returns the text after the first line, if that has only blanks or a comment.
+fn skip_empty_line(text: &str) -> Option<&str> {
+    let (line, rest) = split_line(text.trim_start_matches(BLANKS));
+    (line.is_empty() || line.starts_with('#')).then_some(rest)
+}
+
+/// Returns the text up to the closing quote with its escapes resolved, and the text after it.
+fn unquote(text: &str, is_literal: bool) -> Option<(String, &str)> {
+    let quote = if is_literal { '\'' } else { '"' };
+    let mut value = String::new();
+    let mut chars = text.chars();
+    loop {
+        match chars.next()? {
+            char if char == quote => return Some((value, chars.as_str())),
+            '\\' => match chars.next()? {
+                char if char == quote => value.push(char),
+                char if is_literal => value.extend(['\\', char]),
+                'n' => value.push('\n'),
+                'r' => value.push('\r'),
+                't' => value.push('\t'),
+                '\\' => value.push('\\'),
+                // The substitution that follows turns this into one `$`.
+                '$' => value.push_str("$$"),
+                char => value.extend(['\\', char]),
+            },
+            char => value.push(char),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn value(text: &str) -> Result<Option<String>, Located> {
+        let environment = Variables::from([("OUTER".into(), "o".into()), ("A".into(), "a".into())]);
+        let mut variables = Variables::new();
+        parse(text, &Variables::new(), &environment, &mut variables)?;
+        Ok(variables.remove("A"))
+    }
+
+    #[test]
+    fn the_usual_forms_are_read() {
+        for (text, expected) in [
+            ("# note\n\n  export A = b c  # note\n", "b c"),
+            ("A: b=c#d", "b=c#d"),
+            ("A=#b", "#b"),
+            ("A=", ""),
+            ("A= # note", ""),
+            ("A", "a"),
+            ("A=1\nA=${A}2$OUTER", "12o"),
+            ("exported=1\nA=$exported", "1"),
+            (r"A=C:\new\it's", r"C:\new\it's"),
+            (r"A='$B \n \' # x' # note", r"$B \n ' # x"),
+            (r#"A="\$B $OUTER\n\"\\\d""#, "$B o\n\"\\\\d"),
+            ("A=\"one\n# two\"\nB=1", "one\n# two"),
+        ] {
+            assert_eq!(value(text), Ok(Some(expected.to_owned())), "{text}");
+        }
+    }
+
+    #[test]
+    fn errors_have_the_line_and_not_the_value() {
+        for (text, line, problem) in [
+            ("B='1\n2'\nnot an assignment", 3, Problem::Assignment),
+            ("=1", 1, Problem::Assignment),
+            ("\nA=\"open\nB=1", 2, Problem::Quotes("A".into())),
+            ("A='a'b", 1, Problem::Quotes("A".into())),
+        ] {
+            assert_eq!(value(text), Err(Located(line, problem)), "{text}");
+        }
+        let doubling = format!("A=x\n{}", "A=$A$A\n".repeat(64));
+        assert!(matches!(value(&doubling), Err(Located(_, Problem::TooLarge(..)))));
+    }
+}
