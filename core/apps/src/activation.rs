@@ -43,6 +43,9 @@ pub enum Step {
     CatchUp,
     /// Starts replicating new commits to the other replicas.
     Replicate,
+    /// Fetches the program's artifact and decrypts its secrets. It follows the database steps: if it
+    /// failed before them, no in-sync set would record that this node has the only database.
+    Prepare,
     /// Starts the program.
     Start,
     /// Waits until the program is ready.
@@ -59,13 +62,14 @@ impl Step {
     /// Returns whether this step leaves state behind that deactivation must undo.
     #[must_use]
     pub fn leaves(self) -> bool {
-        !matches!(self, Step::Seal | Step::CatchUp | Step::Ready)
+        !matches!(self, Step::Prepare | Step::Seal | Step::CatchUp | Step::Ready)
     }
 
     /// Returns a human-readable description of this step, for timeout messages.
     #[must_use]
     pub fn doing(self) -> &'static str {
         match self {
+            Step::Prepare => "fetching the artifact and the secrets",
             Step::Seal => "fencing the previous database primary",
             Step::CatchUp => "catching up the database",
             Step::Replicate => "waiting for database replicas",

@@ -15,8 +15,17 @@ use crate::words::{Mode, Name, Wrong};
 ///
 /// # Errors
 ///
-/// Fails if a lock or a ring's key could get two owners, or if dependencies would form a cycle.
+/// Fails if a lock, a ring's key or a host name could get two owners, or if dependencies would form a cycle.
 pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
+    definition.check_variables()?;
+    crate::ingress::check_unique(view, definition)?;
+    if definition.artifact.is_some()
+        && view.app(&definition.name).is_some_and(|it| it.zone.is_some())
+    {
+        return Err(Wrong(
+            "an `artifact` is not copied to other zones: install the program on the nodes".into(),
+        ));
+    }
     check_partitions(view, definition)?;
     check_partition_data(view, definition)?;
     if view.app(&definition.name).and_then(|app| app.zone.as_ref()?.third_site()).is_some() {

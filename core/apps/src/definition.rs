@@ -24,8 +24,12 @@ use crate::checks::{self, Checks};
 use crate::confinement::Confinement;
 use crate::federation::ZoneSettings;
 use crate::hooks::Hooks;
+use crate::ingress::{Http, Tcp};
+use crate::jobs::Job;
 use crate::partition_data::PartitionData;
 use crate::process::{Commands, Limits, StopSignal};
+use crate::release::RELEASE_TIMEOUT_MS;
+use crate::secrets::SecretName;
 use crate::service::Service;
 use crate::snapshots::Snapshots;
 use crate::strategy::Policy;
@@ -73,6 +77,8 @@ const CATCH_UP_TIMEOUT_MS: u64 = 900_000;
 const REPLICAS_TIMEOUT_MS: u64 = 365 * 24 * 3_600_000;
 /// Timeout in milliseconds for importing or extracting the directories before the program starts.
 const FILES_TIMEOUT_MS: u64 = 24 * 3_600_000;
+/// Timeout in milliseconds for fetching and extracting an artifact.
+pub const ARTIFACT_TIMEOUT_MS: u64 = 900_000;
 /// Default and maximum retention of a database's point-in-time history, in milliseconds.
 const RETENTION_MS: (u64, u64) = (24 * 3_600_000, 365 * 24 * 3_600_000);
 
@@ -97,9 +103,16 @@ pub struct Definition {
     /// Gives each partition of a ring a directory that moves with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition_data: Option<PartitionData>,
+    /// The file or directory that has the program: its path in a definition file, and its digest once it
+    /// is uploaded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub artifact: Option<String>,
     /// The program and its arguments.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub run: Vec<String>,
+    /// The command that runs once before each new version starts, such as a migration.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub release: Vec<String>,
     /// A systemd unit to start, as an alternative to `run`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unit: Option<String>,
@@ -109,6 +122,12 @@ pub struct Definition {
     /// The commands of a custom backend, as an alternative to `run`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<Commands>,
+    /// The container's entry point, instead of its image's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub entrypoint: Option<Vec<String>>,
+    /// The host devices that the container can use.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<String>,
     /// The arguments passed to the container.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
@@ -124,6 +143,12 @@ pub struct Definition {
     /// Environment variables for the program, in addition to the node's own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
+    /// The secrets that the program receives as environment variables.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<SecretName>,
+    /// The secrets that it receives as files. The variable `NAME_FILE` has the path.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub secret_files: Vec<SecretName>,
     /// The program's working directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dir: Option<String>,
@@ -187,6 +212,15 @@ pub struct Definition {
     /// Makes replication asynchronous: a commit waits only for the commits that are this much older.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_lag: Option<Span>,
+    /// The host names under which the ingress serves the program.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http: Option<Http>,
+    /// The TCP ports that the ingress forwards to it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tcp: Vec<Tcp>,
+    /// The scheduled commands, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub job: BTreeMap<Name, Job>,
     /// The services to register for service discovery, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub service: BTreeMap<Name, Service>,
@@ -210,6 +244,7 @@ impl<'de> Deserialize<'de> for Definition {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Definition, D::Error> {
         let mut definition = Definition::deserialize(deserializer)?;
         definition.add_archive();
+        definition.await_http_port();
         Ok(definition)
     }
 }
@@ -334,7 +369,16 @@ impl Definition {
             partition_data: None,
             confine: None,
             zones: None,
+            artifact: None,
             run,
+            release: Vec::new(),
+            entrypoint: None,
+            devices: Vec::new(),
+            secrets: Vec::new(),
+            secret_files: Vec::new(),
+            http: None,
+            tcp: Vec::new(),
+            job: BTreeMap::new(),
             unit: None,
             image: None,
             args: Vec::new(),
@@ -388,8 +432,8 @@ impl Definition {
     }
 
     /// Returns whether a program started from `other` also satisfies this definition without a
-    /// restart: the two differ only in placement, dependencies, services, hooks, snapshots, zone
-    /// settings, `discard_after` or update policy.
+    /// restart: the two differ only in placement, dependencies, services, ingress, jobs, hooks, snapshots,
+    /// zone settings, `discard_after` or update policy.
     #[must_use]
     pub fn runs_like(&self, other: &Definition) -> bool {
         let what = |of: &Definition| Definition {
@@ -406,6 +450,9 @@ impl Definition {
             after: Vec::new(),
             size: one(),
             service: BTreeMap::new(),
+            http: None,
+            tcp: Vec::new(),
+            job: BTreeMap::new(),
             ..of.clone()
         };
         what(self) == what(other)
@@ -421,10 +468,17 @@ impl Definition {
             let up_ms = if step == Step::Replicate { REPLICAS_TIMEOUT_MS } else { up_ms };
             Planned { step, up_ms, down_ms: LOCAL_STEP_TIMEOUT_MS }
         });
+        let prepare = self.needs_preparation().then_some(Planned {
+            step: Step::Prepare,
+            up_ms: ARTIFACT_TIMEOUT_MS,
+            down_ms: LOCAL_STEP_TIMEOUT_MS,
+        });
+        let start_ms = if self.files.is_empty() { LOCAL_STEP_TIMEOUT_MS } else { FILES_TIMEOUT_MS };
+        let release_ms = if self.release.is_empty() { 0 } else { RELEASE_TIMEOUT_MS };
         let program = [
             Planned {
                 step: Step::Start,
-                up_ms: if self.files.is_empty() { LOCAL_STEP_TIMEOUT_MS } else { FILES_TIMEOUT_MS },
+                up_ms: start_ms + release_ms,
                 down_ms: self.stop_within.0,
             },
             Planned {
@@ -436,9 +490,9 @@ impl Definition {
         let publish = Planned {
             step: Step::Publish,
             up_ms: LOCAL_STEP_TIMEOUT_MS,
-            down_ms: LOCAL_STEP_TIMEOUT_MS,
+            down_ms: LOCAL_STEP_TIMEOUT_MS + self.http.as_ref().map_or(0, |http| http.drain.0),
         };
-        let publish = (!self.service.is_empty()).then_some(publish);
+        let publish = (!self.service.is_empty() || self.http.is_some()).then_some(publish);
         let address = Planned {
             step: Step::Address,
             up_ms: LOCAL_STEP_TIMEOUT_MS,
@@ -448,7 +502,14 @@ impl Definition {
         let own =
             Planned { step: Step::Own, up_ms: self.start_within.0, down_ms: self.stop_within.0 };
         let own = (self.mode == Mode::Ring).then_some(own);
-        database.chain(program).chain(address).chain(publish).chain(own).collect()
+        let before = database.chain(prepare);
+        before.chain(program).chain(address).chain(publish).chain(own).collect()
+    }
+
+    /// Returns whether a node must fetch an artifact or decrypt secrets before it starts the program.
+    #[must_use]
+    pub fn needs_preparation(&self) -> bool {
+        self.artifact.is_some() || self.program_secrets().next().is_some()
     }
 
     /// Validates the definition.
@@ -457,6 +518,14 @@ impl Definition {
     ///
     /// Returns the first problem found, with a suggested fix.
     pub fn check(&self) -> Result<(), Wrong> {
+        if self.artifact.is_some() {
+            if self.run.is_empty() {
+                return wrong(
+                    "`artifact` needs `run`, as in [\"./server\"]; an `image` has its own files",
+                );
+            }
+            return self.located_at("/artifact").check();
+        }
         self.check_backend()?;
         match (self.mode, self.count) {
             (Mode::Singleton, Some(_)) => {
@@ -505,6 +574,9 @@ impl Definition {
         self.check_settings()?;
         self.update.map_or(Ok(()), |policy| policy.check(self.mode, self.instances()))?;
         self.check_services()?;
+        self.check_ingress()?;
+        self.check_secrets()?;
+        self.check_commands()?;
         address::check(&self.address, self.mode, self.ttl)?;
         self.check_place()
     }
@@ -607,84 +679,4 @@ pub(crate) fn is_path(path: &str) -> bool {
 pub type Place = Constraints;
 
 #[cfg(test)]
-mod tests {
-    use alloc::string::ToString;
-    use alloc::vec;
-
-    use super::*;
-
-    fn shop() -> Definition {
-        Definition::new("shop".parse().unwrap(), vec!["/opt/shop".into()])
-    }
-
-    fn refused(change: impl FnOnce(&mut Definition)) -> String {
-        let mut definition = shop();
-        change(&mut definition);
-        definition.check().unwrap_err().to_string()
-    }
-
-    #[test]
-    fn a_definition_round_trips_through_json() {
-        let mut definition = shop();
-        definition.place.need = vec!["disk=ssd".parse().unwrap()];
-        definition.after = vec!["db".parse().unwrap()];
-        assert_eq!(definition.check(), Ok(()));
-        let text = serde_json::to_string(&definition).unwrap();
-        assert_eq!(serde_json::from_str::<Definition>(&text).unwrap(), definition, "{text}");
-        let later = text.replacen('{', r#"{"colour":"red","#, 1);
-        assert!(
-            serde_json::from_str::<Definition>(&later).is_err(),
-            "a key from a newer version is rejected"
-        );
-    }
-
-    #[test]
-    fn invalid_definitions_are_rejected_with_a_reason() {
-        assert!(refused(|it| it.run.clear()).contains("`run`"));
-        assert!(refused(|it| it.run[0] = "bin/shop".into()).contains("absolute path"));
-        assert!(refused(|it| it.run.push("a\0".into())).contains("zero byte"));
-        assert!(refused(|it| it.count = Some(2)).contains("pool"));
-        assert!(refused(|it| it.ttl = Span(10)).contains("between 1s and 5m"));
-        assert!(refused(|it| it.after = vec![it.name.clone()]).contains("not this one"));
-        let token = ("QUORATE_TOKEN".into(), "7".into());
-        assert!(refused(|it| it.env = BTreeMap::from([token])).contains("reserved"));
-        let pool = |count| {
-            refused(move |it| {
-                it.mode = Mode::Pool;
-                it.count = Some(count);
-            })
-        };
-        assert!(pool(0).contains("1 to 256") && pool(257).contains("1 to 256"));
-        assert!(refused(|it| it.partitions = Some(8)).contains("for a ring"));
-        let ring = |partitions| {
-            refused(move |it| (it.mode, it.partitions) = (Mode::Ring, Some(partitions)))
-        };
-        assert!(ring(0).contains("1 to 1024") && ring(1_025).contains("1 to 1024"));
-    }
-
-    #[test]
-    fn one_address_is_written_as_such_and_more_as_a_list() {
-        let text =
-            |address: &str| format!(r#"{{"name":"shop","run":["/bin/shop"],"address":{address}}}"#);
-        let one = r#"{"ip":"10.0.0.1/32","interface":"eth0"}"#;
-        for address in [one, &format!("[{one},{one}]")] {
-            let read: Definition = serde_json::from_str(&text(address)).unwrap();
-            assert_eq!(read.way().last().unwrap().step, Step::Address);
-            assert!(serde_json::to_string(&read).unwrap().contains(address));
-        }
-        let wrong = serde_json::from_str::<Definition>(&text("7")).unwrap_err().to_string();
-        assert!(wrong.contains("interface = "), "{wrong}");
-    }
-
-    #[test]
-    fn only_changes_to_the_program_cause_a_restart() {
-        let (old, mut new) = (shop(), shop());
-        new.place.avoid = vec!["old".parse().unwrap()];
-        assert!(new.runs_like(&old));
-        let port = serde_json::from_str::<Service>(r#"{"port":80}"#).unwrap();
-        new.service.insert("web".parse().unwrap(), port);
-        assert!(new.runs_like(&old) && new.check().is_ok());
-        new.env.insert("A".into(), "b".into());
-        assert!(!new.runs_like(&old));
-    }
-}
+mod tests;

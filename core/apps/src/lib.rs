@@ -17,6 +17,8 @@
 //! 7. Instances that divide a key space are assigned partitions ([`ring`]).
 //! 8. Events published to a subject are delivered to all its subscribers ([`event`]).
 //! 9. Another cluster takes over when an entire site is lost ([`zone`]).
+//! 10. Requests reach it through the [`ingress`] of any node. It is deployed as an [`artifact`], with
+//!     [`secrets`], a [`release`] command and scheduled [`jobs`].
 //!
 //! [`agent`] combines a node's part of steps 1 to 4 and 7 in one state machine. The package
 //! `quorate-supervisor` connects it to the cluster, the databases and the zones. Each node also
@@ -33,6 +35,7 @@ extern crate quorate_machine;
 pub mod activation;
 pub mod address;
 pub mod agent;
+pub mod artifact;
 pub mod backend;
 pub mod change;
 pub mod checks;
@@ -46,6 +49,8 @@ pub mod first_start;
 pub mod health;
 pub mod holding;
 pub mod hooks;
+pub mod ingress;
+pub mod jobs;
 #[cfg(test)]
 mod limits;
 pub mod partition_data;
@@ -53,11 +58,13 @@ pub mod placement;
 pub mod planted;
 pub mod process;
 pub mod record;
+pub mod release;
 pub mod replicas;
 pub mod restore;
 pub mod ring;
 #[cfg(feature = "schema")]
 mod schema;
+pub mod secrets;
 pub mod service;
 pub mod settings;
 pub mod sharing;

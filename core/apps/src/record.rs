@@ -33,12 +33,15 @@ use crate::checks::CheckStatus;
 use crate::definition::Definition;
 use crate::window::Window;
 use crate::words::{Id, Label, Name};
-use crate::zone::{Followed, Zone};
-use ring::{Members, RingKey};
-use update::Update;
+use crate::zone::Zone;
+use ring::RingKey;
 
+pub mod deployment;
 pub mod ring;
 pub mod update;
+mod view;
+
+pub use view::View;
 
 /// The prefix of all application keys in the registry.
 pub const APPS: &str = ".quorate/app/";
@@ -61,6 +64,9 @@ pub const SETTINGS: &str = "settings";
 /// The feature of a node that can decode `exclude`.
 #[doc(hidden)]
 pub const EXCLUSIONS: &str = "exclude";
+/// The feature of a node that supports artifacts, secrets, jobs and the ingress.
+#[doc(hidden)]
+pub const DEPLOYS: &str = "deploys";
 /// The features that every version with this key has.
 pub const FEATURES: [&str; 1] = [SETTINGS];
 const FEATURES_SUFFIX: &str = "/features";
@@ -69,12 +75,6 @@ const FEATURES_SUFFIX: &str = "/features";
 #[must_use]
 pub fn features_key(node: NodeId) -> String {
     format!("{NODES}{node}{FEATURES_SUFFIX}")
-}
-
-fn node_of_features_key(key: &[u8]) -> Option<NodeId> {
-    let node =
-        core::str::from_utf8(key).ok()?.strip_prefix(NODES)?.strip_suffix(FEATURES_SUFFIX)?;
-    node.parse::<Id>().ok().map(|id| id.0)
 }
 
 /// An application's record: its definition, and the operator requests made since it was defined.
@@ -411,210 +411,6 @@ impl Key {
 #[must_use]
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("registry records serialize to JSON")
-}
-
-/// A node's possibly stale copy of the application data in the registry.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct View {
-    pub(crate) apps: BTreeMap<Name, App>,
-    /// Applications that this version cannot decode, presumably because a newer version wrote them.
-    undecodable: BTreeSet<Name>,
-    pub(crate) tables: BTreeMap<Name, Table>,
-    pub(crate) reports: BTreeMap<Name, BTreeMap<NodeId, Report>>,
-    databases: BTreeMap<(Name, Name), Synced>,
-    copies: BTreeMap<(Name, Name, NodeId), CopyReport>,
-    followed: BTreeMap<(Name, NodeId), Followed>,
-    updates: BTreeMap<Name, Update>,
-    rings: BTreeMap<Name, Members>,
-    pub(crate) cards: BTreeMap<NodeId, Card>,
-    pub(crate) up: BTreeSet<NodeId>,
-    features: BTreeMap<NodeId, BTreeSet<String>>,
-}
-
-impl View {
-    /// Applies a key's new value, or its deletion if `value` is `None`. Unknown keys are ignored.
-    pub fn take(&mut self, key: &[u8], value: Option<&[u8]>) {
-        match Key::read(key) {
-            Some(Key::App(name)) => self.take_app(name, value),
-            Some(Key::Table(name)) => put(&mut self.tables, name, value),
-            Some(Key::Update(name)) => put(&mut self.updates, name, value),
-            Some(Key::Report(name, node)) => {
-                let all = self.reports.entry(name.clone()).or_default();
-                put(all, node, value);
-                if all.is_empty() {
-                    self.reports.remove(&name);
-                }
-            }
-            Some(Key::Database(name, database)) => {
-                put(&mut self.databases, (name, database), value);
-            }
-            Some(Key::Copy(name, database, node)) => {
-                put(&mut self.copies, (name, database, node), value);
-            }
-            Some(Key::Followed(name, node)) => put(&mut self.followed, (name, node), value),
-            Some(Key::Ring(name, ring_key)) => {
-                let ring = self.rings.entry(name.clone()).or_default();
-                ring.take(ring_key, value);
-                if *ring == Members::default() {
-                    self.rings.remove(&name);
-                }
-            }
-            Some(Key::Card(node)) => put(&mut self.cards, node, value),
-            Some(Key::Up(node)) if value.is_some() => drop(self.up.insert(node)),
-            Some(Key::Up(node)) => drop(self.up.remove(&node)),
-            None => {
-                if let Some(node) = node_of_features_key(key) {
-                    put(&mut self.features, node, value);
-                }
-            }
-        }
-    }
-
-    /// Returns the nodes that are up, but do not advertise `feature`.
-    pub fn lacking<'a>(&'a self, feature: &'a str) -> impl Iterator<Item = NodeId> + 'a {
-        let has = move |node| self.features.get(node).is_some_and(|all| all.contains(feature));
-        self.up.iter().filter(move |node| !has(*node)).copied()
-    }
-
-    fn take_app(&mut self, name: Name, value: Option<&[u8]>) {
-        let Some(value) = value else {
-            self.undecodable.remove(&name);
-            self.apps.remove(&name);
-            return;
-        };
-        let sound = |app: &App| app.definition.check().is_ok() && app.definition.name == name;
-        match serde_json::from_slice::<App>(value).ok().filter(sound) {
-            Some(app) => {
-                self.undecodable.remove(&name);
-                self.apps.insert(name, app);
-            }
-            None => drop(self.undecodable.insert(name)),
-        }
-    }
-
-    /// Returns all applications.
-    pub fn apps(&self) -> impl Iterator<Item = (&Name, &App)> {
-        self.apps.iter()
-    }
-
-    /// Returns the application with this name.
-    #[must_use]
-    pub fn app(&self, name: &Name) -> Option<&App> {
-        self.apps.get(name)
-    }
-
-    /// Returns the update that led to an application's current definition, if it was recorded.
-    #[must_use]
-    pub fn update(&self, name: &Name) -> Option<&Update> {
-        let (update, app) = (self.updates.get(name)?, self.app(name)?);
-        (update.current == app.definition).then_some(update)
-    }
-
-    /// Returns whether the application's current record cannot be decoded by this version.
-    #[must_use]
-    pub fn is_unread(&self, name: &Name) -> bool {
-        self.undecodable.contains(name)
-    }
-
-    /// Returns the applications that this version cannot decode.
-    pub fn unread(&self) -> impl Iterator<Item = &Name> {
-        self.undecodable.iter()
-    }
-
-    /// Returns the nodes in an application's placement table.
-    #[must_use]
-    pub fn table(&self, name: &Name) -> &[Id] {
-        self.tables.get(name).map_or(&[], |table| &table.nodes)
-    }
-
-    /// Returns an application's complete placement table.
-    #[must_use]
-    pub fn placed(&self, name: &Name) -> Option<&Table> {
-        self.tables.get(name)
-    }
-
-    /// Returns whether `node` runs a singleton and must switch over to the first node of its table.
-    #[must_use]
-    pub fn gives_way(&self, name: &Name, node: NodeId) -> bool {
-        self.tables.get(name).is_some_and(|table| table.from == Some(Id(node)))
-    }
-
-    /// Returns the status reports of an application's instances.
-    pub fn reports(&self, name: &Name) -> impl Iterator<Item = (NodeId, &Report)> {
-        self.reports.get(name).into_iter().flatten().map(|(node, report)| (*node, report))
-    }
-
-    /// Returns the status report of an application's instance on `node`.
-    #[must_use]
-    pub fn report(&self, name: &Name, node: NodeId) -> Option<&Report> {
-        self.reports.get(name)?.get(&node)
-    }
-
-    /// Returns a database's in-sync set, or `None` if its program has never run.
-    #[must_use]
-    pub fn synced(&self, name: &Name, database: &Name) -> Option<&Synced> {
-        self.databases.get(&(name.clone(), database.clone()))
-    }
-
-    /// Returns the status reports of a database's replicas.
-    pub fn copies(
-        &self,
-        name: &Name,
-        database: &Name,
-    ) -> impl Iterator<Item = (NodeId, &CopyReport)> {
-        let all = self.copies.iter().filter(move |((of, its, _), _)| (of, its) == (name, database));
-        all.map(|((.., node), report)| (*node, report))
-    }
-
-    /// Returns the status reports of this zone's replicas of another zone's databases.
-    pub fn followed(&self, name: &Name) -> impl Iterator<Item = (NodeId, &Followed)> {
-        let all = self.followed.iter().filter(move |((of, _), _)| of == name);
-        all.map(|((_, node), followed)| (*node, followed))
-    }
-
-    /// Among the nodes that have all of another zone's databases, returns the one whose replicas
-    /// are furthest ahead.
-    #[must_use]
-    pub fn furthest(&self, name: &Name) -> Option<(NodeId, &Followed)> {
-        let databases = self.app(name)?.definition.database.len();
-        let is_whole =
-            |followed: &Followed| followed.claim.is_some() && followed.stands.len() == databases;
-        let all = self.followed(name).filter(|(_, followed)| is_whole(followed));
-        bug!(any_whole_copy_is_the_furthest => return all.max_by_key(|(node, _)| *node));
-        all.max_by_key(|(node, followed)| (followed.reach(), *node))
-    }
-
-    /// Returns a ring's members and partition owners, or `None` if it has neither.
-    #[must_use]
-    pub fn ring(&self, name: &Name) -> Option<&Members> {
-        self.rings.get(name)
-    }
-
-    /// Returns the nodes that are up or have operator settings.
-    #[must_use]
-    pub fn nodes(&self) -> BTreeSet<NodeId> {
-        self.up.iter().chain(self.cards.keys()).copied().collect()
-    }
-
-    /// Returns the operator's settings for a node.
-    #[must_use]
-    pub fn card(&self, node: NodeId) -> Option<&Card> {
-        self.cards.get(&node)
-    }
-
-    /// Returns whether this view shows `node` as up and running applications.
-    #[must_use]
-    pub fn is_up(&self, node: NodeId) -> bool {
-        self.up.contains(&node)
-    }
-
-    /// Returns the applications that run on `node` or are about to.
-    pub fn running_on(&self, node: NodeId) -> impl Iterator<Item = &Name> {
-        let runs = move |(_, reports): &(&Name, &BTreeMap<NodeId, Report>)| {
-            reports.get(&node).is_some_and(Report::is_at_work)
-        };
-        self.reports.iter().filter(runs).map(|(name, _)| name)
-    }
 }
 
 impl Report {

@@ -6,7 +6,10 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
 use crate::address::Ip;
 use crate::event::{Pattern, Subject};
+use crate::ingress::HostName;
+use crate::jobs::Schedule;
 use crate::process::{Cpu, Memory, StopSignal};
+use crate::secrets::SecretName;
 use crate::window::Window;
 use crate::words::{Id, Label, Mode, Name, Ready, Span};
 
@@ -65,5 +68,8 @@ strings! {
         "pattern": r"^[0-9]+(\.[0-9]+)? ?([KMGTkmgt]([Ii]?[Bb])?|[Bb])?$",
         "examples": ["512M", "1.5GiB"]
     }
+    HostName { "maxLength": 253, "examples": ["notes.example.com"] }
+    Schedule { "examples": ["30 3 * * *"] }
+    SecretName { "pattern": "^[A-Za-z_][A-Za-z0-9_]*$", "maxLength": 128 }
     Cpu { "pattern": "^[0-9]{1,6}%$", "examples": ["150%"] }
 }

@@ -12,7 +12,7 @@ use quorate_machine::NodeId;
 
 use crate::backend::Backend;
 use crate::definition::{Definition, is_path};
-use crate::record::{EXCLUSIONS, SETTINGS, View};
+use crate::record::{DEPLOYS, EXCLUSIONS, SETTINGS, View};
 use crate::words::{Mode, Span, Wrong};
 
 /// Maximum `max_lag`, in milliseconds.
@@ -95,6 +95,23 @@ impl Definition {
         used.into_iter().find(|(_, is_used)| *is_used).map(|(key, _)| key)
     }
 
+    /// Returns the key of a setting that needs the feature [`DEPLOYS`], if one is used.
+    fn deploy_setting(&self) -> Option<&'static str> {
+        let used = [
+            ("artifact", self.artifact.is_some()),
+            ("release", !self.release.is_empty()),
+            ("secrets", self.program_secrets().next().is_some()),
+            ("http", self.http.is_some()),
+            ("tcp", !self.tcp.is_empty()),
+            ("job", !self.job.is_empty()),
+            ("entrypoint", self.entrypoint.is_some()),
+            ("devices", !self.devices.is_empty()),
+            ("mounts", self.has_container_options()),
+            ("${QUORATE_…}", self.has_variables()),
+        ];
+        used.into_iter().find(|(_, is_used)| *is_used).map(|(key, _)| key)
+    }
+
     /// Checks that all nodes can decode this definition. `unreachable` are the members of the
     /// cluster that do not respond.
     ///
@@ -104,6 +121,7 @@ impl Definition {
     pub fn check_supported(&self, view: &View, unreachable: &[NodeId]) -> Result<(), Wrong> {
         let excludes = |it: &Definition| (!it.exclude.is_empty()).then_some("exclude");
         self.check_feature(view, unreachable, SETTINGS, Definition::new_setting)?;
+        self.check_feature(view, unreachable, DEPLOYS, Definition::deploy_setting)?;
         self.check_feature(view, unreachable, EXCLUSIONS, excludes)
     }
 

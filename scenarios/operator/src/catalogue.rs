@@ -145,6 +145,10 @@ const CASUAL: &[&str] = &[
     "app explain shop",
     "app owner shop key",
     "app logs shop",
+    "app exec shop -- true",
+    "secret set TOKEN --file web.toml",
+    "secret list",
+    "secret remove TOKEN",
     "app snapshot create shop",
     "app snapshot list shop",
     "app snapshot export shop exported.db",
@@ -199,6 +203,7 @@ const UNUSED: &[&str] = &[
     // They work on local files, without a node.
     "init",
     "app init",
+    "app import",
     "completions",
     "proof verify",
     "rollout keys",

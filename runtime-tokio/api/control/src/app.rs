@@ -2,6 +2,9 @@
 //! only read and write the cluster's registry; each node then reconciles itself with the registry.
 
 mod apply;
+mod artifacts;
+mod deployment;
+mod exec;
 mod health;
 mod logs;
 mod moves;
@@ -11,6 +14,7 @@ mod replicas;
 mod restore;
 pub(crate) mod restoring;
 mod ring;
+mod secrets;
 mod status;
 
 use std::time::Duration;
@@ -19,7 +23,7 @@ use quorate_app_host::registry::Registry;
 use quorate_core::apps::placement::{Reason, awaits, explain};
 use quorate_core::apps::record::{App, View};
 use quorate_core::apps::words::Name;
-use quorate_core::machine::WallTime;
+use quorate_core::machine::{NodeId, WallTime};
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::{Instant, sleep};
 
@@ -61,13 +65,20 @@ pub(super) async fn answer(
         AppAsk::Explain { name } => apps.explain(&name).await,
         AppAsk::Owner { name, key } => apps.owner(&name, &key).await,
         AppAsk::Logs { name, lines, node, follow } => {
-            let node = match node {
-                Some(node) => Some(resolve_target(&hosted.node, &node).await?),
-                None => None,
-            };
             let lines = usize::try_from(lines).unwrap_or(usize::MAX);
-            apps.logs(&name, lines, node, follow).await
+            apps.logs(&name, lines, requested(hosted, node).await?, follow).await
         }
+        AppAsk::JobLogs { name, job, lines, node } => {
+            let lines = usize::try_from(lines).unwrap_or(usize::MAX);
+            apps.job_logs(&name, job, lines, requested(hosted, node).await?).await
+        }
+        AppAsk::Exec { name, run, node } => {
+            apps.exec(&name, run, requested(hosted, node).await?).await
+        }
+        AppAsk::Input { id, bytes } => apps.feed(id, &bytes.0).await,
+        AppAsk::Secrets => apps.list_secrets().await,
+        AppAsk::SetSecret { name, value } => apps.set_secret(&name, &value).await,
+        AppAsk::RemoveSecret { name } => apps.remove_secret(&name).await,
         AppAsk::Move { name, node } => apps.request_move(&name, &node).await,
         AppAsk::Restart { name } => {
             apps.check_not_restoring(&name).await?;
@@ -103,6 +114,11 @@ pub(super) async fn answer(
             apps.change_node(node, change).await
         }
     }
+}
+
+async fn requested(hosted: &Hosted, node: Option<String>) -> Result<Option<NodeId>, Failure> {
+    let Some(node) = node else { return Ok(None) };
+    resolve_target(&hosted.node, &node).await.map(Some)
 }
 
 async fn node_names(hosted: &Hosted) -> Result<NodeNames, Failure> {
@@ -210,6 +226,7 @@ impl Apps<'_> {
             return Err(missing(name));
         }
         restoring::unmark(self.registry.cluster(), name).await.map_err(failed)?;
+        self.prune_artifacts(name).await;
         let runs = |view: &View| view.reports(name).any(|(_, report)| report.is_at_work());
         self.done(name, if self.wait_while(runs).await? { "ending" } else { "removed" }, None).await
     }

@@ -20,6 +20,7 @@ mod replacement;
 mod restore;
 pub mod save;
 mod schedule;
+mod secrets;
 mod shipping;
 mod snapshots;
 pub mod stage;
@@ -50,7 +51,8 @@ pub(super) async fn answer(
 ) -> Result<(), Failure> {
     let backups = backups(hosted)?;
     match request {
-        BackupAsk::Export => export::export(hosted, replies).await,
+        BackupAsk::Export => export::export(hosted, false, replies).await,
+        BackupAsk::ExportWithSecrets => export::export(hosted, true, replies).await,
         BackupAsk::Record(last) => {
             backups.update(|status| status.last = Some(last));
             Ok(())

@@ -25,7 +25,9 @@ pub(crate) fn is_concealed() -> bool {
 pub(crate) fn filter_reply(reply: Reply) -> Reply {
     match reply {
         // These have the user's own bytes, and go only to the owner.
-        Reply::App(AppAnswer::Said { .. } | AppAnswer::Defined { .. }) => reply,
+        Reply::App(
+            AppAnswer::Said { .. } | AppAnswer::Defined { .. } | AppAnswer::Output { .. },
+        ) => reply,
         Reply::App(answer) => Reply::App(filter(answer)),
         Reply::Service(answer) => Reply::Service(filter(answer)),
         Reply::Zone(answer) => Reply::Zone(filter(answer)),

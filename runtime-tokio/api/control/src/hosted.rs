@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use quorate_app_host::Apps;
 use quorate_app_host::events::Events;
+use quorate_app_host::instances::Instances;
 use quorate_app_host::logs::Logs;
 use quorate_app_host::services::Services;
 pub use quorate_prover::Provers;
@@ -42,6 +43,8 @@ pub struct Hosted {
     pub apps: Option<Apps>,
     /// Access to application logs across the mesh. Set only for the main store of a running node.
     pub logs: Option<Logs>,
+    /// The applications' instances on all nodes. Set only for the main store of a running node.
+    pub instances: Option<Instances>,
     /// The mesh's secondary stores. Set only for the main store of a running node.
     pub stores: Option<Stores>,
     /// The cluster's service catalogue. Set only for the main store of a running node.
@@ -112,6 +115,7 @@ impl Hosted {
             mirror: None,
             apps: None,
             logs: None,
+            instances: None,
             stores: None,
             services: None,
             events: None,

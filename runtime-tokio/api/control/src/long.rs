@@ -4,6 +4,8 @@
 use std::io::{self, Read};
 
 use bytes::Bytes;
+use quorate_core::apps::artifact::ARTIFACTS;
+use quorate_core::entry::Link;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::content::Reference;
 use quorate_runtime_tokio::node::long::Upload;
@@ -17,7 +19,7 @@ use super::failures::node_failure;
 use super::hosted::{Hosted, Replies, send};
 use super::lines::read_payload;
 use super::protocol::{Blob, Code, Failure, Reply, Request, WrittenDoc};
-use super::writing::{change, may_write};
+use super::writing::{change, is_open, may_write};
 
 /// Maximum size of one piece, in bytes.
 const PIECE_BYTES: usize = 128 << 10;
@@ -107,14 +109,34 @@ async fn next_piece(source: &mut Pieces) -> Result<Option<Bytes>, Failure> {
 }
 
 async fn begin(hosted: &Hosted, key: &Blob) -> Result<Upload, Failure> {
-    may_write(hosted, &Request::Put { key: key.clone(), value: Blob::default() })?;
+    let request = Request::Put { key: key.clone(), value: Blob::default() };
+    if is_artifact(key) {
+        is_open(hosted, &request)?
+    } else {
+        may_write(hosted, &request)?
+    }
     hosted.node.upload().await.map_err(node_failure)
 }
 
 async fn finish(hosted: &Hosted, key: Blob, upload: Upload) -> Result<WrittenDoc, Failure> {
     let done = upload.finish().await.map_err(NodeError::from);
     let (reference, _pin) = done.map_err(node_failure)?;
+    if is_artifact(&key) {
+        let written = hosted.node.put(&key.0, reference.text().as_bytes()).await;
+        let Link { author, seq, hash } = written.map_err(node_failure)?;
+        return Ok(WrittenDoc {
+            author: author.to_string(),
+            seq,
+            hash: hash.to_string(),
+            reaches_nobody: false,
+        });
+    }
     change(hosted, Request::Put { key, value: Blob(reference.text().into_bytes()) }, None).await
+}
+
+/// Returns whether `quorate app apply` may write this reserved key. Each node verifies the blob's digest.
+fn is_artifact(key: &Blob) -> bool {
+    key.0.starts_with(ARTIFACTS.as_bytes())
 }
 
 /// Sends the byte range `from..to` of the blob that `reference` refers to, in pieces.

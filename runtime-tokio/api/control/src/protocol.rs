@@ -12,6 +12,7 @@ pub mod backup;
 mod batch;
 mod blob;
 pub mod cluster;
+pub mod deploy;
 pub mod event;
 mod failure;
 pub mod health;

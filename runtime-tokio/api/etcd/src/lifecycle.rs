@@ -30,6 +30,9 @@ const LEAVING_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time that a removed member waits before it exits, so that its removal from the mesh replicates.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The key in the main store, which outlives the registry, that records that clients may have written.
+const SERVED_KEY: &[u8] = b".quorate/etcd/served";
+
 /// Calls `on_ready` once the member serves clients. Returns when the node has to stop.
 pub(crate) async fn run(
     backend: &Arc<Backend>,
@@ -38,6 +41,9 @@ pub(crate) async fn run(
     let is_member = backend.options.peer.is_some();
     if is_member || backend.options.snapshot.is_some() {
         until_ready(backend).await?;
+    }
+    if !is_member && backend.options.snapshot.is_some() && !has_served(backend).await? {
+        backend.hosted.node.put(SERVED_KEY, b"").await.map_err(node_failure)?;
     }
     backend.is_open.send_replace(true);
     on_ready();
@@ -122,9 +128,16 @@ async fn prepare(backend: &Backend) -> Result<(), Failure> {
     let status = hosted.node.quick_status().await.map_err(node_failure)?;
     let is_alone = options.peer.is_none() && has_joined(backend) && status.members.len() <= 1;
     if is_alone && !status.in_cluster {
+        if has_served(backend).await? {
+            return Err(refused(OUTDATED_SNAPSHOT));
+        }
         founding::found(&hosted.node, Vec::new(), options.snapshot.clone()).await?;
     }
     Ok(())
+}
+
+async fn has_served(backend: &Backend) -> Result<bool, Failure> {
+    Ok(backend.hosted.node.get(SERVED_KEY).await.map_err(node_failure)?.is_some())
 }
 
 /// Makes one attempt to load the snapshot. `opened` keeps the file for the next.
@@ -145,6 +158,8 @@ async fn load(backend: &Backend, opened: &mut Option<Arc<SnapshotFile>>) -> Resu
 
 const REMOVED: &str = "this member has been removed from its cluster. To add it again, empty its \
     data directory and run `etcdctl member add`";
+const OUTDATED_SNAPSHOT: &str = "this node has served clients before, but its cluster is gone, and the \
+    snapshot would lack their writes. Restore a backup, or start from a snapshot with an empty data directory";
 const LACKS_SNAPSHOT: &str =
     "this member has not finished loading its snapshot: start it with the same file again";
 const OTHER_ORIGIN: &str = "the cluster exists, and was not founded from this snapshot. To restore \

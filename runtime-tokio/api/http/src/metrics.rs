@@ -4,6 +4,7 @@
 
 mod apps;
 mod condition;
+mod ingress;
 mod mirrors;
 mod mounts;
 mod node_keys;
@@ -86,6 +87,7 @@ pub(super) async fn metrics(
     services(&mut out, &state);
     backups(&mut out, &state);
     scrub::export(&mut out, &state);
+    ingress::export(&mut out, &state);
     recorder(&mut out, &state);
     traces(&mut out);
     out.gauge("quorate_audit_bytes", "Size of this node's copy of the audit log")

@@ -5,6 +5,7 @@ mod administration;
 mod apps;
 mod cluster;
 mod common;
+mod deploys;
 mod mesh;
 mod mirrors;
 mod monitoring;
@@ -81,6 +82,7 @@ pub(super) fn routes() -> impl Iterator<Item = &'static Route> {
         ranges::ROUTES,
         services::ROUTES,
         apps::ROUTES,
+    deploys::ROUTES,
         zones::ROUTES,
         mesh::ROUTES,
         cluster::ROUTES,

@@ -302,6 +302,9 @@ pub(super) enum Command {
     /// Inspect, drain, cordon and label nodes
     #[command(subcommand)]
     Node(NodeCommand),
+    /// Set the passwords and keys that applications receive
+    #[command(subcommand)]
+    Secret(super::app::secret::SecretCommand),
     /// Register and find services (service discovery)
     #[command(subcommand)]
     Service(ServiceCommand),

@@ -220,10 +220,23 @@ async fn create(
     check_location(location)?;
     let mut session = Session::open_soon(data, true).await?;
     act_as_scheduler(data, location, &mut session).await?;
+    let mut export =
+        if passphrase.is_some() { BackupAsk::ExportWithSecrets } else { BackupAsk::Export };
     let mut saver = Saver::new(Writer::create(location, passphrase, full).await.map_err(failure)?);
     let mut progress = Progress::new(output.is_json());
-    session.ask(Request::Backup { ask: BackupAsk::Export }).await?;
-    while let Some(reply) = session.next().await? {
+    session.ask(Request::Backup { ask: export.clone() }).await?;
+    loop {
+        let reply = match (session.next().await, std::mem::replace(&mut export, BackupAsk::Export))
+        {
+            // An older node may still be running after a package upgrade. It has no secrets.
+            (Err(Failure { code: Code::Usage, .. }), BackupAsk::ExportWithSecrets) => {
+                session.reopen().await?;
+                session.ask(Request::Backup { ask: BackupAsk::Export }).await?;
+                continue;
+            }
+            (reply, _) => reply?,
+        };
+        let Some(reply) = reply else { break };
         saver.take(reply).await?;
         let (label, done, total) = saver.progress();
         progress.show(label, done, total);

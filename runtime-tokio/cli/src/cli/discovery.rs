@@ -1,4 +1,4 @@
-//! Optional endpoints: DNS, the Consul-compatible API, etcd's protocol, a Prometheus `file_sd` file,
+//! Optional endpoints: the ingress, DNS, the Consul-compatible API, etcd's protocol, a Prometheus `file_sd` file,
 //! and LAN discovery of members. Each is off unless a setting enables it.
 
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use quorate_runtime_tokio::task;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::etcd;
+use super::{etcd, ingress};
 
 /// How often the names and addresses of nodes are refreshed for DNS.
 const REFRESH_NODES: Duration = Duration::from_secs(1);
@@ -38,6 +38,7 @@ pub(super) struct DiscoveryConfig {
     pub(super) file_sd: Option<PathBuf>,
     /// The listener for etcd clients.
     pub(super) etcd: Option<etcd::Options>,
+    pub(super) ingress: Option<ingress::Options>,
 }
 
 /// The running discovery endpoints and their background tasks.
@@ -46,6 +47,7 @@ pub(super) struct Discovery {
     dns: Option<Server>,
     consul: Option<Door>,
     pub(super) etcd: etcd::Running,
+    ingress: ingress::Running,
     _file: Option<AbortOnDropHandle<()>>,
     _nodes: Option<AbortOnDropHandle<()>>,
     _lan: Option<AbortOnDropHandle<()>>,
@@ -58,6 +60,10 @@ impl Discovery {
     ) -> Result<Discovery, Failure> {
         let etcd = etcd::Running::start(wanted.etcd.clone(), hosted.clone()).await?;
         let mut discovery = Discovery { etcd, ..Discovery::default() };
+        match wanted.ingress.clone() {
+            Some(options) => discovery.ingress = ingress::Running::start(options, &hosted).await?,
+            None => drop(task::spawn(ingress::withdraw(hosted.node.clone()))),
+        }
         if wanted.lan {
             let listens = hosted.node.listens().unwrap_or_default();
             let lan = LanDiscovery::open(listens).map_err(|error| {
@@ -91,14 +97,21 @@ impl Discovery {
     }
 
     /// Returns the listen address of each endpoint, labelled with its protocol.
-    pub(super) fn addresses(&self) -> [(&'static str, Option<SocketAddr>); 3] {
+    pub(super) fn addresses(&self) -> [(&'static str, Option<SocketAddr>); 5] {
+        let [http, https] = self.ingress.addresses;
         let dns = self.dns.as_ref().map(|server| server.address);
         let consul = self.consul.as_ref().map(|listener| listener.address);
-        [("dns", dns), ("consul", consul), ("etcd", self.etcd.address())]
+        [
+            ("dns", dns),
+            ("consul", consul),
+            ("etcd", self.etcd.address()),
+            ("ingress", http),
+            ("ingress_https", https),
+        ]
     }
 
     pub(super) async fn close(self) {
-        self.etcd.close().await;
+        tokio::join!(self.etcd.close(), self.ingress.close());
         if let Some(server) = self.dns {
             server.close().await;
         }

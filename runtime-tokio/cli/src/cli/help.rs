@@ -31,7 +31,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Consensus (strongly consistent)",
         &["cluster", "etcd", "reg", "lock", "leader", "wait-leader", "stepdown"],
     ),
-    ("Applications", &["app", "node", "zone", "service", "event", "rollout"]),
+    ("Applications", &["app", "secret", "node", "zone", "service", "event", "rollout"]),
     ("Tools", &["shell", "completions", "debug", "sim"]),
 ];
 

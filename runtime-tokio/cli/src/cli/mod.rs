@@ -31,6 +31,7 @@ mod export;
 mod health;
 mod help;
 mod import;
+mod ingress;
 mod input;
 mod join_token;
 mod key;
@@ -246,6 +247,9 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
         };
     }
     match command {
+        Command::App(app::AppCommand::Exec(ref exec)) => {
+            app::exec::run(&target_dir(&global, &command).await?, exec.clone()).await
+        }
         Command::Shell => {
             shell::shell(&data_dir(&global)?, &global, |cli| Box::pin(run(cli))).await
         }
@@ -254,8 +258,13 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
     }
 }
 
-async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
+async fn run_plain(global: &Global, mut command: Command) -> Result<(), Failure> {
     let data = target_dir(global, &command).await?;
+    if let Command::App(app::AppCommand::Restore { name, at, before_release: true, .. }) =
+        &mut command
+    {
+        *at = Some(app::apply::release_time(&data, name).await?);
+    }
     let mut output = Output::new(global.json);
     if global.in_shell {
         output.end_lines();
@@ -282,6 +291,10 @@ async fn run_plain(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Id { node, did } => return key::id(&data, node, did, &mut output),
         Command::Key(command) => return key::run(&data, command, &mut output).await,
         Command::App(app::AppCommand::Init(init)) => return app::init::run(&init, &mut output),
+        Command::App(app::AppCommand::Import(it)) => return app::import::run(&it, &mut output),
+        Command::App(app::AppCommand::Apply { file }) => {
+            return app::apply::run(&data, &file, &mut output).await;
+        }
         Command::App(app::AppCommand::Snapshot(command)) => {
             return backup::snapshot::run(&data, command, &mut output).await;
         }
@@ -376,6 +389,7 @@ fn request(command: Command) -> Result<Request, Failure> {
         Command::Cluster(command) => cluster::cluster_request(command),
         Command::App(command) => app::app_request(command)?,
         Command::Node(command) => app::node_request(command),
+        Command::Secret(command) => app::secret::request(command)?,
         Command::Service(command) => services::request(command),
         Command::Zone(command) => zones::request(command)?,
         Command::Event(command) => events::request(command)?,

@@ -158,6 +158,9 @@ impl Output {
                 AppAsk::Status { name: None } => OutputKind::Perhaps(
                     "there are no applications: `quorate app apply FILE` defines one",
                 ),
+                AppAsk::Secrets => {
+                    OutputKind::Perhaps("there are no secrets: `quorate secret set NAME` sets one")
+                }
                 AppAsk::Logs { follow: true, .. } => OutputKind::Stream,
                 AppAsk::Nodes => {
                     OutputKind::Perhaps("no node is running applications, because none are defined")

@@ -116,6 +116,7 @@ impl Settings {
             consul_auth: http_auth,
             file_sd: found.path(&table::FILE_SD),
             etcd: groups::etcd_listener(found)?,
+            ingress: groups::ingress(found)?,
         };
         let settings = Settings {
             log: found.one(&table::LOG)?,

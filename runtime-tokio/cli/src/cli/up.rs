@@ -9,7 +9,9 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use quorate_app_host::events::Events;
 use quorate_app_host::guard::OWN;
+use quorate_app_host::instances::Instances;
 use quorate_app_host::logs::Logs;
+use quorate_app_host::secrets::Secrets;
 use quorate_app_host::services::{RunningServices, Services};
 use quorate_app_host::{Host, RunningApps};
 use quorate_platform::sys;
@@ -213,6 +215,9 @@ struct Daemon {
     storing: RunningStores,
     apps: Option<RunningApps>,
     logs: Logs,
+    instances: Instances,
+    /// Shares the secrets with the other nodes.
+    _secrets: AbortOnDropHandle<()>,
     services: Services,
     serving: RunningServices,
     events: Events,
@@ -282,7 +287,15 @@ impl StartConfig<'_> {
         let apps = set.apps.then(|| host().start_with_url(async { url.await.ok() })).transpose();
         let apps = apps.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
         let (services, serving) = Services::start(node.clone(), data);
+        let has_encrypted_backups = set.backup.as_ref().is_some_and(|it| it.passphrase.is_some());
+        let needs_secrets = set.apps || set.discovery.ingress.is_some() || has_encrypted_backups;
         let whole = Daemon {
+            instances: Instances::start(
+                node.clone(),
+                streams.clone(),
+                apps.as_ref().map(RunningApps::handle),
+            ),
+            _secrets: AbortOnDropHandle::new(task::spawn(Secrets::new(&node).share(needs_secrets))),
             node,
             running,
             rollout,
@@ -394,6 +407,7 @@ impl Daemon {
             mirror: Some(self.mirror.clone()),
             apps: self.apps.as_ref().map(RunningApps::handle),
             logs: Some(self.logs.clone()),
+            instances: Some(self.instances.clone()),
             stores: Some(self.stores.clone()),
             services: Some(self.services.clone()),
             events: Some(self.events.clone()),

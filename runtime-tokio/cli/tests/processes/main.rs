@@ -9,6 +9,7 @@ mod bootstrap;
 mod clients;
 mod cluster;
 mod commands;
+mod compose;
 mod containers;
 mod databases;
 mod disk;

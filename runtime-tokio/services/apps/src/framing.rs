@@ -2,10 +2,9 @@
 
 use std::io;
 
-use quorate_runtime_tokio::net::streams::Stream;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// An optional last field of a message. It takes no space if it is absent, and earlier versions
 /// ignore it.
@@ -29,7 +28,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Trailing<T> {
 
 /// Sends several messages in one write.
 pub(crate) async fn write_messages(
-    stream: &mut Stream,
+    stream: &mut (impl AsyncWrite + Unpin),
     words: &[impl Serialize],
 ) -> io::Result<()> {
     let mut bytes = Vec::new();
@@ -44,7 +43,7 @@ pub(crate) async fn write_messages(
 
 /// Reads one message of at most `most` bytes.
 pub(crate) async fn read_message<T: DeserializeOwned>(
-    stream: &mut Stream,
+    stream: &mut (impl AsyncRead + Unpin),
     most: usize,
 ) -> io::Result<T> {
     read_with_trailer::<T, ()>(stream, most).await.map(|(message, _)| message)
@@ -52,7 +51,7 @@ pub(crate) async fn read_message<T: DeserializeOwned>(
 
 /// Reads a message, and the value that later versions append to it.
 pub(crate) async fn read_with_trailer<T: DeserializeOwned, U: DeserializeOwned>(
-    stream: &mut Stream,
+    stream: &mut (impl AsyncRead + Unpin),
     most: usize,
 ) -> io::Result<(T, Option<U>)> {
     let length = stream.read_u32_le().await? as usize;

@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::backend::{self, find_user};
 use crate::databases::{directories, path_of};
+use crate::provision::Provisions;
 use crate::support::check_platform;
 
 /// The interval between inspections, and the timeout of systemd and the container engine.
@@ -32,14 +33,19 @@ pub(crate) struct Inspector {
     /// The directory of all applications.
     pub(crate) folder: PathBuf,
     pub(crate) me: NodeId,
+    pub(crate) provisions: Provisions,
 }
 
 impl Inspector {
     /// Reports each result to the agent, until it is dropped.
     pub(crate) async fn repeat(self, agent: mpsc::Sender<Command>) {
         loop {
-            let this = self.clone();
-            let local = spawn_blocking(move || this.obstacles()).await;
+            let this =
+                Inspector { definition: self.provisions.locate(&self.definition), ..self.clone() };
+            let local = match self.provisions.rehearse(&self.definition).await {
+                Ok(()) => spawn_blocking(move || this.obstacles()).await,
+                Err(error) => Ok(vec![error.to_string()]),
+            };
             let mut obstacles = local.unwrap_or_else(|error| vec![error.to_string()]);
             let late = |_| Err("systemd or the container engine does not answer".to_owned());
             let external = timeout(INTERVAL, backend::inspect(&self.definition)).await;
@@ -60,10 +66,13 @@ impl Inspector {
         let checks = definition.health.values().map(|it| &it.run);
         let checks = checks.filter(|_| definition.image.is_none());
         let commands = [&definition.run].into_iter().chain(hooks).chain(backend).chain(checks);
+        let commands = commands.chain(definition.job.values().map(|job| &job.run));
         let programs = commands.filter_map(|words| words.first());
         let results = [check_platform(definition), self.check_user(), self.check_space()];
         let results = results.into_iter().chain(programs.map(|it| self.check_program(it)));
         let mut obstacles: Vec<String> = results.filter_map(Result::err).collect();
+        let zones = definition.job.values().map(crate::jobs::check_zone);
+        obstacles.extend(zones.filter_map(Result::err).map(|error| error.to_string()));
         obstacles.extend(self.missing_paths());
         obstacles.extend(self.missing_interfaces());
         obstacles.dedup();

@@ -11,6 +11,9 @@
 //! implements publish/subscribe between programs. [`zones`] communicates with the other clusters that
 //! share an application.
 //!
+//! [`instances`] reaches a program from any node. [`secrets`], [`artifact`] and [`jobs`] are what their
+//! settings name.
+//!
 //! `backend` implements the ways to run a program: as a process, a systemd unit or a container, or
 //! through custom commands.
 //!
@@ -23,6 +26,9 @@
 //! DATA/apps/NAME/outside              the unit or container that may be running, for cleanup
 //! DATA/apps/NAME/files.memo           the replicated directories as the program last had them here
 //! DATA/apps/NAME/quarantine/          files from those directories that were never replicated
+//! DATA/apps/NAME/artifacts/DIGEST/    an extracted artifact
+//! DATA/apps/NAME/secrets/SECRET       a secret's file, while the program runs
+//! DATA/apps/NAME/jobs/JOB/output      a job's output
 //! DATA/apps/NAME/zone                 marks the databases as standby replicas of another zone's
 //! DATA/apps/NAME/address-IP           records that the virtual IP was assigned to this node
 //! ```
@@ -42,6 +48,7 @@ mod address;
 #[cfg(not(target_os = "linux"))]
 #[path = "address/unsupported.rs"]
 mod address;
+pub mod artifact;
 mod backend;
 mod checks;
 mod command;
@@ -53,6 +60,8 @@ mod framing;
 pub mod guard;
 mod handle;
 mod inspection;
+pub mod instances;
+pub mod jobs;
 pub mod logs;
 mod move_traces;
 pub mod output;
@@ -63,13 +72,16 @@ mod presence;
 mod private;
 mod probe;
 mod program;
+mod provision;
 #[doc(hidden)]
 pub mod quoted;
 pub mod registry;
 mod ring;
 mod runner;
 mod scrub;
+pub mod secrets;
 pub mod services;
+mod serving;
 mod steps;
 mod support;
 pub mod timeline;
@@ -171,6 +183,7 @@ impl Host<'_> {
             folder,
             paused,
             damage,
+            restore_points: <_>::default(),
             closed_pass: std::sync::Arc::default(),
         };
         let runner = Runner::new(node_context.clone(), streams.clone(), guard);

@@ -20,7 +20,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use crate::DIR;
-use crate::framing::{read_message, write_messages};
+use crate::framing::{Trailing, read_with_trailer, write_messages};
+use crate::guard::commands::JOBS;
 use crate::output::{MAX_BYTES, ProgramOutput, last_lines};
 use crate::timeline::Moves;
 
@@ -45,6 +46,8 @@ pub struct Logs {
     streams: Streams,
     folder: PathBuf,
     moves: Moves,
+    /// The job whose output is read instead of the program's.
+    job: Option<Name>,
     _server: Arc<AbortOnDropHandle<()>>,
 }
 
@@ -56,7 +59,20 @@ impl Logs {
         let folder = data.join(DIR);
         let telling = task::spawn(serve(node.clone(), streams.clone(), folder.clone()));
         let moves = Moves::start(node.clone(), streams.clone());
-        Logs { node, streams, folder, moves, _server: Arc::new(AbortOnDropHandle::new(telling)) }
+        Logs {
+            node,
+            streams,
+            folder,
+            moves,
+            job: None,
+            _server: Arc::new(AbortOnDropHandle::new(telling)),
+        }
+    }
+
+    /// Returns a handle that reads the output of the applications' job of this name.
+    #[must_use]
+    pub fn of_job(&self, job: Name) -> Logs {
+        Logs { job: Some(job), ..self.clone() }
     }
 
     /// Returns the timeline of the applications' moves.
@@ -73,7 +89,7 @@ impl Logs {
     /// reason why its output cannot be read.
     pub async fn said(&self, node: NodeId, app: &Name, lines: usize) -> io::Result<ProgramOutput> {
         if node == self.node.id() {
-            return read(&self.folder, app, lines).await;
+            return read(&self.folder, app, self.job.as_ref(), lines).await;
         }
         let request = async {
             let contacts = self.node.contacts().await.map_err(io::Error::other)?;
@@ -82,7 +98,8 @@ impl Logs {
                 contact.ok_or_else(|| io::Error::other("the node's address is unknown"))?;
             let room = format!("{}/{ROOM}", contact.address);
             let mut stream = self.streams.open(&room, node).await?;
-            write_messages(&mut stream, &[(app, lines as u64)]).await?;
+            write_messages(&mut stream, &[(app, lines as u64, Trailing(self.job.as_ref()))])
+                .await?;
             let mut answer = Vec::new();
             stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut answer).await?;
             let output: Option<ProgramOutput> =
@@ -111,8 +128,14 @@ impl Logs {
     }
 }
 
-async fn read(folder: &Path, app: &Name, lines: usize) -> io::Result<ProgramOutput> {
-    let folder = folder.join(app.as_str());
+async fn read(
+    folder: &Path,
+    app: &Name,
+    job: Option<&Name>,
+    lines: usize,
+) -> io::Result<ProgramOutput> {
+    let mut folder = folder.join(app.as_str());
+    folder.extend(job.iter().flat_map(|job| [JOBS, job.as_str()]));
     spawn_blocking(move || last_lines(&folder, lines)).await.map_err(io::Error::other)?
 }
 
@@ -138,9 +161,10 @@ async fn serve(node: Node, streams: Streams, folder: PathBuf) {
 }
 
 async fn answer(folder: &Path, mut stream: Stream) -> io::Result<()> {
-    let (app, lines): (Name, u64) = read_message(&mut stream, MAX_REQUEST_BYTES).await?;
+    let ((app, lines), job): ((Name, u64), Option<Name>) =
+        read_with_trailer(&mut stream, MAX_REQUEST_BYTES).await?;
     let lines = usize::try_from(lines).unwrap_or(usize::MAX);
-    let output = match read(folder, &app, lines).await {
+    let output = match read(folder, &app, job.as_ref(), lines).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         output => Some(output?),
     };

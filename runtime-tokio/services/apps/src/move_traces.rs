@@ -166,6 +166,7 @@ fn export_move(tracer: Tracer, app: &Name, moved: &Move, phases: &[Phase]) {
 fn step_name(step: Step) -> &'static str {
     match step {
         Step::Seal | Step::CatchUp | Step::Replicate => step.doing(),
+        Step::Prepare => "prepare artifact and secrets",
         Step::Start => "start program",
         Step::Ready => "await readiness",
         Step::Address => "assign virtual IP",

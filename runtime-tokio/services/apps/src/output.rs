@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::io::{self, PipeReader, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -111,10 +111,17 @@ impl ProgramOutput {
 /// This runs on its own thread, so that a hung disk blocks nothing else. Output that cannot be
 /// written is dropped and the program keeps running. A line in the output reports the loss once
 /// writing works again.
-pub(crate) fn record(mut pipe: PipeReader) -> Receiver<String> {
+pub(crate) fn record(pipe: PipeReader) -> Receiver<String> {
+    record_in(PathBuf::from("."), pipe)
+}
+
+/// Like [`record`], in another directory.
+pub(crate) fn record_in(folder: PathBuf, mut pipe: PipeReader) -> Receiver<String> {
     let (sender, last) = channel();
     thread::spawn(move || {
-        let (mut file, mut size) = open(Path::new("."));
+        // A failure is reported in the output, once that can be written.
+        let _ = quorate_platform::fs::create_private_dir_all(&folder);
+        let (mut file, mut size) = open(&folder);
         let (mut buffer, mut end) = (vec![0; READ_BYTES], Vec::new());
         let (mut stamped, mut begins) = (Vec::new(), true);
         let mut dropped = 0;
@@ -133,8 +140,8 @@ pub(crate) fn record(mut pipe: PipeReader) -> Receiver<String> {
                 stamped.push(b'\n');
             }
             if size + stamped.len() as u64 > MAX_BYTES {
-                let _ = fs::rename(NEWER, OLDER);
-                (file, size) = open(Path::new("."));
+                let _ = fs::rename(folder.join(NEWER), folder.join(OLDER));
+                (file, size) = open(&folder);
             }
             if let Some(file) = &mut file
                 && file.write_all(&stamped).is_ok()
@@ -142,7 +149,7 @@ pub(crate) fn record(mut pipe: PipeReader) -> Receiver<String> {
                 (size, dropped) = (size + stamped.len() as u64, 0);
             } else {
                 dropped += length;
-                (file, size) = open(Path::new("."));
+                (file, size) = open(&folder);
             }
             if length == 0 {
                 break;

@@ -102,7 +102,7 @@ impl Probe {
         Ok(())
     }
 
-    async fn connect_tcp(&self, port: u16) -> Result<TcpStream, String> {
+    pub(crate) async fn connect_tcp(&self, port: u16) -> Result<TcpStream, String> {
         let refused = |error| format!("nothing is listening on port {port}: {error}");
         let own = if self.needs_published { self.own_addresses().await } else { Vec::new() };
         let Some(first) = own.first() else {

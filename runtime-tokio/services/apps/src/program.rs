@@ -1,5 +1,7 @@
 //! The node's handle to a program and its watchdog.
 
+pub(crate) mod commands;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -7,11 +9,13 @@ use std::os::unix::net::UnixStream as StdStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
+use quorate_core::apps::artifact::expand;
 use quorate_core::replication::local::Lag;
 use quorate_runtime_tokio::disk::open_files::with_the_usual_limit;
 use quorate_runtime_tokio::task;
@@ -22,8 +26,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::commands::{CommandError, Commands, MAX_COMMANDS, Request, RunningCommand};
 use crate::backend;
 use crate::databases::Database;
+use crate::guard::commands::SideCommand;
 use crate::guard::{GUARD, KILL_WATCHDOG, Spec, WatchdogCommand, WatchdogEvent, group};
 use crate::probe::Probe;
 
@@ -44,6 +50,8 @@ pub(crate) struct ProgramStatus {
     started: Option<i32>,
     /// Whether another process passed the program's health check before the program was started.
     port_was_taken: bool,
+    /// Whether the program waits for its release command.
+    is_held: bool,
     ready: bool,
     /// How the program ended, once all of its processes are gone.
     ended: Option<String>,
@@ -63,6 +71,8 @@ enum StopRequest {
 pub(crate) struct Program {
     end: watch::Sender<StopRequest>,
     status: watch::Receiver<ProgramStatus>,
+    requests: mpsc::Sender<Request>,
+    last_command: Arc<AtomicU64>,
 }
 
 impl Program {
@@ -99,16 +109,40 @@ impl Program {
         let ((end, stop_rx), (note, status)) =
             (watch::channel(StopRequest::NotYet), watch::channel(ProgramStatus::default()));
         let stream = UnixStream::from_std(ours)?;
+        let (requests, received) = mpsc::channel(MAX_COMMANDS);
         let (guard, folder) = (guard.to_owned(), folder.to_owned());
         task::spawn(async move {
             if let Some(mut probe) = probe {
                 let is_answered_for = probe.check(PRESTART_PROBE_TIMEOUT).await.is_ok();
                 note.send_modify(|status| status.port_was_taken = is_answered_for);
             }
-            supervise((child, guard), stream, spec, (stop_rx, until, databases), &folder, note)
-                .await;
+            supervise(
+                (child, guard),
+                (stream, received),
+                spec,
+                (stop_rx, until, databases),
+                &folder,
+                note,
+            )
+            .await;
         });
-        Ok(Program { end, status })
+        Ok(Program { end, status, requests, last_command: Arc::default() })
+    }
+
+    /// Starts a command beside the program.
+    pub(crate) async fn run(&self, command: SideCommand) -> Result<RunningCommand, CommandError> {
+        let id = self.last_command.fetch_add(1, Ordering::Relaxed);
+        RunningCommand::start(self.requests.clone(), id, command).await
+    }
+
+    /// Waits until the program is [held](Spec::hold).
+    pub(crate) async fn held(&self) -> Result<(), String> {
+        self.until(|status| status.is_held).await
+    }
+
+    /// Executes the program that is held. If it has ended instead, `started` reports that.
+    pub(crate) async fn begin(&self) {
+        let _ = self.requests.send(Request::Begin).await;
     }
 
     /// Requests a graceful stop.
@@ -192,8 +226,8 @@ async fn answer_sync(
 /// Sends commands to the watchdog and records its messages, until it has exited.
 async fn supervise(
     (mut child, binary): (tokio::process::Child, PathBuf),
-    stream: UnixStream,
-    spec: Spec,
+    (stream, mut requests): (UnixStream, mpsc::Receiver<Request>),
+    mut spec: Spec,
     (mut stop_rx, mut until, databases): (
         watch::Receiver<StopRequest>,
         Option<LeaseDeadline>,
@@ -203,6 +237,8 @@ async fn supervise(
     note: watch::Sender<ProgramStatus>,
 ) {
     let env = spec.env.clone();
+    spec.run = expand(&spec.run, &env);
+    let mut commands = Commands::default();
     let archive = spec.files.as_ref().and(databases.last().cloned());
     let reporter = archive.clone().or_else(|| databases.first().cloned());
     let databases = with_lags(databases, archive.as_ref(), spec.max_lag_ms);
@@ -236,6 +272,9 @@ async fn supervise(
                     // The scrubber may have stopped waiting.
                     Ok(WatchdogEvent::Verified(verified)) => drop(check_reply.take().map(|it| it.send(verified))),
                     Ok(WatchdogEvent::Started(id)) => status.started = Some(id),
+                    Ok(WatchdogEvent::Held) => status.is_held = true,
+                    Ok(WatchdogEvent::Running(id)) => commands.on_started(id),
+                    Ok(WatchdogEvent::Ran(id, exit)) => commands.on_ended(id, exit),
                     Ok(WatchdogEvent::Ready) => status.ready = true,
                     Ok(WatchdogEvent::Ended(how)) => status.ended = Some(how),
                     Ok(WatchdogEvent::Files(text)) => reporter.iter().for_each(|it| it.report_files(&text)),
@@ -247,6 +286,9 @@ async fn supervise(
                 send_command(&mut guard, WatchdogCommand::Verify(index)).await;
             }
             Some(answer) = answers.recv() => send_command(&mut guard, answer).await,
+            Some(request) = requests.recv() => if let Some(command) = commands.on_request(request, &env) {
+                send_command(&mut guard, command).await;
+            },
             Ok(()) = stop_rx.changed() => {
                 let end = *stop_rx.borrow_and_update();
                 let by_force = end == StopRequest::ByForce;
@@ -268,6 +310,7 @@ async fn supervise(
             }
         }
     }
+    drop((commands, requests));
     reporter.iter().for_each(|it| it.report_files(""));
     let _ = child.wait().await;
     kill_group(&note);

@@ -13,6 +13,11 @@ use quorate_core::supervisor::registry::{write_app, write_update};
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Error, Item, List, Op, Read, Refusal, Request, Txn, WriteOptions,
 };
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Maximum number of attempts at an update that conflicts with concurrent writes.
+const MAX_ATTEMPTS: u32 = 5;
 
 /// Access to the application and node records in a cluster's registry.
 #[derive(Clone, Debug)]
@@ -155,6 +160,34 @@ impl Registry {
         self.compare_and_swap(write_update(app, update, previous), previous).await
     }
 
+    /// Changes the JSON record at `key` with a compare-and-swap, and returns what `change` does. A record
+    /// that does not exist is the default, and one that stays the same is not written.
+    pub async fn update<R: Clone + Default + PartialEq + Serialize + DeserializeOwned, T>(
+        &self,
+        key: &str,
+        change: impl Fn(&mut R) -> T,
+    ) -> Result<T, ClusterError> {
+        let mut attempts = 0;
+        loop {
+            let (_, item) = self.cluster.get(key.to_owned(), Read::Linearizable).await?;
+            let decoded = item.as_ref().map(|item| serde_json::from_slice(&item.value)).transpose();
+            let before: R = decoded.map_err(|_| ClusterError::BadReply)?.unwrap_or_default();
+            let mut record = before.clone();
+            let result = change(&mut record);
+            if record == before {
+                return Ok(result);
+            }
+            let previous = Some(item.map_or(0, |item| item.mod_revision));
+            let options = WriteOptions { previous, ..WriteOptions::default() };
+            attempts += 1;
+            match self.cluster.put(key.to_owned(), encode(&record), options).await {
+                Err(ClusterError::Refused(Error::Refused(Refusal::StaleRevision { .. })))
+                    if attempts < MAX_ATTEMPTS => {}
+                written => return written.map(|_| result),
+            }
+        }
+    }
+
     async fn compare_and_swap(&self, txn: Command, previous: u64) -> Result<(), ClusterError> {
         match self.cluster.request(Request::Change(txn)).await? {
             Reply::Txn { held: true, .. } => Ok(()),
@@ -183,6 +216,10 @@ impl Registry {
         let existed = self.cluster.delete(key, WriteOptions::default()).await?.existed;
         self.cluster.delete(Key::Update(name.clone()).text(), WriteOptions::default()).await?;
         self.delete_partition_keys(name, RingKey::Word(0)).await?;
+        // The record of releases stays, like the data that they have migrated.
+        for kind in ["job", "certificate"] {
+            self.delete_all(format!("{APPS}{name}/{kind}/")).await?;
+        }
         self.delete_partition_keys(name, RingKey::Data(0)).await?;
         Ok(existed)
     }
@@ -222,7 +259,10 @@ impl Registry {
     /// Deletes the key `first` of a ring's partition 0, and that of every other partition.
     async fn delete_partition_keys(&self, name: &Name, first: RingKey) -> Result<(), ClusterError> {
         let prefix = Key::Ring(name.clone(), first).text();
-        let prefix = prefix.trim_end_matches('0').to_owned();
+        self.delete_all(prefix.trim_end_matches('0').to_owned()).await
+    }
+
+    async fn delete_all(&self, prefix: String) -> Result<(), ClusterError> {
         let list = List { prefix: prefix.into(), keys_only: true, ..List::default() };
         let page = self.cluster.list(list, Read::Linearizable).await?;
         let delete = |item: &Item| Op::Delete { key: item.key.clone() };

@@ -32,8 +32,10 @@ use crate::guard::boot_ns;
 use crate::move_traces::Activations;
 use crate::partitions::Partitions;
 use crate::presence::{EphemeralKeys, KeyRequest};
+use crate::provision::Provisions;
 use crate::services::offers::Offers;
 use crate::services::prometheus::host_and_port;
+use crate::serving::Serving;
 use crate::steps::Steps;
 use crate::tokens::Tokens;
 use crate::zones::{self, IncomingRequest, StandbyScrubber, Standbys};
@@ -59,6 +61,8 @@ pub(crate) struct LocalState {
     pub(crate) databases: watch::Receiver<SortedMap<Name, Vec<Database>>>,
     pub(crate) standbys: watch::Receiver<SortedMap<Name, StandbyScrubber>>,
     pub(crate) tokens: Tokens,
+    pub(crate) provisions: Provisions,
+    pub(crate) serving: Serving,
     /// Empty if tracing is off.
     pub(crate) activations: watch::Sender<Activations>,
 }
@@ -119,6 +123,8 @@ impl Runner {
                 databases: databases.subscribe(),
                 standbys: standbys.subscribe(),
                 tokens: steps.tokens.clone(),
+                provisions: steps.provisions.clone(),
+                serving: steps.serving.clone(),
                 activations: watch::Sender::default(),
             },
             receivers: Receivers { programs, keys, replicas, finished },
@@ -242,6 +248,7 @@ impl Runner {
         if may_change_services {
             let view = self.supervisor.view();
             self.steps.offers.reconcile(view);
+            self.steps.serving.reconcile(view, &self.node_context.node, &self.steps.provisions);
             self.steps.tokens.retain_users(|app| view.app(app).is_some());
             let reports = self.local.reports.borrow();
             let standbys = reports.iter().filter(|(_, it)| it.state == State::StandingBy);
@@ -344,6 +351,7 @@ impl Runner {
                         // An application that started without services may have been given one
                         // while running.
                         drop(self.steps.offers.publish(&app));
+                        self.steps.serve(&app);
                     }
                 }
                 self.local.reports.send_modify(|reports| match report {

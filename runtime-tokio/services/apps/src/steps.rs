@@ -35,11 +35,13 @@ use crate::guard::{Spec, group};
 use crate::inspection::Inspector;
 use crate::probe::Probe;
 use crate::program::Program;
+use crate::provision::Provisions;
 use crate::ring::{RingSocket, address};
 use crate::services::offers::Offers;
+use crate::serving::Serving;
 use crate::support::check_platform;
 use crate::tokens::Tokens;
-use crate::{backend, command, environment, quoted};
+use crate::{backend, command, environment, jobs, quoted};
 
 /// Interval between readiness checks while a program is starting.
 const READINESS_INTERVAL: Duration = Duration::from_millis(50);
@@ -74,6 +76,10 @@ pub(crate) struct Steps {
     pub(crate) offers: Offers,
     addresses: SortedMap<Name, VirtualIps>,
     pub(crate) tokens: Tokens,
+    pub(crate) provisions: Provisions,
+    pub(crate) serving: Serving,
+    /// The definition with which each program was started.
+    started: SortedMap<Name, Arc<Definition>>,
     /// The URL of the node's HTTP API.
     pub(crate) url: Option<String>,
     hooks: SortedMap<(Name, Hook), AbortOnDropHandle<()>>,
@@ -93,6 +99,9 @@ impl Steps {
         let (programs, runs, waits) = (SortedMap::new(), SortedMap::new(), SortedMap::new());
         let (lines, addresses) = (SortedMap::new(), SortedMap::new());
         Steps {
+            provisions: Provisions::new(node.clone(), folder.clone()),
+            serving: Serving::default(),
+            started: SortedMap::new(),
             node,
             data,
             folder,
@@ -116,6 +125,9 @@ impl Steps {
     pub(crate) async fn kill_leftovers(&self) {
         crate::private::close_all(&self.folder);
         for folder in backend::unsupervised_apps(&self.folder) {
+            if let Some(app) = folder.file_name().and_then(|name| name.to_str()?.parse().ok()) {
+                self.provisions.remove_secret_files(&app);
+            }
             let ended = async {
                 group::kill_all(&folder).await;
                 if let Some(ending) = backend::orphan_kill_command(&self.guard, &folder) {
@@ -139,6 +151,7 @@ impl Steps {
                     definition: definition.clone(),
                     folder: self.folder.clone(),
                     me: self.node.id(),
+                    provisions: self.provisions.clone(),
                 };
                 let task = task::spawn(inspector.repeat(self.tell.clone()));
                 (definition.clone(), AbortOnDropHandle::new(task))
@@ -159,7 +172,14 @@ impl Steps {
             return self.spawn(app, run, async move { Err(why) });
         }
         match step {
+            Step::Prepare => {
+                let provisions = self.provisions.clone();
+                let definition = Arc::clone(definition);
+                let prepare = async move { provisions.prepare(&definition).await };
+                self.spawn(app, run, async { prepare.await.map_err(|error| error.to_string()) });
+            }
             Step::Start => {
+                self.started.insert(app.clone(), Arc::clone(definition));
                 self.offers.begin(app, definition);
                 self.tokens.set_user(definition);
                 match definition.confine.clone() {
@@ -214,7 +234,12 @@ impl Steps {
         until: Option<watch::Receiver<Option<u64>>>,
         mut databases: Vec<Database>,
     ) {
-        let mut spec = self.spec(app, token, definition);
+        let mut located = self.provisions.locate(definition);
+        if let Err(error) = self.provisions.write_secret_files(&mut located) {
+            let why = format!("cannot write the files of its secrets: {error}");
+            return self.spawn(app, run, async move { Err(why) });
+        }
+        let mut spec = self.spec(self.environment(token, definition), &located);
         let archive = databases.extract_if(.., |it| definition.is_archive(it.name())).next();
         spec.files = directories(&self.folder, self.node.id(), definition);
         spec.databases = databases.iter().map(|it| it.path().to_owned()).collect();
@@ -222,6 +247,7 @@ impl Steps {
         // The archive may have been the first to need a directory that it shares with a database.
         let is_shared = |path: &PathBuf| spec.databases.iter().any(|it| it.starts_with(path));
         spec.owned.extend(archive.iter().flat_map(Database::owned_paths).filter(is_shared));
+        spec.owned.extend(self.provisions.secret_files(definition));
         databases.extend(archive);
         let folder = self.folder.join(app.as_str());
         if definition.user.is_some() {
@@ -242,6 +268,7 @@ impl Steps {
         }
         let probe = matches!(definition.ready, Ready::Tcp(_) | Ready::Http { .. })
             .then(|| Probe::of_app(definition, self.node.address()));
+        let migrated = if located.release.is_empty() { Vec::new() } else { databases.clone() };
         let started = Program::start(&self.guard, &folder, spec, until, databases, probe);
         let program = match started {
             Ok(program) => program,
@@ -252,12 +279,33 @@ impl Steps {
         };
         self.programs.insert(app.clone(), (run, program.clone()));
         let (command_tx, name) = (self.tell.clone(), app.clone());
+        let node = self.node.clone();
+        let provisions = self.provisions.clone();
+        let version = blake3::hash(&definition.release_identity()).to_string();
         let wait = async move {
-            let result = program.started().await;
+            let start = async {
+                // These handles must not keep the replicas open afterwards.
+                let databases = migrated;
+                if !located.release.is_empty() {
+                    program.held().await?;
+                    let released = jobs::release(
+                        &node,
+                        &program,
+                        &name,
+                        &version,
+                        located.release,
+                        &databases,
+                    );
+                    released.await.map_err(|error| error.to_string())?;
+                    program.begin().await;
+                }
+                program.started().await
+            };
+            let result = start.await.map_err(|why| provisions.redact(&name, why));
             let runs = result.is_ok();
             let _ = command_tx.send(Command::Ended { app: name.clone(), run, result }).await;
             if runs {
-                let why = program.ended().await;
+                let why = provisions.redact(&name, program.ended().await);
                 let _ = command_tx.send(Command::Broke { app: name, run, why }).await;
             }
         };
@@ -289,7 +337,10 @@ impl Steps {
             set("QUORATE_NAME", name.text());
             set("QUORATE_TOKEN", token.to_string());
         }
-        for (name, value) in variables(&self.folder, definition) {
+        for (name, value) in variables(&self.folder, definition)
+            .into_iter()
+            .chain(self.provisions.variables(definition))
+        {
             set(&name, value);
         }
         env
@@ -298,8 +349,14 @@ impl Steps {
     /// Runs a hook on behalf of the program that has the fencing token `token`.
     pub(crate) fn run_hook(&mut self, definition: &Definition, token: u64, invocation: Invocation) {
         self.tokens.set_user(definition);
-        let (hooks, hook) = (definition.hooks.clone().unwrap_or_default(), invocation.hook);
-        let mut command = command::prepare(&self.guard, definition, hooks.command(hook));
+        // A hook belongs to the running version, whose artifact is on this node.
+        let running = self.started.get(&definition.name).and_then(|it| it.artifact.clone());
+        let definition =
+            &Definition { artifact: running.or(definition.artifact.clone()), ..definition.clone() };
+        let located = self.provisions.locate(definition);
+        let hooks = located.hooks.clone().unwrap_or_default();
+        let hook = invocation.hook;
+        let mut command = command::prepare(&self.guard, &located, hooks.command(hook));
         environment::pass(&mut command, self.environment(token, definition));
         let details = [
             ("QUORATE_REASON", quoted::reveal(&invocation.reason)),
@@ -308,9 +365,10 @@ impl Steps {
         ];
         environment::pass(&mut command, details);
         let (app, agent) = (definition.name.clone(), self.tell.clone());
+        let provisions = self.provisions.clone();
         let work = async move {
-            let result =
-                command::run(command, hooks.within).await.map_err(|failure| failure.message);
+            let result = command::run(command, hooks.within).await;
+            let result = result.map_err(|failure| provisions.redact(&app, failure.message));
             info!(%app, hook = hook.key(), error = result.as_ref().err().map(|why| quoted::conceal(why)), "a hook has run");
             let _ = agent.send(Command::HookEnded { app, invocation, result }).await;
         };
@@ -318,14 +376,15 @@ impl Steps {
             .insert((definition.name.clone(), hook), AbortOnDropHandle::new(task::spawn(work)));
     }
 
-    fn spec(&self, app: &Name, token: u64, definition: &Definition) -> Spec {
-        let env = self.environment(token, definition);
-        let (run, env) = backend::command(definition, env, &self.folder.join(app.as_str()));
+    fn spec(&self, env: BTreeMap<String, String>, definition: &Definition) -> Spec {
+        let folder = self.folder.join(definition.name.as_str());
+        let (run, env) = backend::command(definition, env, &folder);
         let outside = backend::uses_proxy(&env);
         Spec {
             run,
             env,
             dir: definition.dir.clone().filter(|_| !outside),
+            hold: !definition.release.is_empty(),
             notify: outside || definition.ready == Ready::Notify,
             stop_ms: definition.stop_within.0,
             max_lag_ms: definition.max_lag.map_or(0, |lag| lag.0),
@@ -351,8 +410,10 @@ impl Steps {
         let check = definition.check;
         let [every, within] = [check.every, check.within].map(|span| Duration::from_millis(span.0));
         let mut probe = Probe::of_app(&definition, self.node.address());
-        let complete =
-            Definition { env: self.environment(token, &definition), ..(*definition).clone() };
+        let complete = Definition {
+            env: self.environment(token, &definition),
+            ..self.provisions.locate(&definition)
+        };
         let mut checkers = Checker::all(complete, &self.guard, self.node.address());
         let care = async move {
             let checked =
@@ -402,6 +463,15 @@ impl Steps {
         self.runs.insert(app.clone(), (run, AbortOnDropHandle::new(task::spawn(care))));
     }
 
+    /// Lets the ingress, jobs and commands reach a program that is ready.
+    pub(crate) fn serve(&self, app: &Name) {
+        if let (Some(definition), Some((_, program))) =
+            (self.started.get(app), self.programs.get(app))
+        {
+            self.serving.begin(Arc::clone(definition), program.clone());
+        }
+    }
+
     /// Sends a partition assignment to a ring's program.
     pub(crate) fn tell(&self, app: &Name, message: &ToProgram) {
         if let Some(line) = self.ring_sockets.get(app) {
@@ -435,14 +505,18 @@ impl Steps {
         // Keep the socket open until the program has exited, because it may still send lines.
         let line = if step == Step::Start { self.ring_sockets.remove(app) } else { None };
         let (tokens, name) = (self.tokens.clone(), app.clone());
+        let drained = self.serving.drain(app);
+        let provisions = self.provisions.clone();
         self.spawn(app, run, async move {
             withdrawn.await;
+            drained.await;
             if let Some(addresses) = addresses {
                 addresses.leave().await;
             }
             if let Some((_, program)) = program {
                 program.stop();
                 program.ended().await;
+                provisions.remove_secret_files(&name);
                 bug!(token_outlives_its_program => return Ok(()));
                 tokens.revoke(&name);
             }

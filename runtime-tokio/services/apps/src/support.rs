@@ -2,14 +2,14 @@
 
 use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::record::{EXCLUSIONS, SETTINGS, encode, features_key};
+use quorate_core::apps::record::{DEPLOYS, EXCLUSIONS, SETTINGS, encode, features_key};
 use quorate_core::machine::NodeId;
 
 use crate::presence::EphemeralKeys;
 
 /// Advertises this version's features for as long as the node is up.
 pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
-    keys.set(features_key(me), Some(encode(&[SETTINGS, EXCLUSIONS])));
+    keys.set(features_key(me), Some(encode(&[SETTINGS, EXCLUSIONS, DEPLOYS])));
 }
 
 /// Checks that this node's platform has everything that an application needs.
@@ -24,6 +24,8 @@ pub fn check_platform(definition: &Definition) -> Result<(), String> {
         _ if definition.backend.is_some() => "a custom `backend`",
         _ if !definition.database.is_empty() => "a replicated database",
         _ if !definition.address.is_empty() => "a virtual IP",
+        _ if !definition.job.is_empty() => "`job`",
+        _ if !definition.release.is_empty() => "`release`",
         _ if definition.user.is_some() => "`user`",
         _ if !definition.limits.is_empty() => "`limits`",
         Backend::Unit(_) => "a systemd unit",

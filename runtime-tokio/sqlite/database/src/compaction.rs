@@ -49,20 +49,36 @@ impl Folder {
 
     /// Like `tidy`, with `now_ms` as the current time.
     pub fn tidy_at(&self, retention: &Retention, now_ms: u64) -> Result<(), Error> {
+        self.tidy_around(retention, now_ms, 0)
+    }
+
+    /// Like `tidy_at`, but the state at `exact_ms` is not merged with later ones.
+    pub fn tidy_around(
+        &self,
+        retention: &Retention,
+        now_ms: u64,
+        exact_ms: u64,
+    ) -> Result<(), Error> {
         let before = |age: Duration| now_ms.saturating_sub(age.as_millis() as u64);
-        self.merge_minutes(before(retention.single))?;
+        self.merge_minutes(before(retention.single), exact_ms)?;
         self.snapshot(before(retention.snapshots))?;
         self.remove(before(retention.keep))
     }
 
     /// Merges each minute's changes into one file, for the minutes before `before_ms`.
-    fn merge_minutes(&self, before_ms: u64) -> Result<(), Error> {
+    fn merge_minutes(&self, before_ms: u64, exact_ms: u64) -> Result<(), Error> {
         let (mut group, mut minute, mut bytes) = (Vec::<ChangeFile>::new(), 0, 0);
+        let mut previous_ms = u64::MAX;
         for item in self.items()?.into_iter().filter(|item| item.level == 0 && item.first > 1) {
             let at_ms = item.header()?.at_ms;
             let size = fs::metadata(&item.path).doing("inspect", &item.path)?.len();
             let follows = group.last().is_none_or(|last| last.last + 1 == item.first);
-            if !follows || minute != at_ms / MINUTE_MS || bytes + size > MAX_MERGE_BYTES {
+            let is_across = (std::mem::replace(&mut previous_ms, at_ms)..at_ms).contains(&exact_ms);
+            if !follows
+                || is_across
+                || minute != at_ms / MINUTE_MS
+                || bytes + size > MAX_MERGE_BYTES
+            {
                 self.merge(&std::mem::take(&mut group))?;
                 (minute, bytes) = (at_ms / MINUTE_MS, 0);
             }

@@ -1,6 +1,7 @@
 //! The WAL index (`-shm`), which is shared memory of the processes that use a database. It records
 //! how many WAL frames are committed, which the WAL's length does not show.
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -19,6 +20,46 @@ const UNUSED: u32 = u32::MAX;
 /// Number of attempts to read a consistent header. A writer updates it in under a microsecond,
 /// unless it is preempted.
 const TRIES: u32 = 20;
+
+/// The rest of the index consists of blocks, each with the page numbers of this many frames and then a
+/// hash table of twice as many slots. The header takes the place of the first page numbers.
+const BLOCK_FRAMES: usize = 4_096;
+const BLOCK_BYTES: usize = 8 * BLOCK_FRAMES;
+const HASH_SLOTS: usize = 2 * BLOCK_FRAMES;
+const HASH_FACTOR: usize = 383;
+
+/// Returns whether SQLite would find each page at its frame. If not, it reads an older version.
+pub(crate) fn finds_all(file: &File, frames: impl Iterator<Item = (u32, u32)>) -> io::Result<bool> {
+    let mut blocks = BTreeMap::new();
+    for (page, frame) in frames {
+        let position = frame as usize - 1 + SIZE / 4;
+        let number = position / BLOCK_FRAMES;
+        let block = match blocks.entry(number) {
+            Entry::Occupied(block) => block.into_mut(),
+            Entry::Vacant(place) => place.insert(read_block(file, number)?),
+        };
+        let entry = if number == 0 { frame as usize } else { position % BLOCK_FRAMES + 1 };
+        let slot = |probe: usize| {
+            let at = 4 * BLOCK_FRAMES + 2 * ((page as usize * HASH_FACTOR + probe) % HASH_SLOTS);
+            usize::from(u16::from_ne_bytes([block[at], block[at + 1]]))
+        };
+        let mut chain = (0..HASH_SLOTS).map(slot).take_while(|found| *found != 0);
+        if word(block, 4 * (position % BLOCK_FRAMES)) != page || !chain.any(|found| found == entry)
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// A block that is missing has no entries.
+fn read_block(file: &File, number: usize) -> io::Result<Vec<u8>> {
+    let mut block = vec![0; BLOCK_BYTES];
+    match file.read_exact_at(&mut block, (number * BLOCK_BYTES) as u64) {
+        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
+        _ => Ok(block),
+    }
+}
 
 /// Reads the index. Returns `None` if a process is changing it, or died while doing so.
 pub(crate) fn read_state(file: &File) -> io::Result<Option<WalIndexState>> {

@@ -97,7 +97,7 @@ quorate_sim::marks! {
         Event::Campaign { .. } => "campaigns",
         Event::Leave { .. } => "leaves",
         Event::Do { step: Step::Seal | Step::CatchUp | Step::Replicate, .. } => "database step started",
-        Event::Do { step: Step::Start | Step::Ready, .. } => "program step started",
+        Event::Do { step: Step::Prepare | Step::Start | Step::Ready, .. } => "program step started",
         Event::Do { step: Step::Address, .. } => "virtual IP step started",
         Event::Do { step: Step::Publish, .. } => "publishes",
         Event::Do { step: Step::Own, .. } => "joins its ring",

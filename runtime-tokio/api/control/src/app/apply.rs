@@ -1,9 +1,12 @@
 //! `quorate app apply` and `quorate app rollback`.
 
 use quorate_app_host::check_platform;
+use quorate_app_host::jobs::check_zone;
 use quorate_core::apps::change;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::ingress::certificate::Certificate;
 use quorate_core::apps::placement::explain;
+use quorate_core::apps::record::deployment::certificate_key;
 use quorate_core::apps::record::update::{Phase, Update};
 use quorate_core::apps::record::{App, Key, View, encode};
 use quorate_core::apps::strategy::Strategy;
@@ -27,6 +30,9 @@ impl Apps<'_> {
             *node = resolve_target(&self.hosted.node, node).await?.to_string();
         }
         let name = &definition.name;
+        definition.job.values().try_for_each(check_zone).map_err(refused)?;
+        self.check_secrets(&definition).await?;
+        self.stage(&definition).await?;
         let next = |view: &View, build| match view.app(name) {
             Some(app) => {
                 update::apply((app, view.update(name)), &definition, build).map_err(refused)
@@ -37,6 +43,8 @@ impl Apps<'_> {
             }
         };
         let before = self.define(name, next).await?;
+        self.prune_artifacts(name).await;
+        self.retry_orders(&before, name).await?;
         let done = match before.app(name) {
             None => "defined",
             Some(app) if app.definition == definition => "unchanged",
@@ -59,8 +67,23 @@ impl Apps<'_> {
         self.done(name, done, note).await
     }
 
+    /// Ends the pause after failed orders of certificates, since the operator may have corrected the DNS.
+    async fn retry_orders(&self, view: &View, name: &Name) -> Result<(), Failure> {
+        let all = view.deployments().certificates.iter();
+        for ((_, host), _) in all.filter(|((app, _), record)| app == name && record.failures > 0) {
+            let retried =
+                self.registry.update(&certificate_key(name, host), Certificate::retry_now).await;
+            retried.map_err(|error| self.failed(host.as_str(), &error))?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn roll_back(&self, name: &Name) -> Result<(), Failure> {
         self.check_not_restoring(name).await?;
+        if let Some(update) = self.view().await?.update(name) {
+            self.check_secrets(&update.previous).await?;
+            self.stage(&update.previous).await?;
+        }
         let next = |view: &View, revision| {
             let app = view.app(name).ok_or_else(|| missing(name))?;
             let why = match view.update(name) {
@@ -78,8 +101,10 @@ impl Apps<'_> {
         let before = self.define(name, next).await?;
         let has_data = before.app(name).is_some_and(|app| !app.definition.database.is_empty());
         let note = has_data.then(|| {
+            let has_release = before.deployments().releases.contains_key(name);
+            let point = if has_release { "--before-release" } else { "--at TIME" };
             format!(
-                "its data is unchanged; `quorate app restore {name} --at TIME` undoes a migration"
+                "its data is unchanged; `quorate app restore {name} {point}` undoes a migration"
             )
         });
         self.done(name, "rolled_back", note).await

@@ -13,8 +13,8 @@ use quorate_core::apps::words::{Id, Mode, Name};
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::{self, ClusterError};
 
-use super::node_names;
 use super::status::{NodeNames, app_status, unreadable_app_status};
+use super::{deployment, node_names};
 use crate::hosted::Hosted;
 use crate::protocol::CheckDoc;
 use crate::protocol::app::{AppDoc, DatabaseDoc};
@@ -63,6 +63,7 @@ pub(super) fn assess(
     (name, app): (&Name, &App),
 ) -> AppDoc {
     let mut doc = app_status(view, names, name, app);
+    doc.deployment = deployment::describe(view, &app.definition);
     // The registry lists a removed node as in sync until a running primary replaces it.
     for copy in doc.databases.iter_mut().flat_map(|database| &mut database.copies) {
         if copy.node.parse::<Id>().is_ok_and(|id| members.lacks(id.0)) {
@@ -116,6 +117,7 @@ pub(super) fn assess(
         let target = names.node(request.to.0);
         warnings.push(format!("the move to {target} is not in effect, because that node is down"));
     }
+    warnings.extend(deployment::warnings(view, names, &app.definition, &doc.deployment));
     doc.warnings = warnings;
     doc
 }

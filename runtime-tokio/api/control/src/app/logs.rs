@@ -181,7 +181,7 @@ impl Apps<'_> {
         Err(Failure::new(Code::Unreachable, message))
     }
 
-    async fn send_lines(
+    pub(super) async fn send_lines(
         &self,
         node: NodeId,
         output: ProgramOutput,

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use quorate_app_host::{Database, RestoreError, Source};
 use quorate_core::apps::placement::explain;
+use quorate_core::apps::record::deployment::release_key;
 use quorate_core::apps::record::{App, Moved, State, View};
+use quorate_core::apps::release::Releases;
 use quorate_core::apps::replicas::{Replicas, better_node_for_restore};
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::machine::bug;
@@ -55,6 +57,7 @@ impl Apps<'_> {
         mut source: Source,
         yes: bool,
     ) -> Result<(), Failure> {
+        let requested_ms = if let Source::Time(at_ms) = source { at_ms } else { u64::MAX };
         let view = self.view().await?;
         let app = view.app(name).ok_or_else(|| missing(name))?;
         let databases = select_databases(app, database, &source)?;
@@ -91,6 +94,12 @@ impl Apps<'_> {
         let doc = docs.into_iter().reduce(merge).expect("a database is selected");
         if !yes {
             return self.send(AppAnswer::Restores(doc)).await;
+        }
+        if view.deployments().releases.contains_key(name) {
+            // This comes first, because a release that runs twice does less harm than one that is skipped.
+            let undo = |all: &mut Releases| all.undo_since(requested_ms);
+            let undone = self.registry.update(&release_key(name), undo).await;
+            undone.map_err(|error| self.failed(name.as_str(), &error))?;
         }
         // Restore points are seconds apart, so this is usually before the requested time.
         let point = doc.at_ms.map(|at_ms| format!("the restored state is from {}", utc(at_ms)));

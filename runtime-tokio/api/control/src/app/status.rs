@@ -73,6 +73,7 @@ pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App)
     };
     AppDoc {
         update: None,
+        deployment: <_>::default(),
         name: name.to_string(),
         mode: app.definition.mode.to_string(),
         state: state.to_owned(),
@@ -124,6 +125,7 @@ pub(super) fn local_app_status(
     };
     AppDoc {
         update: None,
+        deployment: <_>::default(),
         name: name.to_string(),
         mode: app.definition.mode.to_string(),
         state: "unknown".to_owned(),
@@ -144,6 +146,7 @@ pub(super) fn local_app_status(
 pub(super) fn unreadable_app_status(name: &Name) -> AppDoc {
     AppDoc {
         update: None,
+        deployment: <_>::default(),
         name: name.to_string(),
         mode: "unknown".to_owned(),
         state: "unknown".to_owned(),

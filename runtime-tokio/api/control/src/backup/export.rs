@@ -26,7 +26,7 @@ use super::marker::Marker;
 use super::records::{add_item, add_row};
 use super::registry::LEVEL_KEY;
 use super::support::{PIECE_BYTES, cluster_failure, refused, reply, send_bytes};
-use super::{audit, databases};
+use super::{audit, databases, secrets};
 use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::hosted::{Hosted, Replies};
@@ -54,7 +54,11 @@ struct Capture {
     unsynced: usize,
 }
 
-pub(super) async fn export(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
+pub(super) async fn export(
+    hosted: &Hosted,
+    is_encrypted: bool,
+    replies: &Replies,
+) -> Result<(), Failure> {
     let node = &hosted.node;
     if Marker::read(&hosted.data)?.is_some() {
         return Err(refused("this node has an unfinished restore: see `quorate doctor`"));
@@ -78,7 +82,7 @@ pub(super) async fn export(hosted: &Hosted, replies: &Replies) -> Result<(), Fai
         let is_alone = status.members.len() == 1;
         return if is_alone { Ok(()) } else { note(replies, text.into()).await };
     }
-    match registry(hosted, replies).await? {
+    match registry(hosted, is_encrypted, replies).await? {
         Some(view) => databases::export(hosted, &view, replies).await,
         None => Ok(()),
     }
@@ -304,7 +308,11 @@ async fn blob(captured: &Capture, reference: &Reference, replies: &Replies) -> R
 }
 
 /// Sends the registry without its leased keys, and returns the applications in it.
-async fn registry(hosted: &Hosted, replies: &Replies) -> Result<Option<View>, Failure> {
+async fn registry(
+    hosted: &Hosted,
+    is_encrypted: bool,
+    replies: &Replies,
+) -> Result<Option<View>, Failure> {
     let cluster = hosted.node.cluster().with_timeout(REGISTRY_TIMEOUT);
     let snapshot = match cluster.snapshot().await {
         Ok(snapshot) => snapshot,
@@ -318,9 +326,21 @@ async fn registry(hosted: &Hosted, replies: &Replies) -> Result<Option<View>, Fa
             local
         }
     };
+    let mut items: Vec<_> = snapshot.items().collect();
+    let omitted = secrets::save(hosted, &mut items, is_encrypted);
+    if omitted.is_unencrypted {
+        note(
+            replies,
+            "the backup has no secrets or certificates, because it is not encrypted".into(),
+        )
+        .await?;
+    }
+    for name in omitted.unreadable {
+        let why = "this node cannot read it: back up on a node that `quorate secret list` names";
+        missing(replies, format!("the secret {name}: {why}")).await?;
+    }
     start(replies, "the registry".into(), None).await?;
     let (mut view, mut out, mut keys) = (View::default(), Vec::new(), 0);
-    let items: Vec<_> = snapshot.items().collect();
     for item in items {
         view.take(&item.key, Some(&item.value));
         // An earlier version restores that key like any other.

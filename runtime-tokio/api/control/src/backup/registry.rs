@@ -16,6 +16,8 @@ pub(super) struct SavedRegistry {
     pub(super) revision: u64,
     /// The user keys, which are restored unchanged.
     pub(super) items: Vec<Item>,
+    /// The values of the secrets, which must not reach the registry as they are.
+    pub(super) secrets: Vec<Item>,
     /// Applications and nodes. Placement, replication state and ring tables describe the old nodes, and are dropped.
     pub(super) view: View,
 }
@@ -31,6 +33,8 @@ impl SavedRegistry {
         let (mut items, mut view) = (read_items(&source.read_all(part).await?)?, View::default());
         let level = items.extract_if(.., |item| item.key == LEVEL_KEY).last();
         let level = level.and_then(|item| item.value.first().copied());
+        let is_secret = |item: &mut Item| item.key.starts_with(super::secrets::SAVED.as_bytes());
+        let secrets = items.extract_if(.., is_secret).collect();
         items.retain(|item| {
             view.take(&item.key, Some(&item.value));
             ![APPS, NODES].iter().any(|own| item.key.starts_with(own.as_bytes()))
@@ -40,6 +44,6 @@ impl SavedRegistry {
                 "a newer version defined the application `{name}`: upgrade this node"
             )));
         }
-        Ok(Some(SavedRegistry { level, revision, items, view }))
+        Ok(Some(SavedRegistry { level, revision, items, secrets, view }))
     }
 }

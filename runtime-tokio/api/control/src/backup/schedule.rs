@@ -91,7 +91,8 @@ async fn create(hosted: &Hosted, schedule: &Schedule) -> Result<CreatedDoc, Fail
     check_mounted(hosted, schedule).await?;
     let writer = Writer::create(&schedule.location, schedule.passphrase.clone(), false).await;
     let mut saver = Saver::new(writer.map_err(failure)?);
-    saver.take_all(|replies| async move { export(hosted, &replies).await }).await?;
+    let is_encrypted = schedule.passphrase.is_some();
+    saver.take_all(|replies| async move { export(hosted, is_encrypted, &replies).await }).await?;
     saver.finish(true, Some(schedule.retention)).await
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_backup::{Contents, Part};
 use quorate_bulk::page::Row;
+use quorate_core::apps::artifact::ARTIFACTS;
 use quorate_core::entry::Newcomers;
 use quorate_core::machine::NodeId;
 use quorate_core::store::Change;
@@ -69,7 +70,7 @@ pub(super) async fn open(
     Ok(store)
 }
 
-/// Writes the backup's store `name` into the empty or half-restored `target`, with its access tokens if `tokens` is set.
+/// Writes the backup's store `name` into the empty or half-restored `target`, with its access tokens and artifacts if `tokens` is set.
 pub(super) async fn fill(
     source: &Source<'_>,
     name: &str,
@@ -221,6 +222,12 @@ impl<'a> Filler<'a> {
             match value {
                 Value::Register(value) if tokens && key.starts_with(TOKENS.as_bytes()) => {
                     let put = self.target.node.put(&key, &value).await;
+                    put.map_err(|error| write_failure(self.target, error))?;
+                }
+                Value::Register(value) if tokens && key.starts_with(ARTIFACTS.as_bytes()) => {
+                    let Some(old) = Reference::read(&value) else { continue };
+                    let Some(new) = self.upload(&old).await? else { continue };
+                    let put = self.target.node.put(&key, new.text().as_bytes()).await;
                     put.map_err(|error| write_failure(self.target, error))?;
                 }
                 _ if is_reserved(&key) => {}

@@ -6,6 +6,7 @@ use quorate_core::apps::checks::CheckStatus;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::placement::Reason;
 use quorate_core::apps::record::State;
+use quorate_core::apps::secrets::SecretName;
 use quorate_core::apps::timeline::Move;
 use quorate_core::apps::window::Window;
 use quorate_core::apps::words::{Label, Name};
@@ -13,6 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
+use super::deploy::{DeploymentDoc, SecretDoc};
 use super::tagged::tagged;
 
 /// A request about applications.
@@ -93,6 +95,34 @@ pub enum AppAsk {
         #[serde(default)]
         yes: bool,
     },
+    /// Returns the last lines of a job's output: from `node` if given, else from where it last ran.
+    JobLogs {
+        name: Name,
+        job: Name,
+        lines: u64,
+        node: Option<String>,
+    },
+    /// Runs a command beside a ready instance, or a shell if `run` is empty, and streams its output.
+    Exec {
+        name: Name,
+        run: Vec<String>,
+        node: Option<String>,
+    },
+    /// Writes to the standard input of a command from [`AppAsk::Exec`]. No bytes close it.
+    Input {
+        id: u64,
+        bytes: Blob,
+    },
+    /// Lists the secrets, without their values.
+    Secrets,
+    /// Sets a secret, and restarts the programs that receive it.
+    SetSecret {
+        name: SecretName,
+        value: quorate_secrets::Value,
+    },
+    RemoveSecret {
+        name: SecretName,
+    },
     /// Lists the nodes that run applications.
     Nodes,
     /// Changes a node's scheduling settings.
@@ -166,6 +196,29 @@ tagged! { "answer", JsonSchema
             note: Option<String>,
         },
         Node(NodeDoc),
+        Secret(SecretDoc),
+        SecretChanged {
+            name: String,
+            /// The outcome: `set`, `unchanged` or `removed`.
+            done: String,
+            /// An additional note for the user.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            note: Option<String>,
+        },
+        /// A command has started beside the program on `node`.
+        Executing {
+            id: u64,
+            node: String,
+        },
+        /// A piece of that command's output.
+        Output {
+            bytes: Blob,
+            stderr: bool,
+        },
+        /// That command's exit status, as a shell reports it.
+        Exited {
+            status: i32,
+        },
         /// The moves that a rebalancing has made, or would make.
         Rebalanced {
             moves: Vec<TransferDoc>,
@@ -217,6 +270,8 @@ pub struct AppDoc {
     /// The latest starts, switchovers and failovers, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub moves: Vec<Move>,
+    #[serde(default, skip_serializing_if = "DeploymentDoc::is_empty")]
+    pub deployment: DeploymentDoc,
 }
 
 /// The owner of a key in a ring.

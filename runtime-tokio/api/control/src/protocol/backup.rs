@@ -15,6 +15,8 @@ pub enum BackupAsk {
     /// Streams the contents of a backup. The caller stores them, using its own permissions and
     /// credentials.
     Export,
+    /// Like `Export`, with the values of the secrets. The caller must encrypt the backup.
+    ExportWithSecrets,
     /// Records a complete backup that the caller has stored, for `status` and the metrics.
     Record(LastBackupDoc),
     /// Returns the backup schedule and the latest backup.

@@ -413,7 +413,17 @@ fn of_app(request: &AppAsk) -> Properties<'_> {
         | AppAsk::Owner { .. }
         | AppAsk::Logs { .. }
         | AppAsk::Rebalance { dry_run: true }
+        | AppAsk::JobLogs { .. }
+        | AppAsk::Secrets
         | AppAsk::Nodes => read(),
+        // Its arguments may contain a password.
+        AppAsk::Exec { name, run, .. } => {
+            let program = run.first().map_or("sh", String::as_str);
+            change().online().audited("run command beside", &format!("{name} {program}"))
+        }
+        AppAsk::Input { .. } => change().online(),
+        AppAsk::SetSecret { name, .. } => change().audited("set secret", name.as_str()),
+        AppAsk::RemoveSecret { name } => change().audited("remove secret", name.as_str()),
         AppAsk::Rebalance { dry_run: false } => change().audited("rebalance", "applications"),
         AppAsk::Rollback { name } => change().audited("roll back application", name.as_str()),
         AppAsk::Apply { definition } => {
@@ -474,7 +484,7 @@ fn of_backup(request: &BackupAsk) -> Properties<'_> {
         BackupAsk::CreateSnapshot { app } => change().audited("create snapshot", app.as_str()),
         BackupAsk::ExportDatabase { app, .. } => read().audited("export database", app.as_str()),
         // An export changes nothing, but is audited because it discloses all data.
-        BackupAsk::Export => read().audited("export backup", ""),
+        BackupAsk::Export | BackupAsk::ExportWithSecrets => read().audited("export backup", ""),
         BackupAsk::Record(_) => change(),
         BackupAsk::Run => change().audited("run scheduled backup", ""),
         BackupAsk::Restore { options, .. } => change().audited(

@@ -4,6 +4,7 @@
 use quorate_control::protocol::app::{AppDoc, InstanceDoc, NodeDoc};
 use quorate_control::protocol::zone::ZoneDoc;
 use quorate_control::report::Overview;
+use quorate_core::apps::jobs::Outcome;
 use quorate_core::apps::record::State;
 use quorate_core::apps::timeline::{Move, MoveKind, Totals};
 
@@ -45,6 +46,26 @@ const OF_APPS: &[Metric<AppDoc, Option<f64>>] = &[
         "Unix timestamp up to which the latest snapshot and its increments have every commit",
         |app| app.databases.iter().filter_map(|it| it.snapshot_ms).min().map(|ms| ms as f64 / 1e3),
     ),
+    (
+        "quorate_app_certificate_expiry_time_seconds",
+        "Unix timestamp at which its first certificate expires; 0 while one is missing",
+        |app| {
+            app.deployment
+                .certificates
+                .iter()
+                .map(|it| it.expires_ms)
+                .min()
+                .map(|ms| ms.unwrap_or(0) as f64 / 1e3)
+        },
+    ),
+    ("quorate_app_jobs_failed", "Jobs whose last finished run did not succeed", |app| {
+        let jobs = &app.deployment.jobs;
+        let last = jobs
+            .iter()
+            .filter_map(|job| job.runs.iter().rfind(|run| run.outcome != Outcome::Running));
+        (!jobs.is_empty())
+            .then(|| last.filter(|run| run.outcome != Outcome::Succeeded).count() as f64)
+    }),
     ("quorate_app_update_on_trial", "Whether a new version is on trial", |app| {
         Some(f64::from(app.update.as_deref() == Some("trial")))
     }),

@@ -24,7 +24,7 @@ const LOGS: &[(&str, &str)] = &[
     ("node", "Read the output on this node: an id, id prefix or name"),
 ];
 
-fn app(ask: AppAsk) -> Request {
+pub(super) fn app(ask: AppAsk) -> Request {
     Request::App { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) }
 }
 

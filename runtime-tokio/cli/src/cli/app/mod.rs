@@ -1,9 +1,13 @@
 //! `quorate app` and `quorate node`: manage highly available applications and the nodes that run
 //! them.
 
+pub(super) mod apply;
+pub(super) mod exec;
 mod file;
+pub(super) mod import;
 pub(super) mod init;
 pub(super) mod print;
+pub(super) mod secret;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -34,6 +38,8 @@ Optional keys include:
   files = ["/var/lib/shop/uploads"]                       # file replication
   address = { ip = "10.0.0.100/32", interface = "eth0" }  # virtual IP
   service.web = { port = 8080 }                           # service discovery
+  http = { port = 8080, host = "shop.example.com" }       # ingress and HTTPS
+  secrets = ["SMTP_PASSWORD"]                             # `quorate secret set`
   place = { need = ["disk=ssd"] }                         # placement
 
 For several instances, set `mode = "pool"` and `count`. Nodes run applications
@@ -43,6 +49,8 @@ only if they were started with `quorate up --apps`."#;
 pub(super) enum AppCommand {
     /// Write a short, commented definition for a command, to review and then apply
     Init(init::Init),
+    /// Convert a Docker Compose file into definitions, and list what they cannot express
+    Import(import::Import),
     /// Create or update an application from a TOML definition
     #[command(after_help = APPLY_HELP)]
     Apply {
@@ -97,7 +105,12 @@ pub(super) enum AppCommand {
         /// Keep printing new output, even after the application moves to another node
         #[arg(long, short)]
         follow: bool,
+        /// Print the output of this job, or of `release`, instead of the program's
+        #[arg(long, value_name = "JOB", conflicts_with = "follow")]
+        job: Option<Name>,
     },
+    /// Run a command or a shell beside the program, with its user, environment and replication
+    Exec(exec::Exec),
     /// Request a move of an application to another node (a planned switchover)
     Move {
         /// The application's name
@@ -134,13 +147,16 @@ pub(super) enum AppCommand {
     },
     /// Restore an application's SQLite database to a point in time or from a file. Run this on the
     /// primary; the replicas follow
-    #[command(group = clap::ArgGroup::new("source").required(true).args(["at", "from"]))]
+    #[command(group = clap::ArgGroup::new("source").required(true).args(["at", "from", "before_release"]))]
     Restore {
         /// The application's name
         name: Name,
         /// The point in time: "2026-12-21 14:30" or "14:30:05" (UTC), or an age such as 10m
         #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
         at: Option<u64>,
+        /// Restore to the moment before the latest release command
+        #[arg(long)]
+        before_release: bool,
         /// Restore from this SQLite file on the local machine
         #[arg(long, value_name = "FILE")]
         from: Option<PathBuf>,
@@ -247,14 +263,22 @@ pub(super) enum SnapshotCommand {
 /// Converts a `quorate app` command into its control request.
 pub(super) fn app_request(command: AppCommand) -> Result<Request, Failure> {
     Ok(wrap_request(match command {
-        AppCommand::Init(_) | AppCommand::Snapshot(_) => unreachable!("these have their own `run`"),
-        AppCommand::Apply { file } => AppAsk::Apply { definition: Box::new(file::read(&file)?) },
+        AppCommand::Init(_)
+        | AppCommand::Import(_)
+        | AppCommand::Apply { .. }
+        | AppCommand::Exec(_)
+        | AppCommand::Snapshot(_) => {
+            unreachable!("these have their own `run`")
+        }
         AppCommand::List => AppAsk::Status { name: None },
         AppCommand::Status { name } | AppCommand::Check { name } => AppAsk::Status { name },
         AppCommand::Show { name } => AppAsk::Show { name },
         AppCommand::Explain { name } => AppAsk::Explain { name },
         AppCommand::Owner { name, key } => AppAsk::Owner { name, key: key.as_bytes().into() },
-        AppCommand::Logs { name, lines, on, times: _, follow } => {
+        AppCommand::Logs { name, lines, on, job: Some(job), .. } => {
+            AppAsk::JobLogs { name, job, lines, node: on }
+        }
+        AppCommand::Logs { name, lines, on, follow, .. } => {
             AppAsk::Logs { name, lines, node: on, follow }
         }
         AppCommand::Move { name, node } => AppAsk::Move { name, node },
@@ -264,7 +288,7 @@ pub(super) fn app_request(command: AppCommand) -> Result<Request, Failure> {
         AppCommand::Stop { name } => AppAsk::Stop { name },
         AppCommand::Start { name } => AppAsk::Start { name },
         AppCommand::Remove { name } => AppAsk::Remove { name },
-        AppCommand::Restore { name, at, from, database, yes } => {
+        AppCommand::Restore { name, at, from, database, yes, .. } => {
             let from = from.map(std::path::absolute).transpose().map_err(|error| {
                 Failure::new(
                     Code::Usage,

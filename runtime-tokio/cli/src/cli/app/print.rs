@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use quorate_core::apps::jobs::Outcome;
 use quorate_core::apps::record::State;
 use quorate_core::apps::timeline::Move;
 
@@ -12,11 +13,14 @@ use quorate_control::protocol::app::{
     AppAnswer, AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, NodeDoc, OwnerDoc, RestoreDoc, RingDoc,
     TransferDoc,
 };
+use quorate_control::protocol::deploy::{DeploymentDoc, JobDoc, SecretDoc};
 use quorate_control::protocol::health::NodeState;
 use quorate_units::format_millis;
 
 /// Number of moves in the status of an application. `--json` has all that are kept.
 const SHOWN_MOVES: usize = 5;
+/// The same for the runs of a job.
+const SHOWN_RUNS: usize = 3;
 
 impl Show for AppAnswer {
     fn show(&self, out: &mut Output) -> io::Result<()> {
@@ -78,6 +82,24 @@ impl Show for AppAnswer {
                 note.iter().try_for_each(|note| out.print_note(note))
             }
             AppAnswer::Node(node) => node.show(out),
+            AppAnswer::Secret(SecretDoc { name, set_ms, apps, nodes, .. }) => {
+                let apps =
+                    if apps.is_empty() { "no application".to_owned() } else { apps.join(", ") };
+                let nodes: Vec<String> = nodes.iter().map(|node| short(node).to_string()).collect();
+                writeln!(
+                    out,
+                    "{name:<24} set {}  used by {apps}  readable on {}",
+                    utc(*set_ms),
+                    nodes.join(", ")
+                )
+            }
+            AppAnswer::SecretChanged { name, done, note } => {
+                writeln!(out, "{name} is {done}")?;
+                note.iter().try_for_each(|note| out.print_note(note))
+            }
+            AppAnswer::Executing { .. } | AppAnswer::Output { .. } | AppAnswer::Exited { .. } => {
+                unreachable!("`app exec` prints these itself")
+            }
             AppAnswer::Rebalanced { moves, dry_run } => print_transfers(moves, *dry_run, out),
         }
     }
@@ -128,6 +150,7 @@ impl Show for AppDoc {
             warnings,
             update: _,
             moves,
+            deployment,
         } = self;
         writeln!(out, "{name:<20} {mode:<10} {state:<9} {ready} of {wanted}")?;
         for instance in instances {
@@ -144,6 +167,7 @@ impl Show for AppDoc {
         if let Some(ring) = ring {
             ring.show(out)?;
         }
+        print_deployment(deployment, out)?;
         print_moves(moves, out)?;
         for warning in warnings {
             writeln!(out, "  warning: {}", plain(warning))?;
@@ -198,6 +222,47 @@ fn print_database(app: &str, database: &DatabaseDoc, out: &mut Output) -> io::Re
             utc(*at_ms)
         )
     })
+}
+
+fn print_deployment(doc: &DeploymentDoc, out: &mut Output) -> io::Result<()> {
+    for (index, url) in doc.urls.iter().enumerate() {
+        let certificate = match doc.certificates.get(index).map(|it| it.expires_ms) {
+            Some(Some(at_ms)) => format!("  certificate valid until {}", utc(at_ms)),
+            Some(None) => "  no certificate yet".to_owned(),
+            None => String::new(),
+        };
+        writeln!(out, "  {url}{certificate}")?;
+    }
+    doc.tcp_ports
+        .iter()
+        .try_for_each(|port| writeln!(out, "  TCP port {port} of every ingress"))?;
+    doc.release_ms
+        .iter()
+        .try_for_each(|at_ms| writeln!(out, "  latest release at {}", utc(*at_ms)))?;
+    for JobDoc { name, schedule, time_zone, runs, .. } in &doc.jobs {
+        writeln!(out, "  job {name}: {} ({time_zone})", plain(schedule))?;
+        for run in &runs[runs.len().saturating_sub(SHOWN_RUNS)..] {
+            let outcome = match (run.outcome, run.code) {
+                (Outcome::Running, _) => "running".to_owned(),
+                (Outcome::Succeeded, _) => "succeeded".to_owned(),
+                (Outcome::TimedOut, _) => "timed out".to_owned(),
+                (Outcome::Interrupted, _) => "interrupted".to_owned(),
+                (_, Some(code)) => format!("failed with code {code}"),
+                (_, None) => "failed".to_owned(),
+            };
+            let took = run.ended_ms.map(|at_ms| {
+                format!(" after {}", format_millis(at_ms.saturating_sub(run.started_ms)))
+            });
+            writeln!(
+                out,
+                "    {}  on {}  {outcome}{}",
+                utc(run.due_ms),
+                short(&run.node.to_string()),
+                took.unwrap_or_default()
+            )?;
+        }
+    }
+    Ok(())
 }
 
 fn print_moves(moves: &[Move], out: &mut Output) -> io::Result<()> {

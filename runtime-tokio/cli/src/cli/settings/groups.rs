@@ -12,10 +12,11 @@ use quorate_runtime_tokio::node::cluster::TimingBounds;
 
 use super::resolver::{Origin, Resolver};
 use super::table;
-use super::values::millis;
+use super::values::{OFF, millis};
 use crate::cli::backup::{check_location, passphrase};
 use crate::cli::discovery::DiscoveryConfig;
 use crate::cli::etcd::{Listener, Options, Registry};
+use crate::cli::ingress;
 
 fn usage<T>(message: impl Into<String>) -> Result<T, Failure> {
     Err(Failure::new(Code::Usage, message))
@@ -32,6 +33,23 @@ pub(super) fn certificate(found: &mut Resolver<'_>) -> Result<Option<Certificate
     }
     // The key defaults to the certificate's file, since both are often stored together.
     Ok(chain.map(|chain| Certificate { key: key.unwrap_or_else(|| chain.clone()), chain }))
+}
+
+/// Returns the settings of the ingress, or `None` if it is off.
+pub(super) fn ingress(found: &mut Resolver<'_>) -> Result<Option<ingress::Options>, Failure> {
+    let is_on = found.one(&table::INGRESS)?;
+    let address = |given: Option<String>, port: u16| {
+        given.or_else(|| is_on.then(|| format!("[::]:{port}"))).filter(|address| address != OFF)
+    };
+    let options = ingress::Options {
+        http: address(found.optional(&table::INGRESS_HTTP)?, 80),
+        https: address(found.optional(&table::INGRESS_HTTPS)?, 443),
+        proxies: found.all(&table::INGRESS_PROXIES)?,
+        acme_directory: found.one(&table::ACME_DIRECTORY)?,
+        acme_ca: found.path(&table::ACME_CA),
+        acme_email: found.optional(&table::ACME_EMAIL)?,
+    };
+    Ok((options.http.is_some() || options.https.is_some()).then_some(options))
 }
 
 /// Returns the settings of the listener for etcd clients, or `None` if it is off.

@@ -68,6 +68,20 @@ settings! {
     /// Allow applications to be scheduled on this node. Any cluster member can then run commands here as this
     /// user
     APPS: bool = switch();
+    /// Accept HTTP and HTTPS for the applications on ports 80 and 443, and order their certificates
+    INGRESS: bool = switch();
+    /// Accept HTTP for the applications at this address, or `off` [default: [::]:80 with --ingress]
+    INGRESS_HTTP: String = single("ADDR", values::host_and_port_or_off);
+    /// Accept HTTPS for the applications at this address, or `off` [default: [::]:443 with --ingress]
+    INGRESS_HTTPS: String = single("ADDR", values::host_and_port_or_off);
+    /// Believe the X-Forwarded-For and X-Forwarded-Proto of this load balancer's address or network (repeatable)
+    INGRESS_PROXIES: ipnet::IpNet = list("NETWORK", values::network).flag("ingress-proxy");
+    /// Order certificates from this ACME server, and so accept its terms of service
+    ACME_DIRECTORY: String = single("URL", values::https_url).default("https://acme-v02.api.letsencrypt.org/directory");
+    /// Verify the certificate of --acme-directory with the authorities in this PEM file
+    ACME_CA: PathBuf = path("FILE");
+    /// The contact address of the ACME account
+    ACME_EMAIL: String = single("ADDRESS", values::text);
     /// Discover members on the same LAN automatically, even if their addresses change
     LAN: bool = switch();
     /// Serve DNS for service discovery at this address [default: off]

@@ -187,6 +187,20 @@ pub(super) fn host_and_optional_port(text: &str) -> Result<String, String> {
     if alone { Ok(text.to_owned()) } else { host_and_port(text) }
 }
 
+pub(super) fn network(text: &str) -> Result<ipnet::IpNet, String> {
+    let single = text.parse::<std::net::IpAddr>().map(ipnet::IpNet::from);
+    single
+        .or(text.parse())
+        .map_err(|_| "expected an address or a network, such as 10.0.0.0/24".to_owned())
+}
+
+pub(super) fn https_url(text: &str) -> Result<String, String> {
+    let is_valid = text.strip_prefix("https://").is_some_and(|rest| !rest.is_empty());
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "expected a URL that begins with https://".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -210,8 +210,13 @@ impl Task {
 
     /// Records on disk that the unit or container may be running from now on.
     fn write_marker(&self) -> io::Result<()> {
-        // It has the environment, which may contain secrets.
-        quorate_platform::fs::write(self.marker_path(), serde_json::to_vec(self)?)
+        let mut task = self.clone();
+        self.definition
+            .secrets
+            .iter()
+            .for_each(|name| drop(task.definition.env.remove(name.as_str())));
+        // The rest of the environment may contain passwords too.
+        quorate_platform::fs::write(self.marker_path(), serde_json::to_vec(&task)?)
     }
 
     /// Removes the record, once the unit or container is gone.

@@ -8,10 +8,12 @@
 //! ```
 
 use std::future::pending;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_core::apps::record::Synced;
+use quorate_core::apps::record::deployment::release_key;
+use quorate_core::apps::release::Releases;
 use quorate_core::apps::words::Id;
 use quorate_core::machine::Time;
 use quorate_core::replication::Position;
@@ -21,8 +23,9 @@ use quorate_database::{Folder, Gathered, Past, Retention};
 use quorate_platform::fs;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::{Cluster, Read};
+use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use super::background::BackgroundTasks;
@@ -30,7 +33,7 @@ use super::damage::DamageReporter;
 use super::host::ReplicaEdge;
 use super::job::Job;
 use super::pages::disk_space;
-use super::{blocking, error_text, mark, run_job};
+use super::{Database, blocking, error_text, mark, run_job};
 use crate::guard::boot_ns;
 
 /// Interval at which the history is compacted and expired states are removed.
@@ -78,6 +81,24 @@ fn open(path: &Path) -> Result<Past, String> {
     Ok(past)
 }
 
+/// The callers that wait for a state to be recorded now, each with the history's directory.
+pub(crate) type Requests = watch::Sender<Vec<(PathBuf, oneshot::Sender<Result<(), String>>)>>;
+
+impl Database {
+    /// Records the current state in the history, so that a restore to this moment is exact.
+    pub(crate) async fn record_restore_point(&self) -> Result<(), String> {
+        if self.spec.retention.is_zero() {
+            return Ok(());
+        }
+        let (reply, recorded) = oneshot::channel();
+        self.node_context.restore_points.send_modify(|all| {
+            all.retain(|(_, reply)| !reply.is_closed());
+            all.push((self.spec.history_dir.clone(), reply));
+        });
+        recorded.await.unwrap_or_else(|_| Err("its replica was closed".to_owned()))
+    }
+}
+
 impl BackgroundTasks<'_> {
     /// Records the database's history for as long as the replica is open.
     pub(super) async fn record_history(&self, cluster: &Cluster) {
@@ -87,7 +108,14 @@ impl BackgroundTasks<'_> {
         let (mut past, mut recorder, mut last) = (None, Recorder::default(), String::new());
         let mut tidied = Instant::now();
         let damage = self.spec.history_damage(self.node_context);
+        let requests = &self.node_context.restore_points;
+        let is_ours = |(directory, _): &(PathBuf, _)| *directory == self.spec.history_dir;
+        let mut waiting = Vec::new();
         loop {
+            requests.send_if_modified(|all| {
+                waiting.extend(all.extract_if(.., |request| is_ours(request)));
+                false
+            });
             let Some(position) = self.position_if_in_sync(cluster).await else {
                 recorder.on_out_of_sync();
                 sleep(IN_SYNC_POLL_INTERVAL).await;
@@ -105,7 +133,10 @@ impl BackgroundTasks<'_> {
                 let (now, state) = (Time(boot_ns() / 1_000), past.as_ref().map_or(0, Past::last));
                 self.confirm(recorder.check(now, wall(), state, position)).await
             };
-            match done.await {
+            let result = done.await;
+            // The caller may have been cancelled.
+            waiting.drain(..).for_each(|(_, reply)| drop(reply.send(result.clone())));
+            match result {
                 Ok(()) => last.clear(),
                 Err(why) => {
                     if why != last {
@@ -117,9 +148,11 @@ impl BackgroundTasks<'_> {
             }
             if tidied.elapsed() >= COMPACT_INTERVAL {
                 tidied = Instant::now();
-                self.compact_history(&mut past).await;
+                self.compact_history(cluster, &mut past).await;
             }
-            sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+            let requested =
+                async { drop(requests.subscribe().wait_for(|all| all.iter().any(is_ours)).await) };
+            let _ = timeout(Duration::from_millis(CHECK_INTERVAL_MS), requested).await;
         }
     }
 
@@ -186,12 +219,21 @@ impl BackgroundTasks<'_> {
         Ok(())
     }
 
-    async fn compact_history(&self, past: &mut Option<Past>) {
+    async fn compact_history(&self, cluster: &Cluster, past: &mut Option<Past>) {
+        let Ok((_, releases)) = cluster.get(release_key(&self.spec.app), Read::Local).await else {
+            return;
+        };
+        let releases =
+            releases.and_then(|item| serde_json::from_slice::<Releases>(&item.value).ok());
+        let release_ms = releases.and_then(|all| all.latest_ms()).unwrap_or(0);
         let Some(now) = past.take() else { return };
         let keep = self.spec.retention;
         let day = Duration::from_secs(24 * 3_600);
         let retention = Retention { keep, snapshots: keep.min(day), ..Retention::default() };
-        let tidied = spawn_blocking(move || (now.folder().tidy(&retention), now)).await;
+        let tidied = spawn_blocking(move || {
+            (now.folder().tidy_around(&retention, wall().0, release_ms), now)
+        })
+        .await;
         if let Ok((done, now)) = tidied {
             *past = Some(now);
             if let Err(error) = done {

@@ -31,7 +31,7 @@ mod create;
 pub(crate) mod damage;
 pub(crate) mod disk;
 mod file;
-mod history;
+pub(crate) mod history;
 mod host;
 mod job;
 mod log_check;
@@ -98,6 +98,7 @@ pub(crate) struct NodeContext {
     /// The directories of the replicas that must stay closed, whichever handle has opened them.
     pub(crate) paused: watch::Sender<Vec<PathBuf>>,
     pub(crate) damage: DamageLog,
+    pub(crate) restore_points: history::Requests,
     /// The scrubber's progress in the database of a stopped application.
     pub(crate) closed_pass: Arc<std::sync::Mutex<quorate_database::PartialChecksum>>,
 }

@@ -30,6 +30,7 @@
 //! the program's output.
 
 mod backup;
+pub(crate) mod commands;
 mod files;
 mod gate_socket;
 pub(crate) mod group;
@@ -82,6 +83,12 @@ pub(crate) enum WatchdogCommand {
     Synced(u64, bool),
     /// Verify a part of the replicated directories, from this index on.
     Verify(u64),
+    /// Execute the program that is [held](Spec::hold).
+    Begin,
+    /// Start the command with this number beside the program.
+    Run(u64, commands::SideCommand),
+    /// Stop the command with this number: with SIGKILL if `true`, and otherwise with SIGTERM.
+    Signal(u64, bool),
     /// Stop the program gracefully.
     Stop,
     /// Kill the program.
@@ -94,6 +101,12 @@ pub(crate) enum WatchdogCommand {
 pub(crate) enum WatchdogEvent {
     /// The program is running with this process and process group ID.
     Started(i32),
+    /// The program is [held](Spec::hold), and its files are in place.
+    Held,
+    /// The command with this number is running.
+    Running(u64),
+    /// The command with this number has ended, or could not be started.
+    Ran(u64, Result<Exit, String>),
     /// The program has reported readiness.
     Ready,
     /// The program is blocked in a commit. Contains the commit's number and the database's
@@ -107,6 +120,32 @@ pub(crate) enum WatchdogEvent {
     Ended(String),
 }
 
+/// How a command has ended.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Exit {
+    Code(i32),
+    Signal(i32),
+}
+
+impl Exit {
+    /// Returns the status that a shell would report.
+    pub(crate) fn status(self) -> i32 {
+        match self {
+            Exit::Code(code) => code,
+            Exit::Signal(signal) => 128 + signal,
+        }
+    }
+}
+
+impl std::fmt::Display for Exit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Exit::Code(code) => write!(f, "exited with code {code}"),
+            Exit::Signal(signal) => write!(f, "was killed by signal {signal}"),
+        }
+    }
+}
+
 /// The program that a watchdog runs. The watchdog stores the program's files in its own working
 /// directory.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -115,6 +154,8 @@ pub(crate) struct Spec {
     pub(crate) run: Vec<String>,
     pub(crate) env: BTreeMap<String, String>,
     pub(crate) dir: Option<String>,
+    /// Whether the program waits for [`WatchdogCommand::Begin`], so that a command can run before it.
+    pub(crate) hold: bool,
     /// Whether the program reports its readiness.
     pub(crate) notify: bool,
     /// Time allowed for a graceful stop after the node has died, in milliseconds.

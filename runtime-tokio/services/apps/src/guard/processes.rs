@@ -12,10 +12,12 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::wait::WaitStatus;
 use nix::unistd::{Pid, getpgid};
-use quorate_core::machine::sorted::SortedSet;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_platform::is_portable;
 use quorate_platform::process::{children, is_group_running};
 use tokio::time::sleep;
+
+use super::Exit;
 
 /// Delay between two rounds of `SIGKILL`.
 const KILL_INTERVAL: Duration = Duration::from_millis(5);
@@ -39,6 +41,10 @@ pub(super) struct Processes {
     exit: Option<String>,
     /// Live orphans outside the process group that have been sent the stop signal.
     terminated: SortedSet<Pid>,
+    /// The commands beside the program, each the leader of a process group, with their numbers.
+    commands: SortedMap<Pid, u64>,
+    /// The commands whose end the node has not been told of.
+    pub(super) ran: Vec<(u64, Exit)>,
 }
 
 impl Processes {
@@ -49,6 +55,8 @@ impl Processes {
             phase: Phase::Running,
             exit: None,
             terminated: SortedSet::new(),
+            commands: SortedMap::new(),
+            ran: Vec::new(),
         }
     }
 
@@ -65,6 +73,30 @@ impl Processes {
         self.phase = self.phase.max(phase);
         // The group may be empty already.
         let _ = killpg(self.main, signal);
+        let signal = if phase == Phase::Killed { signal } else { Signal::SIGTERM };
+        self.commands.keys().for_each(|leader| _ = killpg(*leader, signal));
+    }
+
+    /// Returns whether a command may still be started.
+    pub(super) fn is_running(&self) -> bool {
+        self.phase == Phase::Running && self.exit.is_none()
+    }
+
+    pub(super) fn add_command(&mut self, number: u64, leader: Pid) {
+        self.commands.insert(leader, number);
+    }
+
+    pub(super) fn signal_command(&self, number: u64, signal: Signal) {
+        let leaders = self.commands.iter().filter(|(_, it)| **it == number);
+        leaders.for_each(|(leader, _)| _ = killpg(*leader, signal));
+    }
+
+    fn on_command_exit(&mut self, leader: Pid, exit: Exit) {
+        if let Some(number) = self.commands.remove(&leader) {
+            // What it leaves behind would overlap with its next run.
+            let _ = killpg(leader, Signal::SIGKILL);
+            self.ran.push((number, exit));
+        }
     }
 
     /// Reaps the children that have exited. Returns whether any child remains.
@@ -76,6 +108,10 @@ impl Processes {
                 }
                 Ok(WaitStatus::Signaled(id, signal, _)) if id == self.main => {
                     self.exit = Some(format!("it was killed by {signal}"));
+                }
+                Ok(WaitStatus::Exited(id, code)) => self.on_command_exit(id, Exit::Code(code)),
+                Ok(WaitStatus::Signaled(id, signal, _)) => {
+                    self.on_command_exit(id, Exit::Signal(signal as i32))
                 }
                 Ok(WaitStatus::StillAlive) => return true,
                 Err(error) => return error != Errno::ECHILD,

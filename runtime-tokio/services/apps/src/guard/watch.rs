@@ -24,6 +24,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
+use super::commands::SideCommand;
 use super::files::FileEvent;
 use super::notify::{Notify, receive_ready};
 use super::processes::Processes;
@@ -70,6 +71,8 @@ struct RunningProgram {
     /// A connection that is closed when the program is executed.
     begins: Option<UnixStream>,
     has_begun: bool,
+    /// The cgroup, which commands beside the program join.
+    group: Option<PathBuf>,
     _sentinel: Option<Sentinel>,
 }
 
@@ -93,8 +96,16 @@ async fn guard() -> io::Result<()> {
     let stop_signal = spec.stop_signal.and_then(|signal| signal.to_string().parse().ok());
     let mut processes = Processes::new(program.id, stop_signal.unwrap_or(Signal::SIGTERM));
     let grace_ends = || boot_ns().saturating_add(spec.stop_ms.saturating_mul(1_000_000));
-    let (mut is_released, mut file_error) = (spec.files.is_none(), None);
+    let mut is_released = spec.files.is_none() && !spec.hold;
+    let mut file_error = None;
+    let mut has_run_commands = false;
+    if spec.hold && spec.files.is_none() {
+        let _ = send(&mut node, &WatchdogEvent::Held).await;
+    }
     let reason = loop {
+        for (number, exit) in std::mem::take(&mut processes.ran) {
+            let _ = send(&mut node, &WatchdogEvent::Ran(number, Ok(exit))).await;
+        }
         if let Some(reason) = processes.ended() {
             break reason;
         }
@@ -127,6 +138,18 @@ async fn guard() -> io::Result<()> {
                 Some(WatchdogCommand::Verify(index)) => {
                     syncs.iter().flat_map(|it| &it.files).for_each(|files| files.verify(index));
                 }
+                Some(WatchdogCommand::Begin) => if let Some(child) = &mut program.begins {
+                    is_released = child.write_all(&[0]).await.is_ok();
+                },
+                Some(WatchdogCommand::Run(number, command)) => {
+                    has_run_commands = true;
+                    let started = start_command(number, &command, (&spec, &program), syncs.as_ref(), &mut processes);
+                    let failed = |error: io::Error| WatchdogEvent::Ran(number, Err(error.to_string()));
+                    let _ = send(&mut node, &started.map_or_else(failed, |()| WatchdogEvent::Running(number))).await;
+                }
+                Some(WatchdogCommand::Signal(number, kills)) => {
+                    processes.signal_command(number, if kills { Signal::SIGKILL } else { Signal::SIGTERM });
+                }
                 Some(WatchdogCommand::Kill) => processes.kill(),
                 Some(WatchdogCommand::Stop | WatchdogCommand::Start(_)) => processes.terminate(),
                 None => {
@@ -142,6 +165,9 @@ async fn guard() -> io::Result<()> {
                     if !connected || send(&mut node, &WatchdogEvent::Syncs(number, at)).await.is_err() {
                         syncs.iter_mut().for_each(|syncs| syncs.answer(number, false));
                     }
+                }
+                SyncEvent::Files(FileEvent::Ready) if spec.hold => {
+                    let _ = send(&mut node, &WatchdogEvent::Held).await;
                 }
                 SyncEvent::Files(FileEvent::Ready) => if let Some(child) = &mut program.begins {
                     is_released = child.write_all(&[0]).await.is_ok();
@@ -176,7 +202,7 @@ async fn guard() -> io::Result<()> {
     let why = finish(&program, &spec, reason).await;
     if let Some(syncs) = &mut syncs {
         // A start that is cancelled has nothing to save.
-        let until = until.filter(|_| connected && program.has_begun);
+        let until = until.filter(|_| connected && (program.has_begun || has_run_commands));
         stop_files(syncs, until, (&mut orders, &mut node)).await;
     }
     let _ = send(&mut node, &WatchdogEvent::Ended(file_error.unwrap_or(why))).await;
@@ -369,7 +395,7 @@ fn start(spec: &Spec, setup: &Setup, lock: &File) -> io::Result<RunningProgram> 
     let sentinel = is_portable().then(|| Sentinel::start(id, lock.try_clone()?)).transpose()?;
     // The child waits for this byte, and so for its files. If it has already exited, that is
     // reported as usual.
-    if spec.files.is_none() {
+    if spec.files.is_none() && !spec.hold {
         let _ = io::Write::write_all(&mut begins, &[0]);
     }
     begins.set_nonblocking(true)?;
@@ -378,9 +404,34 @@ fn start(spec: &Spec, setup: &Setup, lock: &File) -> io::Result<RunningProgram> 
         last_line: output::record(output_reader),
         notify,
         has_begun: false,
+        group: group.clone(),
         begins: Some(UnixStream::from_std(begins)?),
         _sentinel: sentinel,
     })
+}
+
+fn start_command(
+    number: u64,
+    command: &SideCommand,
+    (spec, program): (&Spec, &RunningProgram),
+    syncs: Option<&Syncs>,
+    processes: &mut Processes,
+) -> io::Result<()> {
+    if !processes.is_running() {
+        return Err(io::Error::other("the program is stopping"));
+    }
+    let id = command.start(spec, |mut command| {
+        NOT_INHERITED.iter().for_each(|name| _ = command.env_remove(name));
+        match syncs {
+            Some(syncs) => syncs.spawn(command),
+            None => command.spawn(),
+        }
+    })?;
+    processes.add_command(number, id);
+    syncs.iter().for_each(|syncs| syncs.cover(id));
+    // This fails if the command has already exited.
+    program.group.iter().for_each(|group| drop(group::add(group, id)));
+    Ok(())
 }
 
 /// Waits for the result of `exec`, and returns whether the program started. It does not if its file

@@ -9,12 +9,16 @@ use quorate_replication::tail::WalIndexState;
 
 use super::Capture;
 use crate::error::{Error, IoContext};
+use crate::index;
 use crate::log::{self, Batch, Evidence, Source, WalPosition};
 use crate::sums::{VERIFY_BYTES, is_blank, lock_page};
 use crate::survey::Survey;
 
 /// The index at which [`Capture::verify_part`] continues with the WAL, after all pages.
 const WAL_INDEX: u64 = 1 << 32;
+/// Maximum number of pages in the WAL for which each commit verifies their entries in the WAL index. SQLite
+/// restarts the WAL at 1,000 frames by default.
+const MAX_INDEX_CHECKS: usize = 2_048;
 
 impl Capture {
     /// Compares about a megabyte of the database and its WAL with the last poll, from `index` on.
@@ -49,6 +53,9 @@ impl Capture {
         let (Some(end), Some(wal)) = (self.published(), &self.files.log) else {
             return Ok(Some((0, None)));
         };
+        if index == WAL_INDEX && self.has_damaged_index(self.logged.keys())? {
+            return Ok(None);
+        }
         let from = match self.verified.take().filter(|_| index > WAL_INDEX) {
             Some(from) if from.log != end.log => return Ok(Some((0, None))),
             Some(from) => Some(from),
@@ -125,7 +132,30 @@ impl Capture {
         let existing = batch.pages.range(..=self.sums.len().min(size));
         let changed = existing.filter(|(number, (sum, _))| *sum != self.sums.get(**number));
         let pages = changed.map(|(number, _)| *number).chain(size + 1..=self.sums.len());
-        self.has_damaged_page(pages, Some(state), (state.log, after))
+        // The program may have read any page, but a long WAL would make that check slow.
+        let is_misled = match self.logged.len() <= MAX_INDEX_CHECKS {
+            true => self.has_damaged_index(self.logged.keys())?,
+            false => self.has_damaged_index(batch.pages.keys())?,
+        };
+        Ok(is_misled || self.has_damaged_page(pages, Some(state), (state.log, after))?)
+    }
+
+    /// Returns whether the WAL index has lost the latest version of one of `pages`. It has no checksums
+    /// beyond its header, so the program would commit on top of an older version.
+    fn has_damaged_index<'a>(&self, pages: impl Iterator<Item = &'a u32>) -> io::Result<bool> {
+        let is_ours =
+            |state: &WalIndexState| self.wal_position.is_some_and(|it| it.log == state.log);
+        let (Some(file), Some(state)) =
+            (&self.files.index, self.files.read_index()?.filter(is_ours))
+        else {
+            return Ok(false);
+        };
+        let frames = pages.filter_map(|page| Some((*page, *self.logged.get(page)?)));
+        let frames = frames.filter(|(page, frame)| {
+            (state.copied + 1..=state.frames).contains(frame) && !self.is_unpublished(*page)
+        });
+        // A restart of the WAL or a recovery rewrites the index, and changes its header first.
+        Ok(!index::finds_all(&file.file, frames)? && self.files.read_index()? == Some(state))
     }
 
     /// Returns whether commits account for everything in which a full scan differs from the last

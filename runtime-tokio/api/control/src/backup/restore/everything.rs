@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_app_host::secrets::key as secret_key;
 use quorate_backup::Contents;
 use quorate_core::apps::record::{Key, View, encode};
 use quorate_core::apps::restore::{Hold, Plan, Target, plan, replacements};
@@ -216,7 +217,7 @@ impl ClusterPlan {
     fn plan(
         hosted: &Hosted,
         source: &Source<'_>,
-        SavedRegistry { level, revision, mut items, view }: SavedRegistry,
+        SavedRegistry { level, revision, mut items, secrets, view }: SavedRegistry,
         nodes: &mut Nodes,
         options: &RestoreOptions,
         todo: &mut Vec<String>,
@@ -236,6 +237,17 @@ impl ClusterPlan {
             version: 1,
             lease: None,
         };
+        for secret in secrets {
+            items.push(crate::backup::secrets::restore(hosted, secret)?);
+        }
+        let needed: BTreeSet<_> =
+            view.apps().flat_map(|(_, app)| app.definition.all_secrets()).collect();
+        let lacking = needed
+            .iter()
+            .filter(|name| !items.iter().any(|it| it.key == secret_key(name.as_str())));
+        todo.extend(lacking.map(|name| {
+            format!("the backup lacks the secret {name}: run `quorate secret set {name}`")
+        }));
         let me = Id(hosted.node.id());
         let mut labels = BTreeSet::new();
         for node in view.nodes() {

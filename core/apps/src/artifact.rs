@@ -1,0 +1,123 @@
+//! The setting `artifact`, and the paths that a definition can name only indirectly because they
+//! differ between nodes.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::definition::Definition;
+use crate::words::{Name, Wrong};
+
+/// The prefix of the keys under which the main store has artifacts.
+pub const ARTIFACTS: &str = ".quorate/artifact/";
+/// The beginning of the `artifact` of a definition whose files have been uploaded.
+pub const DIGEST_PREFIX: &str = "blake3:";
+
+/// Returns the prefix of the keys of an application's artifacts. The digest follows it.
+#[must_use]
+pub fn key_prefix(app: &Name) -> String {
+    format!("{ARTIFACTS}{app}/")
+}
+
+/// Returns whether `run` replaces a variable in this argument. An argument with a space may be a
+/// script, whose shell has its own rules for quoting.
+fn has_variable(word: &str) -> bool {
+    let is_named = word.contains("${QUORATE_FILES_") || word.contains("${QUORATE_DATABASE_");
+    is_named && !word.contains(char::is_whitespace)
+}
+
+/// Replaces the paths of databases and directories in a command's arguments with those in `variables`.
+#[must_use]
+pub fn expand(words: &[String], variables: &BTreeMap<String, String>) -> Vec<String> {
+    let expand = |word: &String| {
+        let own =
+            variables.iter().filter(|(name, _)| has_variable(word) && name.starts_with("QUORATE_"));
+        own.fold(word.clone(), |word, (name, value)| word.replace(&format!("${{{name}}}"), value))
+    };
+    words.iter().map(expand).collect()
+}
+
+impl Definition {
+    /// Returns the hash of the uploaded artifact, in hexadecimal digits.
+    #[must_use]
+    pub fn artifact_digest(&self) -> Option<&str> {
+        let digest = self.artifact.as_ref()?.strip_prefix(DIGEST_PREFIX)?;
+        let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
+        (digest.len() == 64 && digest.bytes().all(is_digit)).then_some(digest)
+    }
+
+    /// Returns the definition for a node that has extracted its artifact into `directory`. Relative
+    /// paths of programs begin there, and it is the default working directory.
+    #[must_use]
+    pub fn located_at(&self, directory: &str) -> Definition {
+        let mut located = Definition { artifact: None, ..self.clone() };
+        located.dir.get_or_insert_with(|| directory.into());
+        let hooks = located.hooks.iter_mut();
+        let hooks =
+            hooks.flat_map(|it| [&mut it.before_move, &mut it.after_move, &mut it.misplaced]);
+        let commands = [&mut located.run, &mut located.release].into_iter().chain(hooks);
+        let commands = commands.chain(located.health.values_mut().map(|check| &mut check.run));
+        let commands = commands.chain(located.job.values_mut().map(|job| &mut job.run));
+        for program in commands.filter_map(|words| words.first_mut()) {
+            if program.contains('/') && !program.starts_with('/') {
+                *program = format!("{directory}/{}", program.trim_start_matches("./"));
+            }
+        }
+        located
+    }
+
+    pub(crate) fn has_variables(&self) -> bool {
+        self.run.iter().any(|word| has_variable(word))
+    }
+
+    /// Checks that each path variable in a command names a database or a directory. Otherwise the program
+    /// would keep its data in a directory of that name, which is not replicated.
+    pub(crate) fn check_variables(&self) -> Result<(), Wrong> {
+        let database = |name: &Name| name.as_str().to_uppercase().replace('-', "_");
+        let databases = self.database.keys().map(|it| format!("QUORATE_DATABASE_{}", database(it)));
+        let files = (1..=self.files.len()).map(|number| format!("QUORATE_FILES_{number}"));
+        let known = databases.chain(files).map(|name| (name, String::new())).collect();
+        let commands =
+            [&self.run, &self.release].into_iter().chain(self.job.values().map(|it| &it.run));
+        match commands.flat_map(|words| expand(words, &known)).find(|word| has_variable(word)) {
+            Some(word) => Err(Wrong(format!(
+                "`{}` names no entry of `files` or `database`: the first directory is ${{QUORATE_FILES_1}}, \
+                 and `database.main` is ${{QUORATE_DATABASE_MAIN}}",
+                word.escape_debug()
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::string::ToString;
+
+    use super::*;
+
+    fn read(settings: &str) -> Definition {
+        serde_json::from_str(&format!(r#"{{"name":"a",{settings}}}"#)).unwrap()
+    }
+
+    #[test]
+    fn a_relative_program_is_in_the_artifact() {
+        let definition = read(r#""artifact":"x","run":["./bin/a","./b"],"release":["sh","m"]"#);
+        assert_eq!(definition.check(), Ok(()));
+        let located = definition.located_at("/d");
+        assert_eq!([located.run.join(" "), located.release.join(" ")], ["/d/bin/a ./b", "sh m"]);
+        assert_eq!(located.dir.as_deref(), Some("/d"));
+        assert!(read(r#""run":["./bin/a"]"#).check().is_err());
+        assert!(read(r#""artifact":"x","image":"y""#).check().is_err());
+    }
+
+    #[test]
+    fn variables_are_replaced_in_arguments_but_not_in_scripts() {
+        let variables = [("QUORATE_FILES_1".to_string(), "/a b".to_string())].into();
+        let words = ["--dir=${QUORATE_FILES_1}/x", "cd \"${QUORATE_FILES_1}\""].map(String::from);
+        assert_eq!(expand(&words, &variables), ["--dir=/a b/x", &words[1]]);
+        let mistyped = read(r#""run":["a","${QUORATE_FILES_2}"],"files":["d"]"#);
+        assert!(mistyped.check_variables().unwrap_err().0.contains("names no entry"));
+    }
+}

@@ -1,0 +1,118 @@
+//! The state of a host name's certificate, and when it is ordered.
+//!
+//! A node claims an order by writing this record with a compare-and-swap, so the cluster orders once.
+//! The claim expires by the clock: a node that dies only delays the order.
+
+use alloc::string::String;
+
+use serde::{Deserialize, Serialize};
+
+/// The time for which a node has an order to itself, in milliseconds.
+pub const CLAIM_MS: u64 = 120_000;
+/// The pause after the first failed order, in milliseconds. It doubles with each further one, which
+/// keeps within the five failures an hour that Let's Encrypt allows.
+const FIRST_PAUSE_MS: u64 = 120_000;
+/// The longest pause between two orders, in milliseconds.
+const MAX_PAUSE_MS: u64 = 4 * 3_600_000;
+
+/// What the cluster knows about one host name's certificate. The certificate itself is a secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Certificate {
+    /// The start and the end of its validity, in milliseconds since the Unix epoch, if there is one.
+    pub validity_ms: Option<(u64, u64)>,
+    /// Why the last order failed or the certificate cannot be used, or empty.
+    pub problem: String,
+    /// The number of orders that have failed in a row.
+    pub failures: u32,
+    /// No order begins before this time.
+    pub next_order_ms: u64,
+    /// Whether that is because a node is placing one.
+    is_claimed: bool,
+    /// The token of the pending HTTP challenge, and its answer.
+    pub challenge: Option<(String, String)>,
+}
+
+impl Certificate {
+    /// Returns whether to order a certificate now: when there is none, or a third of its life is left.
+    #[must_use]
+    pub fn is_due(&self, now_ms: u64) -> bool {
+        // A longer wait was written by a wrong clock.
+        let waits = (1..=2 * MAX_PAUSE_MS).contains(&self.next_order_ms.saturating_sub(now_ms));
+        let is_old = |(from, to): (u64, u64)| now_ms >= to - to.saturating_sub(from) / 3;
+        !waits && self.validity_ms.is_none_or(is_old)
+    }
+
+    /// Reserves the next order for the writer.
+    pub fn claim(&mut self, now_ms: u64) {
+        self.next_order_ms = now_ms + CLAIM_MS;
+        self.is_claimed = true;
+        self.challenge = None;
+    }
+
+    /// Records a certificate that was issued.
+    pub fn on_issued(&mut self, (from, to): (u64, u64), now_ms: u64) {
+        // A clock that is ahead takes every certificate for old.
+        let pause_ms = (to.saturating_sub(from) / 3).min(MAX_PAUSE_MS);
+        *self = Certificate {
+            validity_ms: Some((from, to)),
+            next_order_ms: now_ms + pause_ms,
+            ..Certificate::default()
+        };
+    }
+
+    /// Records a failed order.
+    pub fn on_failed(&mut self, problem: String, now_ms: u64) {
+        let pause_ms = (FIRST_PAUSE_MS << self.failures.min(16)).min(MAX_PAUSE_MS);
+        self.failures = self.failures.saturating_add(1);
+        self.next_order_ms = now_ms + pause_ms;
+        self.problem = problem;
+        self.is_claimed = false;
+        self.challenge = None;
+    }
+
+    /// Ends the pause after a failure, because an operator has applied the definition again.
+    pub fn retry_now(&mut self) {
+        if self.failures > 0 && !self.is_claimed {
+            self.next_order_ms = 0;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY_MS: u64 = 86_400_000;
+
+    #[test]
+    fn a_certificate_is_renewed_with_a_third_of_its_life_left() {
+        let mut record = Certificate::default();
+        assert!(record.is_due(DAY_MS));
+        record.claim(DAY_MS);
+        assert!(!record.is_due(DAY_MS + 1) && record.is_due(DAY_MS + CLAIM_MS));
+        record.on_issued((DAY_MS, 91 * DAY_MS), DAY_MS);
+        assert!(!record.is_due(60 * DAY_MS) && record.is_due(61 * DAY_MS));
+    }
+
+    #[test]
+    fn at_most_five_orders_fail_in_an_hour() {
+        let mut record = Certificate::default();
+        let mut orders = 0;
+        for now_ms in (DAY_MS..DAY_MS + 3_600_000).step_by(1_000) {
+            if record.is_due(now_ms) {
+                record.on_failed("refused".into(), now_ms);
+                orders += 1;
+            }
+        }
+        assert_eq!(orders, 5);
+    }
+
+    #[test]
+    fn a_pause_from_a_clock_in_the_future_is_ignored() {
+        let mut record = Certificate::default();
+        record.on_failed("refused".into(), 400 * DAY_MS);
+        assert!(record.is_due(DAY_MS));
+    }
+}

@@ -1,0 +1,56 @@
+use super::*;
+use crate::record::{App, Key, encode};
+
+fn read(name: &str, settings: &str) -> Result<Definition, String> {
+    let text = format!(r#"{{"name":"{name}","run":["x"],{settings}}}"#);
+    let definition: Definition = serde_json::from_str(&text).map_err(|it| it.to_string())?;
+    definition.check().map_err(|it| it.to_string()).map(|()| definition)
+}
+
+#[test]
+fn a_host_name_is_matched_as_browsers_send_it() {
+    let definition = read("a", r#""http":{"port":81,"host":"Notes.Example.com."}"#).unwrap();
+    assert_eq!(definition.ready, Ready::Tcp(81));
+    let [exact, wildcard] = HostName::candidates("NOTES.example.com.:8443");
+    assert_eq!(exact, definition.http.unwrap().host[0].as_str());
+    assert_eq!(wildcard, "*.example.com");
+}
+
+#[test]
+fn mistakes_are_named() {
+    for (settings, why) in [
+        (r#""http":{"port":81,"host":"https://a.example"}"#, "without a scheme"),
+        (r#""http":{"port":81,"host":"a.example:443"}"#, "without a scheme"),
+        (r#""http":{"port":81,"host":"bücher.example"}"#, "xn--"),
+        (r#""http":{"port":81,"host":[]}"#, "1 to 64"),
+        (r#""http":{"port":0,"host":"a"}"#, "1 to 65535"),
+        (r#""http":{"port":81,"host":"*.example.com"}"#, "your own `certificate`"),
+        (r#""tcp":[{"listen":22,"port":22}]"#, "must differ"),
+    ] {
+        let refusal = read("a", settings).unwrap_err();
+        assert!(refusal.contains(why), "{settings}: {refusal}");
+    }
+}
+
+#[test]
+fn a_host_name_or_a_port_has_one_application() {
+    let settings = r#""http":{"port":81,"host":"a.example"},"tcp":[{"listen":22,"port":23}]"#;
+    let definition = read("a", settings).unwrap();
+    let app = App { definition, build: 1, stopped: false, moved: None, zone: None };
+    let mut view = View::default();
+    view.take(Key::App(app.definition.name.clone()).text().as_bytes(), Some(&encode(&app)));
+    assert_eq!(check_unique(&view, &app.definition), Ok(()));
+    for other in [r#""http":{"port":82,"host":"A.example"}"#, r#""tcp":[{"listen":22,"port":24}]"#]
+    {
+        assert!(check_unique(&view, &read("b", other).unwrap()).unwrap_err().0.contains("`a`"));
+    }
+}
+
+#[test]
+fn only_a_request_without_effect_is_repeated_and_not_forever() {
+    for (method, has_body) in [("POST", false), ("PUT", true), ("DELETE", false), ("GET", true)] {
+        assert!(!Delivery::new(method, has_body).on_lost(), "{method}");
+    }
+    let mut get = Delivery::new("GET", false);
+    assert_eq!([(); 3].map(|()| get.on_lost()), [true, true, false]);
+}

@@ -1,0 +1,96 @@
+//! The records of jobs, releases, certificates and ingress nodes. Earlier versions ignore their keys.
+//!
+//! ```text
+//! .quorate/app/NAME/job/JOB           a History
+//! .quorate/app/NAME/release           Releases
+//! .quorate/app/NAME/certificate/HOST  a Certificate
+//! .quorate/node/NODE/ingress          an IngressNode
+//! ```
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+
+use quorate_machine::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::{APPS, NODES, put};
+use crate::ingress::HostName;
+use crate::ingress::certificate::Certificate;
+use crate::jobs::History;
+use crate::release::Releases;
+use crate::words::{Id, Name};
+
+/// The listeners of a node's ingress.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct IngressNode {
+    /// The port for HTTP.
+    pub http: Option<u16>,
+    /// The port for HTTPS.
+    pub https: Option<u16>,
+    /// The TCP ports of applications on which it cannot listen, each with the cause.
+    pub unavailable: BTreeMap<u16, String>,
+}
+
+/// Returns the key of a job's [`History`].
+#[must_use]
+pub fn job_key(app: &Name, job: &Name) -> String {
+    format!("{APPS}{app}/job/{job}")
+}
+
+/// Returns the key of an application's [`Releases`].
+#[must_use]
+pub fn release_key(app: &Name) -> String {
+    format!("{APPS}{app}/release")
+}
+
+/// Returns the key of a host name's [`Certificate`].
+#[must_use]
+pub fn certificate_key(app: &Name, host: &HostName) -> String {
+    format!("{APPS}{app}/certificate/{host}")
+}
+
+/// Returns the key of a node's [`IngressNode`].
+#[must_use]
+pub fn ingress_key(node: NodeId) -> String {
+    format!("{NODES}{node}/ingress")
+}
+
+/// These records in a [`View`](super::View).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Deployments {
+    /// The history of each job, by application and job.
+    pub jobs: BTreeMap<(Name, Name), History>,
+    /// The releases of each application.
+    pub releases: BTreeMap<Name, Releases>,
+    /// The certificates, by application and host name.
+    pub certificates: BTreeMap<(Name, HostName), Certificate>,
+    /// The nodes that had an ingress when they last ran.
+    pub ingress: BTreeMap<NodeId, IngressNode>,
+}
+
+impl Deployments {
+    /// Applies a key's new value. Returns `None` if the key is not one of these.
+    pub(super) fn take(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<()> {
+        let key = core::str::from_utf8(key).ok()?;
+        if let Some(rest) = key.strip_prefix(NODES) {
+            let Id(node) = rest.strip_suffix("/ingress")?.parse().ok()?;
+            put(&mut self.ingress, node, value);
+            return Some(());
+        }
+        let (app, rest) = key.strip_prefix(APPS)?.split_once('/')?;
+        let app: Name = app.parse().ok()?;
+        match rest.split_once('/') {
+            None if rest == "release" => put(&mut self.releases, app, value),
+            Some(("job", job)) => put(&mut self.jobs, (app, job.parse().ok()?), value),
+            Some(("certificate", host)) => {
+                put(&mut self.certificates, (app, host.parse().ok()?), value)
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}

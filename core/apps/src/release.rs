@@ -1,0 +1,100 @@
+//! The setting `release`: a command, such as a migration, that runs once before a version starts.
+//!
+//! The primary records a release before it runs the command, and again once that has succeeded. After
+//! a crash in between, the command runs again.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::definition::Definition;
+use crate::record::encode;
+
+/// The time allowed for a release command, in milliseconds.
+pub const RELEASE_TIMEOUT_MS: u64 = 3_600_000;
+/// The name under which a release command's output is kept, beside that of the jobs.
+pub const OUTPUT_NAME: &str = "release";
+/// Number of releases that are remembered, so that a rollback does not run an old migration.
+const MAX_RELEASES: usize = 32;
+
+/// An application's latest releases, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Releases {
+    releases: Vec<Release>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Release {
+    version: String,
+    started_ms: u64,
+    is_done: bool,
+}
+
+impl Definition {
+    /// Returns what distinguishes this version for `release`: its program, but not its settings.
+    #[must_use]
+    pub fn release_identity(&self) -> Vec<u8> {
+        encode(&(&self.artifact, &self.run, &self.release))
+    }
+}
+
+impl Releases {
+    /// Returns whether the release of `version` has succeeded.
+    #[must_use]
+    pub fn is_done(&self, version: &str) -> bool {
+        self.releases.iter().any(|it| it.version == version && it.is_done)
+    }
+
+    /// Records that the release of `version` begins. Returns false if it has succeeded before.
+    pub fn begin(&mut self, version: &str, now_ms: u64) -> bool {
+        if self.is_done(version) {
+            return false;
+        }
+        // A repeated attempt keeps the time from before the first, which may have changed data.
+        if self.releases.last().is_none_or(|last| last.version != version) {
+            self.releases.retain(|it| it.version != version);
+            self.releases.drain(..self.releases.len().saturating_sub(MAX_RELEASES - 1));
+            self.releases.push(Release {
+                version: version.into(),
+                started_ms: now_ms,
+                is_done: false,
+            });
+        }
+        true
+    }
+
+    /// Records that the release of `version` has succeeded.
+    pub fn finish(&mut self, version: &str) {
+        self.releases.iter_mut().for_each(|it| it.is_done |= it.version == version);
+    }
+
+    /// Returns when the latest release began, in milliseconds since the Unix epoch.
+    #[must_use]
+    pub fn latest_ms(&self) -> Option<u64> {
+        self.releases.last().map(|it| it.started_ms)
+    }
+
+    /// Makes the releases run again whose changes a restore to `at_ms` undoes.
+    pub fn undo_since(&mut self, at_ms: u64) {
+        self.releases.iter_mut().for_each(|it| it.is_done &= it.started_ms < at_ms);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_runs_until_it_has_succeeded_and_again_after_a_restore() {
+        let mut releases = Releases::default();
+        assert!(releases.begin("1", 10));
+        releases.finish("1");
+        assert!(releases.begin("2", 20) && releases.begin("2", 30));
+        assert_eq!(releases.latest_ms(), Some(20));
+        releases.finish("2");
+        assert!(!releases.begin("2", 40) && !releases.begin("1", 40));
+        releases.undo_since(20);
+        assert!(releases.begin("2", 50) && !releases.begin("1", 50));
+    }
+}

@@ -1,0 +1,97 @@
+//! Has the nodes fetch an artifact before its definition is applied, and deletes those that are not needed.
+
+use quorate_app_host::instances::{Instances, Refusal};
+use quorate_core::apps::artifact::key_prefix;
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::placement::explain;
+use quorate_core::apps::record::{App, Key, encode};
+use quorate_core::apps::words::Name;
+use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::node::read::Keys;
+use quorate_runtime_tokio::task;
+use tokio::task::JoinSet;
+use tracing::warn;
+
+use super::{Apps, node_names};
+use crate::protocol::{Code, Failure};
+
+impl Apps<'_> {
+    pub(super) fn instances(&self) -> Result<&Instances, Failure> {
+        let message = "applications belong to the main store of a running node";
+        self.hosted.instances.as_ref().ok_or_else(|| Failure::new(Code::Refused, message))
+    }
+
+    /// Refuses an artifact that an eligible node cannot run. The old version is not touched before this has
+    /// succeeded, and the new one then starts without waiting for its files.
+    pub(super) async fn stage(&self, definition: &Definition) -> Result<(), Failure> {
+        let Some(artifact) = &definition.artifact else { return Ok(()) };
+        if definition.artifact_digest().is_none() {
+            let message = format!(
+                "the artifact `{artifact}` is not uploaded: apply the file with `quorate app apply`"
+            );
+            return Err(Failure::new(Code::Usage, message));
+        }
+        let name = &definition.name;
+        let mut view = self.view().await?;
+        let unreachable = self
+            .registry
+            .unreachable()
+            .await
+            .map_err(|error| self.failed(name.as_str(), &error))?;
+        let refused = |why: String| Failure::new(Code::Refused, why);
+        definition
+            .check_supported(&view, &unreachable)
+            .map_err(|wrong| refused(wrong.to_string()))?;
+        // A build that no node has failed.
+        let app = App {
+            definition: definition.clone(),
+            build: u64::MAX,
+            stopped: false,
+            moved: None,
+            zone: None,
+        };
+        view.take(Key::App(name.clone()).text().as_bytes(), Some(&encode(&app)));
+        let mut all = JoinSet::new();
+        for node in explain(&view, name).iter().filter(|it| it.score.is_some()).map(|it| it.node) {
+            let instances = self.instances()?.clone();
+            let definition = definition.clone();
+            all.spawn(task::boxed(async move { (node, instances.stage(node, &definition).await) }));
+        }
+        let results = all.join_all().await;
+        // A node that has just failed fetches it when it returns.
+        let has_one = results.iter().any(|(_, result)| result.is_ok());
+        let is_fatal = |why: &&Refusal| !has_one || matches!(why, Refusal::Failed(_));
+        let failure = results
+            .iter()
+            .find_map(|(node, result)| Some((node, result.as_ref().err().filter(is_fatal)?)));
+        let Some((node, why)) = failure else { return Ok(()) };
+        let node = node_names(self.hosted).await?.node(*node);
+        Err(refused(format!("`{name}` was not changed, because it cannot run on {node}: {why}")))
+    }
+
+    /// Deletes an application's artifacts, except those of its current and its previous definition.
+    pub(super) async fn prune_artifacts(&self, name: &Name) {
+        let prefix = key_prefix(name);
+        let prune = async {
+            let keys = Keys { prefix: prefix.clone().into_bytes(), from: None, to: None };
+            let stored = self.hosted.node.snapshot().await?.page(&keys, None).await?;
+            if stored.is_empty() {
+                return Ok(());
+            }
+            let Ok(view) = self.view().await else { return Ok(()) };
+            let current = view.app(name).map(|app| &app.definition);
+            let kept = current.into_iter().chain(view.update(name).map(|update| &update.previous));
+            let kept: Vec<String> =
+                kept.filter_map(|it| Some(format!("{prefix}{}", it.artifact_digest()?))).collect();
+            for item in
+                stored.iter().filter(|item| !kept.iter().any(|key| key.as_bytes() == item.key))
+            {
+                self.hosted.node.delete(&item.key).await?;
+            }
+            Ok::<(), NodeError>(())
+        };
+        if let Err(error) = prune.await {
+            warn!(app = %name, %error, "cannot delete old artifacts; the next deploy tries again");
+        }
+    }
+}

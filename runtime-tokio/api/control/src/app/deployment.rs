@@ -1,0 +1,127 @@
+//! The part of an application's status about its ingress, its certificates and its jobs.
+
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::ingress::certificate::Certificate;
+use quorate_core::apps::jobs::{Outcome, Run};
+use quorate_core::apps::record::deployment::IngressNode;
+use quorate_core::apps::record::{State, View};
+
+use super::status::NodeNames;
+use crate::date::{now_ms, utc};
+use crate::protocol::deploy::{CertificateDoc, DeploymentDoc, JobDoc};
+
+/// A certificate is reported once less than this part of its validity is left.
+const EXPIRY_WARNING_DIVISOR: u64 = 6;
+
+pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
+    let records = view.deployments();
+    let name = &definition.name;
+    let port = |of: fn(&IngressNode) -> Option<u16>| records.ingress.values().find_map(of);
+    let mut doc = DeploymentDoc {
+        release_ms: records.releases.get(name).and_then(|it| it.latest_ms()),
+        ..DeploymentDoc::default()
+    };
+    for (http, host) in
+        definition.http.iter().flat_map(|http| http.host.iter().map(move |host| (http, host)))
+    {
+        let secure = port(|it| it.https).filter(|_| http.https);
+        doc.urls.extend(match (secure, port(|it| it.http)) {
+            (Some(443), _) => Some(format!("https://{host}")),
+            (Some(port), _) => Some(format!("https://{host}:{port}")),
+            (None, Some(80)) => Some(format!("http://{host}")),
+            (None, port) => port.map(|port| format!("http://{host}:{port}")),
+        });
+        let validity =
+            records.certificates.get(&(name.clone(), host.clone())).and_then(|it| it.validity_ms);
+        doc.certificates.extend(secure.map(|_| CertificateDoc {
+            host: host.to_string(),
+            expires_ms: validity.map(|(_, to)| to),
+        }));
+    }
+    doc.tcp_ports = definition.tcp.iter().map(|tcp| tcp.listen).collect();
+    for (job, settings) in &definition.job {
+        let history = records.jobs.get(&(name.clone(), job.clone()));
+        let mut runs = history.map(|history| history.runs.clone()).unwrap_or_default();
+        // Only the next primary records this.
+        let has_stopped = |run: &&mut Run| {
+            view.report(name, run.node.0).is_none_or(|it| it.state != State::Ready)
+        };
+        if let Some(run) =
+            runs.last_mut().filter(|run| run.outcome == Outcome::Running).filter(has_stopped)
+        {
+            run.outcome = Outcome::Interrupted;
+        }
+        let time_zone = settings.time_zone.clone().unwrap_or_else(|| "UTC".to_owned());
+        doc.jobs.push(JobDoc {
+            name: job.to_string(),
+            schedule: settings.schedule.to_string(),
+            time_zone,
+            runs,
+        });
+    }
+    doc
+}
+
+pub(super) fn warnings(
+    view: &View,
+    names: &NodeNames,
+    definition: &Definition,
+    doc: &DeploymentDoc,
+) -> Vec<String> {
+    let records = view.deployments();
+    let name = &definition.name;
+    let mut all = Vec::new();
+    if records.ingress.is_empty() && (definition.http.is_some() || !definition.tcp.is_empty()) {
+        all.push(
+            "no node has an ingress, so clients cannot reach it: start nodes with `--ingress`"
+                .to_owned(),
+        );
+    }
+    for (node, ingress) in &records.ingress {
+        let own = ingress.unavailable.iter().filter(|(port, _)| doc.tcp_ports.contains(port));
+        all.extend(own.map(|(port, why)| {
+            format!("the ingress of {} cannot listen on port {port}: {why}", names.node(*node))
+        }));
+    }
+    for CertificateDoc { host, .. } in &doc.certificates {
+        let record =
+            host.parse().ok().and_then(|host| records.certificates.get(&(name.clone(), host)));
+        all.extend(
+            record
+                .and_then(certificate_problem)
+                .map(|why| format!("the certificate for {host}: {why}")),
+        );
+    }
+    for JobDoc { name: job, runs, .. } in &doc.jobs {
+        let Some(run) = runs.iter().rfind(|run| run.outcome != Outcome::Running) else { continue };
+        let how = match run.outcome {
+            Outcome::Failed => "failed",
+            Outcome::TimedOut => "ran longer than its `within`, and was stopped",
+            Outcome::Interrupted => "was interrupted when the program stopped",
+            _ => continue,
+        };
+        all.push(format!(
+            "the job `{job}` of {} {how}: see `quorate app logs {name} --job {job}`",
+            utc(run.due_ms)
+        ));
+    }
+    all
+}
+
+fn certificate_problem(record: &Certificate) -> Option<String> {
+    let now_ms = now_ms();
+    let expiry = record.validity_ms.and_then(|(from, to)| match to.checked_sub(now_ms) {
+        None => Some(format!("it expired at {}", utc(to))),
+        Some(left) => (left < to.saturating_sub(from) / EXPIRY_WARNING_DIVISOR)
+            .then(|| format!("it expires at {}", utc(to))),
+    });
+    let problem = Some(record.problem.clone()).filter(|problem| !problem.is_empty());
+    let retry = (problem.is_some() && record.failures > 0).then(|| {
+        format!(
+            "the next order is at {}, or when the definition is applied again",
+            utc(record.next_order_ms)
+        )
+    });
+    let parts: Vec<String> = [expiry, problem, retry].into_iter().flatten().collect();
+    (!parts.is_empty()).then(|| parts.join("; "))
+}

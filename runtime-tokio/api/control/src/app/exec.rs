@@ -1,0 +1,116 @@
+//! `quorate app exec`, and the output of jobs.
+
+use std::io;
+
+use quorate_app_host::instances::exec::{Output, PIECE_BYTES};
+use quorate_core::apps::record::State;
+use quorate_core::apps::words::Name;
+use quorate_core::machine::NodeId;
+
+use super::{Apps, missing, node_names};
+use crate::protocol::app::AppAnswer;
+use crate::protocol::{Blob, Code, Failure};
+
+impl Apps<'_> {
+    /// Runs a command beside a ready instance: the one on `requested`, or else preferably this node's.
+    pub(super) async fn exec(
+        &self,
+        name: &Name,
+        mut run: Vec<String>,
+        requested: Option<NodeId>,
+    ) -> Result<(), Failure> {
+        let view = self.view().await?;
+        view.app(name).ok_or_else(|| missing(name))?;
+        let ready = view.reports(name).filter(|(node, it)| {
+            it.state == State::Ready && requested.is_none_or(|it| it == *node)
+        });
+        let Some(node) =
+            ready.map(|(node, _)| node).min_by_key(|node| *node != self.hosted.node.id())
+        else {
+            let message = format!(
+                "`{name}` has no ready instance to run beside: see `quorate app status {name}`"
+            );
+            return Err(Failure::new(Code::Refused, message));
+        };
+        if run.is_empty() {
+            run = ["sh", "-i"].map(String::from).into();
+        }
+        let node_name = node_names(self.hosted).await?.node(node);
+        let mut execution = self.instances()?.exec(node, name, run).await.map_err(|why| {
+            Failure::new(
+                Code::Refused,
+                format!("cannot run a command beside `{name}` on {node_name}: {why}"),
+            )
+        })?;
+        self.send(AppAnswer::Executing { id: execution.id, node: node.to_string() }).await?;
+        loop {
+            let output = tokio::select! {
+                output = execution.output.recv() => output,
+                () = self.replies.closed() => return Ok(()),
+            };
+            match output {
+                Some(Output::Stdout(bytes)) => {
+                    self.send(AppAnswer::Output { bytes: Blob(bytes), stderr: false }).await?
+                }
+                Some(Output::Stderr(bytes)) => {
+                    self.send(AppAnswer::Output { bytes: Blob(bytes), stderr: true }).await?
+                }
+                Some(Output::Exited(status)) => {
+                    return self.send(AppAnswer::Exited { status }).await;
+                }
+                _ => {
+                    let message = format!(
+                        "the command was interrupted, because `{name}` has stopped on {node_name} or that node is lost"
+                    );
+                    return Err(Failure::new(Code::Unreachable, message));
+                }
+            }
+        }
+    }
+
+    pub(super) async fn feed(&self, id: u64, bytes: &[u8]) -> Result<(), Failure> {
+        let closing = bytes.is_empty().then_some(bytes);
+        for piece in bytes.chunks(PIECE_BYTES).chain(closing) {
+            if !self.instances()?.feed(id, piece.to_vec()).await {
+                return Err(Failure::new(Code::NotFound, "that command is no longer running"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a job's output from `requested`, or else from the node that has the latest.
+    pub(super) async fn job_logs(
+        &self,
+        name: &Name,
+        job: Name,
+        lines: usize,
+        requested: Option<NodeId>,
+    ) -> Result<(), Failure> {
+        let view = self.view().await?;
+        view.app(name).ok_or_else(|| missing(name))?;
+        let none = || {
+            Failure::new(
+                Code::NotFound,
+                format!(
+                    "no node that is up has output of `{job}`: see `quorate app status {name}`"
+                ),
+            )
+        };
+        let logs = self.hosted.logs.as_ref().ok_or_else(none)?.of_job(job.clone());
+        let node = match requested {
+            Some(node) => node,
+            None => logs
+                .latest(name, view.nodes().into_iter().filter(|it| view.is_up(*it)))
+                .await
+                .ok_or_else(none)?,
+        };
+        match logs.said(node, name, lines).await {
+            Ok(output) => self.send_lines(node, output, None).await,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(none()),
+            Err(error) => Err(Failure::new(
+                Code::Unreachable,
+                format!("the output of `{job}` cannot be read: {error}"),
+            )),
+        }
+    }
+}

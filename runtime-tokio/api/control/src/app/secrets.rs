@@ -1,0 +1,196 @@
+//! `quorate secret`.
+
+use std::time::Duration;
+
+use quorate_app_host::secrets::{self, SecretError, Secrets};
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::record::{Key, View, encode};
+use quorate_core::apps::secrets::{SecretName, users};
+use quorate_core::apps::words::Name;
+use quorate_runtime_tokio::node::cluster::{
+    Compare, Op, Read, Relation, Subject, Txn, WriteOptions,
+};
+use quorate_secrets::{MAX_VALUE_BYTES, Value};
+use tokio::time::{Instant, sleep};
+
+use super::{Apps, MAX_ATTEMPTS, POLL_INTERVAL};
+use crate::protocol::app::AppAnswer;
+use crate::protocol::deploy::SecretDoc;
+use crate::protocol::{Code, Failure};
+
+/// How long `secret set` waits for the nodes that run applications to be able to read it.
+const SHARING_TIMEOUT: Duration = Duration::from_secs(3);
+
+fn list(names: &[Name]) -> String {
+    names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
+}
+
+impl Apps<'_> {
+    fn secrets(&self) -> Secrets {
+        Secrets::new(&self.hosted.node)
+    }
+
+    async fn load_secrets(&self) -> Result<secrets::Known, Failure> {
+        let known = self.secrets().load(Read::Linearizable).await;
+        known.map_err(|error| self.failed("the secrets", &error))
+    }
+
+    pub(super) async fn list_secrets(&self) -> Result<(), Failure> {
+        let view = self.view().await?;
+        for (name, sealed) in self.load_secrets().await?.all() {
+            // The others are the ingress's own.
+            let Ok(name) = name.parse::<SecretName>() else { continue };
+            let doc = SecretDoc {
+                name: name.to_string(),
+                set_ms: sealed.set_ms,
+                apps: users(&view, &name).map(Name::to_string).collect(),
+                nodes: sealed.readers().map(|node| node.to_string()).collect(),
+            };
+            self.send(AppAnswer::Secret(doc)).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn set_secret(&self, name: &SecretName, value: &Value) -> Result<(), Failure> {
+        if value.as_variable() == Some("") || value.expose().len() > MAX_VALUE_BYTES {
+            let message = format!("the value of {name} must have 1 to {MAX_VALUE_BYTES} bytes");
+            return Err(Failure::new(Code::Usage, message));
+        }
+        for _ in 0..MAX_ATTEMPTS {
+            let known = self.load_secrets().await?;
+            let identity = self.hosted.node.identity();
+            if known.get(name.as_str()).and_then(|it| it.open(name.as_str(), &identity)).as_ref()
+                == Some(value)
+            {
+                return self.secret_done(name, "unchanged", None).await;
+            }
+            let sealed = self.secrets().seal(name.as_str(), value, &known).await;
+            let sealed = sealed.map_err(|error| Failure::new(Code::Refused, error.to_string()))?;
+            let view = self.view().await?;
+            let (mut txn, restarted) = self.restart_users(&view, name, value).await?;
+            txn.then.push(Op::Put {
+                key: secrets::key(name.as_str()).into(),
+                value: sealed.encode().into(),
+                lease: None,
+            });
+            let done = self.registry.cluster().txn(txn).await;
+            if done.map_err(|error| self.failed(name.as_str(), &error))?.held {
+                self.await_sharing(&view, name).await?;
+                let note =
+                    (!restarted.is_empty()).then(|| format!("restarting {}", list(&restarted)));
+                return self.secret_done(name, "set", note).await;
+            }
+        }
+        Err(Failure::new(
+            Code::Stale,
+            format!("the applications that use {name} keep changing: try again"),
+        ))
+    }
+
+    /// Returns the transaction that restarts the programs that receive a secret, and their names.
+    async fn restart_users(
+        &self,
+        view: &View,
+        secret: &SecretName,
+        value: &Value,
+    ) -> Result<(Txn, Vec<Name>), Failure> {
+        let mut txn = Txn::default();
+        let mut restarted = Vec::new();
+        for name in users(view, secret) {
+            let read = self.registry.app(name).await;
+            let (app, previous, revision) =
+                read.map_err(|error| self.failed(name.as_str(), &error))?;
+            let Some(mut app) =
+                app.filter(|app| app.definition.program_secrets().any(|it| it == secret))
+            else {
+                continue;
+            };
+            if app.definition.secrets.contains(secret) && value.as_variable().is_none() {
+                let message =
+                    format!("`{name}` receives {secret} as a variable, so it must be UTF-8 text");
+                return Err(Failure::new(Code::Usage, message));
+            }
+            app.build = revision;
+            let key = Key::App(name.clone()).text();
+            let subject = Subject::ModRevision(previous);
+            txn.compare.push(Compare {
+                key: key.clone().into(),
+                subject,
+                relation: Relation::Equal,
+            });
+            txn.then.push(Op::Put { key: key.into(), value: encode(&app).into(), lease: None });
+            restarted.extend(app.runs().then(|| name.clone()));
+        }
+        Ok((txn, restarted))
+    }
+
+    /// Waits until the secret no longer depends on this node alone. Nodes that are late get it later.
+    async fn await_sharing(&self, view: &View, name: &SecretName) -> Result<(), Failure> {
+        let deadline = Instant::now() + SHARING_TIMEOUT;
+        while Instant::now() < deadline {
+            let known = self.load_secrets().await?;
+            let reads =
+                |node| known.get(name.as_str()).is_none_or(|it| it.readers().any(|it| it == node));
+            if view.nodes().into_iter().filter(|node| view.is_up(*node)).all(reads) {
+                break;
+            }
+            sleep(POLL_INTERVAL.0).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn remove_secret(&self, name: &SecretName) -> Result<(), Failure> {
+        let users: Vec<Name> = users(&self.view().await?, name).cloned().collect();
+        if !users.is_empty() {
+            let message =
+                format!("{name} is used by {}: remove it from the definition first", list(&users));
+            return Err(Failure::new(Code::Refused, message));
+        }
+        let deleted = self
+            .registry
+            .cluster()
+            .delete(secrets::key(name.as_str()), WriteOptions::default())
+            .await;
+        if !deleted.map_err(|error| self.failed(name.as_str(), &error))?.existed {
+            return Err(Failure::new(
+                Code::NotFound,
+                format!("there is no secret {name}: see `quorate secret list`"),
+            ));
+        }
+        self.secret_done(name, "removed", None).await
+    }
+
+    /// Refuses a definition that could not start for lack of a secret.
+    pub(super) async fn check_secrets(&self, definition: &Definition) -> Result<(), Failure> {
+        if definition.all_secrets().next().is_none() {
+            return Ok(());
+        }
+        let known = self.load_secrets().await?;
+        for name in definition.all_secrets() {
+            let value = known
+                .get(name.as_str())
+                .map(|it| it.open(name.as_str(), &self.hosted.node.identity()));
+            let error = match value {
+                None => SecretError::Missing(name.to_string()),
+                Some(Some(value))
+                    if definition.secrets.contains(name) && value.as_variable().is_none() =>
+                {
+                    SecretError::NotText(name.to_string())
+                }
+                Some(_) => continue,
+            };
+            return Err(Failure::new(Code::Refused, error.to_string()));
+        }
+        Ok(())
+    }
+
+    async fn secret_done(
+        &self,
+        name: &SecretName,
+        done: &str,
+        note: Option<String>,
+    ) -> Result<(), Failure> {
+        self.send(AppAnswer::SecretChanged { name: name.to_string(), done: done.to_owned(), note })
+            .await
+    }
+}

@@ -1,0 +1,34 @@
+//! The metrics of this node's ingress.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use quorate_control::exposition::Exposition;
+
+use crate::Front;
+
+pub(super) fn export(out: &mut Exposition, state: &Front) {
+    let traffic = state.hosted.instances.as_ref().map(|it| it.traffic.clone()).unwrap_or_default();
+    out.gauge("quorate_ingress_connections", "Open connections of the ingress's clients");
+    out.sample(&[], traffic.connections.load(Relaxed));
+    out.counter(
+        "quorate_ingress_refused_connections_total",
+        "Connections beyond the ingress's limit",
+    );
+    out.sample(&[], traffic.refused.load(Relaxed));
+    let apps = traffic.apps().clone();
+    out.counter("quorate_ingress_responses_total", "Responses of the ingress, by class of status");
+    for (app, traffic) in &apps {
+        for (class, count) in ["1xx", "2xx", "3xx", "4xx", "5xx"].iter().zip(&traffic.responses) {
+            out.sample(&[("app", app.as_str()), ("status", class)], count.load(Relaxed));
+        }
+    }
+    out.gauge("quorate_ingress_held_requests", "Requests that are waiting for a ready instance");
+    apps.iter()
+        .for_each(|(app, it)| _ = out.sample(&[("app", app.as_str())], it.held.load(Relaxed)));
+    out.counter(
+        "quorate_ingress_failed_requests_total",
+        "Requests to which no instance has responded",
+    );
+    apps.iter()
+        .for_each(|(app, it)| _ = out.sample(&[("app", app.as_str())], it.failed.load(Relaxed)));
+}

@@ -1,0 +1,211 @@
+//! Orders a certificate by ACME, with the HTTP challenge.
+
+use std::error::Error;
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Limited};
+use hyper::{Request, Response};
+use instant_acme::{
+    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, HttpClient,
+    Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
+};
+use quorate_app_host::registry::Registry;
+use quorate_app_host::secrets::{SecretError, Secrets};
+use quorate_core::apps::ingress::HostName;
+use quorate_core::apps::ingress::certificate::Certificate;
+use quorate_core::hash::Hash;
+use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::node::cluster::ClusterError;
+use quorate_secrets::Value;
+
+use crate::pem::PemError;
+use crate::{Config, StartError};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Maximum size of the server's response, in bytes.
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
+/// Maximum length of the server's explanation, which is stored, in characters.
+const MAX_DETAIL_CHARS: usize = 400;
+const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(60));
+
+/// Why no certificate was issued.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OrderError {
+    #[error("{}", explain(.0))]
+    Refused(Box<Problem>),
+    #[error("the ACME server cannot be used: {0}")]
+    Server(String),
+    #[error("the ACME server did not issue it in time")]
+    TimedOut,
+    #[error("the ACME server has issued an unusable certificate: {0}")]
+    Unusable(#[from] PemError),
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    #[error("the challenge cannot be stored: {0}")]
+    Registry(#[from] ClusterError),
+}
+
+impl From<instant_acme::Error> for OrderError {
+    fn from(error: instant_acme::Error) -> OrderError {
+        match error {
+            instant_acme::Error::Api(problem) => OrderError::Refused(Box::new(problem)),
+            instant_acme::Error::Timeout(_) => OrderError::TimedOut,
+            other => {
+                let causes =
+                    std::iter::successors(Some::<&dyn Error>(&other), |error| (*error).source());
+                OrderError::Server(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+            }
+        }
+    }
+}
+
+fn kind(problem: &Problem) -> &str {
+    problem.r#type.as_deref().and_then(|urn| urn.rsplit(':').next()).unwrap_or_default()
+}
+
+fn explain(problem: &Problem) -> String {
+    let cause = match kind(problem) {
+        "dns" | "connection" | "unauthorized" | "incorrectResponse" => {
+            "the certificate authority did not reach this cluster: the name's DNS records must point to \
+             nodes with an ingress, and their port 80 must be open"
+        }
+        "rateLimited" => "the certificate authority limits the rate of orders",
+        "rejectedIdentifier" => {
+            "the certificate authority does not certify this name: set `http.certificate` or `http.https = false`"
+        }
+        _ => "the certificate authority has refused the order",
+    };
+    let detail = problem.detail.as_deref().unwrap_or(kind(problem));
+    format!("{cause} ({})", detail.chars().take(MAX_DETAIL_CHARS).collect::<String>())
+}
+
+struct Http(reqwest::Client);
+
+impl HttpClient for Http {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, instant_acme::Error>> + Send>> {
+        let client = self.0.clone();
+        let exchange = async move {
+            let (head, body) = request.into_parts();
+            let body = body.collect().await?.to_bytes();
+            let response = client.execute(Request::from_parts(head, body).try_into()?).await?;
+            let (head, body) = Response::from(response).into_parts();
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
+            // An outage is often reported by a proxy, in HTML.
+            if !head.status.is_success() && !body.trim_ascii_start().starts_with(b"{") {
+                return Err(format!("it answered with {}", head.status).into());
+            }
+            Ok(BytesResponse { parts: head, body: Box::new(body) })
+        };
+        Box::pin(async { exchange.await.map_err(instant_acme::Error::Other) })
+    }
+}
+
+pub(crate) struct Client {
+    node: Node,
+    directory: String,
+    authorities: Vec<reqwest::Certificate>,
+    email: Option<String>,
+}
+
+impl Client {
+    pub(crate) fn new(config: &Config, node: &Node) -> Result<Client, StartError> {
+        let mut authorities = Vec::new();
+        if let Some(path) = &config.acme_ca {
+            let failed = |why: &dyn Error| StartError::Authority(path.clone(), why.to_string());
+            let pem = std::fs::read(path).map_err(|error| failed(&error))?;
+            authorities =
+                reqwest::Certificate::from_pem_bundle(&pem).map_err(|error| failed(&error))?;
+            if authorities.is_empty() {
+                return Err(failed(&PemError::NoChain));
+            }
+        }
+        let directory = config.acme_directory.clone();
+        Ok(Client { node: node.clone(), directory, authorities, email: config.acme_email.clone() })
+    }
+
+    /// Returns the chain and its key in PEM. The challenge is published in the [`Certificate`] at `record`.
+    pub(crate) async fn order(&self, host: &HostName, record: &str) -> Result<Value, OrderError> {
+        let names = [Identifier::Dns(host.to_string())];
+        let mut order = match self.account(false).await?.new_order(&NewOrder::new(&names)).await {
+            Err(instant_acme::Error::Api(problem)) if kind(&problem) == "accountDoesNotExist" => {
+                self.account(true).await?.new_order(&NewOrder::new(&names)).await?
+            }
+            order => order?,
+        };
+        let mut authorizations = order.authorizations();
+        while let Some(mut authorization) = authorizations.next().await.transpose()? {
+            if authorization.status != AuthorizationStatus::Pending {
+                continue;
+            }
+            let unsupported = || OrderError::Server("it offers no HTTP challenge".to_owned());
+            let mut challenge =
+                authorization.challenge(ChallengeType::Http01).ok_or_else(unsupported)?;
+            let pending =
+                (challenge.token.clone(), challenge.key_authorization().as_str().to_owned());
+            let publish = |record: &mut Certificate| record.challenge = Some(pending.clone());
+            Registry::new(self.node.cluster()).update(record, publish).await?;
+            challenge.set_ready().await?;
+        }
+        match order.poll_ready(&POLLING).await {
+            Ok(OrderStatus::Ready) => {}
+            other => {
+                let failure =
+                    failed_challenge(&mut order).await.or(other.err().map(OrderError::from));
+                return Err(failure
+                    .unwrap_or_else(|| OrderError::Server("the order is invalid".to_owned())));
+            }
+        }
+        let key = order.finalize().await?;
+        let chain = order.poll_certificate(&POLLING).await?;
+        Ok(format!("{chain}\n{key}").into_bytes().into())
+    }
+
+    /// Returns the cluster's account, which is a secret. Creates one if there is none, or if `is_stale`.
+    async fn account(&self, is_stale: bool) -> Result<Account, OrderError> {
+        // This fails only if a provider is already installed.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let mut http = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).user_agent("quorate");
+        if !self.authorities.is_empty() {
+            http = http.tls_certs_only(self.authorities.clone());
+        }
+        let http = http.build().map_err(|error| instant_acme::Error::Other(error.into()))?;
+        let builder = Account::builder_with_http(Box::new(Http(http)));
+        let secrets = Secrets::new(&self.node);
+        let name =
+            format!("acme-account:{}", &Hash::of(self.directory.as_bytes()).to_string()[..16]);
+        match secrets.open(&name).await {
+            Ok(saved) if !is_stale => {
+                let credentials =
+                    serde_json::from_slice(saved.expose()).map_err(instant_acme::Error::from)?;
+                return Ok(builder.from_credentials(credentials).await?);
+            }
+            Ok(_) | Err(SecretError::Missing(_) | SecretError::Unreadable(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let contact = self.email.as_ref().map(|email| format!("mailto:{email}"));
+        let contact = contact.as_deref();
+        let new = NewAccount {
+            contact: contact.as_slice(),
+            terms_of_service_agreed: true,
+            only_return_existing: false,
+        };
+        let (account, credentials) = builder.create(&new, self.directory.clone(), None).await?;
+        let saved = serde_json::to_vec(&credentials).map_err(instant_acme::Error::from)?;
+        secrets.set(&name, &saved.into()).await?;
+        Ok(account)
+    }
+}
+
+/// Returns why the challenge has failed, which says more than the order does.
+async fn failed_challenge(order: &mut Order) -> Option<OrderError> {
+    let mut authorizations = order.authorizations();
+    let mut authorization = authorizations.next().await?.ok()?;
+    let state = authorization.refresh().await.ok()?;
+    let problem = state.challenges.iter().find_map(|challenge| challenge.error.clone())?;
+    Some(OrderError::Refused(Box::new(problem)))
+}

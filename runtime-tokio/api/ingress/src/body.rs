@@ -1,0 +1,95 @@
+//! The bodies of forwarded requests and responses. Both are streamed.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http_body_util::{Either, Empty};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::client::conn::http1::SendRequest;
+use tokio_util::sync::WaitForCancellationFutureOwned;
+
+use crate::routes::Use;
+
+pub(crate) type RequestBody = Either<Incoming, Empty<Bytes>>;
+
+#[derive(Debug)]
+pub(crate) enum ResponseBody {
+    Relayed(Relayed),
+    /// The ingress's own text, until it is sent.
+    Own(Option<Bytes>),
+}
+
+/// A program's response. Its connection is kept for another request once it has ended.
+#[derive(Debug)]
+pub(crate) struct Relayed {
+    body: Incoming,
+    sender: Option<SendRequest<RequestBody>>,
+    used: Use,
+    has_ended: bool,
+    /// Ends a stream of events, which would otherwise delay a stop until its timeout. Clients reconnect.
+    withdrawn: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+}
+
+impl Relayed {
+    pub(crate) fn new(
+        body: Incoming,
+        sender: SendRequest<RequestBody>,
+        used: Use,
+        is_endless: bool,
+    ) -> Relayed {
+        let withdrawn = is_endless.then(|| Box::pin(used.0.withdrawn.clone().cancelled_owned()));
+        Relayed { body, sender: Some(sender), used, has_ended: false, withdrawn }
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let relayed = match self.get_mut() {
+            ResponseBody::Relayed(relayed) => relayed,
+            ResponseBody::Own(text) => {
+                return Poll::Ready(text.take().map(|text| Ok(Frame::data(text))));
+            }
+        };
+        let frame = Pin::new(&mut relayed.body).poll_frame(cx);
+        relayed.has_ended = matches!(frame, Poll::Ready(None));
+        if frame.is_pending()
+            && relayed.withdrawn.as_mut().is_some_and(|it| it.as_mut().poll(cx).is_ready())
+        {
+            return Poll::Ready(None);
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            ResponseBody::Relayed(relayed) => relayed.body.is_end_stream(),
+            ResponseBody::Own(text) => text.is_none(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            ResponseBody::Relayed(relayed) => relayed.body.size_hint(),
+            ResponseBody::Own(text) => {
+                SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64)
+            }
+        }
+    }
+}
+
+impl Drop for Relayed {
+    fn drop(&mut self) {
+        if let Some(sender) =
+            self.sender.take().filter(|_| self.has_ended || self.body.is_end_stream())
+        {
+            self.used.0.keep(sender);
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Delivers a request to an instance, and holds it while there is none.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use http_body_util::{Either, Empty};
+use hyper::body::{Body, Incoming};
+use hyper::client::conn::http1::{Builder, SendRequest};
+use hyper::upgrade::{self, OnUpgrade};
+use hyper::{Request, Response, StatusCode, header};
+use hyper_util::rt::TokioIo;
+use quorate_app_host::instances::Refusal;
+use quorate_app_host::instances::tunnel::{Duplex, Guard};
+use quorate_core::apps::ingress::Delivery;
+use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::task;
+use tokio::io::copy_bidirectional;
+use tokio::sync::{SemaphorePermit, watch};
+use tokio::time::{Instant, timeout, timeout_at};
+use tracing::debug;
+
+use crate::body::{Relayed, RequestBody, ResponseBody};
+use crate::routes::{Backend, Route, Routes, Use};
+use crate::{Shared, headers};
+
+/// Maximum number of requests that a node holds.
+pub(crate) const MAX_HELD: usize = 10_000;
+/// Interval between attempts while the routes do not change.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Why a request has no response from the program.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Undelivered {
+    #[error("The application is not available. The request was not processed.")]
+    Unavailable,
+    #[error("Too many requests are waiting for the application. This one was not processed.")]
+    Overloaded,
+    #[error("The application did not respond. It may have processed the request.")]
+    Lost,
+}
+
+/// Counts something in a gauge while it exists.
+pub(crate) struct Counted<'a>(&'a AtomicU64);
+
+impl<'a> Counted<'a> {
+    pub(crate) fn new(gauge: &'a AtomicU64) -> Counted<'a> {
+        gauge.fetch_add(1, Ordering::Relaxed);
+        Counted(gauge)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The search for an instance that takes one request or connection.
+pub(crate) struct Search<'a> {
+    shared: &'a Shared,
+    route: &'a Route,
+    routes: watch::Receiver<Routes>,
+    /// The end of the hold, once it has begun.
+    deadline: Option<Instant>,
+    /// The nodes that were tried, the latest last.
+    tried: Vec<NodeId>,
+}
+
+impl<'a> Search<'a> {
+    pub(crate) fn new(shared: &'a Shared, route: &'a Route) -> Search<'a> {
+        Search {
+            shared,
+            route,
+            routes: shared.routes.subscribe(),
+            deadline: None,
+            tried: Vec::new(),
+        }
+    }
+
+    /// Returns the instance to try next. Waits if there is none, or if all have been tried.
+    pub(crate) async fn next(&mut self) -> Result<Use, Undelivered> {
+        let mut held = None::<(SemaphorePermit<'_>, Counted<'_>)>;
+        loop {
+            let route = self.routes.borrow_and_update().apps.get(&self.route.app).cloned();
+            let route = route.ok_or(Undelivered::Unavailable)?;
+            let chosen = route.choose(&self.tried);
+            if let Some(chosen) =
+                chosen.filter(|it| held.is_some() || !self.tried.contains(&it.0.node))
+            {
+                self.tried.retain(|node| *node != chosen.0.node);
+                self.tried.push(chosen.0.node);
+                return Ok(chosen);
+            }
+            let now = Instant::now();
+            let deadline = *self.deadline.get_or_insert(now + route.hold);
+            if now >= deadline || route.hold.is_zero() {
+                return Err(Undelivered::Unavailable);
+            }
+            if held.is_none() {
+                let place = self.shared.held.try_acquire().map_err(|_| Undelivered::Overloaded)?;
+                held = Some((place, Counted::new(&self.route.traffic.held)));
+            }
+            let _ = timeout_at(deadline.min(now + RETRY_INTERVAL), self.routes.changed()).await;
+        }
+    }
+
+    /// Connects to an instance's port for the TCP port `listen`, or else for HTTP.
+    pub(crate) async fn connect(
+        &self,
+        backend: &Backend,
+        listen: Option<u16>,
+    ) -> Option<(Box<dyn Duplex>, Guard)> {
+        let connect = self.shared.instances.connect(backend.node, &self.route.app, listen);
+        let connected = backend.withdrawn.run_until_cancelled(connect).await?;
+        let log = |error: &Refusal| debug!(app = %self.route.app, node = %backend.node.short(), %error, "cannot connect");
+        connected.inspect_err(log).ok()
+    }
+
+    async fn open(&self, backend: &Backend) -> Option<SendRequest<RequestBody>> {
+        let (stream, guard) = self.connect(backend, None).await?;
+        let (sender, connection) =
+            Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await.ok()?;
+        task::spawn(async move {
+            // A request in progress gets the same error.
+            let _ = connection.with_upgrades().await;
+            drop(guard);
+        });
+        Some(sender)
+    }
+}
+
+/// Sends a request whose headers are prepared. `upgrade` is the client's side if it has asked for one.
+pub(crate) async fn forward(
+    shared: &Arc<Shared>,
+    route: &Route,
+    request: Request<Incoming>,
+    upgrade: Option<OnUpgrade>,
+) -> Result<Response<ResponseBody>, Undelivered> {
+    let has_body = !request.body().is_end_stream();
+    let mut delivery = Delivery::new(request.method().as_str(), has_body);
+    let mut request =
+        request.map(|body| if has_body { Either::Left(body) } else { Either::Right(Empty::new()) });
+    let mut search = Search::new(shared, route);
+    loop {
+        let used = search.next().await?;
+        let backend = &used.0;
+        let max_idle =
+            Duration::from_millis(delivery.max_idle_ms(backend.node == shared.node.id()));
+        let sender = match backend.reuse(max_idle) {
+            Some(sender) => Some(sender),
+            None => search.open(backend).await,
+        };
+        let Some(mut sender) = sender else { continue };
+        let copy = delivery.is_repeatable().then(|| copy_of(&request));
+        let sent = backend.lost.run_until_cancelled(sender.try_send_request(request)).await;
+        let unsent = match sent {
+            Some(Ok(response)) => return Ok(relay(shared, response, (sender, used), upgrade)),
+            Some(Err(mut error)) => {
+                debug!(app = %route.app, error = %error.error(), "a request has no response");
+                error.take_message()
+            }
+            None => None,
+        };
+        request =
+            unsent.or_else(|| copy.filter(|_| delivery.on_lost())).ok_or(Undelivered::Lost)?;
+    }
+}
+
+fn copy_of(request: &Request<RequestBody>) -> Request<RequestBody> {
+    let mut copy = Request::new(Either::Right(Empty::new()));
+    copy.method_mut().clone_from(request.method());
+    copy.uri_mut().clone_from(request.uri());
+    copy.headers_mut().clone_from(request.headers());
+    copy
+}
+
+fn relay(
+    shared: &Arc<Shared>,
+    mut response: Response<Incoming>,
+    (sender, used): (SendRequest<RequestBody>, Use),
+    client: Option<OnUpgrade>,
+) -> Response<ResponseBody> {
+    headers::remove_hop_by_hop(response.headers_mut());
+    // A client with HTTP/1.1 keeps its connection, even if the program speaks HTTP/1.0.
+    *response.version_mut() = hyper::Version::HTTP_11;
+    if let Some(client) = client.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
+        let program = upgrade::on(&mut response);
+        shared.tasks.spawn(task::boxed(splice(Arc::clone(shared), client, program, used)));
+        return response.map(|_| ResponseBody::Own(None));
+    }
+    let kind = response.headers().get(header::CONTENT_TYPE);
+    let is_endless = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
+    response.map(|body| ResponseBody::Relayed(Relayed::new(body, sender, used, is_endless)))
+}
+
+/// Joins the two sides of an upgraded connection, until the instance or this node stops.
+async fn splice(shared: Arc<Shared>, client: OnUpgrade, program: OnUpgrade, used: Use) {
+    let Ok(Ok((client, program))) =
+        timeout(crate::listener::HANDSHAKE_TIMEOUT, async { tokio::try_join!(client, program) })
+            .await
+    else {
+        return;
+    };
+    let mut client = TokioIo::new(client);
+    let mut program = TokioIo::new(program);
+    tokio::select! {
+        _ = copy_bidirectional(&mut client, &mut program) => {}
+        () = used.0.withdrawn.cancelled() => {}
+        () = shared.closing.cancelled() => {}
+    }
+}

@@ -1,0 +1,210 @@
+//! The applications that the ingress serves, and its connections to their instances.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use hyper::client::conn::http1::SendRequest;
+use quorate_app_host::instances::traffic::AppTraffic;
+use quorate_core::apps::ingress::{HOLD_MS, HostName, Standing, instances};
+use quorate_core::apps::record::View;
+use quorate_core::apps::words::Name;
+use quorate_core::machine::NodeId;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::body::RequestBody;
+use crate::{Shared, lock};
+
+/// Maximum number of idle connections to one instance.
+const MAX_IDLE: usize = 512;
+/// Time after which an idle connection to an instance is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default)]
+pub(crate) struct Routes {
+    pub(crate) apps: BTreeMap<Name, Arc<Route>>,
+    hosts: BTreeMap<String, Name>,
+    pub(crate) ports: BTreeMap<u16, Name>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Route {
+    pub(crate) app: Name,
+    pub(crate) wants_https: bool,
+    /// How long a request waits for an instance. It is zero if none is meant to run.
+    pub(crate) hold: Duration,
+    pub(crate) traffic: Arc<AppTraffic>,
+    backends: Vec<(Standing, Arc<Backend>)>,
+}
+
+/// One run of an instance.
+#[derive(Debug)]
+pub(crate) struct Backend {
+    pub(crate) node: NodeId,
+    ready_ms: u64,
+    idle: Mutex<Vec<(SendRequest<RequestBody>, Instant)>>,
+    active: AtomicUsize,
+    /// When it was last chosen, by a counter.
+    turn: AtomicU64,
+    /// Cancelled when it gets no more requests.
+    pub(crate) withdrawn: CancellationToken,
+    /// Cancelled when no more responses can be expected of it.
+    pub(crate) lost: CancellationToken,
+}
+
+/// One request's or connection's use of a backend.
+#[derive(Debug)]
+pub(crate) struct Use(pub(crate) Arc<Backend>);
+
+impl Drop for Use {
+    fn drop(&mut self) {
+        self.0.active.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Routes {
+    pub(crate) fn of_host(&self, authority: &str) -> Option<&Arc<Route>> {
+        self.apps.get(HostName::candidates(authority).iter().find_map(|name| self.hosts.get(name))?)
+    }
+
+    /// Returns the routes for `view`. A backend continues from these while its instance stays the same.
+    fn next(&self, view: &View, traffic: &mut BTreeMap<Name, Arc<AppTraffic>>) -> Routes {
+        let mut next = Routes::default();
+        for (name, app) in view.apps() {
+            let definition = &app.definition;
+            if definition.http.is_none() && definition.tcp.is_empty() {
+                continue;
+            }
+            let hosts = definition.http.iter().flat_map(|http| &http.host);
+            next.hosts.extend(hosts.map(|host| (host.to_string(), name.clone())));
+            next.ports.extend(definition.tcp.iter().map(|tcp| (tcp.listen, name.clone())));
+            let known = self.apps.get(name).map_or(&[][..], |route| &route.backends);
+            let mut backends = Vec::new();
+            for (node, standing, since_ms) in instances(view, name) {
+                let mut on_node = known.iter().map(|(_, it)| it).filter(|it| it.node == node);
+                if standing == Standing::Draining {
+                    backends.extend(on_node.map(|it| (standing, Arc::clone(it))));
+                    continue;
+                }
+                let same =
+                    on_node.find(|it| it.ready_ms == since_ms && !it.withdrawn.is_cancelled());
+                backends.push((
+                    standing,
+                    same.cloned().unwrap_or_else(|| Backend::new(node, since_ms)),
+                ));
+            }
+            let hold_ms = definition.http.as_ref().map_or(HOLD_MS, |http| http.hold.0);
+            let route = Route {
+                app: name.clone(),
+                wants_https: definition.http.as_ref().is_some_and(|http| http.https),
+                hold: Duration::from_millis(if app.runs() { hold_ms } else { 0 }),
+                traffic: Arc::clone(traffic.entry(name.clone()).or_default()),
+                backends,
+            };
+            next.apps.insert(name.clone(), Arc::new(route));
+        }
+        traffic.retain(|name, _| next.apps.contains_key(name));
+        next
+    }
+
+    /// Tells the requests on these backends what has become of them in `next`.
+    fn retire(&self, next: &Routes) {
+        for (name, route) in &self.apps {
+            let later = next.apps.get(name).map_or(&[][..], |route| &route.backends);
+            for (_, backend) in &route.backends {
+                let standing =
+                    later.iter().find(|(_, it)| Arc::ptr_eq(it, backend)).map(|(it, _)| *it);
+                if standing.is_none_or(|standing| standing == Standing::Draining) {
+                    backend.withdrawn.cancel();
+                }
+                // If its node runs another instance, the connections themselves end.
+                if !later.iter().any(|(_, it)| it.node == backend.node) {
+                    backend.lost.cancel();
+                }
+                backend.close_unused();
+            }
+        }
+    }
+}
+
+impl Route {
+    /// Chooses the instance with the fewest requests, and among those the one whose turn it is. One that has
+    /// `failed` this request comes last.
+    pub(crate) fn choose(&self, failed: &[NodeId]) -> Option<Use> {
+        let open = self.backends.iter().filter(|(standing, _)| *standing != Standing::Draining);
+        let rank = |(standing, backend): &&(Standing, Arc<Backend>)| {
+            let last_failure = failed.iter().position(|node| *node == backend.node);
+            (
+                last_failure,
+                *standing,
+                backend.active.load(Ordering::Relaxed),
+                backend.turn.load(Ordering::Relaxed),
+            )
+        };
+        let turn = open.clone().map(|(_, it)| it.turn.load(Ordering::Relaxed)).max()? + 1;
+        let (_, backend) = open.min_by_key(rank)?;
+        backend.turn.store(turn, Ordering::Relaxed);
+        backend.active.fetch_add(1, Ordering::Relaxed);
+        Some(Use(Arc::clone(backend)))
+    }
+}
+
+impl Backend {
+    fn new(node: NodeId, ready_ms: u64) -> Arc<Backend> {
+        Arc::new(Backend {
+            node,
+            ready_ms,
+            idle: Mutex::default(),
+            active: AtomicUsize::new(0),
+            turn: AtomicU64::new(0),
+            withdrawn: CancellationToken::new(),
+            lost: CancellationToken::new(),
+        })
+    }
+
+    /// Takes a connection that has been idle for less than `max_idle`.
+    pub(crate) fn reuse(&self, max_idle: Duration) -> Option<SendRequest<RequestBody>> {
+        let mut idle = lock(&self.idle);
+        let found = idle.iter().rposition(|(sender, _)| sender.is_ready())?;
+        let (sender, since) = idle.remove(found);
+        // An older one is closed. Its replacement would otherwise add to a server's connections, and some
+        // serve only one at a time.
+        (since.elapsed() < max_idle).then_some(sender)
+    }
+
+    /// Keeps a connection whose response has ended.
+    pub(crate) fn keep(&self, sender: SendRequest<RequestBody>) {
+        let mut idle = lock(&self.idle);
+        if idle.len() >= MAX_IDLE {
+            idle.retain(|(sender, _)| !sender.is_closed());
+        }
+        if !self.withdrawn.is_cancelled() && !sender.is_closed() && idle.len() < MAX_IDLE {
+            idle.push((sender, Instant::now()));
+        }
+    }
+
+    fn close_unused(&self) {
+        let is_open = !self.withdrawn.is_cancelled();
+        lock(&self.idle).retain(|(sender, since)| {
+            is_open && !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT
+        });
+    }
+}
+
+/// Keeps the routes up to date with `view`.
+pub(crate) async fn maintain(shared: &Shared, mut view: watch::Receiver<View>) {
+    loop {
+        let next = shared
+            .routes
+            .borrow()
+            .next(&view.borrow_and_update(), &mut shared.instances.traffic.apps());
+        let earlier = shared.routes.send_replace(next);
+        earlier.retire(&shared.routes.borrow());
+        if let Ok(Err(_)) = timeout(IDLE_TIMEOUT / 2, view.changed()).await {
+            return;
+        }
+    }
+}

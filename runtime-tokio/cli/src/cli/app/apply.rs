@@ -1,0 +1,88 @@
+//! `quorate app apply`, which uploads the artifact first, and `app restore --before-release`.
+
+use std::io::{self, BufWriter, Seek};
+use std::path::Path;
+
+use quorate_app_host::artifact::pack;
+use quorate_control::long::pieces_of;
+use quorate_control::protocol::app::{AppAnswer, AppAsk};
+use quorate_control::protocol::{Blob, Code, Failure, Reply, Request, ValueDoc};
+use quorate_control::session::Session;
+use quorate_core::apps::artifact::{DIGEST_PREFIX, key_prefix};
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::words::Name;
+
+use super::{file, wrap_request};
+use crate::cli::ask::ask;
+use crate::cli::output::Output;
+
+pub(in crate::cli) async fn run(
+    data: &Path,
+    path: &Path,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let mut definition = file::read(path)?;
+    if let Some(artifact) = definition.artifact.as_ref().filter(|it| !it.starts_with(DIGEST_PREFIX))
+    {
+        let source = path.parent().unwrap_or(path).join(artifact);
+        upload(data, &source, &mut definition).await?;
+    }
+    ask(data, wrap_request(AppAsk::Apply { definition: Box::new(definition) }), output).await
+}
+
+/// Stores the files at `source`, unless the store has them, and puts their digest into the definition.
+async fn upload(data: &Path, source: &Path, definition: &mut Definition) -> Result<(), Failure> {
+    let packed = || {
+        let mut archive = tempfile::tempfile()?;
+        let digest = pack(source, BufWriter::new(&archive))?;
+        archive.rewind()?;
+        io::Result::Ok((archive, digest))
+    };
+    let (archive, digest) =
+        packed().map_err(|error| Failure::new(Code::Usage, format!("`artifact`: {error}")))?;
+    definition.artifact = Some(format!("{DIGEST_PREFIX}{digest}"));
+    let key = Blob(format!("{}{digest}", key_prefix(&definition.name)).into_bytes());
+    let mut session = Session::open_soon(data, true).await?;
+    // Reading its last byte shows that the blob is still there, and not only its key.
+    let length = archive.metadata().map_or(0, |it| it.len());
+    if !is_stored(&mut session, key.clone(), length).await {
+        session.put_long(key, &mut pieces_of(archive)).await?;
+    }
+    session.close().await
+}
+
+async fn is_stored(session: &mut Session, key: Blob, length: u64) -> bool {
+    let Ok(Some(Reply::Item(item))) = last_reply(session, Request::Get { key }).await else {
+        return false;
+    };
+    let ValueDoc::Register(reference) = item.value else { return false };
+    last_reply(session, Request::GetLong { reference, from: length.saturating_sub(1), to: None })
+        .await
+        .is_ok()
+}
+
+async fn last_reply(session: &mut Session, request: Request) -> Result<Option<Reply>, Failure> {
+    session.ask(request).await?;
+    let mut last = None;
+    while let Some(reply) = session.next().await? {
+        last = Some(reply);
+    }
+    Ok(last)
+}
+
+/// Returns when the application's latest release command began.
+pub(in crate::cli) async fn release_time(data: &Path, name: &Name) -> Result<u64, Failure> {
+    let mut session = Session::open_soon(data, true).await?;
+    let status =
+        last_reply(&mut session, wrap_request(AppAsk::Status { name: Some(name.clone()) })).await?;
+    session.close().await?;
+    match status {
+        Some(Reply::App(AppAnswer::App(app))) if let Some(at_ms) = app.deployment.release_ms => {
+            Ok(at_ms)
+        }
+        _ => Err(Failure::new(
+            Code::NotFound,
+            format!("`{name}` has not run a `release` command: use --at"),
+        )),
+    }
+}

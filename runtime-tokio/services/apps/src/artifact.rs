@@ -1,0 +1,162 @@
+//! An artifact's format: a tar archive without owners or times, so that equal files give an equal digest.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Component, Path};
+
+use tar::{Archive, Builder, EntryType, Header};
+
+/// Maximum total size of an artifact's files, in bytes.
+pub const MAX_BYTES: u64 = 4 << 30;
+/// Maximum number of files and directories in an artifact.
+pub const MAX_ENTRIES: u64 = 500_000;
+/// The architectures by their number in an ELF header.
+const MACHINES: [(u16, &str); 5] =
+    [(3, "x86"), (40, "arm"), (62, "x86_64"), (183, "aarch64"), (243, "riscv64")];
+
+/// Writes the file or directory `source` as an artifact, and returns its digest. The files become read-only, since a change
+/// would be lost at the next start.
+pub fn pack(source: &Path, archive: impl Write) -> io::Result<String> {
+    let mut packer = Packer {
+        builder: Builder::new(Hashing(archive, blake3::Hasher::new())),
+        bytes: 0,
+        entries: 0,
+    };
+    let metadata = fs::metadata(source).map_err(|error| at(source, &error))?;
+    match source.file_name().filter(|_| !metadata.is_dir()) {
+        // A download is not executable.
+        Some(name) => packer.add(&source.canonicalize()?, name.as_ref(), true)?,
+        None => packer.add_children(source, Path::new(""))?,
+    }
+    let mut written = packer.builder.into_inner()?;
+    written.flush()?;
+    Ok(written.1.finalize().to_string())
+}
+
+struct Hashing<W>(W, blake3::Hasher);
+
+impl<W: Write> Write for Hashing<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let length = self.0.write(bytes)?;
+        self.1.update(&bytes[..length]);
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+struct Packer<W: Write> {
+    builder: Builder<W>,
+    bytes: u64,
+    entries: u64,
+}
+
+impl<W: Write> Packer<W> {
+    fn add_children(&mut self, directory: &Path, inside: &Path) -> io::Result<()> {
+        let names =
+            fs::read_dir(directory).and_then(|all| all.map(|it| Ok(it?.file_name())).collect());
+        let mut names: Vec<_> = names.map_err(|error| at(directory, &error))?;
+        names.sort();
+        let mut names = names.iter().filter(|name| *name != ".git");
+        names.try_for_each(|name| self.add(&directory.join(name), &inside.join(name), false))
+    }
+
+    fn add(&mut self, path: &Path, inside: &Path, is_program: bool) -> io::Result<()> {
+        let failed = |error: io::Error| at(path, &error);
+        let metadata = fs::symlink_metadata(path).map_err(failed)?;
+        self.entries += 1;
+        self.bytes += if metadata.is_file() { metadata.len() } else { 0 };
+        if self.entries > MAX_ENTRIES || self.bytes > MAX_BYTES {
+            let why =
+                format!("an artifact can have {MAX_ENTRIES} files and 4 GiB: keep data out of it");
+            return Err(failed(io::Error::other(why)));
+        }
+        let mut header = Header::new_gnu();
+        header.set_mode(0o755);
+        header.set_size(0);
+        if metadata.is_dir() {
+            header.set_entry_type(EntryType::Directory);
+            self.builder.append_data(&mut header, inside, io::empty()).map_err(failed)?;
+            self.add_children(path, inside)
+        } else if metadata.is_symlink() {
+            let target = fs::read_link(path).map_err(failed)?;
+            if leaves(inside, &target) {
+                return Err(failed(io::Error::other(
+                    "this link leads out of the artifact: copy its target",
+                )));
+            }
+            header.set_entry_type(EntryType::Symlink);
+            self.builder.append_link(&mut header, inside, target).map_err(failed)
+        } else if metadata.is_file() {
+            let is_program = is_program || metadata.permissions().mode() & 0o111 != 0;
+            header.set_mode(if is_program { 0o555 } else { 0o444 });
+            header.set_size(metadata.len());
+            let file = File::open(path).map_err(failed)?;
+            self.builder
+                .append_data(&mut header, inside, (&file).take(metadata.len()))
+                .map_err(failed)?;
+            let after = file.metadata()?;
+            match after.len() == metadata.len() && after.modified()? == metadata.modified()? {
+                true => Ok(()),
+                false => Err(failed(io::Error::other("it changed while it was read: try again"))),
+            }
+        } else {
+            Err(failed(io::Error::other("an artifact can have only files, directories and links")))
+        }
+    }
+}
+
+/// Returns whether a relative link at `inside` points above the artifact. An absolute link names a file
+/// of the node's machine, such as an interpreter.
+fn leaves(inside: &Path, target: &Path) -> bool {
+    let step = |depth: usize, part| match part {
+        Component::ParentDir => depth.checked_sub(1),
+        Component::Normal(_) => Some(depth + 1),
+        _ => Some(depth),
+    };
+    target.is_relative()
+        && target.components().try_fold(inside.components().count() - 1, step).is_none()
+}
+
+fn at(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// Extracts an artifact into the existing directory `into`. The files get the current time, so that
+/// caches notice a new version.
+pub(crate) fn unpack(archive: impl Read, into: &Path) -> io::Result<()> {
+    let mut archive = Archive::new(archive);
+    archive.set_preserve_mtime(false);
+    archive.unpack(into)
+}
+
+/// Returns what `program` was built for, if it is a binary that this machine cannot run.
+pub(crate) fn foreign_platform(program: &Path) -> io::Result<Option<&'static str>> {
+    let mut head = Vec::new();
+    File::open(program)?.take(20).read_to_end(&mut head)?;
+    let own = std::env::consts::ARCH;
+    Ok(match head[..] {
+        [0x7f, b'E', b'L', b'F', ..] if !cfg!(target_os = "linux") => Some("Linux"),
+        [0x7f, b'E', b'L', b'F', .., low, high] => {
+            let known =
+                MACHINES.iter().find(|(number, _)| *number == u16::from_le_bytes([low, high]));
+            let runs = |name: &str| {
+                name == own || [("x86", "x86_64"), ("arm", "aarch64")].contains(&(name, own))
+            };
+            known.map(|(_, name)| *name).filter(|name| !runs(name))
+        }
+        [0xcf, 0xfa, 0xed, 0xfe, ..] | [0xca, 0xfe, 0xba, 0xbe, ..]
+            if !cfg!(target_os = "macos") =>
+        {
+            Some("macOS")
+        }
+        [b'M', b'Z', 0x90, ..] => Some("Windows"),
+        [b'P', b'K', 3, 4, ..] | [0x1f, 0x8b, ..] => {
+            Some("no machine (it is a compressed archive)")
+        }
+        _ => None,
+    })
+}

@@ -1,0 +1,72 @@
+//! Commands that run beside the program: jobs, the release command and `app exec`. They are the watchdog's
+//! children, so they are behind the commit gate, count towards the limits and end with the lease.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::unistd::Pid;
+use quorate_platform::process::own_executable;
+use serde::{Deserialize, Serialize};
+
+use super::Spec;
+use crate::command::RUNNER;
+use crate::{environment, output};
+
+/// The directory of the jobs' output, in an application's directory.
+pub(crate) const JOBS: &str = "jobs";
+
+/// A command to run beside the program, with its user, directory and environment.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SideCommand {
+    pub(crate) run: Vec<String>,
+    pub(crate) streams: Streams,
+}
+
+/// Where a command's standard streams lead.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Streams {
+    /// It has no input, and its output is kept under this job's name.
+    Recorded(String),
+    /// The named pipes for input, output and errors, whose other ends the node has opened.
+    Pipes([PathBuf; 3]),
+}
+
+impl SideCommand {
+    /// Starts the command with `spawn`, as the leader of a process group.
+    pub(super) fn start(
+        &self,
+        spec: &Spec,
+        spawn: impl FnOnce(Command) -> io::Result<std::process::Child>,
+    ) -> io::Result<Pid> {
+        let mut command = Command::new(own_executable());
+        command.arg0("quorate").arg(RUNNER).arg(spec.user.as_deref().unwrap_or_default());
+        command.arg(spec.dir.as_deref().unwrap_or("/")).args(&self.run).process_group(0);
+        environment::pass(&mut command, &spec.env);
+        match &self.streams {
+            Streams::Recorded(job) => {
+                let (reader, writer) = io::pipe()?;
+                drop(output::record_in(Path::new(JOBS).join(job), reader));
+                environment::pass(&mut command, [("QUORATE_JOB", job)]);
+                command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
+            }
+            Streams::Pipes([input, output, errors]) => {
+                command.stdin(open_pipe(File::options().read(true), input)?);
+                command.stdout(open_pipe(File::options().write(true), output)?);
+                command.stderr(open_pipe(File::options().write(true), errors)?);
+            }
+        }
+        Ok(Pid::from_raw(spawn(command)?.id().cast_signed()))
+    }
+}
+
+/// Opens a pipe without waiting for its other end, since the watchdog must never block.
+fn open_pipe(options: &mut fs::OpenOptions, path: &Path) -> io::Result<File> {
+    let file = options.custom_flags(OFlag::O_NONBLOCK.bits()).open(path)?;
+    fcntl(&file, FcntlArg::F_SETFL(OFlag::empty()))?;
+    Ok(file)
+}

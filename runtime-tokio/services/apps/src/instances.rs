@@ -1,0 +1,202 @@
+//! Reaches an application's instance on any node: to connect to its port (`tunnel`), to run a command
+//! beside it (`exec`), or to have the node fetch an artifact.
+//!
+//! Each stream begins with a request and its verdict. Nothing reaches the program before that.
+
+pub mod exec;
+pub mod traffic;
+pub mod tunnel;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::apps::definition::{ARTIFACT_TIMEOUT_MS, Definition, MAX_WORDS_BYTES};
+use quorate_core::apps::record::{APPS, View, encode};
+use quorate_core::apps::words::Name;
+use quorate_core::machine::NodeId;
+use quorate_core::membership::State;
+use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use quorate_runtime_tokio::node::cluster::Seat;
+use quorate_runtime_tokio::{Node, task};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::debug;
+
+use crate::Apps;
+use crate::follow::{Update, follow};
+use crate::framing::{read_message, write_messages};
+use crate::registry::Registry;
+
+const ROOM: &str = "app-instances";
+/// Timeout for a request to arrive, and for a verdict that needs no work.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of a message, in bytes.
+const MAX_MESSAGE_BYTES: usize = 8 * MAX_WORDS_BYTES;
+/// Maximum number of streams that a node serves. It is half of what one connection carries, which leaves
+/// room for replication.
+const MAX_STREAMS: usize = 4_096;
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Request {
+    /// Connect to the port for the ingress's TCP port, or else for HTTP.
+    Connect(Name, Option<u16>),
+    Exec(Name, Vec<String>),
+    /// Extract and check the artifact of this definition in JSON.
+    Stage(Vec<u8>),
+}
+
+/// Why a node does not do what was requested. Nothing has reached the program.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Refusal {
+    /// The application is not ready there.
+    #[error("it is not ready on that node")]
+    NotReady,
+    /// The node cannot be reached.
+    #[error("the node cannot be reached: {0}")]
+    Unreachable(String),
+    /// The node has tried and failed.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<io::Error> for Refusal {
+    fn from(error: io::Error) -> Refusal {
+        Refusal::Unreachable(error.to_string())
+    }
+}
+
+/// Handle to the instances on all nodes. Clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Instances {
+    node: Node,
+    streams: Streams,
+    apps: Option<Apps>,
+    inputs: exec::Inputs,
+    /// What this node's ingress counts, if it has one.
+    pub traffic: Arc<traffic::Traffic>,
+    _server: Option<Arc<AbortOnDropHandle<()>>>,
+}
+
+impl Instances {
+    /// Creates the handle. With `apps`, it serves this node's instances until the last clone is dropped.
+    #[must_use]
+    pub fn start(node: Node, streams: Streams, apps: Option<Apps>) -> Instances {
+        let local = Instances {
+            node,
+            streams,
+            apps,
+            inputs: exec::Inputs::default(),
+            traffic: Arc::default(),
+            _server: None,
+        };
+        let server = local.apps.clone().map(|apps| task::spawn(local.clone().serve(apps)));
+        Instances { _server: server.map(|it| Arc::new(AbortOnDropHandle::new(it))), ..local }
+    }
+
+    /// Keeps `view` up to date with the applications in this node's replica of the registry, until the node
+    /// stops.
+    pub async fn follow(&self, view: &watch::Sender<View>) {
+        let apply = |update| {
+            view.send_modify(|view| {
+                if !matches!(update, Update::Changed(..)) {
+                    *view = View::default();
+                }
+                if let Update::Loaded(_, entries) | Update::Changed(_, entries) = update {
+                    entries.iter().for_each(|(key, value)| view.take(key, value.as_deref()));
+                }
+            });
+        };
+        follow(self.node.cluster(), APPS, apply).await;
+    }
+
+    /// Has `node` fetch, extract and check the artifact of `definition`.
+    pub async fn stage(&self, node: NodeId, definition: &Definition) -> Result<(), Refusal> {
+        if node == self.node.id() {
+            return stage(self.apps.as_ref().ok_or(Refusal::NotReady)?, definition).await;
+        }
+        let within = Duration::from_millis(ARTIFACT_TIMEOUT_MS);
+        self.request(node, Request::Stage(encode(definition)), within).await.map(drop)
+    }
+
+    async fn request(
+        &self,
+        node: NodeId,
+        request: Request,
+        within: Duration,
+    ) -> Result<Stream, Refusal> {
+        let exchange = async {
+            let contacts = self.node.contacts().await.map_err(io::Error::other)?;
+            let contact = contacts.into_iter().find(|contact| contact.node == node);
+            let contact = contact.ok_or_else(|| io::Error::other("its address is unknown"))?;
+            let mut stream =
+                self.streams.open(&format!("{}/{ROOM}", contact.address), node).await?;
+            write_messages(&mut stream, &[request]).await?;
+            read_message::<Result<(), Refusal>>(&mut stream, MAX_MESSAGE_BYTES)
+                .await?
+                .map(|()| stream)
+        };
+        timeout(within, exchange).await.map_err(io::Error::from)?
+    }
+
+    async fn serve(self, apps: Apps) {
+        let mut incoming = self.streams.listen(ROOM);
+        let places = Arc::new(Semaphore::new(MAX_STREAMS));
+        let mut tasks = JoinSet::new();
+        while let Some((peer, stream)) = incoming.next().await {
+            while tasks.try_join_next().is_some() {}
+            let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
+            let this = self.clone();
+            let apps = apps.clone();
+            tasks.spawn(task::boxed(async move {
+                if let Err(error) = this.answer(&apps, peer, stream).await {
+                    debug!(peer = %peer.short(), %error, "a stream to an instance has failed");
+                }
+                drop(place);
+            }));
+        }
+    }
+
+    async fn answer(&self, apps: &Apps, peer: NodeId, mut stream: Stream) -> io::Result<()> {
+        if self.node.standing(peer).await.map_err(io::Error::other)? != Some(State::Active) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        match timeout(TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await?? {
+            Request::Connect(app, listen) => tunnel::serve(apps, &app, listen, stream).await,
+            _ if !self.may_run_commands(peer).await => {
+                let why = "only a member of the cluster can do that".to_owned();
+                send_verdict(&mut stream, Err(&Refusal::Failed(why))).await
+            }
+            Request::Exec(app, run) => exec::serve(apps, &app, run, stream).await,
+            Request::Stage(definition) => {
+                let definition: Definition = serde_json::from_slice(&definition)?;
+                definition.check().map_err(io::Error::other)?;
+                let staged = stage(apps, &definition).await;
+                send_verdict(&mut stream, staged.as_ref().copied()).await
+            }
+        }
+    }
+
+    /// Returns whether `peer` could define an application, and so run any command here anyway.
+    async fn may_run_commands(&self, peer: NodeId) -> bool {
+        let cluster = self.node.cluster();
+        if cluster.is_external() {
+            return Registry::new(cluster).heard().await.is_ok_and(|view| view.is_up(peer));
+        }
+        let members = cluster.status().await.map(|status| status.members).unwrap_or_default();
+        members.iter().any(|member| member.node == peer && member.seat != Seat::Witness)
+    }
+}
+
+async fn stage(apps: &Apps, definition: &Definition) -> Result<(), Refusal> {
+    let staged = apps.local.provisions.stage(definition, false).await;
+    staged.map_err(|error| Refusal::Failed(error.to_string()))
+}
+
+async fn send_verdict(stream: &mut Stream, verdict: Result<(), &Refusal>) -> io::Result<()> {
+    write_messages(stream, &[verdict]).await
+}

@@ -1,0 +1,190 @@
+//! Runs an application's [jobs](quorate_core::apps::jobs) and its
+//! [release command](quorate_core::apps::release) on the primary.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_core::apps::jobs::{History, Job, Outcome, Run};
+use quorate_core::apps::record::deployment::{job_key, release_key};
+use quorate_core::apps::release::{OUTPUT_NAME, Releases};
+use quorate_core::apps::words::Name;
+use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::host::wall;
+use quorate_runtime_tokio::node::cluster::ClusterError;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+use tz::TimeZone;
+
+use crate::databases::Database;
+use crate::guard::Exit;
+use crate::guard::commands::{SideCommand, Streams};
+use crate::program::Program;
+use crate::program::commands::CommandError;
+use crate::registry::Registry;
+
+/// Delay before the registry is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The directory of the system's time zones.
+const ZONES: &str = "/usr/share/zoneinfo";
+
+/// A time zone that this machine does not have.
+#[derive(Debug, thiserror::Error)]
+#[error("the time zone {0} is not in {ZONES}: correct the name, or install `tzdata`")]
+pub struct UnknownZone(String);
+
+fn zone_of(job: &Job) -> Result<TimeZone, UnknownZone> {
+    let Some(name) = job.time_zone.as_ref().filter(|name| *name != "UTC") else {
+        return Ok(TimeZone::utc());
+    };
+    let read = || {
+        TimeZone::from_tz_data(&std::fs::read(Path::new(ZONES).join(name))?)
+            .map_err(io::Error::other)
+    };
+    read().map_err(|_: io::Error| UnknownZone(name.clone()))
+}
+
+/// Checks that this machine has a job's time zone.
+pub fn check_zone(job: &Job) -> Result<(), UnknownZone> {
+    zone_of(job).map(drop)
+}
+
+/// One job of a running program.
+pub(crate) struct Scheduler {
+    pub(crate) node: Node,
+    pub(crate) program: Program,
+    pub(crate) app: Name,
+    pub(crate) name: Name,
+    /// The job as it is defined now, with the command for this node.
+    pub(crate) job: tokio::sync::watch::Receiver<Job>,
+}
+
+impl Scheduler {
+    /// Runs each occurrence, until it is dropped.
+    pub(crate) async fn run(self) {
+        let registry = Registry::new(self.node.cluster());
+        let key = job_key(&self.app, &self.name);
+        let Scheduler { app, name, .. } = &self;
+        loop {
+            let job = self.job.borrow().clone();
+            match self.claim(&registry, &key, &job).await {
+                Ok(Some(due_ms)) => {
+                    let (outcome, code) = self.execute(&job).await;
+                    info!(%app, job = %name, ?outcome, code, "a job has run");
+                    let now_ms = wall().0;
+                    let finish =
+                        |history: &mut History| history.finish(due_ms, outcome, code, now_ms);
+                    while let Err(error) = registry.update(&key, finish).await {
+                        warn!(%app, job = %name, %error, "cannot record the end of a job yet");
+                        sleep(RETRY_DELAY).await;
+                    }
+                }
+                Ok(None) => sleep(Duration::from_millis(60_000 - wall().0 % 60_000)).await,
+                Err(error) => {
+                    warn!(%app, job = %name, %error, "cannot schedule a job yet");
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    /// Returns the time of the occurrence that this node has claimed, if one is due.
+    async fn claim(
+        &self,
+        registry: &Registry,
+        key: &str,
+        job: &Job,
+    ) -> Result<Option<u64>, ClusterError> {
+        let zone = match zone_of(job) {
+            Ok(zone) => zone,
+            Err(error) => {
+                warn!(app = %self.app, job = %self.name, %error, "a job cannot run on this node");
+                return Ok(None);
+            }
+        };
+        let me = self.node.id();
+        let now_ms = wall().0;
+        let offset = |minute: i64| {
+            zone.find_local_time_type(minute * 60).map_or(0, |it| i64::from(it.ut_offset()) / 60)
+        };
+        let claim = |history: &mut History| {
+            // The reply to an earlier attempt may have been lost.
+            let is_own = |run: &&Run| {
+                run.node.0 == me && run.started_ms == now_ms && run.outcome == Outcome::Running
+            };
+            if history.runs.last().filter(is_own).is_none() {
+                history.claim(job, me, now_ms, &offset);
+            }
+            history.runs.last().filter(is_own).map(|run| run.due_ms)
+        };
+        match registry.update(key, claim).await {
+            Err(_) => registry.update(key, claim).await,
+            claimed => claimed,
+        }
+    }
+
+    async fn execute(&self, job: &Job) -> (Outcome, Option<i32>) {
+        let command =
+            SideCommand { run: job.run.clone(), streams: Streams::Recorded(self.name.to_string()) };
+        let run = async {
+            let running = self.program.run(command).await?;
+            let ended = timeout(Duration::from_millis(job.within.0), running.ended()).await;
+            if ended.is_err() {
+                running.stop().await;
+            }
+            ended.ok().transpose()
+        };
+        match run.await {
+            Ok(Some(Exit::Code(0))) => (Outcome::Succeeded, Some(0)),
+            Ok(Some(Exit::Code(code))) => (Outcome::Failed, Some(code)),
+            Ok(Some(Exit::Signal(_))) => (Outcome::Failed, None),
+            Ok(None) => (Outcome::TimedOut, None),
+            Err(CommandError::ProgramStopped) => (Outcome::Interrupted, None),
+            Err(error) => {
+                warn!(app = %self.app, job = %self.name, %error, "a job has failed");
+                (Outcome::Failed, None)
+            }
+        }
+    }
+}
+
+/// Why a program does not start after its release command.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReleaseError {
+    #[error("its release command {1}: see `quorate app logs {0} --job release`")]
+    Failed(Name, Exit),
+    #[error("its release command did not finish: {0}")]
+    Command(#[from] CommandError),
+    #[error("its release command was not run, because the data from before it cannot be kept: {0}")]
+    History(String),
+    #[error("its release cannot be recorded: {0}")]
+    Registry(#[from] ClusterError),
+}
+
+/// Runs the release command `run` of a program that is held, unless it has succeeded for this `version`.
+pub(crate) async fn release(
+    node: &Node,
+    program: &Program,
+    app: &Name,
+    version: &str,
+    run: Vec<String>,
+    databases: &[Database],
+) -> Result<(), ReleaseError> {
+    let registry = Registry::new(node.cluster());
+    let key = release_key(app);
+    if registry.update(&key, |all: &mut Releases| all.is_done(version)).await? {
+        return Ok(());
+    }
+    for database in databases {
+        database.record_restore_point().await.map_err(ReleaseError::History)?;
+    }
+    let now_ms = wall().0;
+    registry.update(&key, |all: &mut Releases| all.begin(version, now_ms)).await?;
+    let command = SideCommand { run, streams: Streams::Recorded(OUTPUT_NAME.to_owned()) };
+    match program.run(command).await?.ended().await? {
+        Exit::Code(0) => {
+            Ok(registry.update(&key, |all: &mut Releases| all.finish(version)).await?)
+        }
+        exit => Err(ReleaseError::Failed(app.clone(), exit)),
+    }
+}

@@ -1,0 +1,133 @@
+//! The node's side of the [commands that run beside a program](crate::guard::commands).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_core::apps::artifact::expand;
+use quorate_runtime_tokio::task;
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+
+use crate::guard::commands::SideCommand;
+use crate::guard::{Exit, WatchdogCommand};
+
+/// Time that a command gets to exit after SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of commands that run beside one program.
+pub(super) const MAX_COMMANDS: usize = 128;
+
+/// Why a command has no exit status.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum CommandError {
+    #[error("it cannot be started: {0}")]
+    NotStarted(String),
+    #[error("the program has stopped")]
+    ProgramStopped,
+}
+
+/// A command's progress: `None` before its start, and then its end once it has one.
+type Progress = Option<Option<Result<Exit, CommandError>>>;
+
+#[derive(Debug)]
+pub(super) enum Request {
+    Begin,
+    Start(u64, SideCommand, watch::Sender<Progress>),
+    Signal(u64, bool),
+}
+
+/// The commands that a watchdog is running.
+#[derive(Default)]
+pub(super) struct Commands(BTreeMap<u64, watch::Sender<Progress>>);
+
+impl Commands {
+    /// Returns the message for the watchdog, unless the request is refused.
+    pub(super) fn on_request(
+        &mut self,
+        request: Request,
+        env: &BTreeMap<String, String>,
+    ) -> Option<WatchdogCommand> {
+        match request {
+            Request::Begin => Some(WatchdogCommand::Begin),
+            Request::Start(_, _, progress) if self.0.len() >= MAX_COMMANDS => {
+                let why = format!("{MAX_COMMANDS} commands are already running beside the program");
+                progress.send_replace(Some(Some(Err(CommandError::NotStarted(why)))));
+                None
+            }
+            Request::Start(id, command, progress) => {
+                self.0.insert(id, progress);
+                Some(WatchdogCommand::Run(
+                    id,
+                    SideCommand { run: expand(&command.run, env), ..command },
+                ))
+            }
+            Request::Signal(id, kills) => Some(WatchdogCommand::Signal(id, kills)),
+        }
+    }
+
+    pub(super) fn on_started(&self, id: u64) {
+        self.0.get(&id).inspect(|progress| drop(progress.send_replace(Some(None))));
+    }
+
+    pub(super) fn on_ended(&mut self, id: u64, exit: Result<Exit, String>) {
+        let exit = exit.map_err(CommandError::NotStarted);
+        self.0.remove(&id).inspect(|progress| drop(progress.send_replace(Some(Some(exit)))));
+    }
+}
+
+/// A running command. Dropping this stops it.
+#[derive(Debug)]
+pub(crate) struct RunningCommand {
+    id: u64,
+    requests: mpsc::Sender<Request>,
+    progress: watch::Receiver<Progress>,
+}
+
+impl RunningCommand {
+    pub(super) async fn start(
+        requests: mpsc::Sender<Request>,
+        id: u64,
+        command: SideCommand,
+    ) -> Result<RunningCommand, CommandError> {
+        let (sender, progress) = watch::channel(None);
+        let mut running = RunningCommand { id, requests, progress };
+        let sent = running.requests.send(Request::Start(id, command, sender)).await;
+        sent.map_err(|_| CommandError::ProgramStopped)?;
+        let started = running.progress.wait_for(Option::is_some).await.map(|it| it.clone());
+        match started.map_err(|_| CommandError::ProgramStopped)? {
+            Some(Some(Err(error))) => Err(error),
+            _ => Ok(running),
+        }
+    }
+
+    pub(crate) async fn ended(&self) -> Result<Exit, CommandError> {
+        ended(self.progress.clone()).await
+    }
+
+    /// Stops the command, by force if it must be, and waits for that.
+    pub(crate) fn stop(&self) -> impl Future<Output = ()> + Send + use<> {
+        let id = self.id;
+        let requests = self.requests.clone();
+        let progress = self.progress.clone();
+        async move {
+            for kills in [false, true] {
+                let is_sent = requests.send(Request::Signal(id, kills)).await.is_ok();
+                if !is_sent || timeout(STOP_TIMEOUT, ended(progress.clone())).await.is_ok() {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+async fn ended(mut progress: watch::Receiver<Progress>) -> Result<Exit, CommandError> {
+    let found = progress.wait_for(|it| matches!(it, Some(Some(_)))).await;
+    found.ok().and_then(|it| it.clone().flatten()).unwrap_or(Err(CommandError::ProgramStopped))
+}
+
+impl Drop for RunningCommand {
+    fn drop(&mut self) {
+        if !matches!(*self.progress.borrow(), Some(Some(_))) && !self.requests.is_closed() {
+            task::spawn(self.stop());
+        }
+    }
+}

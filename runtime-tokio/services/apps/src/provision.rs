@@ -1,0 +1,317 @@
+//! What a node provides before it starts a program: the artifact's files, and the secrets.
+//!
+//! An artifact is extracted anew once in each run of the node, from the blob that the store verifies. So
+//! the extracted files need neither an fsync nor a scrubber.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Permissions};
+use std::io::{self, BufReader, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use quorate_core::apps::artifact::key_prefix;
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::secrets::SecretName;
+use quorate_core::apps::words::Name;
+use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::node::NodeError;
+use quorate_runtime_tokio::task;
+use quorate_secrets::Value;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use crate::secrets::{SecretError, Secrets};
+use crate::{RETRY, artifact, private};
+
+/// The directories of the extracted artifacts and of the secrets' files, in an application's directory.
+const ARTIFACTS: &str = "artifacts";
+const SECRETS: &str = "secrets";
+/// The directory of the secrets' files in a container.
+const SECRETS_INSIDE: &str = "/run/secrets";
+/// Number of an application's artifacts that stay extracted, besides the one that runs.
+const KEPT_ARTIFACTS: usize = 2;
+/// How long to wait for an artifact's key, which may arrive after the definition.
+const KEY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a node cannot provide what a program needs.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProvisionError {
+    #[error("its artifact is not in this node's store: apply the definition file again")]
+    Missing,
+    #[error("cannot fetch its artifact: {0}")]
+    Fetch(#[from] NodeError),
+    #[error(
+        "its artifact does not have the digest in the definition: apply the definition file again"
+    )]
+    Altered,
+    #[error("cannot extract its artifact: {0}")]
+    Disk(#[from] io::Error),
+    #[error("the artifact has no executable file `{0}`: correct `run`, or `chmod +x` the file")]
+    NoProgram(String),
+    #[error("`{0}` was built for {1}, but this is {arch} {os}", arch = std::env::consts::ARCH, os = std::env::consts::OS)]
+    OtherPlatform(String, &'static str),
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+}
+
+/// An application's extracted artifacts.
+#[derive(Debug, Default)]
+struct Extracted {
+    /// Their digests, the most recently used last.
+    digests: Vec<String>,
+    /// The one that the program was last started from.
+    started: Option<String>,
+}
+
+/// The artifacts and secrets of a node's applications. Clones share the same state.
+#[derive(Clone, Debug)]
+pub(crate) struct Provisions {
+    node: Node,
+    /// The directory of all applications.
+    folder: PathBuf,
+    artifacts: Arc<Mutex<BTreeMap<Name, Arc<tokio::sync::Mutex<Extracted>>>>>,
+    /// The secrets with which each program was last started.
+    secrets: Arc<Mutex<BTreeMap<Name, BTreeMap<SecretName, Value>>>>,
+}
+
+impl Provisions {
+    pub(crate) fn new(node: Node, folder: PathBuf) -> Provisions {
+        Provisions { node, folder, artifacts: Arc::default(), secrets: Arc::default() }
+    }
+
+    /// Provides everything for a start of the program.
+    pub(crate) async fn prepare(&self, definition: &Definition) -> Result<(), ProvisionError> {
+        self.stage(definition, true).await?;
+        let secrets = self.open_secrets(definition).await?;
+        lock(&self.secrets).insert(definition.name.clone(), secrets);
+        Ok(())
+    }
+
+    /// Checks that `prepare` would succeed, and lets it be quick.
+    pub(crate) async fn rehearse(&self, definition: &Definition) -> Result<(), ProvisionError> {
+        self.stage(definition, false).await?;
+        self.open_secrets(definition).await.map(drop)
+    }
+
+    /// Returns the definition with the paths of this node's copy of the artifact.
+    pub(crate) fn locate(&self, definition: &Definition) -> Definition {
+        match self.directory(definition) {
+            Some(directory) => definition.located_at(&directory.to_string_lossy()),
+            None => definition.clone(),
+        }
+    }
+
+    /// Returns the environment variables for the artifact and the secrets.
+    pub(crate) fn variables(&self, definition: &Definition) -> Vec<(String, String)> {
+        let secrets = lock(&self.secrets);
+        let value =
+            |name| secrets.get(&definition.name)?.get(name)?.as_variable().map(str::to_owned);
+        let values =
+            definition.secrets.iter().filter_map(|name| Some((name.to_string(), value(name)?)));
+        let path = |name: &SecretName| match definition.image {
+            Some(_) => format!("{SECRETS_INSIDE}/{name}"),
+            None => {
+                self.secrets_directory(&definition.name).join(name.as_str()).display().to_string()
+            }
+        };
+        let files = definition.secret_files.iter().map(|name| (name.file_variable(), path(name)));
+        let directory = self.directory(definition);
+        let artifact =
+            directory.map(|it| ("QUORATE_ARTIFACT".to_owned(), it.display().to_string()));
+        values.chain(files).chain(artifact).collect()
+    }
+
+    /// Writes the files of `secret_files`, and mounts them if the program is a container. The application's
+    /// directory admits only the program's user, so the files themselves can be open to all.
+    pub(crate) fn write_secret_files(&self, definition: &mut Definition) -> io::Result<()> {
+        if definition.secret_files.is_empty() {
+            return Ok(());
+        }
+        let directory = self.secrets_directory(&definition.name);
+        remove(&directory)?;
+        private::create(&self.folder.join(definition.name.as_str()))?;
+        create_open_directory(&directory)?;
+        // Programs such as PostgreSQL and OpenSSH refuse a key that others could read.
+        let mode = if definition.run.is_empty() { 0o444 } else { 0o400 };
+        let secrets = lock(&self.secrets).get(&definition.name).cloned().unwrap_or_default();
+        for (name, value) in
+            secrets.iter().filter(|(name, _)| definition.secret_files.contains(name))
+        {
+            let mut file = File::create_new(directory.join(name.as_str()))?;
+            file.set_permissions(Permissions::from_mode(mode))?;
+            file.write_all(value.expose())?;
+        }
+        if definition.image.is_some() {
+            definition.mounts.push(format!("{}:{SECRETS_INSIDE}:ro", directory.display()));
+        }
+        Ok(())
+    }
+
+    /// Returns the paths of `secret_files`.
+    pub(crate) fn secret_files(&self, definition: &Definition) -> Vec<PathBuf> {
+        let directory = self.secrets_directory(&definition.name);
+        definition.secret_files.iter().map(|name| directory.join(name.as_str())).collect()
+    }
+
+    pub(crate) fn remove_secret_files(&self, app: &Name) {
+        if let Err(error) = remove(&self.secrets_directory(app)) {
+            tracing::warn!(%app, %error, "cannot delete the files of an application's secrets");
+        }
+    }
+
+    /// Removes the program's secrets from a message that quotes its output, before that is stored.
+    pub(crate) fn redact(&self, app: &Name, message: String) -> String {
+        let secrets = lock(&self.secrets);
+        let values =
+            secrets.get(app).into_iter().flat_map(BTreeMap::values).filter_map(Value::as_variable);
+        // A shorter value would also match ordinary words and numbers.
+        let lines = values.flat_map(str::lines).map(str::trim).filter(|line| line.len() >= 4);
+        lines.fold(message, |message, line| message.replace(line, "[secret]"))
+    }
+
+    fn secrets_directory(&self, app: &Name) -> PathBuf {
+        self.folder.join(app.as_str()).join(SECRETS)
+    }
+
+    fn directory(&self, definition: &Definition) -> Option<PathBuf> {
+        let digest = definition.artifact_digest()?;
+        Some(self.folder.join(definition.name.as_str()).join(ARTIFACTS).join(digest))
+    }
+
+    async fn open_secrets(
+        &self,
+        definition: &Definition,
+    ) -> Result<BTreeMap<SecretName, Value>, ProvisionError> {
+        let mut all = BTreeMap::new();
+        for name in definition.program_secrets() {
+            let value = Secrets::new(&self.node).open(name.as_str()).await?;
+            if definition.secrets.contains(name) && value.as_variable().is_none() {
+                return Err(SecretError::NotText(name.to_string()).into());
+            }
+            all.insert(name.clone(), value);
+        }
+        Ok(all)
+    }
+
+    /// Extracts the artifact unless that has been done, and checks its program.
+    pub(crate) async fn stage(
+        &self,
+        definition: &Definition,
+        starts: bool,
+    ) -> Result<(), ProvisionError> {
+        if definition.artifact.is_none() {
+            return Ok(());
+        }
+        let directory = self.directory(definition).ok_or(ProvisionError::Missing)?;
+        let digest = definition.artifact_digest().unwrap_or_default().to_owned();
+        let app = definition.name.clone();
+        let this = self.clone();
+        let into = directory.clone();
+        // The work continues if the caller is cancelled, so that no two extractions overlap.
+        let extract = async move {
+            let extracted = Arc::clone(lock(&this.artifacts).entry(app.clone()).or_default());
+            let mut extracted = extracted.lock().await;
+            if !extracted.digests.contains(&digest) || !into.exists() {
+                this.extract(&app, &digest, &into, &mut extracted).await?;
+            }
+            extracted.digests.retain(|it| *it != digest);
+            extracted.digests.push(digest.clone());
+            extracted.started = starts.then_some(digest).or(extracted.started.take());
+            Ok::<(), ProvisionError>(())
+        };
+        task::spawn(extract).await.map_err(io::Error::other)??;
+        let program = PathBuf::from(&self.locate(definition).run[0]);
+        let named = definition.run[0].clone();
+        if !program.starts_with(&directory) {
+            return Ok(());
+        }
+        if !fs::metadata(&program)
+            .is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
+        {
+            return Err(ProvisionError::NoProgram(named));
+        }
+        artifact::foreign_platform(&program)?
+            .map_or(Ok(()), |it| Err(ProvisionError::OtherPlatform(named, it)))
+    }
+
+    async fn extract(
+        &self,
+        app: &Name,
+        digest: &str,
+        into: &Path,
+        extracted: &mut Extracted,
+    ) -> Result<(), ProvisionError> {
+        let own = self.folder.join(app.as_str());
+        let all = own.join(ARTIFACTS);
+        let surplus = extracted.digests.len().saturating_sub(KEPT_ARTIFACTS - 1);
+        let mut kept = extracted.digests.split_off(surplus);
+        kept.extend(extracted.started.clone().filter(|it| !kept.contains(it)));
+        kept.retain(|it| it != digest);
+        extracted.digests.clone_from(&kept);
+        let archive = all.join("download");
+        let path = archive.clone();
+        let mut file = blocking(move || {
+            private::create(&own)?;
+            create_open_directory(&all)?;
+            for entry in fs::read_dir(&all)? {
+                let entry = entry?;
+                if !kept.iter().any(|it| entry.file_name() == **it) {
+                    remove(&entry.path())?;
+                }
+            }
+            File::create_new(path)
+        })
+        .await?;
+        let key = key_prefix(app) + digest;
+        let deadline = Instant::now() + KEY_TIMEOUT;
+        let mut download = loop {
+            match self.node.read(key.as_bytes(), 0..u64::MAX).await? {
+                Some(download) => break download,
+                None if Instant::now() < deadline => sleep(RETRY / 10).await,
+                None => return Err(ProvisionError::Missing),
+            }
+        };
+        let mut hasher = blake3::Hasher::new();
+        while let Some(piece) = download.next().await.map_err(NodeError::from)? {
+            hasher.update(&piece);
+            file = blocking(move || file.write_all(&piece).map(|()| file)).await?;
+        }
+        if hasher.finalize().to_hex().as_str() != digest {
+            return Err(ProvisionError::Altered);
+        }
+        let into = into.to_owned();
+        let unpack = move || {
+            create_open_directory(&into)?;
+            artifact::unpack(BufReader::new(File::open(&archive)?), &into)?;
+            fs::remove_file(archive)
+        };
+        Ok(blocking(unpack).await?)
+    }
+}
+
+fn lock<T>(shared: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    spawn_blocking(work).await.map_err(io::Error::other)?
+}
+
+/// Creates a directory that the program's user can enter, whatever the node's umask.
+fn create_open_directory(path: &Path) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o755))
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,81 @@
+#!/usr/bin/env python3
+"""A web application with an SQLite database, for the tests of the ingress: notes.py PORT DATABASE."""
+
+import json
+import os
+import sqlite3
+import sys
+import time
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+VERSION = Path("version").read_text()
+
+
+def query(statement: str, *values: object) -> list[tuple[object, ...]]:
+    with closing(sqlite3.connect(sys.argv[2], timeout=30, isolation_level=None)) as database:
+        return database.execute(statement, values).fetchall()
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+    def reply(self, value: object) -> None:
+        body = json.dumps(value).encode()
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        if self.path == "/notes":
+            query("INSERT INTO notes VALUES (?)", body.decode())
+        elif self.path == "/slow":
+            time.sleep(float(body))
+        self.reply(len(body))
+
+    def do_GET(self) -> None:
+        if self.path == "/notes":
+            self.reply([text for (text,) in query("SELECT text FROM notes")])
+        elif self.path == "/echo":
+            self.send_response(101)
+            self.send_header("Connection", "Upgrade")
+            self.send_header("Upgrade", "websocket")
+            self.end_headers()
+            while line := self.rfile.readline():
+                self.wfile.write(line)
+            self.close_connection = True
+        elif self.path == "/events":
+            self.send_response(200)
+            self.send_header("Content-Type", "text/event-stream")
+            self.end_headers()
+            self.wfile.write(b"data: first\n\n")
+            self.rfile.read(1)
+            self.close_connection = True
+        else:
+            key = os.environ.get("KEY_FILE")
+            self.reply(
+                {
+                    "version": VERSION,
+                    "node": os.environ["QUORATE_NODE"],
+                    "password": os.environ.get("PASSWORD"),
+                    "key": key and Path(key).read_text(),
+                    "headers": {name.lower(): value for name, value in self.headers.items()},
+                }
+            )
+
+
+class Server(ThreadingHTTPServer):
+    request_queue_size = 512
+
+
+if sys.argv[2:]:
+    query("PRAGMA journal_mode=WAL")
+    query("CREATE TABLE IF NOT EXISTS notes (text)")
+Server(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()

@@ -1,0 +1,309 @@
+"""A web application through the ingress, with deploys, secrets, jobs and certificates: run_web.py BINARY [NAME...].
+
+ROUNDS sets the number of deploys, switchovers and kills under load.
+"""
+
+import os
+import signal
+import socket
+import ssl
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from quorate_harness import Node, free_port, run, until
+from web_site import HOST, PATIENCE_S, Load, Site, self_signed
+
+ROUNDS = int(os.environ.get("ROUNDS", "50"))
+SQL = "import sqlite3, sys; db = sqlite3.connect(sys.argv[1], isolation_level=None); db.execute(sys.argv[2])"
+CASES: list[Callable[[Site], None]] = []
+
+
+def case(function: Callable[[Site], None]) -> Callable[[Site], None]:
+    CASES.append(function)
+    return function
+
+
+def inserting(note: str) -> str:
+    return f"""["python3", "-c", "{SQL}", "${{QUORATE_DATABASE_MAIN}}", "INSERT INTO notes VALUES ('{note}')"]"""
+
+
+def refusal(node: Node, *arguments: object) -> str:
+    done = node.attempt(*arguments)
+    assert done.returncode != 0, done.stdout
+    return done.stderr.decode()
+
+
+def await_version(site: Site, version: str) -> None:
+    until(f"version {version} answers", lambda: site.ask(site.nodes[0])["version"] == version, PATIENCE_S)
+
+
+def other_than(site: Site, node: Node) -> Node:
+    return site.nodes[(site.nodes.index(node) + 1) % 3]
+
+
+def has_on_disk(directory: Path, text: bytes) -> bool:
+    return any(text in path.read_bytes() for path in directory.rglob("*") if path.is_file())
+
+
+@case
+def no_request_fails_in_deploys_and_switchovers(site: Site) -> None:
+    site.deploy("0")
+    with Load(site).running() as load:
+        for number in range(1, ROUNDS + 1):
+            site.deploy(str(number))
+            await_version(site, str(number))
+            primary = site.await_primary()
+            primary.run("app", "move", "notes", other_than(site, primary).id)
+            site.await_primary(avoiding=primary)
+            load.await_progress()
+    assert not load.failed, load.failed
+    print(f"  {ROUNDS} deploys and switchovers, {len(load.acknowledged)} requests, none failed")
+    assert len(site.nodes[0].documents("list", ".quorate/artifact/")) == 2
+
+
+@case
+def a_kill_fails_only_the_requests_in_flight(site: Site) -> None:
+    site.deploy("1")
+    with Load(site).running() as load:
+        for _ in range(ROUNDS):
+            before = len(load.failed)
+            primary = site.await_primary()
+            primary.kill()
+            site.await_primary()
+            load.await_progress()
+            assert len(load.failed) - before <= Load.CLIENTS, load.failed[before:]
+            primary.start()
+    print(f"  {ROUNDS} kills, {len(load.acknowledged)} requests acknowledged, {len(load.failed)} failed")
+
+
+@case
+def a_silent_machine_gets_no_request_that_could_be_lost(site: Site) -> None:
+    site.deploy("1")
+    primary = site.await_primary()
+    entry = other_than(site, primary)
+    assert site.ask(entry, "/notes", b"before") == 6
+    primary.process.send_signal(signal.SIGSTOP)
+    try:
+        time.sleep(0.2)
+        assert site.ask(entry, "/notes", b"after") == 5
+    finally:
+        primary.process.send_signal(signal.SIGCONT)
+    assert site.ask(entry, "/notes") == ["before", "after"]
+
+
+@case
+def streams_are_forwarded_and_do_not_delay_a_move(site: Site) -> None:
+    listen = free_port()
+    site.deploy("1", f"tcp = [{{ listen = {listen}, port = {site.port} }}]", 'https = false, drain = "5m"')
+    primary = site.await_primary()
+    entry = other_than(site, primary)
+    here = [site.ask(node, "/.well-known/quorate/here/notes") for node in (primary, entry)]
+    assert here == [200, 503], here
+    assert site.ask(entry, "/upload", bytes(30 << 20)) == 30 << 20
+    with socket.create_connection((site.ip(entry), listen)) as plain:
+        plain.sendall(b"GET /notes HTTP/1.0\r\n\r\n")
+        assert plain.makefile("rb").read().endswith(b"[]")
+    with closing(site.connect(entry)) as events, closing(site.connect(entry)) as upgraded, ThreadPoolExecutor() as pool:
+        events.request("GET", "/events")
+        stream = events.getresponse()
+        assert stream.readline() == b"data: first\n"
+        upgraded.sock.sendall(f"GET /echo HTTP/1.1\r\nHost: {HOST}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n".encode())
+        lines = upgraded.sock.makefile("rb")
+        assert b" 101 " in lines.readline()
+        while lines.readline().strip():
+            pass
+        upgraded.sock.sendall(b"ping\n")
+        assert lines.readline() == b"ping\n"
+        slow = pool.submit(site.ask, entry, "/slow", b"3")
+        time.sleep(0.5)
+        primary.run("app", "move", "notes", entry.id)
+        site.await_primary(avoiding=primary)
+        assert (slow.result(), stream.read(), lines.read()) == (1, b"\n", b"")
+    primary.run("app", "stop", "notes")
+    until("it is refused at once", lambda: site.ask(entry) == 503, 10)
+
+
+@case
+def bad_input_leaves_the_old_version_serving(site: Site) -> None:
+    site.deploy("1")
+    ada = site.nodes[0]
+    with Load(site).running() as load:
+        assert "quorate secret set PASSWORD" in refusal(ada, "app", "apply", site.define("2", 'secrets = ["PASSWORD"]'))
+        assert "`notes` already has the host name" in refusal(ada, "app", "apply", site.define("2", name="other"))
+        job = 'job.a = { schedule = "@daily", time_zone = "Europe/Berln", run = ["true"] }'
+        assert "Europe/Berln" in refusal(ada, "app", "apply", site.define("2", job))
+        definition = site.define("2")
+        (site.directory / "files/notes.py").write_bytes(b"\x7fELF" + bytes(14) + b"\xf3\0" + bytes(44))
+        assert "built for riscv64" in refusal(ada, "app", "apply", definition)
+        (site.directory / "files/notes.py").chmod(0o644)
+        assert "chmod +x" in refusal(ada, "app", "apply", definition)
+        load.await_progress()
+    assert not load.failed and site.ask(ada)["version"] == "1"
+
+
+@case
+def secrets_reach_only_the_program_and_an_encrypted_backup(site: Site) -> None:
+    ada, ben, cai = site.nodes
+    cai.stop()
+    ada.run("secret", "set", "PASSWORD", input="first-hunter2\n")
+    ada.run("secret", "set", "KEY", input="a key\n")
+    cai.start()
+    site.deploy("1", 'secrets = ["PASSWORD"]\nsecret_files = ["KEY"]')
+    assert (site.ask(ben)["password"], site.ask(ben)["key"]) == ("first-hunter2", "a key\n")
+    assert "used by `notes`" in refusal(ada, "secret", "remove", "PASSWORD")
+    assert "unchanged" in ben.run("secret", "set", "PASSWORD", input="first-hunter2\n")
+    ben.run("secret", "set", "PASSWORD", input="second-hunter2")
+    until("it is restarted", lambda: site.ask(ben)["password"] == "second-hunter2", PATIENCE_S)
+    cai.run("key", "rotate")
+    ada.run("app", "move", "notes", cai.id)
+    until("it has moved", lambda: site.ask(ben)["node"] == cai.id, PATIENCE_S)
+    assert site.ask(ben)["password"] == "second-hunter2"
+    assert site.ask(ben, "/notes", b"kept") == 4
+    passphrase = site.directory / "passphrase"
+    passphrase.write_text("a long passphrase")
+    ada.run("backup", "create", site.directory / "plain.backup")
+    ada.run("backup", "create", site.directory / "sealed.backup", "--passphrase-file", passphrase)
+    assert "hunter2" not in ada.run("app", "show", "notes") + ada.run("audit") + ada.run("secret", "list")
+    for node in site.nodes:
+        node.stop()
+    assert not has_on_disk(site.directory, b"hunter2") and not has_on_disk(site.directory, b"a key\n")
+
+    bare = site.start_node("bare", 1)
+    assert "quorate secret set PASSWORD" in bare.run("backup", "restore", site.directory / "plain.backup", "--stopped")
+    bare.stop()
+    site.nodes = [site.start_node(name, number) for number, name in enumerate(["dan", "eve"], 1)]
+    dan, eve = site.nodes
+    dan.run("backup", "restore", site.directory / "sealed.backup", "--passphrase-file", passphrase)
+    eve.join(dan)
+    dan.run("cluster", "add", eve.id)
+    site.await_primary()
+    assert (site.ask(eve)["password"], site.ask(eve, "/notes")) == ("second-hunter2", ["kept"])
+    assert not has_on_disk(dan.data, b"hunter2")
+
+
+@case
+def a_release_runs_once_and_can_be_undone(site: Site) -> None:
+    ada = site.nodes[0]
+    site.deploy("1")
+    site.deploy("2", f"release = {inserting('migrated')}")
+    await_version(site, "2")
+    primary = site.await_primary()
+    primary.run("app", "move", "notes", other_than(site, primary).id)
+    site.await_primary(avoiding=primary)
+    assert site.ask(ada, "/notes", b"later") == 5
+    assert site.ask(ada, "/notes") == ["migrated", "later"]
+    failing = inserting("half").replace("sys.argv[2])", "sys.argv[2]); sys.exit('no such column')")
+    ada.run("app", "apply", site.define("3", f"release = {failing}\nupdate = {{}}"))
+    site.await_warning("its release command exited with code 1")
+    await_version(site, "2")
+    assert "no such column" in ada.run("app", "logs", "notes", "--job", "release")
+    site.await_primary().run("app", "restore", "notes", "--before-release", "--yes")
+    assert site.ask(ada, "/notes") == ["migrated", "later"]
+
+
+@case
+def a_command_runs_beside_the_primary_from_any_node(site: Site) -> None:
+    site.deploy("1")
+    primary = site.await_primary()
+    for node in (primary, other_than(site, primary)):
+        done = node.attempt("app", "exec", "notes", "--", "sh", "-c", "cat; cat version >/dev/stderr; exit 7", input=bytes(1 << 20))
+        assert (done.returncode, len(done.stdout), done.stderr) == (7, 1 << 20, b"1"), done.stderr
+        assert node.run("app", "exec", "notes", input="echo $QUORATE_NODE\n").strip() == primary.id
+        assert "cannot run" in refusal(node, "app", "exec", "notes", "--", "no-such-program")
+    node.run("app", "exec", "notes", "--", "python3", "-c", SQL, "${QUORATE_DATABASE_MAIN}", "INSERT INTO notes VALUES (1)")
+    with ThreadPoolExecutor() as pool:
+        marker = site.directory / "pid"
+        running = pool.submit(node.attempt, "app", "exec", "notes", "--", "sh", "-c", f"echo $$ >{marker}; exec sleep 600")
+        until("it runs", lambda: marker.exists() and marker.read_text())
+        primary.kill()
+        assert running.result().returncode != 0
+    assert site.ask(node, "/notes") == [1]
+    assert not Path("/proc", marker.read_text().strip()).exists()
+
+
+@case
+def a_job_runs_once_per_occurrence_across_a_failover(site: Site) -> None:
+    tick = f'job.tick = {{ schedule = "* * * * *", time_zone = "Asia/Kathmandu", run = {inserting("tick")} }}'
+    slow = 'job.slow = { schedule = "* * * * *", within = "1s", run = ["sh", "-c", "echo begun; sleep 600"] }'
+    site.deploy("1", f"{tick}\n{slow}")
+    site.await_warning("ran longer than its `within`")
+    primary = site.await_primary()
+    entry = other_than(site, primary)
+    assert "begun" in entry.run("app", "logs", "notes", "--job", "slow")
+    # The next occurrence falls into the failover.
+    time.sleep((59 - time.time()) % 60)
+    primary.kill()
+    site.await_primary()
+
+    def runs() -> list[tuple[int, str]]:
+        return [(it["due_ms"], it["outcome"]) for it in site.status()["deployment"]["jobs"][1]["runs"]]
+
+    until("it has run again", lambda: len(runs()) > 1 and runs()[-1][1] == "succeeded", 30)
+    first = runs()[0][0]
+    assert runs() == [(first + 60_000 * number, "succeeded") for number in range(len(runs()))]
+    assert site.ask(entry, "/notes") == ["tick"] * len(runs())
+
+
+@case
+def one_certificate_is_ordered_for_the_cluster(site: Site) -> None:
+    ada, ben, cai = site.nodes
+    site.deploy("1", http="")
+    site.await_warning("the ACME server cannot be used")
+    assert site.ask(ada) == 503
+    tls = site.start_acme()
+    site.dns_answer = "127.0.0.9"
+    site.deploy("1", http="")
+    site.await_warning("DNS records must point")
+    site.dns_answer = site.ip(cai)
+    site.deploy("1", http="")
+    for node in site.nodes:
+        headers = until("HTTPS works", lambda: site.ask(node, tls=tls), PATIENCE_S, tolerate=(OSError,))["headers"]
+        assert (headers["x-forwarded-proto"], headers["x-forwarded-for"]) == ("https", "127.0.0.1")
+    assert site.ask(ben) == 308
+    url = f"https://{HOST}:{site.https}/"
+    curl = ["curl", "-sS", "--noproxy", "*", "--cacert", site.directory / "root.pem", "--resolve", f"{HOST}:{site.https}:127.0.0.2"]
+    assert run(*curl, "--http2", "-w", " %{http_version}", "-d", "abc", url) == "3 2"
+    for node in site.nodes:
+        node.restart(signal.SIGKILL)
+    assert until("HTTPS works", lambda: site.ask(ada, tls=tls), PATIENCE_S, tolerate=(OSError,))["version"] == "1"
+    until("the warning is gone", lambda: "certificate" not in str(site.status().get("warnings")))
+    assert (site.directory / "pebble.log").read_text().count("Issued certificate") == 1
+
+
+@case
+def an_own_certificate_is_replaced_only_by_a_usable_one(site: Site) -> None:
+    ada = site.nodes[0]
+    certificate, key = self_signed(site.directory, "own", "DNS:*.example.test")
+    ada.run("secret", "set", "TLS", input=certificate.read_bytes() + key.read_bytes())
+    site.deploy("1", http='certificate = "TLS"')
+    tls = ssl.create_default_context(cafile=certificate)
+    ada.run("secret", "set", "TLS", "--file", certificate)
+    site.await_warning("no unencrypted private key")
+    assert [site.ask(node, tls=tls)["version"] for node in site.nodes] == ["1"] * 3
+
+
+def main() -> int:
+    binary = Path(sys.argv[1]).resolve()
+    failed = 0
+    for function in CASES:
+        if sys.argv[2:] and not any(name in function.__name__ for name in sys.argv[2:]):
+            continue
+        print(function.__name__, flush=True)
+        try:
+            with tempfile.TemporaryDirectory() as directory, ExitStack() as cleanup:
+                function(Site(binary, Path(directory), cleanup))
+        except Exception:
+            traceback.print_exc()
+            failed += 1
+    print(f"{failed} failed")
+    return int(failed > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
