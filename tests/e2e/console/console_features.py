@@ -9,8 +9,8 @@ from quorate_harness import Node, Process, until
 
 
 def locks_leases_and_history(site: Site, console: Console, inspector: Inspector) -> None:
-    # Earlier values are kept from this level on, which a new cluster reaches by itself.
-    until("the cluster is at feature level 3", lambda: site.ada.json("cluster", "status")["feature_level"] >= 3)
+    # Earlier values are kept from feature level 3 on.
+    site.ada.retry("cluster", "upgrade")
     lease = site.ada.json("reg", "lease", "grant", "--ttl", "1h")["lease"]
     site.ada.run("reg", "put", "leased", "first", "--lease", lease)
     console.go("Registry", "leased")
@@ -26,8 +26,8 @@ def locks_leases_and_history(site: Site, console: Console, inspector: Inspector)
         inspector.inspect(console, "used lock")
         console.press("Step down")
         console.confirm("Step down", "quorate stepdown nightly")
-        site.audited("step", "nightly")
-        holder.kill()
+        until("the holder exits", lambda: not holder.is_running())
+        assert "asked to step down" in holder.log_tail()
 
 
 def zones(site: Site, console: Console, inspector: Inspector) -> None:
@@ -40,23 +40,23 @@ def zones(site: Site, console: Console, inspector: Inspector) -> None:
     console.confirm("Create ticket", "quorate zone invite ledger")
     ticket = console.dialog.locator(".command code").inner_text()
     console.page.keyboard.press("Escape")
-    with Node(site.ada.binary, site.home / "far", "--apps").start() as far:
-        with site.console(f"http://{far.http}/console/#/registry") as standby:
-            standby.press("Create cluster")
-            standby.confirm("Create cluster", "quorate cluster init")
-            standby.open("zones")
-            standby.press("Follow a zone")
-            standby.dialog.get_by_label("Zone ticket").fill(ticket)
-            standby.confirm("Follow", "quorate zone follow")
-            expect(standby.main.get_by_role("cell", name="current")).to_be_visible()
-            inspector.inspect(standby, "used zones")
-            standby.press("Promote")
-            standby.confirm("Switch over", "quorate zone promote ledger --lossless")
-            expect(standby.dialog).to_have_count(0)
-            assert far.json("zone", "status", "ledger")["state"] == "owns"
-            standby.press("Stop replicating")
-            standby.confirm("Stop replicating", "quorate zone part ledger")
-            standby.shows("No application is replicated")
+    far = Node(site.ada.binary, site.home / "far", "--apps")
+    with far.start(), site.console(f"http://{far.http}/console/#/registry") as standby:
+        standby.press("Create cluster")
+        standby.confirm("Create cluster", "quorate cluster init")
+        standby.open("zones")
+        standby.press("Follow a zone")
+        standby.dialog.get_by_label("Zone ticket").fill(ticket)
+        standby.confirm("Follow", "quorate zone follow")
+        expect(standby.main.get_by_role("cell", name="current")).to_be_visible()
+        inspector.inspect(standby, "used zones")
+        standby.press("Promote")
+        standby.confirm("Switch over", "quorate zone promote ledger --lossless")
+        expect(standby.dialog).to_have_count(0)
+        assert far.json("zone", "status", "ledger")["state"] == "owns"
+        standby.press("Stop replicating")
+        standby.confirm("Stop replicating", "quorate zone part ledger")
+        standby.shows("No application is replicated")
     site.ada.run("app", "remove", "ledger")
 
 

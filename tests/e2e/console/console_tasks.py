@@ -3,6 +3,7 @@
 import re
 import time
 from datetime import UTC, datetime
+from typing import Any
 
 from console_site import Console, Site
 from playwright.sync_api import expect
@@ -198,6 +199,72 @@ def add_a_node(site: Site, console: Console) -> None:
     site.audited("create join token", "")
 
 
+def administer_a_node(site: Site, console: Console) -> None:
+    def cai() -> dict[str, Any]:
+        return next(it for it in site.ada.json("status")["health"]["nodes"] if it["node"] == site.nodes["cai"].id)
+
+    site.ada.run("node", "label", "cai", "old=yes")
+    console.go("Nodes", "cai")
+    console.shows("old=yes")
+    console.press("Edit labels")
+    console.dialog.get_by_role("textbox").fill("disk=ssd")
+    console.confirm("Save", "quorate node label cai disk=ssd --remove old")
+    until("cai has the label", lambda: cai()["labels"] == ["disk=ssd"])
+    console.press("Cordon")
+    console.confirm("Cordon", "quorate node cordon cai")
+    until("cai is cordoned", lambda: cai()["restriction"] == "cordoned")
+    site.ada.run("node", "uncordon", "cai")
+    site.ada.run("cluster", "transfer-leader", "ada")
+    console.press("Make leader")
+    console.confirm("Make leader", "quorate cluster transfer-leader cai")
+    until("cai leads", lambda: cai()["role"] == "leader")
+    for name in ("carl", "cai"):
+        console.press("Rename")
+        console.dialog.get_by_role("textbox").fill(name)
+        console.confirm("Rename", f"quorate name {site.nodes['cai'].id[:10]} {name}")
+        assert cai()["name"] == name
+
+
+def snapshot_and_remove_an_application(site: Site, console: Console) -> None:
+    (site.home / "snapshots").mkdir()
+    definition = f'run = ["sleep", "1000000"]\ndatabase.main.path = "main.db"\nsnapshots.to = "{site.home}/snapshots"'
+    site.apply("notes", definition)
+    until("notes runs", lambda: site.ready_on("notes"))
+    console.go("Applications", "notes", "Restore")
+    console.press("Take snapshot")
+    console.confirm("Take snapshot", "quorate app snapshot create notes")
+    console.shows(site.ada.json("app", "snapshot", "list", "notes")["snapshots"][0]["id"])
+    console.press("Restart")
+    console.confirm("Restart", "quorate app restart notes")
+    site.audited("restart", "notes")
+    console.go("Applications", "notes", "Definition")
+    console.press("Remove")
+    console.confirm("Remove", "quorate app remove notes")
+    assert not site.ada.succeeds("app", "show", "notes")
+
+
+def deregister_a_service(site: Site, console: Console) -> None:
+    site.ada.run("service", "register", "postgres", "--id", "db1", "--port", "5432", "--ttl", "10m")
+    console.go("Services", "postgres")
+    console.press("Deregister")
+    console.confirm("Deregister", "quorate service deregister postgres db1")
+    until("the service is gone", lambda: "postgres" not in site.ada.run("service", "list"))
+
+
+def write_to_a_new_store(site: Site, console: Console) -> None:
+    console.go("Stores")
+    console.press("New store")
+    console.dialog.get_by_label("Name").fill("orders")
+    console.confirm("Create", "quorate store create orders")
+    console.go("Stores", "orders")
+    console.shows("There are no keys here")
+    console.press("New key")
+    console.dialog.get_by_label("Key").fill("first")
+    console.dialog.get_by_label("Value").fill("1")
+    console.confirm("Create", "quorate --store orders put first 1")
+    assert site.ada.text("--store", "orders", "get", "first") == "1"
+
+
 # In this order: the first four share an application.
 TASKS = [
     run_an_application,
@@ -212,4 +279,8 @@ TASKS = [
     resolve_a_conflict,
     create_and_revoke_a_token,
     add_a_node,
+    administer_a_node,
+    snapshot_and_remove_an_application,
+    deregister_a_service,
+    write_to_a_new_store,
 ]

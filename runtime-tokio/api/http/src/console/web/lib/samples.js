@@ -4,9 +4,12 @@ import { read } from './api.js';
 import { poll } from './live.js';
 
 const SAMPLE_MS = 5000;
+/** The metrics grow with the cluster, so the interval does too. */
+const METRIC_BYTES_PER_SAMPLE = 50_000;
+const MAX_SAMPLE_MS = 30_000;
 const MAX_AGE_MS = 600_000;
 /** A longer interval between samples is a gap, over which no line is drawn and no rate is computed. */
-export const MAX_GAP_MS = 4 * SAMPLE_MS;
+export const MAX_GAP_MS = 1.5 * MAX_SAMPLE_MS;
 
 /** @typedef {{ atMs: number, value: number }} Sample */
 
@@ -54,14 +57,20 @@ const METRICS = [
 ];
 const METRIC_LINE = new RegExp(`^quorate_(${METRICS.join('|')})(?:\\{.*\\})? (\\S+)$`, 'gm');
 
+/** @type {{ sums: Map<string, number>, dueMs: number } | undefined} */
+let latest;
+
 /** Records each of `METRICS` under its name, summed over its labels, and returns the latest values. */
 export function watchMetrics() {
   const load = async (/** @type {AbortSignal} */ signal) => {
+    if (latest && performance.now() < latest.dueMs) return latest.sums;
     const text = await (await read('/metrics', signal)).text();
     /** @type {Map<string, number>} */
     const sums = new Map();
     for (const [, name, value] of text.matchAll(METRIC_LINE)) sums.set(name, (sums.get(name) ?? 0) + Number(value));
     for (const [name, sum] of sums) record(name, sum);
+    const intervalMs = Math.min((text.length / METRIC_BYTES_PER_SAMPLE) * SAMPLE_MS, MAX_SAMPLE_MS);
+    latest = { sums, dueMs: performance.now() + intervalMs - SAMPLE_MS / 2 };
     return sums;
   };
   return poll('metrics', load, SAMPLE_MS);
