@@ -200,7 +200,7 @@ def add_a_node(site: Site, console: Console) -> None:
 
 
 def administer_a_node(site: Site, console: Console) -> None:
-    def cai() -> dict[str, Any]:
+    def cai() -> Any:
         return next(it for it in site.ada.json("status")["health"]["nodes"] if it["node"] == site.nodes["cai"].id)
 
     site.ada.run("node", "label", "cai", "old=yes")

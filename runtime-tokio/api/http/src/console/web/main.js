@@ -1,23 +1,20 @@
 // Draws the view that the address names, whenever the address or any live data changes.
 
 import { current } from './lib/address.js';
-import { hasStatus } from './lib/api.js';
 import { capitalized } from './lib/format.js';
-import { drawWith, refresh, SLOW_POLL_MS, watch } from './lib/live.js';
+import { drawWith, refresh } from './lib/live.js';
 import { watchStatus } from './lib/status.js';
 import { focusView, frame, setMenu } from './parts/frame.js';
 import { empty, heading, loaded } from './parts/layout.js';
 import { SECTIONS, usedSections } from './sections.js';
 import { html, render } from './vendor/lit-html/lit-html.js';
-import { signInView } from './views/sign-in.js';
+import { needsSignIn, signInView, watchSession } from './views/sign-in.js';
 
 function page() {
-  /** @type {import('./lib/live.js').Live<Session>} */
-  const session = watch('/console/session', SLOW_POLL_MS);
-  // 421: without a token, the node does not trust a host name.
-  if (hasStatus(session.error, 401, 403, 421)) {
+  const session = watchSession();
+  if (needsSignIn(session.error)) {
     document.title = 'Sign in · Quorate';
-    return signInView(session.error);
+    return signInView();
   }
   if (!session.data) return html`<main class="alone">${loaded(session, () => '')}</main>`;
   return signedIn(session.data);

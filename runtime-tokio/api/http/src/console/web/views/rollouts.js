@@ -1,7 +1,7 @@
 // Signed releases, and their progress on this node.
 
 import { hasStatus, send } from '../lib/api.js';
-import { quorate } from '../lib/format.js';
+import { quorate, short } from '../lib/format.js';
 import { watch } from '../lib/live.js';
 import { ask } from '../parts/dialog.js';
 import { button, empty, heading, loaded, panel, tiles } from '../parts/layout.js';
@@ -44,7 +44,7 @@ function details({ network, installed, quorum, held, maintainers, proposals }, m
   ]);
   return [
     tiles([
-      { label: 'Installed', value: installed ?? 'Unknown' },
+      { label: 'Installed artifact', value: installed ? short(installed) : 'None' },
       { label: 'Network', value: network },
       { label: 'Maintainers', value: maintainers.length, note: `A release needs ${quorum}` },
     ]),
