@@ -18,7 +18,7 @@ use crate::words::{Mode, Name, Wrong};
 /// Fails if a lock, a ring's key or a host name could get two owners, or if dependencies would form a cycle.
 pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
     definition.check_variables()?;
-    crate::ingress::check_unique(view, definition)?;
+    crate::routing::check_unique(view, definition)?;
     if definition.artifact.is_some()
         && view.app(&definition.name).is_some_and(|it| it.zone.is_some())
     {

@@ -29,7 +29,7 @@ use crate::jobs::Job;
 use crate::partition_data::PartitionData;
 use crate::process::{Commands, Limits, StopSignal};
 use crate::release::RELEASE_TIMEOUT_MS;
-use crate::secrets::SecretName;
+use crate::secret_name::SecretName;
 use crate::service::Service;
 use crate::snapshots::Snapshots;
 use crate::strategy::Policy;

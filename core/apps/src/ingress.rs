@@ -1,8 +1,4 @@
-//! The settings `http` and `tcp`, and where the ingress sends a request.
-//!
-//! Every node with an ingress derives its routes from its view of the registry, which may be stale.
-//! That is safe, because the node of an instance admits a connection only while the instance is
-//! ready, and a request that was refused has not been sent.
+//! The settings `http` and `tcp`, and when the ingress may send a request again.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -10,20 +6,13 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
-use quorate_machine::NodeId;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::definition::{Definition, MAX_LISTED};
-use crate::record::{AWAITING_TRAFFIC, FAILED_CHECK, Report, State, View};
-use crate::secrets::SecretName;
-use crate::words::{Name, Ready, Span, Wrong, as_text};
+use crate::secret_name::SecretName;
+use crate::words::{Name, Span, Wrong, as_text};
 
 pub mod certificate;
-#[cfg(test)]
-mod tests;
 
-/// Maximum `hold` and `drain`, in milliseconds.
-const MAX_WAIT_MS: u64 = 600_000;
 /// The default `hold`, in milliseconds. It covers a failover with the default `ttl`.
 pub const HOLD_MS: u64 = 30_000;
 /// The default `drain`, in milliseconds.
@@ -144,116 +133,6 @@ fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<HostNam
         Names::More(names) => names,
     };
     names.iter().map(|name| name.parse().map_err(serde::de::Error::custom)).collect()
-}
-
-impl Definition {
-    /// Makes a program count as ready only once it accepts requests, unless it has another check.
-    pub(crate) fn await_http_port(&mut self) {
-        if let (Some(http), Ready::Started) = (&self.http, &self.ready) {
-            self.ready = Ready::Tcp(http.port);
-        }
-    }
-
-    /// Returns the port to which the ingress forwards its TCP port `listen`, or else HTTP.
-    #[must_use]
-    pub fn forwarded_port(&self, listen: Option<u16>) -> Option<u16> {
-        match listen {
-            None => self.http.as_ref().map(|http| http.port),
-            Some(listen) => self.tcp.iter().find(|tcp| tcp.listen == listen).map(|tcp| tcp.port),
-        }
-    }
-
-    fn program_ports(&self) -> impl Iterator<Item = u16> {
-        self.http.iter().map(|http| http.port).chain(self.tcp.iter().map(|tcp| tcp.port))
-    }
-
-    pub(crate) fn check_ingress(&self) -> Result<(), Wrong> {
-        let wrong = |why: &str| Err(Wrong(why.to_string()));
-        if self.program_ports().any(|port| port == 0) || self.tcp.iter().any(|it| it.listen == 0) {
-            return wrong("the ports in `http` and `tcp` must be 1 to 65535");
-        }
-        if self.tcp.len() > MAX_LISTED {
-            return Err(Wrong(format!("`tcp` can have at most {MAX_LISTED} entries")));
-        }
-        for (index, Tcp { listen, .. }) in self.tcp.iter().enumerate() {
-            let mut taken =
-                self.tcp[..index].iter().map(|it| it.listen).chain(self.program_ports());
-            if taken.any(|port| port == *listen) {
-                return Err(Wrong(format!(
-                    "`tcp`: port {listen} is used twice. The ingress and the program may share a \
-                     machine, so `listen` must differ from every other port"
-                )));
-            }
-        }
-        let Some(http) = &self.http else { return Ok(()) };
-        if !(1..=MAX_LISTED).contains(&http.host.len()) {
-            return Err(Wrong(format!("`http.host` must have 1 to {MAX_LISTED} names")));
-        }
-        http.hold.check("http.hold", 0..=MAX_WAIT_MS)?;
-        http.drain.check("http.drain", 0..=MAX_WAIT_MS)?;
-        let has_wildcard = http.host.iter().any(|host| host.0.starts_with('*'));
-        match (http.https, &http.certificate) {
-            (false, Some(_)) => wrong("`http.certificate` has no use with `https = false`"),
-            (true, None) if has_wildcard => wrong(
-                "`http.host`: a name with `*` needs your own `certificate`, or `https = false`",
-            ),
-            _ => Ok(()),
-        }
-    }
-}
-
-/// Checks that no other application has one of the host names or TCP ports of `definition`. A version
-/// that is on trial may be rolled back, so the names of its predecessor stay taken.
-pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), Wrong> {
-    let hosts = |of: &Definition| of.http.iter().flat_map(|it| it.host.clone()).collect::<Vec<_>>();
-    let own_hosts = hosts(definition);
-    for (name, app) in view.apps().filter(|(name, _)| **name != definition.name) {
-        let previous = crate::update::Trial::of(view, name).map(|trial| &trial.update.previous);
-        for other in [&app.definition].into_iter().chain(previous) {
-            if let Some(host) = hosts(other).iter().find(|host| own_hosts.contains(host)) {
-                return Err(Wrong(format!(
-                    "`{name}` already has the host name {host}: remove it there first"
-                )));
-            }
-            let is_taken = |tcp: &&Tcp| other.forwarded_port(Some(tcp.listen)).is_some();
-            if let Some(tcp) = definition.tcp.iter().find(is_taken) {
-                let port = tcp.listen;
-                return Err(Wrong(format!(
-                    "`{name}` already listens on port {port}: choose another"
-                )));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// What the ingress may send to an instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum Standing {
-    /// Any request.
-    Healthy,
-    /// Requests only while no instance is healthy, because its last health check failed.
-    Failing,
-    /// No new request, but it still answers those that it has.
-    Draining,
-}
-
-/// Returns the instances of an application that can answer, each with the time of its last change of
-/// state.
-pub fn instances<'a>(
-    view: &'a View,
-    name: &Name,
-) -> impl Iterator<Item = (NodeId, Standing, u64)> + 'a {
-    let standing = |report: &Report| match report.state {
-        State::Ready if report.why == AWAITING_TRAFFIC => Some(Standing::Draining),
-        State::Ready if report.why.starts_with(FAILED_CHECK) => Some(Standing::Failing),
-        State::Ready => Some(Standing::Healthy),
-        State::Stopping => Some(Standing::Draining),
-        _ => None,
-    };
-    let reports: Vec<_> = view.reports(name).collect();
-    reports.into_iter().filter_map(move |(node, it)| Some((node, standing(it)?, it.since_ms)))
 }
 
 /// What the ingress knows about a request when it decides how to send it.

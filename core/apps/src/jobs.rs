@@ -5,15 +5,13 @@
 //! into a failover starts late, and one that a failover interrupts is not repeated.
 
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::definition::{Definition, MAX_LISTED};
-use crate::release::OUTPUT_NAME;
-use crate::words::{Id, Mode, Span, Wrong, check_command};
+use crate::words::{Id, Span};
 
 mod schedule;
 
@@ -22,8 +20,6 @@ pub use schedule::Schedule;
 const MINUTE_MS: u64 = 60_000;
 /// Maximum time by which an occurrence starts late, in minutes.
 const MAX_LATE_MINUTES: u64 = 24 * 60;
-/// Maximum `within`, in milliseconds.
-const MAX_WITHIN_MS: u64 = 7 * 24 * 3_600_000;
 /// Number of runs in a job's history.
 const MAX_RUNS: usize = 20;
 
@@ -144,44 +140,6 @@ impl History {
         if let Some(run) = self.runs.iter_mut().rfind(|run| run.due_ms == due_ms) {
             *run = Run { outcome, code, ended_ms: Some(now_ms), ..run.clone() };
         }
-    }
-}
-
-impl Definition {
-    /// Validates `job` and `release`.
-    pub(crate) fn check_commands(&self) -> Result<(), Wrong> {
-        if self.job.is_empty() && self.release.is_empty() {
-            return Ok(());
-        }
-        let wrong = |why: &str| Err(Wrong(why.to_string()));
-        if self.mode != Mode::Singleton || self.run.is_empty() {
-            return wrong("`job` and `release` need a singleton that is started with `run`");
-        }
-        if self.job.len() > MAX_LISTED {
-            return Err(Wrong(format!("`job` can have at most {MAX_LISTED} entries")));
-        }
-        if !self.release.is_empty() {
-            check_command("release", &self.release)?;
-        }
-        for (name, job) in &self.job {
-            if name.as_str() == OUTPUT_NAME {
-                return wrong("`job.release`: that name is reserved for the command `release`");
-            }
-            check_command(&format!("job.{name}.run"), &job.run)?;
-            job.within.check(&format!("job.{name}.within"), 1_000..=MAX_WITHIN_MS)?;
-            let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"/_+-".contains(&byte);
-            let is_zone = |zone: &String| {
-                zone.starts_with(char::is_alphabetic)
-                    && zone.len() <= 64
-                    && zone.bytes().all(is_letter)
-            };
-            if !job.time_zone.iter().all(is_zone) {
-                return Err(Wrong(format!(
-                    "`job.{name}.time_zone` must be a name such as \"Europe/Berlin\""
-                )));
-            }
-        }
-        Ok(())
     }
 }
 

@@ -39,6 +39,7 @@ pub mod artifact;
 pub mod backend;
 pub mod change;
 pub mod checks;
+mod commands;
 pub mod confinement;
 pub mod definition;
 pub mod duty;
@@ -62,8 +63,10 @@ pub mod release;
 pub mod replicas;
 pub mod restore;
 pub mod ring;
+pub mod routing;
 #[cfg(feature = "schema")]
 mod schema;
+mod secret_name;
 pub mod secrets;
 pub mod service;
 pub mod settings;

@@ -8,9 +8,6 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::definition::Definition;
-use crate::record::encode;
-
 /// The time allowed for a release command, in milliseconds.
 pub const RELEASE_TIMEOUT_MS: u64 = 3_600_000;
 /// The name under which a release command's output is kept, beside that of the jobs.
@@ -29,14 +26,6 @@ struct Release {
     version: String,
     started_ms: u64,
     is_done: bool,
-}
-
-impl Definition {
-    /// Returns what distinguishes this version for `release`: its program, but not its settings.
-    #[must_use]
-    pub fn release_identity(&self) -> Vec<u8> {
-        encode(&(&self.artifact, &self.run, &self.release))
-    }
 }
 
 impl Releases {

@@ -73,7 +73,8 @@ OTHERS = [
     SECONDARY + rf"(content/{HASH}\.groups|closed|old-journal)",
     r"damaged/[^/]+|journal\.damaged-\d+/.+|backup-tmp-.+",
     r"old-journal|journal\.started|restored|enrolling|founded",
-    APP + r"(lock|output(\.1)?|group|quarantine/.+|.+\.aside-.+|.+\.log-of-before|.+-shm)",
+    APP
+    + r"(lock|(jobs/[^/]+/)?output(\.1)?|artifacts/.+|secrets/.+|group|quarantine/.+|.+\.aside-.+|.+\.log-of-before|.+-shm)",
     REPLICA + r"(staged|log\.image|[^/]+\.ltx)",
 ]
 

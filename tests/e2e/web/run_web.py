@@ -113,7 +113,9 @@ def streams_are_forwarded_and_do_not_delay_a_move(site: Site) -> None:
         events.request("GET", "/events")
         stream = events.getresponse()
         assert stream.readline() == b"data: first\n"
-        upgraded.sock.sendall(f"GET /echo HTTP/1.1\r\nHost: {HOST}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n".encode())
+        upgraded.sock.sendall(
+            f"GET /echo HTTP/1.1\r\nHost: {HOST}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n".encode()
+        )
         lines = upgraded.sock.makefile("rb")
         assert b" 101 " in lines.readline()
         while lines.readline().strip():
@@ -212,14 +214,20 @@ def a_command_runs_beside_the_primary_from_any_node(site: Site) -> None:
     site.deploy("1")
     primary = site.await_primary()
     for node in (primary, other_than(site, primary)):
-        done = node.attempt("app", "exec", "notes", "--", "sh", "-c", "cat; cat version >/dev/stderr; exit 7", input=bytes(1 << 20))
+        done = node.attempt(
+            "app", "exec", "notes", "--", "sh", "-c", "cat; cat version >/dev/stderr; exit 7", input=bytes(1 << 20)
+        )
         assert (done.returncode, len(done.stdout), done.stderr) == (7, 1 << 20, b"1"), done.stderr
         assert node.run("app", "exec", "notes", input="echo $QUORATE_NODE\n").strip() == primary.id
         assert "cannot run" in refusal(node, "app", "exec", "notes", "--", "no-such-program")
-    node.run("app", "exec", "notes", "--", "python3", "-c", SQL, "${QUORATE_DATABASE_MAIN}", "INSERT INTO notes VALUES (1)")
+    node.run(
+        "app", "exec", "notes", "--", "python3", "-c", SQL, "${QUORATE_DATABASE_MAIN}", "INSERT INTO notes VALUES (1)"
+    )
     with ThreadPoolExecutor() as pool:
         marker = site.directory / "pid"
-        running = pool.submit(node.attempt, "app", "exec", "notes", "--", "sh", "-c", f"echo $$ >{marker}; exec sleep 600")
+        running = pool.submit(
+            node.attempt, "app", "exec", "notes", "--", "sh", "-c", f"echo $$ >{marker}; exec sleep 600"
+        )
         until("it runs", lambda: marker.exists() and marker.read_text())
         primary.kill()
         assert running.result().returncode != 0
@@ -267,7 +275,16 @@ def one_certificate_is_ordered_for_the_cluster(site: Site) -> None:
         assert (headers["x-forwarded-proto"], headers["x-forwarded-for"]) == ("https", "127.0.0.1")
     assert site.ask(ben) == 308
     url = f"https://{HOST}:{site.https}/"
-    curl = ["curl", "-sS", "--noproxy", "*", "--cacert", site.directory / "root.pem", "--resolve", f"{HOST}:{site.https}:127.0.0.2"]
+    curl = [
+        "curl",
+        "-sS",
+        "--noproxy",
+        "*",
+        "--cacert",
+        site.directory / "root.pem",
+        "--resolve",
+        f"{HOST}:{site.https}:127.0.0.2",
+    ]
     assert run(*curl, "--http2", "-w", " %{http_version}", "-d", "abc", url) == "3 2"
     for node in site.nodes:
         node.restart(signal.SIGKILL)

@@ -40,7 +40,12 @@ class Site:
         form_cluster(self.nodes)
 
     def start_node(self, name: str, number: int) -> Node:
-        ingress = ["--ingress-http", f"127.0.0.{number}:{self.http}", "--ingress-https", f"127.0.0.{number}:{self.https}"]
+        ingress = [
+            "--ingress-http",
+            f"127.0.0.{number}:{self.http}",
+            "--ingress-https",
+            f"127.0.0.{number}:{self.https}",
+        ]
         acme = ["--acme-directory", f"https://127.0.0.1:{self.acme}/dir", "--acme-ca", self.acme_certificate[0]]
         node = Node(self.binary, self.directory / name, "--apps", *ingress, *acme, listen=free_address())
         node.timeout_s = PATIENCE_S
@@ -101,7 +106,7 @@ class Site:
 
     def deploy(self, version: str, more: str = "", http: str = "https = false") -> None:
         self.nodes[0].run("app", "apply", self.define(version, more, http))
-        self.await_primary(avoiding=None)
+        self.await_primary()
 
     def status(self) -> Any:
         node = next(node for node in self.nodes if node.is_running())

@@ -63,7 +63,8 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
     });
     let mut addresses = addresses(hosted);
     let app = |(app, _): &(AppDoc, _)| {
-        describe_app(app, addresses.remove(&app.name).unwrap_or_default(), overview.is_current)
+        let services = addresses.remove(&app.name).unwrap_or_default();
+        describe_app(app, [app.deployment.urls.clone(), services].concat(), overview.is_current)
     };
     let apps = overview.apps.iter().map(app).collect();
     let health = HealthDoc { verdict: Verdict::of(&problems), problems, nodes, quorum, apps };

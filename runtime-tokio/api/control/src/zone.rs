@@ -295,6 +295,11 @@ impl Zones<'_> {
 
 /// Checks that an application can be replicated across zones. Only singletons can.
 fn is_followable(definition: &Definition) -> Result<(), Failure> {
+    if definition.artifact.is_some() {
+        return Err(refused(
+            "an `artifact` is not copied to other zones: install the program on the nodes",
+        ));
+    }
     if definition.mode == Mode::Singleton {
         return Ok(());
     }

@@ -82,7 +82,7 @@ pub(super) fn routes() -> impl Iterator<Item = &'static Route> {
         ranges::ROUTES,
         services::ROUTES,
         apps::ROUTES,
-    deploys::ROUTES,
+        deploys::ROUTES,
         zones::ROUTES,
         mesh::ROUTES,
         cluster::ROUTES,

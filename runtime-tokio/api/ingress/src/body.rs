@@ -1,17 +1,14 @@
-//! The bodies of forwarded requests and responses. Both are streamed.
+//! The body of a response, which is streamed.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http_body_util::{Either, Empty};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1::SendRequest;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::routes::Use;
-
-pub(crate) type RequestBody = Either<Incoming, Empty<Bytes>>;
+use crate::routes::{RequestBody, Use};
 
 #[derive(Debug)]
 pub(crate) enum ResponseBody {

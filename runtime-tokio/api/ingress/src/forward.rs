@@ -20,14 +20,16 @@ use tokio::sync::{SemaphorePermit, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;
 
-use crate::body::{Relayed, RequestBody, ResponseBody};
-use crate::routes::{Backend, Route, Routes, Use};
+use crate::body::{Relayed, ResponseBody};
+use crate::routes::{Backend, RequestBody, Route, Routes, Use};
 use crate::{Shared, headers};
 
 /// Maximum number of requests that a node holds.
 pub(crate) const MAX_HELD: usize = 10_000;
 /// Interval between attempts while the routes do not change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout for sending the response that switches the protocol.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a request has no response from the program.
 #[derive(Debug, thiserror::Error)]
@@ -197,8 +199,7 @@ fn relay(
 /// Joins the two sides of an upgraded connection, until the instance or this node stops.
 async fn splice(shared: Arc<Shared>, client: OnUpgrade, program: OnUpgrade, used: Use) {
     let Ok(Ok((client, program))) =
-        timeout(crate::listener::HANDSHAKE_TIMEOUT, async { tokio::try_join!(client, program) })
-            .await
+        timeout(UPGRADE_TIMEOUT, async { tokio::try_join!(client, program) }).await
     else {
         return;
     };

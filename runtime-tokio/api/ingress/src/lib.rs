@@ -1,6 +1,6 @@
 //! The ingress: accepts HTTP, HTTPS and TCP for applications, and forwards to wherever they run.
 //!
-//! [`quorate_core::apps::ingress`] decides which instances get requests, and when a request may be sent
+//! [`quorate_core::apps::routing`] decides which instances get requests, and `ingress` beside it when a request may be sent
 //! again. `routes` follows the registry, `listener` accepts connections, `forward` delivers a request, and
 //! `certificates` provides the certificates, which `acme` orders.
 //!

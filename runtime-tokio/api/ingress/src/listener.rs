@@ -33,7 +33,7 @@ const MAX_CONNECTIONS: u64 = 16_384;
 const MAX_HEADER_BYTES: u32 = 64 << 10;
 /// Maximum number of concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 128;
-pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection may wait for its next request. Load balancers reuse theirs for a minute.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long a request or a WebSocket may go without a byte in either direction.

@@ -5,23 +5,28 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
+use http_body_util::{Either, Empty};
+use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use quorate_app_host::instances::traffic::AppTraffic;
-use quorate_core::apps::ingress::{HOLD_MS, HostName, Standing, instances};
+use quorate_core::apps::ingress::{HOLD_MS, HostName};
 use quorate_core::apps::record::View;
+use quorate_core::apps::routing::{Standing, instances};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::body::RequestBody;
 use crate::{Shared, lock};
 
 /// Maximum number of idle connections to one instance.
 const MAX_IDLE: usize = 512;
 /// Time after which an idle connection to an instance is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) type RequestBody = Either<Incoming, Empty<Bytes>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Routes {

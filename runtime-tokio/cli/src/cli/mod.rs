@@ -22,6 +22,7 @@ mod consent;
 mod debug;
 mod deletion;
 mod demo;
+mod deploy;
 mod destination;
 mod dev;
 mod discovery;
@@ -263,7 +264,7 @@ async fn run_plain(global: &Global, mut command: Command) -> Result<(), Failure>
     if let Command::App(app::AppCommand::Restore { name, at, before_release: true, .. }) =
         &mut command
     {
-        *at = Some(app::apply::release_time(&data, name).await?);
+        *at = Some(deploy::release_time(&data, name).await?);
     }
     let mut output = Output::new(global.json);
     if global.in_shell {
@@ -293,7 +294,7 @@ async fn run_plain(global: &Global, mut command: Command) -> Result<(), Failure>
         Command::App(app::AppCommand::Init(init)) => return app::init::run(&init, &mut output),
         Command::App(app::AppCommand::Import(it)) => return app::import::run(&it, &mut output),
         Command::App(app::AppCommand::Apply { file }) => {
-            return app::apply::run(&data, &file, &mut output).await;
+            return deploy::run(&data, &file, &mut output).await;
         }
         Command::App(app::AppCommand::Snapshot(command)) => {
             return backup::snapshot::run(&data, command, &mut output).await;

@@ -3,6 +3,7 @@
 
 mod commands;
 mod confinement;
+mod deploys;
 mod federation;
 mod files;
 mod partition_data;

@@ -80,6 +80,14 @@ pub(crate) fn programs(cx: &Context) -> Result {
     Ok(cmd!(cx.sh, "python3 {script} {binary} postgres {options...}").run()?)
 }
 
+/// A web application through the ingress, with Pebble as its ACME server.
+pub(crate) fn web(cx: &Context) -> Result {
+    tools::programs(cx, &["pebble", "curl", "openssl"], "pebble curl openssl tzdata")?;
+    let binary = cx.binary()?;
+    let names = &cx.input.args;
+    Ok(cmd!(cx.sh, "python3 tests/e2e/web/run_web.py {binary} {names...}").run()?)
+}
+
 pub(crate) fn traces(cx: &Context) -> Result {
     let bin = tools::pip(cx, "traces", "python3", "opentelemetry-proto==1.46.2")?;
     let binary = cx.binary()?;

@@ -175,6 +175,6 @@ pub struct AppHealthDoc {
     pub wanted: u64,
     /// The nodes on which an instance is ready.
     pub nodes: Vec<String>,
-    /// The addresses of its services that pass their checks.
+    /// Its URLs at the ingress, and the addresses of its services that pass their checks.
     pub addresses: Vec<String>,
 }

@@ -1,7 +1,6 @@
 //! `quorate app` and `quorate node`: manage highly available applications and the nodes that run
 //! them.
 
-pub(super) mod apply;
 pub(super) mod exec;
 mod file;
 pub(super) mod import;
@@ -323,7 +322,7 @@ pub(super) fn node_request(command: NodeCommand) -> Request {
     wrap_request(AppAsk::Node { node, change })
 }
 
-fn wrap_request(request: AppAsk) -> Request {
+pub(super) fn wrap_request(request: AppAsk) -> Request {
     let timeout_ms = u64::try_from(TIMEOUT.as_millis()).unwrap_or(u64::MAX);
     Request::App { timeout_ms, ask: Box::new(request) }
 }

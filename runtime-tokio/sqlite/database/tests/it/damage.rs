@@ -57,6 +57,32 @@ fn a_damaged_page_is_found_and_no_commit_on_top_of_it_is_captured() {
 }
 
 #[test]
+fn no_commit_is_captured_that_a_damaged_wal_index_has_misled() {
+    // With enough rows, the last frame is in the index's second block.
+    for (rows, in_hash_table) in [(1, false), (1, true), (200_000, false)] {
+        let (fixture, mut capture, mut program) = lent();
+        program.sql("PRAGMA wal_autocheckpoint = 0");
+        program.sql(&format!("INSERT INTO other VALUES (2, zeroblob({rows} * 100))"));
+        catch_up(&mut capture).unwrap();
+        verify(&mut capture).unwrap();
+        let index = fixture.database.with_extension("db-shm");
+        let bytes = std::fs::read(&index).unwrap();
+        let last = u32::from_ne_bytes(bytes[16..20].try_into().unwrap()) as usize + 33;
+        assert_eq!(last / 4_096, usize::from(rows > 1));
+        let at = last / 4_096 * 32_768 + last % 4_096 * 4;
+        match in_hash_table {
+            true => overwrite(&index, 16_384, &[0; 16_384]),
+            false => overwrite(&index, at, &[bytes[at] ^ 128]),
+        }
+        assert!(matches!(verify(&mut capture), Err(Error::Changed(_))), "{rows} {in_hash_table}");
+        if rows == 1 {
+            program.sql("UPDATE other SET number = 3");
+            assert!(matches!(catch_up(&mut capture), Err(Error::Changed(_))), "{in_hash_table}");
+        }
+    }
+}
+
+#[test]
 fn a_damaged_wal_is_found_even_in_an_outdated_frame() {
     for at in [20, 32 + 24 + 2_000] {
         let (fixture, mut capture, mut program) = lent();

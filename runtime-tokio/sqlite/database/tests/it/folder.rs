@@ -14,6 +14,22 @@ fn now_ms() -> u64 {
 }
 
 #[test]
+fn the_state_before_a_release_is_not_merged_away() {
+    let (fixture, mut program) = Fixture::with_program();
+    program.write(1, 1);
+    let mut capture = Capture::open(&fixture.database, &fixture.folder).unwrap();
+    let begin = now_ms() / MINUTE_MS * MINUTE_MS + MINUTE_MS;
+    for row in 2..=5 {
+        program.write(row, 1);
+        let change = capture.poll(Reach::Committed).unwrap().expect("a commit");
+        fixture.folder.add_at(&change, begin + row * 1_000).unwrap();
+    }
+    let release = begin + 3_500;
+    fixture.folder.tidy_around(&Retention::default(), begin + 60 * MINUTE_MS, release).unwrap();
+    assert!(fixture.restored(To::Moment(release)).starts_with("3 "));
+}
+
+#[test]
 fn any_moment_within_the_retention_can_be_restored() {
     let (fixture, mut program) = Fixture::with_program();
     program.write(1, 1);

@@ -12,16 +12,12 @@ use quorate_core::apps::artifact::{DIGEST_PREFIX, key_prefix};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Name;
 
-use super::{file, wrap_request};
-use crate::cli::ask::ask;
-use crate::cli::output::Output;
+use super::app::{self, wrap_request};
+use super::ask::ask;
+use super::output::Output;
 
-pub(in crate::cli) async fn run(
-    data: &Path,
-    path: &Path,
-    output: &mut Output,
-) -> Result<(), Failure> {
-    let mut definition = file::read(path)?;
+pub(super) async fn run(data: &Path, path: &Path, output: &mut Output) -> Result<(), Failure> {
+    let mut definition = app::definition(path)?;
     if let Some(artifact) = definition.artifact.as_ref().filter(|it| !it.starts_with(DIGEST_PREFIX))
     {
         let source = path.parent().unwrap_or(path).join(artifact);
@@ -71,7 +67,7 @@ async fn last_reply(session: &mut Session, request: Request) -> Result<Option<Re
 }
 
 /// Returns when the application's latest release command began.
-pub(in crate::cli) async fn release_time(data: &Path, name: &Name) -> Result<u64, Failure> {
+pub(super) async fn release_time(data: &Path, name: &Name) -> Result<u64, Failure> {
     let mut session = Session::open_soon(data, true).await?;
     let status =
         last_reply(&mut session, wrap_request(AppAsk::Status { name: Some(name.clone()) })).await?;

@@ -1,0 +1,57 @@
+//! Artifacts, secrets, release commands and `app exec`. `tests/e2e/web` has the ingress under load.
+
+use std::os::unix::fs::PermissionsExt;
+
+use super::*;
+
+#[tokio::test]
+async fn an_artifact_with_a_secret_is_released_once_and_rolled_back() {
+    let nodes = three();
+    let [ada, ben, cai] = &nodes;
+    let shop = Shop::new();
+    let home = shop.home.path();
+    let file = home.join("shop.toml");
+    let definition = format!(
+        "name = 'shop'\nartifact = 'serve'\nrun = ['./serve', 'run']\nrelease = ['./serve', 'release']\n\
+         secrets = ['PASSWORD']\nenv = {{ NOTES = {} }}\n",
+        json!(shop.notes())
+    );
+    fs::write(&file, definition).unwrap();
+    let apply = |version: u32| {
+        let script = format!(
+            "#!/bin/sh\necho $1 {version} $PASSWORD >> $NOTES\n[ $1 = release ] || exec sleep 1000\n"
+        );
+        fs::write(home.join("serve"), script).unwrap();
+        fs::set_permissions(home.join("serve"), fs::Permissions::from_mode(0o600)).unwrap();
+        ada.run(&["app", "apply", file.to_str().unwrap()])
+    };
+    let notes = || fs::read_to_string(shop.notes()).unwrap_or_default();
+    let until_noted = async |last: &str| {
+        ada.until_shop(last, |status| status["state"] == "ready" && notes().ends_with(last)).await;
+    };
+    assert!(apply(1).err.contains("quorate secret set PASSWORD"));
+    ben.run_with(&["secret", "set", "PASSWORD"], b"first\n").ok();
+    apply(1).ok();
+    until_noted("run 1 first\n").await;
+    apply(2).ok();
+    until_noted("run 2 first\n").await;
+    cai.run_with(&["secret", "set", "PASSWORD"], b"hunter2").ok();
+    until_noted("run 2 hunter2\n").await;
+    cai.run(&["app", "rollback", "shop"]).ok();
+    until_noted("run 1 hunter2\n").await;
+    let notes = notes();
+    let releases: Vec<&str> = notes.lines().filter(|line| line.starts_with("release")).collect();
+    assert_eq!(releases, ["release 1 first", "release 2 first"]);
+
+    for node in &nodes {
+        let exec = || {
+            node.run_with(
+                &["app", "exec", "shop", "--", "sh", "-c", "cat; echo $PASSWORD; exit 9"],
+                b"is ",
+            )
+        };
+        ada.until_shop("a command runs", |_| exec().code == 9).await;
+        assert_eq!(exec().out, "is hunter2\n");
+        assert!(!node.log().contains("hunter2"), "{}", node.log());
+    }
+}
