@@ -14,7 +14,10 @@ import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from functools import partial
+from http.client import HTTPException
 from pathlib import Path
+from subprocess import SubprocessError
 
 from quorate_harness import Node, free_port, run, until
 from web_site import HOST, PATIENCE_S, Load, Site, self_signed
@@ -271,7 +274,7 @@ def one_certificate_is_ordered_for_the_cluster(site: Site) -> None:
     site.dns_answer = site.ip(cai)
     site.deploy("1", http="")
     for node in site.nodes:
-        headers = until("HTTPS works", lambda: site.ask(node, tls=tls), PATIENCE_S, tolerate=(OSError,))["headers"]
+        headers = until("HTTPS works", partial(site.ask, node, tls=tls), PATIENCE_S, tolerate=(OSError,))["headers"]
         assert (headers["x-forwarded-proto"], headers["x-forwarded-for"]) == ("https", "127.0.0.1")
     assert site.ask(ben) == 308
     url = f"https://{HOST}:{site.https}/"
@@ -315,7 +318,7 @@ def main() -> int:
         try:
             with tempfile.TemporaryDirectory() as directory, ExitStack() as cleanup:
                 function(Site(binary, Path(directory), cleanup))
-        except Exception:
+        except (AssertionError, OSError, HTTPException, SubprocessError):
             traceback.print_exc()
             failed += 1
     print(f"{failed} failed")

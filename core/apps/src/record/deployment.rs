@@ -87,7 +87,7 @@ impl Deployments {
             None if rest == "release" => put(&mut self.releases, app, value),
             Some(("job", job)) => put(&mut self.jobs, (app, job.parse().ok()?), value),
             Some(("certificate", host)) => {
-                put(&mut self.certificates, (app, host.parse().ok()?), value)
+                put(&mut self.certificates, (app, host.parse().ok()?), value);
             }
             _ => return None,
         }

@@ -111,9 +111,9 @@ async fn next_piece(source: &mut Pieces) -> Result<Option<Bytes>, Failure> {
 async fn begin(hosted: &Hosted, key: &Blob) -> Result<Upload, Failure> {
     let request = Request::Put { key: key.clone(), value: Blob::default() };
     if is_artifact(key) {
-        is_open(hosted, &request)?
+        is_open(hosted, &request)?;
     } else {
-        may_write(hosted, &request)?
+        may_write(hosted, &request)?;
     }
     hosted.node.upload().await.map_err(node_failure)
 }

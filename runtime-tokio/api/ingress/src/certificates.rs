@@ -194,7 +194,7 @@ async fn reconcile(
     let mut record = wanted.record.clone();
     match (&found, wanted.is_own) {
         (Found::Unreadable(since), false) if since.elapsed() >= UNREADABLE_TIMEOUT => {
-            record.validity_ms = None
+            record.validity_ms = None;
         }
         (Found::Unreadable(_), _) => return Ok(()),
         (Found::Valid(validity), is_own) => {
@@ -204,10 +204,10 @@ async fn reconcile(
             }
         }
         (Found::Invalid(error), true) => {
-            record.problem = format!("the secret {} cannot be used: {error}", wanted.secret)
+            record.problem = format!("the secret {} cannot be used: {error}", wanted.secret);
         }
         (Found::Nothing, true) => {
-            record.problem = format!("the secret {} is not set", wanted.secret)
+            record.problem = format!("the secret {} is not set", wanted.secret);
         }
         (Found::Nothing | Found::Invalid(_), false) => record.validity_ms = None,
     }

@@ -259,13 +259,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Failure> {
     }
 }
 
-async fn run_plain(global: &Global, mut command: Command) -> Result<(), Failure> {
-    let data = target_dir(global, &command).await?;
-    if let Command::App(app::AppCommand::Restore { name, at, before_release: true, .. }) =
-        &mut command
-    {
-        *at = Some(deploy::release_time(&data, name).await?);
-    }
+fn output_for(global: &Global, command: &Command) -> Output {
     let mut output = Output::new(global.json);
     if global.in_shell {
         output.end_lines();
@@ -273,7 +267,7 @@ async fn run_plain(global: &Global, mut command: Command) -> Result<(), Failure>
     if command.wants_one_change() {
         output.end_after_a_change();
     }
-    match &command {
+    match command {
         Command::App(app::AppCommand::Status { .. }) | Command::Doctor { strict: true, .. } => {
             output.set_strict();
         }
@@ -281,6 +275,17 @@ async fn run_plain(global: &Global, mut command: Command) -> Result<(), Failure>
         Command::App(app::AppCommand::Logs { times: true, .. }) => output.show_times(),
         _ => {}
     }
+    output
+}
+
+async fn run_plain(global: &Global, mut command: Command) -> Result<(), Failure> {
+    let data = target_dir(global, &command).await?;
+    if let Command::App(app::AppCommand::Restore { name, at, before_release: true, .. }) =
+        &mut command
+    {
+        *at = Some(deploy::release_time(&data, name).await?);
+    }
+    let mut output = output_for(global, &command);
     let request = match command {
         Command::Up(up) => return up::run(&data, up, &mut output).await,
         Command::Init(file) => {

@@ -249,15 +249,7 @@ impl StartConfig<'_> {
         drop(telling);
         let (node, running) = started.map_err(|error| store_failure(data, error))?;
         leaving.abort();
-        let registry = match set.registry.clone() {
-            Some(registry) => Some(super::etcd::connect(&node, data, registry).await?),
-            None => None,
-        };
-        let bounded = node.cluster().set_timing_bounds(set.timing).await;
-        bounded.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
-        if let Some(ttl) = set.provider_ttl {
-            node.set_provider_ttl(ttl).await.map_err(node_failure)?;
-        }
+        let registry = configure(&node, data, set).await?;
         let rollout = match settings {
             Some(settings) => {
                 let host = rollout::Host { node: node.clone(), data, seed, old_copy };
@@ -317,6 +309,24 @@ impl StartConfig<'_> {
         };
         Ok(whole)
     }
+}
+
+/// Applies the settings that a running node takes. Returns the client of a registry in etcd, if it has one.
+async fn configure(
+    node: &Node,
+    data: &Path,
+    set: &Settings,
+) -> Result<Option<AbortOnDropHandle<()>>, Failure> {
+    let registry = match set.registry.clone() {
+        Some(registry) => Some(super::etcd::connect(node, data, registry).await?),
+        None => None,
+    };
+    let bounded = node.cluster().set_timing_bounds(set.timing).await;
+    bounded.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
+    if let Some(ttl) = set.provider_ttl {
+        node.set_provider_ttl(ttl).await.map_err(node_failure)?;
+    }
+    Ok(registry)
 }
 
 impl Daemon {

@@ -225,7 +225,7 @@ async fn answer_sync(
 
 /// Sends commands to the watchdog and records its messages, until it has exited.
 async fn supervise(
-    (mut child, binary): (tokio::process::Child, PathBuf),
+    (child, binary): (tokio::process::Child, PathBuf),
     (stream, mut requests): (UnixStream, mpsc::Receiver<Request>),
     mut spec: Spec,
     (mut stop_rx, mut until, databases): (
@@ -300,11 +300,7 @@ async fn supervise(
             // processes.
             () = sleep_until(force_at.unwrap_or_else(Instant::now)), if force_at.is_some() => {
                 kill_group(&note);
-                let behind = child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw);
-                if let Some(behind) = behind {
-                    // If the backup watchdog hangs too, kill the process group that contains both.
-                    let _ = if forced { killpg(behind, Signal::SIGKILL) } else { kill(behind, KILL_WATCHDOG) };
-                }
+                kill_watchdog(&child, forced);
                 force_at = (!forced).then(|| Instant::now() + KILL_TIMEOUT);
                 forced = true;
             }
@@ -312,13 +308,30 @@ async fn supervise(
     }
     drop((commands, requests));
     reporter.iter().for_each(|it| it.report_files(""));
+    clean_up((child, &binary), &env, folder, &note).await;
+}
+
+/// Kills whatever the watchdog has left behind, and records the program's end.
+async fn clean_up(
+    (mut child, binary): (tokio::process::Child, &Path),
+    env: &BTreeMap<String, String>,
+    folder: &Path,
+    note: &watch::Sender<ProgramStatus>,
+) {
     let _ = child.wait().await;
-    kill_group(&note);
+    kill_group(note);
     group::kill_all(folder).await;
-    kill_external(&binary, &env).await;
+    kill_external(binary, env).await;
     note.send_modify(|status| {
         status.ended.get_or_insert_with(|| "it was killed because its watchdog died".to_owned());
     });
+}
+
+/// Has the backup watchdog kill the watchdog. If it `hangs` too, kills the process group of both.
+fn kill_watchdog(backup: &tokio::process::Child, hangs: bool) {
+    if let Some(id) = backup.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw) {
+        let _ = if hangs { killpg(id, Signal::SIGKILL) } else { kill(id, KILL_WATCHDOG) };
+    }
 }
 
 /// Kills a unit or container that the watchdog has left behind.

@@ -41,7 +41,7 @@ pub(crate) enum ProvisionError {
     #[error("its artifact is not in this node's store: apply the definition file again")]
     Missing,
     #[error("cannot fetch its artifact: {0}")]
-    Fetch(#[from] NodeError),
+    Fetch(Box<NodeError>),
     #[error(
         "its artifact does not have the digest in the definition: apply the definition file again"
     )]
@@ -54,6 +54,12 @@ pub(crate) enum ProvisionError {
     OtherPlatform(String, &'static str),
     #[error(transparent)]
     Secret(#[from] SecretError),
+}
+
+impl From<NodeError> for ProvisionError {
+    fn from(error: NodeError) -> ProvisionError {
+        ProvisionError::Fetch(Box::new(error))
+    }
 }
 
 /// An application's extracted artifacts.

@@ -28,6 +28,7 @@ pub struct Scrubbed {
 }
 
 /// Files that are verified in sequence.
+#[expect(clippy::large_enum_variant, reason = "a pass has only a few")]
 enum Part {
     Database(DatabasePart),
     Standby(StandbyScrubber),

@@ -278,7 +278,22 @@ impl Steps {
             }
         };
         self.programs.insert(app.clone(), (run, program.clone()));
-        let (command_tx, name) = (self.tell.clone(), app.clone());
+        self.follow(program, run, definition, migrated);
+    }
+
+    /// Runs the release command, which may change the databases `migrated`, and reports the program's
+    /// start and its end.
+    fn follow(
+        &mut self,
+        program: Program,
+        run: u64,
+        definition: &Definition,
+        migrated: Vec<Database>,
+    ) {
+        let app = &definition.name;
+        let command_tx = self.tell.clone();
+        let name = app.clone();
+        let release = self.provisions.locate(definition).release;
         let node = self.node.clone();
         let provisions = self.provisions.clone();
         let version = blake3::hash(&definition.release_identity()).to_string();
@@ -286,16 +301,10 @@ impl Steps {
             let start = async {
                 // These handles must not keep the replicas open afterwards.
                 let databases = migrated;
-                if !located.release.is_empty() {
+                if !release.is_empty() {
                     program.held().await?;
-                    let released = jobs::release(
-                        &node,
-                        &program,
-                        &name,
-                        &version,
-                        located.release,
-                        &databases,
-                    );
+                    let released =
+                        jobs::release(&node, &program, &name, &version, release, &databases);
                     released.await.map_err(|error| error.to_string())?;
                     program.begin().await;
                 }

@@ -50,10 +50,10 @@ impl Apps<'_> {
             };
             match output {
                 Some(Output::Stdout(bytes)) => {
-                    self.send(AppAnswer::Output { bytes: Blob(bytes), stderr: false }).await?
+                    self.send(AppAnswer::Output { bytes: Blob(bytes), stderr: false }).await?;
                 }
                 Some(Output::Stderr(bytes)) => {
-                    self.send(AppAnswer::Output { bytes: Blob(bytes), stderr: true }).await?
+                    self.send(AppAnswer::Output { bytes: Blob(bytes), stderr: true }).await?;
                 }
                 Some(Output::Exited(status)) => {
                     return self.send(AppAnswer::Exited { status }).await;

@@ -41,7 +41,7 @@ pub(super) fn save(hosted: &Hosted, items: &mut Vec<Item>, is_encrypted: bool) -
                 items.push(Item { key: format!("{SAVED}{name}").into(), value, ..item });
             }
             Some(None) if name.parse::<SecretName>().is_ok() => {
-                omitted.unreadable.push(name.to_owned())
+                omitted.unreadable.push(name.to_owned());
             }
             _ => {}
         }

@@ -51,34 +51,7 @@ impl Show for AppAnswer {
             }
             AppAnswer::Restores(doc) => writeln!(out, "{}", describe_restore(doc)),
             AppAnswer::Done { name, done, note } => {
-                match &done[..] {
-                    "defined" | "changed" => writeln!(
-                        out,
-                        "{name} is {done}; check its progress with `quorate app status {name}`"
-                    )?,
-                    "unchanged" => writeln!(out, "{name} is unchanged")?,
-                    "restored" => writeln!(
-                        out,
-                        "{name} is restored. Any previous database is quarantined, and `quorate \
-                         app status {name}` then shows its path"
-                    )?,
-                    "removed" => writeln!(out, "{name} is removed; its data was not deleted")?,
-                    "ending" => writeln!(
-                        out,
-                        "{name} is removed but has not exited yet: `quorate node list` shows where it is running"
-                    )?,
-                    "moves" => writeln!(
-                        out,
-                        "requested the move of {name}; `quorate app status {name}` shows when it has moved"
-                    )?,
-                    "rolled_back" => writeln!(
-                        out,
-                        "{name} has its previous definition; check its progress with `quorate app status {name}`"
-                    )?,
-                    "stops" => writeln!(out, "{name} is stopping")?,
-                    "starts" => writeln!(out, "{name} is starting")?,
-                    done => writeln!(out, "{name} {done}")?,
-                }
+                print_outcome(name, done, out)?;
                 note.iter().try_for_each(|note| out.print_note(note))
             }
             AppAnswer::Node(node) => node.show(out),
@@ -102,6 +75,36 @@ impl Show for AppAnswer {
             }
             AppAnswer::Rebalanced { moves, dry_run } => print_transfers(moves, *dry_run, out),
         }
+    }
+}
+
+fn print_outcome(name: &str, done: &str, out: &mut Output) -> io::Result<()> {
+    match done {
+        "defined" | "changed" => {
+            writeln!(out, "{name} is {done}; check its progress with `quorate app status {name}`")
+        }
+        "unchanged" => writeln!(out, "{name} is unchanged"),
+        "restored" => writeln!(
+            out,
+            "{name} is restored. Any previous database is quarantined, and `quorate \
+             app status {name}` then shows its path"
+        ),
+        "removed" => writeln!(out, "{name} is removed; its data was not deleted"),
+        "ending" => writeln!(
+            out,
+            "{name} is removed but has not exited yet: `quorate node list` shows where it is running"
+        ),
+        "moves" => writeln!(
+            out,
+            "requested the move of {name}; `quorate app status {name}` shows when it has moved"
+        ),
+        "rolled_back" => writeln!(
+            out,
+            "{name} has its previous definition; check its progress with `quorate app status {name}`"
+        ),
+        "stops" => writeln!(out, "{name} is stopping"),
+        "starts" => writeln!(out, "{name} is starting"),
+        done => writeln!(out, "{name} {done}"),
     }
 }
 

@@ -64,6 +64,7 @@ pub(in crate::cli) fn request(command: SecretCommand) -> Result<Request, Failure
 
 /// Reads a line from the terminal without showing it.
 fn prompt(name: &SecretName) -> io::Result<Vec<u8>> {
+    #[expect(clippy::disallowed_methods, reason = "a simulated process has no terminal")]
     let terminal = io::stdin();
     let usual = tcgetattr(&terminal)?;
     let mut hidden = usual.clone();
@@ -71,7 +72,7 @@ fn prompt(name: &SecretName) -> io::Result<Vec<u8>> {
     hidden.local_flags.insert(LocalFlags::ECHONL);
     tcsetattr(&terminal, SetArg::TCSANOW, &hidden)?;
     let mut line = Vec::new();
-    let read = write!(io::stderr(), "Value of {name}: ")
+    let read = write!(sys::stderr(), "Value of {name}: ")
         .and_then(|()| terminal.lock().read_until(b'\n', &mut line));
     // Further pasted lines must not reach the shell.
     tcsetattr(&terminal, SetArg::TCSAFLUSH, &usual)?;

@@ -111,7 +111,7 @@ impl Processes {
                 }
                 Ok(WaitStatus::Exited(id, code)) => self.on_command_exit(id, Exit::Code(code)),
                 Ok(WaitStatus::Signaled(id, signal, _)) => {
-                    self.on_command_exit(id, Exit::Signal(signal as i32))
+                    self.on_command_exit(id, Exit::Signal(signal as i32));
                 }
                 Ok(WaitStatus::StillAlive) => return true,
                 Err(error) => return error != Errno::ECHILD,
