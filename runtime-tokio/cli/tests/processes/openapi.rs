@@ -30,7 +30,7 @@ fn the_openapi_document_matches_the_router() {
             let at = if by_query { format!("{at}?key=x") } else { at.clone() };
             // Use HEAD for endless event streams.
             let endless = &operation["responses"]["200"]["content"]["text/event-stream"];
-            let method = if endless.is_null() { method } else { "HEAD" };
+            let method = if endless.is_null() || method != "GET" { method } else { "HEAD" };
             // Avoid side effects with an ETag that never matches and an empty body.
             let response = request(&http, method, &at, &["If-Match: \"none\""], "");
             let status = response.status;
