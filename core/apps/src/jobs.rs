@@ -51,10 +51,10 @@ fn hour() -> Span {
 #[serde(default)]
 #[non_exhaustive]
 pub struct History {
-    /// The schedule and time zone to which `settled_minute` applies.
+    /// The schedule and time zone to which `handled_minute` applies.
     schedule: String,
-    /// No occurrence up to this minute starts any more.
-    settled_minute: u64,
+    /// The occurrences up to this minute have started or were skipped.
+    handled_minute: u64,
     /// The runs, oldest first.
     pub runs: Vec<Run>,
 }
@@ -115,14 +115,14 @@ impl History {
         let now = now_ms / MINUTE_MS;
         let schedule = format!("{} {}", job.schedule, job.time_zone.as_deref().unwrap_or("UTC"));
         // A new schedule has missed nothing, and a clock that was far ahead must not stop the job.
-        if self.schedule != schedule || self.settled_minute > now + MAX_LATE_MINUTES {
+        if self.schedule != schedule || self.handled_minute > now + MAX_LATE_MINUTES {
             self.schedule = schedule;
-            self.settled_minute = now;
+            self.handled_minute = now;
         }
-        let first = self.settled_minute.max(now.saturating_sub(MAX_LATE_MINUTES)) + 1;
+        let first = self.handled_minute.max(now.saturating_sub(MAX_LATE_MINUTES)) + 1;
         let occurs = |minute: &u64| job.schedule.occurs_at(minute.cast_signed(), offset);
         let Some(due) = (first..=now).rev().find(occurs) else { return false };
-        self.settled_minute = due;
+        self.handled_minute = due;
         self.runs.drain(..self.runs.len().saturating_sub(MAX_RUNS - 1));
         self.runs.push(Run {
             node: Id(me),

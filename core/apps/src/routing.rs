@@ -105,7 +105,7 @@ pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), W
 /// What the ingress may send to an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum Standing {
+pub enum Availability {
     /// Any request.
     Healthy,
     /// Requests only while no instance is healthy, because its last health check failed.
@@ -119,14 +119,14 @@ pub enum Standing {
 pub fn instances<'a>(
     view: &'a View,
     name: &Name,
-) -> impl Iterator<Item = (NodeId, Standing, u64)> + 'a {
-    let standing = |report: &Report| match report.state {
-        State::Ready if report.why == AWAITING_TRAFFIC => Some(Standing::Draining),
-        State::Ready if report.why.starts_with(FAILED_CHECK) => Some(Standing::Failing),
-        State::Ready => Some(Standing::Healthy),
-        State::Stopping => Some(Standing::Draining),
+) -> impl Iterator<Item = (NodeId, Availability, u64)> + 'a {
+    let availability = |report: &Report| match report.state {
+        State::Ready if report.why == AWAITING_TRAFFIC => Some(Availability::Draining),
+        State::Ready if report.why.starts_with(FAILED_CHECK) => Some(Availability::Failing),
+        State::Ready => Some(Availability::Healthy),
+        State::Stopping => Some(Availability::Draining),
         _ => None,
     };
     let reports: Vec<_> = view.reports(name).collect();
-    reports.into_iter().filter_map(move |(node, it)| Some((node, standing(it)?, it.since_ms)))
+    reports.into_iter().filter_map(move |(node, it)| Some((node, availability(it)?, it.since_ms)))
 }

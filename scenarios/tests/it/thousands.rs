@@ -1,4 +1,4 @@
-//! Checks a mesh of 1,000 sparsely linked nodes against the figures in `docs/BENCHMARKS.md`.
+//! Checks a mesh of 1,000 sparsely linked nodes against the figures in `docs/measurements.md`.
 //! `QUORATE_NODES=10000 cargo test --release -p quorate-scenarios --test it thousands --
 //! --nocapture` uses another number of nodes and prints the figures. `QUORATE_SEED` overrides the
 //! seed, which is 1 by default.

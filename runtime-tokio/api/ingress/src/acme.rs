@@ -201,7 +201,7 @@ impl Client {
     }
 }
 
-/// Returns why the challenge has failed, which says more than the order does.
+/// Returns the challenge's error, which is more specific than the order's.
 async fn failed_challenge(order: &mut Order) -> Option<OrderError> {
     let mut authorizations = order.authorizations();
     let mut authorization = authorizations.next().await?.ok()?;

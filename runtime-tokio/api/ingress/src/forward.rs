@@ -100,8 +100,8 @@ impl<'a> Search<'a> {
                 return Err(Undelivered::Unavailable);
             }
             if held.is_none() {
-                let place = self.shared.held.try_acquire().map_err(|_| Undelivered::Overloaded)?;
-                held = Some((place, Counted::new(&self.route.traffic.held)));
+                let permit = self.shared.held.try_acquire().map_err(|_| Undelivered::Overloaded)?;
+                held = Some((permit, Counted::new(&self.route.traffic.held)));
             }
             let _ = timeout_at(deadline.min(now + RETRY_INTERVAL), self.routes.changed()).await;
         }

@@ -89,7 +89,8 @@ pub(crate) fn describe_client(
     join_cookies(headers);
 }
 
-/// Returns whether a client may not send this header. CGI does not tell `_` from `-`.
+/// Returns whether this header describes the client and must be removed. CGI programs treat `_` in a
+/// name as `-`, so that spelling is always removed.
 fn is_claim(name: &str, is_trusted: bool) -> bool {
     let is_one =
         |name: &str| name.starts_with("x-forwarded-") || [REAL_IP, "forwarded"].contains(&name);

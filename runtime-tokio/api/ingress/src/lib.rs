@@ -94,7 +94,7 @@ struct Shared {
     certificates: Arc<Certificates>,
     proxies: Vec<IpNet>,
     https_port: Option<u16>,
-    /// The places for clients' connections, and for the requests that are held.
+    /// The limits on clients' connections, and on requests that wait for an instance.
     connections: Arc<Semaphore>,
     held: Semaphore,
     closing: CancellationToken,

@@ -56,11 +56,11 @@ pub(crate) fn tls(shared: &Shared) -> Result<TlsAcceptor, rustls::Error> {
     Ok(Arc::new(config).into())
 }
 
-/// A client's connection. It keeps its place after an upgrade too, and fails once it is silent for too long.
+/// A client's connection. It counts towards the limit after an upgrade too, and fails once it is silent for too long.
 pub(crate) struct Accepted {
     stream: TcpStream,
     shared: Arc<Shared>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
     has_progressed: bool,
     silence: Pin<Box<tokio::time::Sleep>>,
 }
@@ -134,7 +134,7 @@ pub(crate) async fn accept(
                 continue;
             }
         };
-        let Ok(place) = Arc::clone(&shared.connections).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&shared.connections).try_acquire_owned() else {
             if traffic.refused.fetch_add(1, Ordering::Relaxed).wrapping_add(1).is_power_of_two() {
                 warn!(
                     limit = max_connections(),
@@ -149,7 +149,7 @@ pub(crate) async fn accept(
             let silence = Box::pin(sleep(SILENCE_TIMEOUT));
             let shared = Arc::clone(shared);
             return Some((
-                Accepted { stream, shared, _place: place, has_progressed: false, silence },
+                Accepted { stream, shared, _permit: permit, has_progressed: false, silence },
                 from,
             ));
         }

@@ -12,7 +12,7 @@ use hyper::client::conn::http1::SendRequest;
 use quorate_app_host::instances::traffic::AppTraffic;
 use quorate_core::apps::ingress::{HOLD_MS, HostName};
 use quorate_core::apps::record::View;
-use quorate_core::apps::routing::{Standing, instances};
+use quorate_core::apps::routing::{Availability, instances};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use tokio::sync::watch;
@@ -42,7 +42,7 @@ pub(crate) struct Route {
     /// How long a request waits for an instance. It is zero if none is meant to run.
     pub(crate) hold: Duration,
     pub(crate) traffic: Arc<AppTraffic>,
-    backends: Vec<(Standing, Arc<Backend>)>,
+    backends: Vec<(Availability, Arc<Backend>)>,
 }
 
 /// One run of an instance.
@@ -53,7 +53,7 @@ pub(crate) struct Backend {
     idle: Mutex<Vec<(SendRequest<RequestBody>, Instant)>>,
     active: AtomicUsize,
     /// When it was last chosen, by a counter.
-    turn: AtomicU64,
+    last_chosen: AtomicU64,
     /// Cancelled when it gets no more requests.
     pub(crate) withdrawn: CancellationToken,
     /// Cancelled when no more responses can be expected of it.
@@ -88,16 +88,16 @@ impl Routes {
             next.ports.extend(definition.tcp.iter().map(|tcp| (tcp.listen, name.clone())));
             let known = self.apps.get(name).map_or(&[][..], |route| &route.backends);
             let mut backends = Vec::new();
-            for (node, standing, since_ms) in instances(view, name) {
+            for (node, availability, since_ms) in instances(view, name) {
                 let mut on_node = known.iter().map(|(_, it)| it).filter(|it| it.node == node);
-                if standing == Standing::Draining {
-                    backends.extend(on_node.map(|it| (standing, Arc::clone(it))));
+                if availability == Availability::Draining {
+                    backends.extend(on_node.map(|it| (availability, Arc::clone(it))));
                     continue;
                 }
                 let same =
                     on_node.find(|it| it.ready_ms == since_ms && !it.withdrawn.is_cancelled());
                 backends.push((
-                    standing,
+                    availability,
                     same.cloned().unwrap_or_else(|| Backend::new(node, since_ms)),
                 ));
             }
@@ -120,9 +120,9 @@ impl Routes {
         for (name, route) in &self.apps {
             let later = next.apps.get(name).map_or(&[][..], |route| &route.backends);
             for (_, backend) in &route.backends {
-                let standing =
+                let availability =
                     later.iter().find(|(_, it)| Arc::ptr_eq(it, backend)).map(|(it, _)| *it);
-                if standing.is_none_or(|standing| standing == Standing::Draining) {
+                if availability.is_none_or(|availability| availability == Availability::Draining) {
                     backend.withdrawn.cancel();
                 }
                 // If its node runs another instance, the connections themselves end.
@@ -136,22 +136,26 @@ impl Routes {
 }
 
 impl Route {
-    /// Chooses the instance with the fewest requests, and among those the one whose turn it is. One that has
+    /// Chooses the instance with the fewest requests, and among those the least recently chosen. One that has
     /// `failed` this request comes last.
     pub(crate) fn choose(&self, failed: &[NodeId]) -> Option<Use> {
-        let open = self.backends.iter().filter(|(standing, _)| *standing != Standing::Draining);
-        let rank = |(standing, backend): &&(Standing, Arc<Backend>)| {
+        let open = self
+            .backends
+            .iter()
+            .filter(|(availability, _)| *availability != Availability::Draining);
+        let rank = |(availability, backend): &&(Availability, Arc<Backend>)| {
             let last_failure = failed.iter().position(|node| *node == backend.node);
             (
                 last_failure,
-                *standing,
+                *availability,
                 backend.active.load(Ordering::Relaxed),
-                backend.turn.load(Ordering::Relaxed),
+                backend.last_chosen.load(Ordering::Relaxed),
             )
         };
-        let turn = open.clone().map(|(_, it)| it.turn.load(Ordering::Relaxed)).max()? + 1;
+        let sequence =
+            open.clone().map(|(_, it)| it.last_chosen.load(Ordering::Relaxed)).max()? + 1;
         let (_, backend) = open.min_by_key(rank)?;
-        backend.turn.store(turn, Ordering::Relaxed);
+        backend.last_chosen.store(sequence, Ordering::Relaxed);
         backend.active.fetch_add(1, Ordering::Relaxed);
         Some(Use(Arc::clone(backend)))
     }
@@ -164,7 +168,7 @@ impl Backend {
             ready_ms,
             idle: Mutex::default(),
             active: AtomicUsize::new(0),
-            turn: AtomicU64::new(0),
+            last_chosen: AtomicU64::new(0),
             withdrawn: CancellationToken::new(),
             lost: CancellationToken::new(),
         })

@@ -42,7 +42,7 @@ impl Inspector {
         loop {
             let this =
                 Inspector { definition: self.provisions.locate(&self.definition), ..self.clone() };
-            let local = match self.provisions.rehearse(&self.definition).await {
+            let local = match self.provisions.check(&self.definition).await {
                 Ok(()) => spawn_blocking(move || this.obstacles()).await,
                 Err(error) => Ok(vec![error.to_string()]),
             };

@@ -49,7 +49,7 @@ enum Request {
     Stage(Vec<u8>),
 }
 
-/// Why a node does not do what was requested. Nothing has reached the program.
+/// Why a request to a node failed. Nothing was sent to the program, so a retry is safe.
 #[derive(Debug, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -145,18 +145,18 @@ impl Instances {
 
     async fn serve(self, apps: Apps) {
         let mut incoming = self.streams.listen(ROOM);
-        let places = Arc::new(Semaphore::new(MAX_STREAMS));
+        let permits = Arc::new(Semaphore::new(MAX_STREAMS));
         let mut tasks = JoinSet::new();
         while let Some((peer, stream)) = incoming.next().await {
             while tasks.try_join_next().is_some() {}
-            let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
+            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
             let this = self.clone();
             let apps = apps.clone();
             tasks.spawn(task::boxed(async move {
                 if let Err(error) = this.answer(&apps, peer, stream).await {
                     debug!(peer = %peer.short(), %error, "a stream to an instance has failed");
                 }
-                drop(place);
+                drop(permit);
             }));
         }
     }

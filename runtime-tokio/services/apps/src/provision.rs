@@ -95,8 +95,8 @@ impl Provisions {
         Ok(())
     }
 
-    /// Checks that `prepare` would succeed, and lets it be quick.
-    pub(crate) async fn rehearse(&self, definition: &Definition) -> Result<(), ProvisionError> {
+    /// Checks that `prepare` would succeed, and extracts the artifact in advance.
+    pub(crate) async fn check(&self, definition: &Definition) -> Result<(), ProvisionError> {
         self.stage(definition, false).await?;
         self.open_secrets(definition).await.map(drop)
     }
@@ -130,7 +130,7 @@ impl Provisions {
     }
 
     /// Writes the files of `secret_files`, and mounts them if the program is a container. The application's
-    /// directory admits only the program's user, so the files themselves can be open to all.
+    /// directory admits only the program's user, so a unit's or container's files can be readable by all.
     pub(crate) fn write_secret_files(&self, definition: &mut Definition) -> io::Result<()> {
         if definition.secret_files.is_empty() {
             return Ok(());

@@ -6,13 +6,13 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::{App, Key, encode};
 use quorate_core::apps::words::Name;
-use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::read::Keys;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::{Apps, node_names};
+use crate::failures::node_failure;
 use crate::protocol::{Code, Failure};
 
 impl Apps<'_> {
@@ -74,11 +74,12 @@ impl Apps<'_> {
         let prefix = key_prefix(name);
         let prune = async {
             let keys = Keys { prefix: prefix.clone().into_bytes(), from: None, to: None };
-            let stored = self.hosted.node.snapshot().await?.page(&keys, None).await?;
+            let snapshot = self.hosted.node.snapshot().await.map_err(node_failure)?;
+            let stored = snapshot.page(&keys, None).await.map_err(node_failure)?;
             if stored.is_empty() {
                 return Ok(());
             }
-            let Ok(view) = self.view().await else { return Ok(()) };
+            let view = self.view().await?;
             let current = view.app(name).map(|app| &app.definition);
             let kept = current.into_iter().chain(view.update(name).map(|update| &update.previous));
             let kept: Vec<String> =
@@ -86,9 +87,9 @@ impl Apps<'_> {
             for item in
                 stored.iter().filter(|item| !kept.iter().any(|key| key.as_bytes() == item.key))
             {
-                self.hosted.node.delete(&item.key).await?;
+                self.hosted.node.delete(&item.key).await.map_err(node_failure)?;
             }
-            Ok::<(), NodeError>(())
+            Ok::<(), Failure>(())
         };
         if let Err(error) = prune.await {
             warn!(app = %name, %error, "cannot delete old artifacts; the next deploy tries again");
