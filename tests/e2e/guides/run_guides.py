@@ -37,6 +37,7 @@ target/etcd, where `cargo xtask test etcd` puts it.
 `sh` blocks hold commands that cannot run here, because they need other machines, systemd or S3.
 The test checks that their `quorate` subcommands and long flags exist.
 
+Without PAGE, it also fails if a generated page of docs/reference is stale: see generate_reference.py.
 tests/lint/doc_links.py checks the links.
 """
 
@@ -58,6 +59,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+
+import generate_reference
 
 ROOT = Path(__file__).resolve().parents[3]
 # Pages should take under 20 s. The limits leave room for a busy machine.
@@ -357,9 +360,10 @@ def main() -> int:
     args = parser.parse_args()
     with ThreadPoolExecutor(args.jobs) as pool:
         check = functools.partial(check_page, args.binary.resolve(strict=True), args.verbose)
+        reference = None if args.pages else pool.submit(generate_reference.update, args.binary.resolve(), check=True)
         results = list(pool.map(check, args.pages or all_pages()))
     print(f"{sum(results)} of {len(results)} pages passed")
-    return 0 if all(results) else 1
+    return 0 if all(results) and (reference is None or reference.result()) else 1
 
 
 if __name__ == "__main__":
