@@ -251,9 +251,11 @@ def routes(document: Schema) -> str:
     for path, operations in sorted(document["paths"].items()):
         prefix = "/".join(path.split("/")[:3]) if path.startswith("/v1/") else ""
         for method, operation in operations.items():
-            is_owners = "only to the user who owns the node" in operation.get("description", "")
+            is_owners = "owns the node" in operation.get("description", "")
             access = "owner" if is_owners else "token" if "security" in operation else "anyone"
             groups.setdefault(prefix, []).append([code(f"{method.upper()} {path}"), access, operation["summary"]])
+    if not any(row[1] == "owner" for rows in groups.values() for row in rows):
+        sys.exit("no route is the owner's: the OpenAPI document's wording has changed")
     others = [row for prefix, rows in groups.items() if not prefix or len(rows) < 3 for row in rows]
     titled = [(code(prefix), rows) for prefix, rows in groups.items() if prefix and len(rows) >= 3]
     header = ["route", "access", "purpose"]
