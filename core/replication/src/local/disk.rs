@@ -231,6 +231,11 @@ pub trait Disk {
     /// Opens and locks a file that a program wrote last, and checkpoints its WAL. Returns `false`
     /// if it is missing or empty.
     fn take(&mut self) -> Result<bool, FileError>;
+    /// Like [`take`](Self::take), for the file that was followed last. It may read only the pages
+    /// that the program wrote recently, and assume that the others are as they were captured.
+    fn take_captured(&mut self) -> Result<bool, FileError> {
+        self.take()
+    }
     /// Closes the file and releases its locks.
     fn release(&mut self);
     /// Returns the checksum over all pages of the replica, as last read or written.
@@ -241,6 +246,12 @@ pub trait Disk {
     fn is_untouched(&self) -> bool;
     /// Reads the whole replica, and compares each page with its checksum.
     fn verify(&mut self) -> Result<(), FileError>;
+    /// Returns the length of the database file in bytes, or zero if it is unknown.
+    fn length(&self) -> u64 {
+        0
+    }
+    /// Lets [`follow`](Self::follow) hand the replica to a program without reading it.
+    fn skip_verification(&mut self) {}
     /// Reads the whole replica, and describes the first defect in its structure, if it has one.
     fn find_corruption(&self) -> Option<String>;
     /// Compares a bounded part of the open or followed file, from the page with this index on, with

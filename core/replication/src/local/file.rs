@@ -111,6 +111,8 @@ pub struct ReplicaFile {
     warned: bool,
     /// The last transaction when commits were last seen to bypass the commit gate, or zero.
     unsynced_txid: u64,
+    /// Where the verification continues that a takeover or a restart did not wait for.
+    unverified: Option<u64>,
     trimmed_at: Time,
 }
 
@@ -169,6 +171,7 @@ impl ReplicaFile {
             wrote_last: false,
             warned: false,
             unsynced_txid: 0,
+            unverified: None,
             trimmed_at: Time::ZERO,
         }
     }
@@ -338,16 +341,6 @@ impl ReplicaFile {
         Ok(())
     }
 
-    fn verify(&self, host: &mut impl Host) -> FileResult {
-        if self.mode != FileMode::Copy {
-            return Ok(());
-        }
-        // The open file may be intact, but no longer at the database's path.
-        check_untouched(host.disk())?;
-        let verified = host.disk().verify();
-        origin::lose_if_damaged(host, verified)
-    }
-
     fn has_all(&mut self, host: &mut impl Host, change_id: ChangeId) -> FileResult {
         let disk = host.disk();
         match self.mode {
@@ -377,7 +370,8 @@ impl ReplicaFile {
     /// Returns the interval between calls of [`poll`](Self::poll), in microseconds.
     #[must_use]
     pub fn poll_interval_us(&self) -> u64 {
-        if self.mode == FileMode::Program { WAL_POLL_INTERVAL_US } else { FSYNC_INTERVAL_US }
+        let is_busy = self.mode == FileMode::Program || self.unverified.is_some();
+        if is_busy { WAL_POLL_INTERVAL_US } else { FSYNC_INTERVAL_US }
     }
 
     /// Performs the periodic work.
@@ -386,6 +380,9 @@ impl ReplicaFile {
     ///
     /// Fails if the file cannot be read or written, or another process has changed it.
     pub fn poll(&mut self, host: &mut impl Host, now: Time) -> FileResult {
+        if let Some(index) = self.unverified {
+            (_, self.unverified) = self.scrub(host, index)?;
+        }
         match self.mode {
             FileMode::Program => {
                 self.read_unsynced(host)?;
@@ -402,7 +399,12 @@ impl ReplicaFile {
                 }
                 Ok(())
             }
-            FileMode::Copy => self.fsync(host),
+            FileMode::Copy if self.unverified.is_none() => self.fsync(host),
+            FileMode::Copy if now.since_us(self.trimmed_at) < FSYNC_INTERVAL_US => Ok(()),
+            FileMode::Copy => {
+                self.trimmed_at = now;
+                self.fsync(host)
+            }
             FileMode::Nothing => self.adopt_new_file(host),
         }
     }

@@ -75,7 +75,8 @@ pub enum Query {
 /// A step that accesses the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FileJob {
-    /// Compare every page with its checksum, before a takeover under this token.
+    /// Compare every page with its checksum, before a takeover under this token. A large file is
+    /// compared afterwards.
     Verify(u64),
     /// Verify that the file has reached this change, and fsync it.
     CatchUp(ChangeId),

@@ -12,7 +12,7 @@
 //!
 //! `attached` describes the locks, and `log` describes commits without checksums.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ use crate::folder::Folder;
 use crate::gathered::Gathered;
 use crate::log::{self, Batch, Evidence, Pending, Source, WalPosition};
 use crate::replica::Replica;
-use crate::sums::{Pages, Sums, lock_page, page_sum};
+use crate::sums::{Captured, Pages, Sums, lock_page, page_sum};
 use crate::{recovery, survey};
 
 mod verify;
@@ -71,6 +71,8 @@ pub struct Capture {
     ahead: Option<WalPosition>,
     /// The last frame of each page in the WAL, up to `wal_position`.
     logged: BTreeMap<u32, u32>,
+    /// The pages that belong to the database although no commit has written them.
+    unwritten: BTreeSet<u32>,
     /// The position up to which the current pass has verified the WAL.
     verified: Option<WalPosition>,
     /// Whether the WAL may have blank frames that were never read, and so have no mark.
@@ -163,6 +165,7 @@ impl Capture {
             wal_position: None,
             ahead: None,
             logged: BTreeMap::new(),
+            unwritten: BTreeSet::new(),
             verified: None,
             needs_sweep: false,
             needs_index_sync: false,
@@ -178,6 +181,14 @@ impl Capture {
     #[must_use]
     pub fn pages(&self) -> Pages {
         Pages { size: self.files.page_size, sums: self.sums.all().to_vec() }
+    }
+
+    /// Returns the state as of the last poll, for [`Replica::take_captured`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn captured(&self) -> Captured {
+        let recent = self.logged.keys().chain(&self.unwritten).copied().collect();
+        Captured { page_size: self.files.page_size, sums: self.sums.clone(), recent }
     }
 
     /// Returns the page size, in bytes.
@@ -467,9 +478,11 @@ impl Capture {
     fn apply_batch(&mut self, batch: Batch) -> Option<ChangedPages> {
         let size = batch.size?;
         let mut pages = batch.pages;
+        pages.keys().for_each(|number| _ = self.unwritten.remove(number));
         // A page may belong to the database without ever having been written.
         for number in self.sums.len() + 1..=size {
             pages.entry(number).or_insert_with(|| {
+                self.unwritten.insert(number);
                 let data = vec![0; self.files.page_size as usize];
                 (page_sum(number, &data), Source::Held(data))
             });

@@ -87,9 +87,16 @@ impl Image {
         self.page_size = page_size;
         self.sums = Sums::default();
         self.sums.resize(pages);
+        self.reread(1..=pages)
+    }
+
+    /// Recomputes the checksums of those of these pages that the image has.
+    pub(crate) fn reread(&mut self, numbers: impl Iterator<Item = u32>) -> std::io::Result<()> {
+        let page_size = self.page_size;
+        let pages = self.sums.len();
         let file = self.file.as_ref().expect("the image has a file");
         let mut data = vec![0; page_size as usize];
-        for number in (1..=pages).filter(|number| *number != lock_page(page_size)) {
+        for number in numbers.filter(|it| *it <= pages && *it != lock_page(page_size)) {
             file.read_exact_at(&mut data, u64::from(number - 1) * u64::from(page_size))?;
             self.sums.set(number, page_sum(number, &data));
         }

@@ -78,3 +78,5 @@ pub use origin::{checksum_after, goes_on_from};
 pub use pace::{PacedFile, evict_part};
 pub use prepare::create_empty;
 pub use replica::{Pages, Replica};
+#[doc(hidden)]
+pub use sums::Captured;

@@ -56,7 +56,17 @@ impl LeftoverWal {
 /// Checkpoints and removes the WAL, as SQLite does when it closes a database. The caller must lock
 /// programs out.
 pub(crate) fn checkpoint_wal(file: &File, path: &Path, header: DatabaseHeader) -> io::Result<()> {
+    checkpoint_pages(file, path, header).map(drop)
+}
+
+/// Like [`checkpoint_wal`], and returns the numbers of the pages that it has written.
+pub(crate) fn checkpoint_pages(
+    file: &File,
+    path: &Path,
+    header: DatabaseHeader,
+) -> io::Result<Vec<u32>> {
     let page_size = u64::from(header.page_size);
+    let mut written = Vec::new();
     if let Some(left) = LeftoverWal::open(path, header.page_size)?.filter(LeftoverWal::applies) {
         let mut batch = Batch::new(left.start);
         log::gather(&left.file, &mut batch, None, left.evidence)?;
@@ -70,6 +80,7 @@ pub(crate) fn checkpoint_wal(file: &File, path: &Path, header: DatabaseHeader) -
             }
             file.write_all_at(&data, u64::from(number - 1) * page_size)?;
             pacer.wrote(file, data.len())?;
+            written.push(*number);
         }
         if let Some(pages) = batch.size {
             file.set_len(u64::from(pages) * page_size)?;
@@ -86,7 +97,7 @@ pub(crate) fn checkpoint_wal(file: &File, path: &Path, header: DatabaseHeader) -
     }
     file.sync_all()?;
     remove_wal(path)?;
-    sync_parent(path)
+    sync_parent(path).map(|()| written)
 }
 
 /// Removes the WAL and the WAL index of a fully checkpointed database.

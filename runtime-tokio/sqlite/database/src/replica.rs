@@ -23,9 +23,9 @@ use crate::ltx::{self, Decoder};
 use crate::opened::open_exclusive;
 use crate::pace;
 use crate::prepare::header_in_wal_mode;
-use crate::recovery::{checkpoint_wal, remove_wal};
+use crate::recovery::{checkpoint_pages, remove_wal};
 pub use crate::sums::Pages;
-use crate::sums::{Sums, VERIFY_BYTES, is_blank, lock_page, page_sum};
+use crate::sums::{Captured, Sums, VERIFY_BYTES, is_blank, lock_page, page_sum};
 
 /// A database file to which changes are applied.
 #[derive(Debug)]
@@ -56,6 +56,18 @@ impl Replica {
     /// WAL. A database with a rollback journal is switched to WAL mode. Returns `None` if there is no
     /// database.
     pub fn take(path: &Path) -> Result<Option<Replica>, Error> {
+        Replica::take_known(path, None)
+    }
+
+    /// Like [`take`](Self::take), but reads only the pages that were written since the WAL last
+    /// restarted. The others are assumed to have their `captured` checksums, so damage to them is
+    /// found by a later verification, and is never taken for a commit.
+    #[doc(hidden)]
+    pub fn take_captured(path: &Path, captured: &Captured) -> Result<Option<Replica>, Error> {
+        Replica::take_known(path, Some(captured))
+    }
+
+    fn take_known(path: &Path, captured: Option<&Captured>) -> Result<Option<Replica>, Error> {
         match fs::metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Ok(file) if file.len() == 0 => return Ok(None),
@@ -63,14 +75,26 @@ impl Replica {
         }
         let Some(file) = open_exclusive(path)? else { return Ok(None) };
         let header = header_in_wal_mode(&file, path)?;
-        checkpoint_wal(&file, path, header).doing("checkpoint the WAL into", path)?;
-        if DatabaseHeader::read(&file, path)?
-            .is_truncated(file.metadata().doing("read", path)?.len())
-        {
+        let written =
+            checkpoint_pages(&file, path, header).doing("checkpoint the WAL into", path)?;
+        let metadata = file.metadata().doing("read", path)?;
+        if DatabaseHeader::read(&file, path)?.is_truncated(metadata.len()) {
             let what = "it is shorter than its header specifies".to_owned();
             return Err(Error::Damaged { path: path.to_owned(), what });
         }
-        Replica::read(path, file, header.page_size).map(Some)
+        let page_size = header.page_size;
+        let fits = |it: &&Captured| {
+            let length = u64::from(it.sums.len()) * u64::from(page_size);
+            it.page_size == page_size && length == metadata.len()
+        };
+        let Some(captured) = captured.filter(fits) else {
+            return Replica::read(path, file, page_size).map(Some);
+        };
+        let mut image = Image { page_size, sums: captured.sums.clone(), ..Image::new(Some(file)) };
+        let recent = captured.recent.iter().copied().chain(written).chain([1]);
+        image.reread(recent).doing("read", path)?;
+        let stamp = Some(file_stamp(&metadata));
+        Ok(Some(Replica { path: path.to_owned(), image, stamp, is_verified: false }))
     }
 
     /// Opens a replica to which changes were applied, possibly only partly. Creates an empty one if
@@ -126,6 +150,13 @@ impl Replica {
         }
         self.is_verified = true;
         Ok(())
+    }
+
+    /// Keeps [`Capture::follow`](crate::Capture::follow) from reading the file, for a caller that
+    /// verifies it afterwards.
+    #[doc(hidden)]
+    pub fn skip_verification(&mut self) {
+        self.is_verified = true;
     }
 
     /// Compares about a megabyte of pages with their checksums, from `index` on. Returns the number

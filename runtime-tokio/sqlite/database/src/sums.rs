@@ -98,6 +98,24 @@ pub struct Pages {
     pub sums: Vec<u64>,
 }
 
+/// What a capture knew about its database when it ended.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Captured {
+    pub(crate) page_size: u32,
+    pub(crate) sums: Sums,
+    /// The pages that the database file itself may not have had yet.
+    pub(crate) recent: Vec<u32>,
+}
+
+impl Captured {
+    /// Returns the checksums of the pages.
+    #[must_use]
+    pub fn pages(&self) -> Pages {
+        Pages { size: self.page_size, sums: self.sums.all().to_vec() }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

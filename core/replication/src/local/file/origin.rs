@@ -313,7 +313,10 @@ impl ReplicaFile {
         expected: Option<u64>,
     ) -> FileResult {
         let is_lasting = |kind| !matches!(kind, FileErrorKind::Locked | FileErrorKind::Io);
-        let (is_taken, why) = match host.disk().take() {
+        let disk = host.disk();
+        let is_known = expected.is_some() && !lost && self.defer_verification(disk);
+        let taken = if is_known { disk.take_captured() } else { disk.take() };
+        let (is_taken, why) = match taken {
             Err(error) if !lost && is_lasting(error.kind) => {
                 return Err(format!("{} ({})", mark_lost(host)?, error.message));
             }

@@ -18,7 +18,9 @@ impl ReplicaFile {
             // left a commit without an fsync, and only one commit can be redone after a crash.
             self.read_unsynced(host)?;
             // Damage may be the reason for the restart.
-            self.scrub_all(host)?;
+            if !self.defer_verification(host.disk()) {
+                self.scrub_all(host)?;
+            }
             return host.disk().fsync_wal();
         }
         self.mode = FileMode::Nothing;

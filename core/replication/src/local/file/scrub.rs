@@ -5,7 +5,35 @@ use super::origin::lose_if_damaged;
 use super::{FileMode, FileResult, Host, ReplicaFile};
 use crate::local::disk::{Disk, check_untouched};
 
+/// Maximum size of a database that is verified before its program starts, in bytes. Reading a larger
+/// one would make a switchover's duration depend on its size.
+const MAX_BLOCKING_VERIFY_BYTES: u64 = 64 << 20;
+
 impl ReplicaFile {
+    /// Starts verifying a large file in the background, and returns whether it did. The in-sync set
+    /// never shrinks below `copies`, so it still has another replica if this one proves damaged.
+    pub(super) fn defer_verification(&mut self, disk: &impl Disk) -> bool {
+        let is_deferred = self.copies > 1 && disk.length() > MAX_BLOCKING_VERIFY_BYTES;
+        // Starting again would keep a program that restarts often from ever being verified.
+        self.unverified = is_deferred.then_some(self.unverified.unwrap_or(0));
+        is_deferred
+    }
+
+    /// Verifies a replica before a takeover.
+    pub(super) fn verify(&mut self, host: &mut impl Host) -> FileResult {
+        if self.mode != FileMode::Copy {
+            return Ok(());
+        }
+        // The open file may be intact, but no longer at the database's path.
+        check_untouched(host.disk())?;
+        if self.defer_verification(host.disk()) {
+            host.disk().skip_verification();
+            return Ok(());
+        }
+        let verified = host.disk().verify();
+        lose_if_damaged(host, verified)
+    }
+
     /// Verifies a bounded part of the file. See [`Disk::scrub`].
     ///
     /// # Errors

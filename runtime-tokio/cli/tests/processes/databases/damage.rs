@@ -33,9 +33,14 @@ fn find_needle(node: &TestNode) -> Option<usize> {
 
 /// Starts the program on the first node, and returns the directory with its notes.
 async fn deploy(nodes: &[TestNode], copies: u32) -> TempDir {
+    deploy_with(nodes, copies, "").await
+}
+
+/// Like [`deploy`], and first runs `more` on the database.
+async fn deploy_with(nodes: &[TestNode], copies: u32, more: &str) -> TempDir {
     let home = tempfile::tempdir().unwrap();
     fs::create_dir_all(database(&nodes[0]).parent().unwrap()).unwrap();
-    for script in [TABLE, NEEDLE, ROWS, WAL] {
+    for script in [TABLE, NEEDLE, ROWS, more, WAL] {
         python(script, &database(&nodes[0]));
     }
     // A long TTL prevents a failover on a busy machine.
@@ -61,6 +66,31 @@ async fn a_flipped_bit_on_the_primary_is_repaired_at_a_switchover() {
         all_replicas_in_sync(shop) && nodes.iter().all(|node| find_needle(node).is_some())
     };
     nodes[1].until_shop("every replica has the intact row", is_repaired).await;
+}
+
+/// Such a file is verified after a switchover instead of during it.
+#[tokio::test]
+#[ignore = "slow: runs in the nightly tier"]
+async fn flipped_bits_in_a_large_database_are_repaired_after_a_switchover() {
+    let nodes = three();
+    let grow = "import sqlite3, sys
+sqlite3.connect(sys.argv[1]).execute('CREATE TABLE large AS SELECT zeroblob(70000000)')";
+    let home = deploy_with(&nodes, 2, grow).await;
+    let notes = home.path().join("notes");
+    let is_repaired = |shop: &Json| {
+        all_replicas_in_sync(shop) && nodes.iter().all(|node| find_needle(node).is_some())
+    };
+    // First the old primary is damaged, and then the new one.
+    for (damaged, target) in [(0, 1), (2, 2)] {
+        nodes[0].until_shop("every replica has the intact row", is_repaired).await;
+        rot(&database(&nodes[damaged]), find_needle(&nodes[damaged]).unwrap(), b"c");
+        let starts = read(&notes).begun.len();
+        nodes[0].run(&["app", "move", "shop", &nodes[target].id]);
+        until(&notes, &nodes, "it starts again", |it| it.begun.len() > starts).await;
+    }
+    nodes[0].until_shop("every replica has the intact row", is_repaired).await;
+    let before = read(&notes).acknowledged.len();
+    until(&notes, &nodes, "it commits", |it| it.acknowledged.len() > before + 5).await;
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use quorate_core::replication::local::{
     Disk, FileError, FileErrorKind, Fingerprint, Reach, State, StateFile,
 };
 use quorate_database::{
-    Capture, Error, Gathered, Pages, Replica, checksum_after, evict_part, find_corruption,
+    Capture, Captured, Error, Gathered, Pages, Replica, checksum_after, evict_part, find_corruption,
 };
 use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::FILE_NAME;
@@ -38,7 +38,7 @@ pub(crate) struct DatabaseDisk {
     /// Whether changes were applied since the last fsync.
     is_dirty: bool,
     /// The last captured state, from when a program's file is released until it is taken.
-    released: Option<Pages>,
+    released: Option<Captured>,
     /// What the state files should contain, after [`check_state_files`](Self::check_state_files).
     states: Option<Vec<State>>,
     has_found_damage: bool,
@@ -163,6 +163,16 @@ impl DatabaseDisk {
             self.write_pages(&segment[..])?;
         }
         Ok(())
+    }
+
+    /// Keeps a file that was taken from a program. Returns whether there is one.
+    fn adopt(&mut self, taken: Result<Option<Replica>, Error>) -> Result<bool, FileError> {
+        let failed = |error| classify(&error, &self.path);
+        self.replica = taken.map_err(failed)?;
+        if let (Some(captured), Some(replica)) = (self.released.take(), &mut self.replica) {
+            replica.clear_unwritten_pages(&captured.pages()).map_err(failed)?;
+        }
+        Ok(self.replica.is_some())
     }
 
     fn replica(&self) -> &Replica {
@@ -306,15 +316,16 @@ impl Disk for DatabaseDisk {
     }
 
     fn take(&mut self) -> Result<bool, FileError> {
-        self.replica = Replica::take(&self.path).map_err(|error| classify(&error, &self.path))?;
-        if let (Some(captured), Some(replica)) = (self.released.take(), &mut self.replica) {
-            replica.clear_unwritten_pages(&captured).map_err(|it| classify(&it, &self.path))?;
-        }
-        Ok(self.replica.is_some())
+        self.adopt(Replica::take(&self.path))
+    }
+
+    fn take_captured(&mut self) -> Result<bool, FileError> {
+        let Some(captured) = &self.released else { return self.take() };
+        self.adopt(Replica::take_captured(&self.path, captured))
     }
 
     fn release(&mut self) {
-        self.released = self.capture.as_ref().map(Capture::pages);
+        self.released = self.capture.as_ref().map(Capture::captured);
         (self.replica, self.capture, self.written, self.is_dirty) = (None, None, None, false);
     }
 
@@ -334,6 +345,14 @@ impl Disk for DatabaseDisk {
 
     fn verify(&mut self) -> Result<(), FileError> {
         self.replica_mut().verify().map_err(|error| classify(&error, &self.path))
+    }
+
+    fn length(&self) -> u64 {
+        stamp(&self.path).map_or(0, |(_, length, ..)| length)
+    }
+
+    fn skip_verification(&mut self) {
+        self.replica_mut().skip_verification();
     }
 
     fn find_corruption(&self) -> Option<String> {
