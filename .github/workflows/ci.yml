@@ -1,4 +1,4 @@
-# Runs the checks, and publishes a release for a tag such as v1.2.3. See "Publishing" in docs/guides/install.md.
+# Runs the checks, and publishes a release for a tag such as v1.2.3. See docs/releasing.md.
 name: CI
 
 on:

@@ -38,6 +38,24 @@ const SLOW: [&str; 14] = [
     "no_acknowledged_commit_is_lost_under_repeated_kills",
     "with_max_lag_a_primary_that_is_cut_off",
 ];
+/// The modules of process tests for features that share little code with the rest. They run
+/// where the `SLOW` tests do.
+const NIGHTLY_MODULES: [&str; 14] = [
+    "clients::",
+    "import::",
+    "keys::",
+    "lan::",
+    "long::",
+    "mirror::",
+    "networks::",
+    "portable::",
+    "proofs::",
+    "pruning::",
+    "recorder::",
+    "rollout::",
+    "sealing::",
+    "zones::",
+];
 
 /// Makes cargo run the tests as a user without rights.
 const AS_NOBODY: &str = "target.'cfg(unix)'.runner = \
@@ -83,7 +101,8 @@ pub(crate) fn processes(cx: &Context) -> Result {
         cx.sh.set_var("QUORATE_CONDITION", seed.unwrap_or(0).to_string());
     }
     println!("QUORATE_CONDITION={}", cx.sh.var("QUORATE_CONDITION")?);
-    let skipped: Vec<&str> = SLOW.iter().flat_map(|name| ["--skip", name]).collect();
+    let skipped = SLOW.iter().chain(&NIGHTLY_MODULES);
+    let skipped: Vec<&str> = skipped.flat_map(|name| ["--skip", name]).collect();
     test(cx, PROCESSES, &cx.args_or(&skipped))
 }
 
