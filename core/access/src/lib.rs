@@ -26,7 +26,8 @@ pub const RESERVED: &[u8] = b".quorate/";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Principal<'a> {
-    /// The node's user or root, or any client of a listener that is configured to trust all.
+    /// The node's user or root, the bearer of its admin token, or any client of a listener that is
+    /// configured to trust all.
     Owner,
     /// The bearer of an access token.
     Token {
@@ -309,7 +310,7 @@ impl Denial {
             }
             Denial::Anonymous => "a token is required: create one with `quorate token create`",
             Denial::OwnerOnly => {
-                "no token permits this: only the user who owns the node can do it, on the node's machine"
+                "only the user who owns the node can do this, on the node's machine or with a token from `quorate token create --admin`"
             }
             Denial::OutsideRanges => "no role of the user has a permission for these keys",
             Denial::ReadOnly => "the token is read-only",

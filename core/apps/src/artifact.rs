@@ -6,7 +6,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::definition::Definition;
+use crate::definition::{ARTIFACT_TIMEOUT_MS, Definition};
 use crate::words::{Name, Wrong};
 
 /// The prefix of the keys under which the main store has artifacts.
@@ -20,22 +20,46 @@ pub fn key_prefix(app: &Name) -> String {
     format!("{ARTIFACTS}{app}/")
 }
 
-/// Returns whether `run` replaces a variable in this argument. An argument with a space may be a
-/// script, whose shell has its own rules for quoting.
-fn has_variable(word: &str) -> bool {
-    let is_named = word.contains("${QUORATE_FILES_") || word.contains("${QUORATE_DATABASE_");
-    is_named && !word.contains(char::is_whitespace)
+/// Returns the keys to delete among an application's `stored` artifacts, each of which comes with the
+/// time of its upload. Only those that the definitions use are `needed`. A later upload may belong to
+/// an `apply` that is still in progress, so it is kept for as long as that can take.
+#[doc(hidden)]
+#[must_use]
+pub fn obsolete<'a>(stored: &'a [(String, u64)], needed: &[String], now_ms: u64) -> Vec<&'a str> {
+    let is_needed = |(key, _): &&(String, u64)| needed.contains(key);
+    let oldest_ms = stored.iter().filter(is_needed).map(|(_, at_ms)| *at_ms).min();
+    let is_old = |(_, at_ms): &&(String, u64)| {
+        let is_replaced = needed.len() != 1 && oldest_ms.is_some_and(|oldest| *at_ms < oldest);
+        needed.is_empty() || is_replaced || now_ms.saturating_sub(*at_ms) > 2 * ARTIFACT_TIMEOUT_MS
+    };
+    stored.iter().filter(|it| !is_needed(it) && is_old(it)).map(|(key, _)| key.as_str()).collect()
+}
+
+/// Returns the arguments of a command, each with whether it has a variable to replace. A script is left
+/// to its shell, which has its own rules for quoting. That is an argument with a space, unless it is a
+/// path or an option that begins with the variable.
+fn arguments(words: &[String]) -> impl Iterator<Item = (&String, bool)> {
+    words.iter().enumerate().map(|(index, word)| {
+        let names = ["${QUORATE_FILES_", "${QUORATE_DATABASE_"];
+        let Some(at) = names.iter().filter_map(|name| word.find(name)).min() else {
+            return (word, false);
+        };
+        let is_flag = |it: &String| it.starts_with('-') && !it.starts_with("--");
+        let follows_c = words[..index].last().is_some_and(|it| is_flag(it) && it.ends_with('c'));
+        let is_option = word.starts_with('-') && !word[..at].contains(char::is_whitespace);
+        let is_path = (at == 0 || is_option) && !follows_c;
+        (word, is_path || !word.contains(char::is_whitespace))
+    })
 }
 
 /// Replaces the paths of databases and directories in a command's arguments with those in `variables`.
 #[must_use]
 pub fn expand(words: &[String], variables: &BTreeMap<String, String>) -> Vec<String> {
-    let expand = |word: &String| {
-        let own =
-            variables.iter().filter(|(name, _)| has_variable(word) && name.starts_with("QUORATE_"));
+    let expand = |(word, has_variable): (&String, bool)| {
+        let own = variables.iter().filter(|(name, _)| has_variable && name.starts_with("QUORATE_"));
         own.fold(word.clone(), |word, (name, value)| word.replace(&format!("${{{name}}}"), value))
     };
-    words.iter().map(expand).collect()
+    arguments(words).map(expand).collect()
 }
 
 impl Definition {
@@ -68,7 +92,7 @@ impl Definition {
     }
 
     pub(crate) fn has_variables(&self) -> bool {
-        self.run.iter().any(|word| has_variable(word))
+        arguments(&self.run).any(|(_, has_variable)| has_variable)
     }
 
     /// Checks that each path variable in a command names a database or a directory. Otherwise the program
@@ -80,7 +104,10 @@ impl Definition {
         let known = databases.chain(files).map(|name| (name, String::new())).collect();
         let commands =
             [&self.run, &self.release].into_iter().chain(self.job.values().map(|it| &it.run));
-        match commands.flat_map(|words| expand(words, &known)).find(|word| has_variable(word)) {
+        let unknown = |words: Vec<String>| {
+            arguments(&words).find_map(|(word, has_variable)| has_variable.then(|| word.clone()))
+        };
+        match commands.map(|words| expand(words, &known)).find_map(unknown) {
             Some(word) => Err(Wrong(format!(
                 "`{}` names no entry of `files` or `database`: the first directory is ${{QUORATE_FILES_1}}, \
                  and `database.main` is ${{QUORATE_DATABASE_MAIN}}",
@@ -113,10 +140,23 @@ mod tests {
     }
 
     #[test]
+    fn the_upload_of_a_concurrent_apply_is_not_deleted() {
+        let stored = [("old", 1), ("previous", 2), ("other", 3), ("current", 4)];
+        let stored = stored.map(|(key, at_ms)| (key.to_string(), at_ms));
+        let needed = ["current", "previous"].map(String::from);
+        assert_eq!(obsolete(&stored, &needed, 5), ["old"]);
+        assert_eq!(obsolete(&stored, &needed, u64::MAX), ["old", "other"]);
+        assert_eq!(obsolete(&stored[2..], &needed[..1], 5), [""; 0], "two first versions");
+        assert_eq!(obsolete(&stored, &[], 5).len(), 4, "the application was removed");
+    }
+
+    #[test]
     fn variables_are_replaced_in_arguments_but_not_in_scripts() {
         let variables = [("QUORATE_FILES_1".to_string(), "/a b".to_string())].into();
         let words = ["--dir=${QUORATE_FILES_1}/x", "cd \"${QUORATE_FILES_1}\""].map(String::from);
         assert_eq!(expand(&words, &variables), ["--dir=/a b/x", &words[1]]);
+        let words = ["${QUORATE_FILES_1}/c d", "-c", "${QUORATE_FILES_1}/c d"].map(String::from);
+        assert_eq!(expand(&words, &variables), ["/a b/c d", "-c", &words[2]]);
         let mistyped = read(r#""run":["a","${QUORATE_FILES_2}"],"files":["d"]"#);
         assert!(mistyped.check_variables().unwrap_err().0.contains("names no entry"));
     }

@@ -20,6 +20,8 @@ pub use schedule::Schedule;
 const MINUTE_MS: u64 = 60_000;
 /// Maximum time by which an occurrence starts late, in minutes.
 const MAX_LATE_MINUTES: u64 = 24 * 60;
+/// A clock that goes back further has been corrected, and the schedule follows it, as cron's does.
+const MAX_SETBACK_MINUTES: u64 = 3 * 60;
 /// Number of runs in a job's history.
 const MAX_RUNS: usize = 20;
 
@@ -115,9 +117,11 @@ impl History {
         let now = now_ms / MINUTE_MS;
         let schedule = format!("{} {}", job.schedule, job.time_zone.as_deref().unwrap_or("UTC"));
         // A new schedule has missed nothing, and a clock that was far ahead must not stop the job.
-        if self.schedule != schedule || self.handled_minute > now + MAX_LATE_MINUTES {
+        if self.schedule != schedule {
             self.schedule = schedule;
             self.handled_minute = now;
+        } else if self.handled_minute > now + MAX_SETBACK_MINUTES {
+            self.handled_minute = now.saturating_sub(1);
         }
         let first = self.handled_minute.max(now.saturating_sub(MAX_LATE_MINUTES)) + 1;
         let occurs = |minute: &u64| job.schedule.occurs_at(minute.cast_signed(), offset);

@@ -50,6 +50,8 @@ pub mod first_start;
 pub mod health;
 pub mod holding;
 pub mod hooks;
+#[doc(hidden)]
+pub mod image;
 pub mod ingress;
 pub mod jobs;
 #[cfg(test)]

@@ -31,7 +31,8 @@
 //! Giving new members their share counts as one move.
 //!
 //! **Standbys.** A singleton's table also lists the next [`STANDBYS`] nodes. They campaign for its
-//! lock, so failover needs no placer. Load does not affect the choice of standbys.
+//! lock, so failover needs no placer. Load does not affect the choice of standbys. Affinity leaves an
+//! application without any, unless it has a database: see `affinity`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -52,6 +53,7 @@ use crate::window::Window;
 use crate::words::{Id, Label, Mode, Name};
 use choice::Choice;
 
+mod affinity;
 mod choice;
 pub mod pace;
 pub mod rebalance;
@@ -538,29 +540,6 @@ impl<'a> Planner<'a> {
             && self.holder(rules.name).is_none()
     }
 
-    fn is_at(&self, name: &Name, at: usize) -> bool {
-        self.at.get(name).is_some_and(|nodes| nodes.contains(&at))
-    }
-
-    /// Returns the part of a node's load that comes from applications with affinity to this one,
-    /// which would follow it.
-    fn follower_load(&self, rules: &Rules<'_>, at: usize) -> u64 {
-        bug!(flees_its_company => return 0);
-        let colocated = rules.followers.iter().filter(|it| self.is_at(it.name, at));
-        colocated.map(|it| u64::from(it.app.definition.size)).sum()
-    }
-
-    /// Returns whether node `at` is also eligible for, and has capacity for, the applications that
-    /// would follow this one.
-    fn followers_fit(&self, rules: &Rules<'_>, at: usize) -> bool {
-        let come = rules.followers.iter().filter(|it| !self.is_at(it.name, at));
-        let sizes = come.clone().map(|it| u64::from(it.app.definition.size)).sum::<u64>();
-        let (node, size) = (&self.nodes[at], u64::from(rules.app.definition.size));
-        let capacity = node.card.and_then(|card| card.capacity);
-        capacity.is_none_or(|capacity| node.load + size + sizes <= u64::from(capacity))
-            && come.into_iter().all(|it| self.score(it, at, false, &mut |_, _| {}).is_some())
-    }
-
     /// Returns the index of the node that holds a singleton's lock.
     fn holder(&self, name: &Name) -> Option<usize> {
         let holds = |(node, report): (NodeId, &Report)| Some((report.token?, node));
@@ -616,7 +595,10 @@ impl<'a> Planner<'a> {
         chosen.sort_unstable();
         let (mut table, mut from) = (chosen.clone(), None);
         if app.definition.mode == Mode::Singleton {
-            table.extend(choice.standbys(&chosen));
+            table.extend(match rules.beside.is_empty() || app.definition.database.is_empty() {
+                true => choice.standbys(&chosen),
+                false => Choice { scores: self.follower_scores(rules), ..choice }.standbys(&chosen),
+            });
             from = self.holder(name).filter(|holder| !chosen.contains(holder));
         }
         self.order_canaries(name, &mut table);

@@ -1,7 +1,8 @@
 //! The setting `release`: a command, such as a migration, that runs once before a version starts.
 //!
 //! The primary records a release before it runs the command, and again once that has succeeded. After
-//! a crash in between, the command runs again.
+//! a crash in between, the command runs again. One that has failed waits for an operator, since it may
+//! have changed some of the data.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -26,6 +27,9 @@ struct Release {
     version: String,
     started_ms: u64,
     is_done: bool,
+    /// The application's build when the command last failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    failed_build: Option<u64>,
 }
 
 impl Releases {
@@ -48,6 +52,7 @@ impl Releases {
                 version: version.into(),
                 started_ms: now_ms,
                 is_done: false,
+                failed_build: None,
             });
         }
         true
@@ -56,6 +61,20 @@ impl Releases {
     /// Records that the release of `version` has succeeded.
     pub fn finish(&mut self, version: &str) {
         self.releases.iter_mut().for_each(|it| it.is_done |= it.version == version);
+    }
+
+    /// Records that the command of `version` has exited with `code` in this `build`. A code that reports
+    /// a signal means that it was interrupted, which is no failure.
+    pub fn fail(&mut self, version: &str, build: u64, code: i32) {
+        let own = self.releases.iter_mut().filter(|it| it.version == version && code <= 128);
+        own.for_each(|it| it.failed_build = Some(build));
+    }
+
+    /// Returns whether the release of `version` has failed, and no operator has restarted or changed the
+    /// application since.
+    #[must_use]
+    pub fn has_failed(&self, version: &str, build: u64) -> bool {
+        self.releases.iter().any(|it| it.version == version && it.failed_build == Some(build))
     }
 
     /// Returns when the latest release began, in milliseconds since the Unix epoch.
@@ -73,6 +92,16 @@ impl Releases {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_release_waits_for_a_restart_but_an_interrupted_one_does_not() {
+        let mut releases = Releases::default();
+        releases.begin("1", 10);
+        releases.fail("1", 7, 143);
+        assert!(!releases.has_failed("1", 7));
+        releases.fail("1", 7, 1);
+        assert!(releases.has_failed("1", 7) && !releases.has_failed("1", 8));
+    }
 
     #[test]
     fn a_release_runs_until_it_has_succeeded_and_again_after_a_restore() {

@@ -77,7 +77,7 @@ impl Definition {
     }
 }
 
-/// Checks that no other application has one of the host names or TCP ports of `definition`. A version
+/// Checks that no other application has one of the host names or ports of `definition`. A version
 /// that is on trial may be rolled back, so the names of its predecessor stay taken.
 pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), Wrong> {
     let hosts = |of: &Definition| of.http.iter().flat_map(|it| it.host.clone()).collect::<Vec<_>>();
@@ -97,9 +97,36 @@ pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), W
                     "`{name}` already listens on port {port}: choose another"
                 )));
             }
+            if let Some(port) = shared_port(definition, other) {
+                return Err(Wrong(format!(
+                    "`{name}` also uses port {port}, and would get this application's requests on a \
+                     node that runs both: choose another port, or set `place.apart_from`"
+                )));
+            }
         }
     }
     Ok(())
+}
+
+/// Returns a port that one application forwards and the other could take on the same machine.
+fn shared_port(one: &Definition, other: &Definition) -> Option<u16> {
+    let has_port = |of: &Definition, port: u16| {
+        of.ready == Ready::Tcp(port) || of.program_ports().any(|it| it == port)
+    };
+    let conflict = |own: &Definition, other: &Definition| {
+        let is_apart = are_apart(own, other) || are_apart(other, own);
+        // The ingress listens on every node.
+        let listened = own.tcp.iter().map(|tcp| tcp.listen);
+        listened.chain(own.program_ports().filter(|_| !is_apart)).find(|it| has_port(other, *it))
+    };
+    conflict(one, other).or_else(|| conflict(other, one))
+}
+
+fn are_apart(one: &Definition, other: &Definition) -> bool {
+    let [own, others] = [one, other].map(|it| &it.place.nodes);
+    let are_listed = !own.is_empty() && !others.is_empty();
+    one.place.apart_from.contains(&other.name)
+        || are_listed && !own.iter().any(|node| others.contains(node))
 }
 
 /// What the ingress may send to an instance.

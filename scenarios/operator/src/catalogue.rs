@@ -143,6 +143,7 @@ const CASUAL: &[&str] = &[
     "app show shop",
     "app check shop",
     "app explain shop",
+    "app usage shop",
     "app owner shop key",
     "app logs shop",
     "app exec shop -- true",

@@ -114,4 +114,20 @@ def rollouts(site: Site, _: Console, inspector: Inspector) -> None:
         inspector.inspect(console, "used rollouts")
 
 
-FEATURES = [locks_leases_and_history, zones, backups_and_mirrors, rollouts]
+def jobs(site: Site, console: Console, inspector: Inspector) -> None:
+    site.apply(
+        "reports",
+        'run = ["sleep", "1000"]\nrelease = ["echo", "migrated"]\n'
+        'job.daily = { schedule = "* * * * *", run = ["sh", "-c", "echo \'<b>late</b>\'; exit 3"] }',
+    )
+    until(
+        "the job has run", lambda: '"code":3' in site.ada.run("--json", "app", "status", "reports").replace(" ", ""), 90
+    )
+    console.go("Applications", "reports", "Jobs")
+    console.shows("<b>late</b>")
+    console.shows("migrated")
+    inspector.inspect(console, "used jobs")
+    site.ada.run("app", "remove", "reports", "--yes")
+
+
+FEATURES = [locks_leases_and_history, zones, backups_and_mirrors, rollouts, jobs]

@@ -33,6 +33,9 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def do_POST(self) -> None:
+        if self.path == "/too-large":
+            self.send_error(413)
+            return
         body = self.rfile.read(int(self.headers["Content-Length"]))
         if self.path == "/notes":
             query("INSERT INTO notes VALUES (?)", body.decode())
@@ -43,6 +46,9 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         if self.path == "/notes":
             self.reply([text for (text,) in query("SELECT text FROM notes")])
+        elif self.path == "/search":
+            self.reply(self.rfile.read(int(self.rfile.readline(), 16)).decode())
+            self.close_connection = True
         elif self.path == "/echo":
             self.send_response(101)
             self.send_header("Connection", "Upgrade")

@@ -13,7 +13,7 @@ import time
 import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from http.client import HTTPException
 from pathlib import Path
@@ -132,6 +132,47 @@ def streams_are_forwarded_and_do_not_delay_a_move(site: Site) -> None:
         assert (slow.result(), stream.read(), lines.read()) == (1, b"\n", b"")
     primary.run("app", "stop", "notes")
     until("it is refused at once", lambda: site.ask(entry) == 503, 10)
+
+
+@case
+def unusual_bodies_arrive_and_early_responses_return(site: Site) -> None:
+    site.deploy("1")
+    for node in site.nodes:
+        with closing(site.connect(node)) as connection:
+            connection.request("GET", "/search", iter([b"words"]))
+            assert connection.getresponse().read() == b'"words"'
+        for _ in range(10):
+            with closing(site.connect(node)) as connection:
+                with suppress(ConnectionError):
+                    connection.request("POST", "/too-large", bytes(8 << 20))
+                assert connection.getresponse().status == 413
+
+
+@case
+def a_node_without_a_quorum_refuses_connections_after_a_restart(site: Site) -> None:
+    site.deploy("1")
+    ada, ben, _ = site.nodes
+    for node in site.nodes:
+        node.stop()
+    ada.start()
+    time.sleep(3)
+    with socket.socket() as client:
+        assert client.connect_ex((site.ip(ada), site.http)) != 0
+    ben.start()
+    until("it serves", lambda: site.ask(ada)["version"] == "1", PATIENCE_S, tolerate=(ConnectionError,))
+
+
+@case
+def a_failed_release_waits_for_an_operator(site: Site) -> None:
+    ada = site.nodes[0]
+    site.deploy("1")
+    runs = site.directory / "runs"
+    ada.run("app", "apply", site.define("2", f'release = ["sh", "-c", "echo >> {runs}; test -e {runs}.fixed"]'))
+    until("it is tried again", lambda: "is not repeated" in str(site.status()), PATIENCE_S)
+    assert runs.read_text() == "\n"
+    runs.with_suffix(".fixed").touch()
+    ada.run("app", "restart", "notes")
+    await_version(site, "2")
 
 
 @case

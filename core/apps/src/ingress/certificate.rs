@@ -30,8 +30,18 @@ pub struct Certificate {
     pub next_order_ms: u64,
     /// Whether that is because a node is placing one.
     is_claimed: bool,
+    /// The ACME directory that has issued it, until another one is required.
+    pub directory: Option<String>,
+    /// Whether it must be replaced because the nodes now use another directory.
+    is_superseded: bool,
     /// The token of the pending HTTP challenge, and its answer.
     pub challenge: Option<(String, String)>,
+}
+
+/// Returns whether clients accept a certificate with this validity now.
+#[must_use]
+pub fn is_current((from, to): (u64, u64), now_ms: u64) -> bool {
+    (from..=to).contains(&now_ms)
 }
 
 impl Certificate {
@@ -41,7 +51,17 @@ impl Certificate {
         // A longer wait was written by a wrong clock.
         let waits = (1..=2 * MAX_PAUSE_MS).contains(&self.next_order_ms.saturating_sub(now_ms));
         let is_old = |(from, to): (u64, u64)| now_ms >= to - to.saturating_sub(from) / 3;
-        !waits && self.validity_ms.is_none_or(is_old)
+        !waits && (self.is_superseded || self.validity_ms.is_none_or(is_old))
+    }
+
+    /// Makes a certificate due that another directory has issued, such as a staging server.
+    pub fn require_directory(&mut self, directory: &str) {
+        if self.directory.take_if(|issuer| issuer != directory).is_some() {
+            self.is_superseded = true;
+            if !self.is_claimed {
+                self.next_order_ms = 0;
+            }
+        }
     }
 
     /// Reserves the next order for the writer.
@@ -85,6 +105,20 @@ mod tests {
     use super::*;
 
     const DAY_MS: u64 = 86_400_000;
+
+    #[test]
+    fn a_certificate_from_another_directory_is_replaced() {
+        let mut record = Certificate::default();
+        record.on_issued((0, 90 * DAY_MS), 1);
+        record.directory = Some("staging".into());
+        record.require_directory("staging");
+        assert!(!record.is_due(2));
+        record.require_directory("production");
+        assert!(record.is_due(2));
+        record.on_failed(String::new(), 2);
+        record.require_directory("production");
+        assert!(!record.is_due(3) && record.is_due(DAY_MS));
+    }
 
     #[test]
     fn a_certificate_is_renewed_with_a_third_of_its_life_left() {

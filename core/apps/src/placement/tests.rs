@@ -325,6 +325,21 @@ fn a_pool_instance_leaves_an_ineligible_node_only_with_allowance() {
 }
 
 #[test]
+fn a_follower_with_a_database_has_replicas_where_its_leader_has_standbys() {
+    use crate::definition::Database;
+
+    let mut view = nodes(6).labelled(4, "big").labelled(5, "big").labelled(3, "big");
+    view = view.with("db", |app| app.definition.place.need = vec!["big".parse().unwrap()]);
+    view = view.with("shop", |app| {
+        let main = Database { path: "main.db".into(), copies: 2, keep: crate::words::Span(0) };
+        app.definition.database.insert(name("main"), main);
+        app.definition.place.beside = vec![name("db")];
+    });
+    (0..3).for_each(|_| drop(view.apply_plan(Allowance::ALL)));
+    assert_eq!([view.at("db"), view.at("shop")], [[3, 4, 5]; 2]);
+}
+
+#[test]
 fn a_database_without_a_primary_starts_where_an_in_sync_replica_is() {
     use crate::definition::Database;
     use crate::record::{Synced, encode};

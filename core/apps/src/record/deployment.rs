@@ -30,8 +30,18 @@ pub struct IngressNode {
     pub http: Option<u16>,
     /// The port for HTTPS.
     pub https: Option<u16>,
+    /// The URL of the ACME directory from which it orders certificates.
+    pub acme_directory: String,
     /// The TCP ports of applications on which it cannot listen, each with the cause.
     pub unavailable: BTreeMap<u16, String>,
+}
+
+/// Returns the ACME directory on which all nodes with HTTPS agree. While an operator is changing it, they
+/// must not replace each other's certificates.
+pub fn common_directory<'a>(nodes: impl Iterator<Item = &'a IngressNode>) -> Option<&'a str> {
+    let mut all = nodes.filter(|it| it.https.is_some()).map(|it| it.acme_directory.as_str());
+    let first = all.next()?;
+    all.all(|it| it == first).then_some(first)
 }
 
 /// Returns the key of a job's [`History`].

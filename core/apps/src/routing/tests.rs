@@ -50,6 +50,19 @@ fn a_host_name_or_a_port_has_one_application() {
 }
 
 #[test]
+fn applications_share_a_program_port_only_if_they_share_no_node() {
+    let one = read("a", r#""http":{"port":81,"host":"a.example"}"#).unwrap();
+    for (settings, shared) in [
+        (r#""http":{"port":81,"host":"b.example"}"#, Some(81)),
+        (r#""ready":"tcp:81""#, Some(81)),
+        (r#""http":{"port":81,"host":"b.example"},"place":{"apart_from":["a"]}"#, None),
+        (r#""tcp":[{"listen":81,"port":82}],"place":{"apart_from":["a"]}"#, Some(81)),
+    ] {
+        assert_eq!(shared_port(&one, &read("b", settings).unwrap()), shared, "{settings}");
+    }
+}
+
+#[test]
 fn only_a_request_without_effect_is_repeated_and_not_forever() {
     for (method, has_body) in [("POST", false), ("PUT", true), ("DELETE", false), ("GET", true)] {
         assert!(!Delivery::new(method, has_body).on_lost(), "{method}");

@@ -10,6 +10,8 @@ use super::{Contents, Entry, Tree};
 const MAX_REREAD_BYTES: u64 = 256 << 20;
 /// Opening a file takes about as long as reading this many bytes.
 const OPEN_BYTES: u64 = 16 << 10;
+/// Minimum size of an archive that a standby extracts before it takes over, in bytes.
+const MIN_STANDBY_BYTES: u64 = 32 << 20;
 
 /// What a node knows about one replicated directory.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +50,15 @@ impl Situation {
             | Situation { continues_archive: true, is_empty: false, .. } => Action::Import,
             _ => Action::Extract,
         }
+    }
+
+    /// Returns whether a standby extracts the directory now, as its takeover would. `is_own` is set if
+    /// it lies in the node's data directory. Any other may be shared with the primary, or not be
+    /// mounted yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn extracts_on_standby(self, is_own: bool) -> bool {
+        is_own && !self.awaits_other_node && self.decide() == Action::Extract
     }
 }
 
@@ -91,4 +102,12 @@ pub fn is_damaged(local: &Entry, archived: &Entry) -> bool {
 #[must_use]
 pub fn rereads_all(remembered: &Tree) -> bool {
     remembered.values().map(|it| it.stamp.length + OPEN_BYTES).sum::<u64>() <= MAX_REREAD_BYTES
+}
+
+/// Returns whether extracting an archive with this many entries and bytes would delay a takeover
+/// noticeably.
+#[doc(hidden)]
+#[must_use]
+pub fn is_slow_to_extract(entries: u64, bytes: u64) -> bool {
+    entries.saturating_mul(OPEN_BYTES).saturating_add(bytes) >= MIN_STANDBY_BYTES
 }

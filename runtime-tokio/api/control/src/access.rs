@@ -82,6 +82,7 @@ impl Caller {
     fn principal(&self) -> Principal<'_> {
         match &self.0 {
             Identity::Owner => Principal::Owner,
+            Identity::Token(token) if token.admin => Principal::Owner,
             Identity::Token(token) => Principal::Token {
                 id: &token.id,
                 prefix: &token.prefix.0,
@@ -130,12 +131,15 @@ impl Caller {
     /// Returns `from` with this caller as its sender.
     #[must_use]
     pub fn initiator(&self, from: Initiator) -> Initiator {
-        if self.is_owner() { from } else { from.by(self.actor()) }
+        if matches!(self.0, Identity::Owner) { from } else { from.by(self.actor()) }
     }
 
     fn actor(&self) -> String {
         match &self.0 {
             Identity::Owner => "owner".to_owned(),
+            Identity::Token(token) if token.admin => {
+                format!("token {} {}", token.id, token.name.escape_debug())
+            }
             Identity::Token(token) => format!("token {}", token.id),
             Identity::App(app) => format!("app {}", app.grant.app),
             Identity::User(rights) => format!("user {}", rights.name.escape_debug()),
@@ -143,9 +147,10 @@ impl Caller {
         }
     }
 
+    /// Returns whether the caller has the owner's rights, as an admin token does.
     #[must_use]
     pub fn is_owner(&self) -> bool {
-        matches!(self.0, Identity::Owner)
+        self.principal() == Principal::Owner
     }
 
     #[must_use]

@@ -6,6 +6,7 @@ mod artifacts;
 mod deployment;
 mod exec;
 mod health;
+mod images;
 mod logs;
 mod moves;
 mod nodes;
@@ -16,6 +17,7 @@ pub(crate) mod restoring;
 mod ring;
 mod secrets;
 mod status;
+mod usage;
 
 use std::time::Duration;
 
@@ -63,6 +65,7 @@ pub(super) async fn answer(
         AppAsk::Status { name } => apps.status_with_moves(name.as_ref()).await,
         AppAsk::Show { name } => apps.show(&name).await,
         AppAsk::Explain { name } => apps.explain(&name).await,
+        AppAsk::Usage { name } => apps.usage(&name).await,
         AppAsk::Owner { name, key } => apps.owner(&name, &key).await,
         AppAsk::Logs { name, lines, node, follow } => {
             let lines = usize::try_from(lines).unwrap_or(usize::MAX);

@@ -4,6 +4,9 @@
 //! permissions, at `.quorate/tokens/ID`. The record replicates like any entry, so every member
 //! accepts the token, but reading the store does not reveal it. A slow hash is unnecessary, because
 //! the secret is 256 random bits.
+//!
+//! Any member can write such a record, and must not thereby become the owner of another node. So an
+//! admin token counts only on the node that wrote its record, and its hash depends on that node's key.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -51,14 +54,23 @@ pub(super) async fn answer(
     replies: &Replies,
 ) -> Result<(), Failure> {
     match request {
-        TokenAsk::Create { name, prefix, read_only, write_only, lifetime_ms, rate } => {
+        TokenAsk::Create { name, prefix, read_only, write_only, admin, lifetime_ms, rate } => {
             let created_ms = now_ms();
             let expires_ms = lifetime_ms.map(|lifetime_ms| created_ms.saturating_add(lifetime_ms));
             let id = free_id(hosted).await?;
             let subject = format!("{id} {name}");
             let audited = Audit { action: "create token", subject, frequent: false };
-            let token =
-                TokenDoc { id, name, prefix, read_only, write_only, created_ms, expires_ms, rate };
+            let token = TokenDoc {
+                id,
+                name,
+                prefix,
+                read_only,
+                write_only,
+                admin,
+                created_ms,
+                expires_ms,
+                rate,
+            };
             let created = audit::around(hosted, Some(audited), create(hosted, token)).await;
             send(replies, Reply::Token(created?)).await
         }
@@ -138,10 +150,22 @@ pub async fn check(node: &Node, seen: &Seen, presented: &str) -> Result<TokenDoc
         ));
     };
     let TokenRecord { hash, token } = seen.cached_record(node, id).await?;
-    if !constant_time_eq(&hash, &Hash::of(presented.as_bytes()).to_string()) {
-        return Err(refused("the token is invalid: its id exists, but the secret does not match"));
+    if !constant_time_eq(&hash, &hash_of(node, presented, &token)) {
+        return Err(refused(match token.admin {
+            true => "the token is invalid: its secret does not match, or this node has a new key",
+            false => "the token is invalid: its id exists, but the secret does not match",
+        }));
     }
     check_expiry(token)
+}
+
+/// Returns what the record of a token has in place of the `whole` token.
+fn hash_of(node: &Node, whole: &str, token: &TokenDoc) -> String {
+    if !token.admin {
+        return Hash::of(whole.as_bytes()).to_string();
+    }
+    let material = serde_json::to_vec(&(whole, token)).expect("serialization failed");
+    Hash(node.identity().newest().derive("quorate admin token", &material)).to_string()
 }
 
 /// Returns the permissions of a previously verified token, if it has not been revoked or expired
@@ -192,12 +216,18 @@ async fn create(hosted: &Hosted, token: TokenDoc) -> Result<TokenAnswer, Failure
         let message = "a token cannot be both read-only and write-only";
         return Err(Failure::new(Code::Usage, message));
     }
+    let is_restricted = token.read_only || token.write_only || !token.prefix.0.is_empty();
+    if token.admin && (is_restricted || hosted.first.is_some()) {
+        let message = "an admin token has every right of the node's owner, so it cannot be \
+                       read-only, write-only, or limited to a prefix or a secondary store";
+        return Err(Failure::new(Code::Usage, message));
+    }
     if is_reserved(&token.prefix.0) {
         let message = format!("a token cannot grant access to keys that begin with `{RESERVED}`");
         return Err(Failure::new(Code::Usage, message));
     }
     let whole = format!("{MARK}{id}_{}", Hash(secret()));
-    let record = TokenRecord { hash: Hash::of(whole.as_bytes()).to_string(), token };
+    let record = TokenRecord { hash: hash_of(&hosted.node, &whole, &token), token };
     let value = serde_json::to_vec(&record).expect("serialization failed");
     let put = Change::Put { key: key(&id).into(), value: value.into() };
     hosted.node.write(vec![put]).await.map_err(|error| write_failure(hosted, error))?;
@@ -234,15 +264,24 @@ async fn all(node: &Node) -> Result<Vec<TokenDoc>, Failure> {
 
 async fn kept(node: &Node, id: &str) -> Result<TokenRecord, Failure> {
     let key = key(id);
-    let found = node.get(key.as_bytes()).await.map_err(node_failure)?;
-    if let Some(record) = found.and_then(read) {
-        return Ok(record);
+    let found = node.get(key.as_bytes()).await.map_err(node_failure)?.and_then(read);
+    if let Some(record) = found.as_ref().filter(|record| !record.token.admin) {
+        return Ok(record.clone());
     }
     let snapshot = node.snapshot().await.map_err(node_failure)?;
-    let was_there = !snapshot.heads(key.as_bytes()).await.map_err(node_failure)?.is_empty();
-    Err(refused(match was_there {
-        true => "the token was revoked",
-        false => {
+    let heads = snapshot.heads(key.as_bytes()).await.map_err(node_failure)?;
+    if let Some(record) = snapshot.get(key.as_bytes()).await.map_err(node_failure)?.and_then(read) {
+        return match !record.token.admin || heads.iter().all(|it| it.author == node.id()) {
+            true => Ok(record),
+            false => Err(refused(
+                "an admin token is valid only on the node that created it: use that node, or \
+                 create one here",
+            )),
+        };
+    }
+    Err(refused(match heads.is_empty() {
+        false => "the token was revoked",
+        true => {
             "this node does not know the token for this store: it is invalid, belongs to another \
              store, or has not replicated to this node yet"
         }

@@ -212,7 +212,8 @@ impl Access {
     /// Checks that the sender still has the rights with which the call began. A stream calls this
     /// before each response.
     pub(crate) async fn revalidate(&self, backend: &Backend) -> Result<(), Status> {
-        if self.caller.is_owner() || self.credential.is_some() {
+        let is_trusted = self.caller.is_owner() && self.caller.token().is_none();
+        if is_trusted || self.credential.is_some() {
             let Some(state) = backend.replica.current() else { return Ok(()) };
             let users = backend.users.get(&state)?;
             let is_unchanged = |rights: &Rights| {

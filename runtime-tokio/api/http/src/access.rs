@@ -246,6 +246,7 @@ pub(super) async fn check(
             // Only the owner can make the changes that get a record.
             match (operation.needs == Permission::Owner).then(initiator).flatten() {
                 Some(initiator) => {
+                    let initiator = caller.initiator(initiator);
                     let id = HeaderValue::from_str(initiator.request_id()).ok();
                     let mut response = Box::pin(initiator.scope(served)).await.into_response();
                     response.headers_mut().extend(id.map(|id| (REQUEST_ID, id)));

@@ -107,6 +107,9 @@ pub(super) struct NewToken {
     pub(super) read_only: bool,
     #[serde(default)]
     pub(super) write_only: bool,
+    /// Give it every right of the owner, on this node only.
+    #[serde(default)]
+    pub(super) admin: bool,
     pub(super) expires: Option<Span>,
     pub(super) rate: Option<Rate>,
 }

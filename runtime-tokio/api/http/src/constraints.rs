@@ -189,10 +189,14 @@ fn of_commands() -> Vec<Constraints> {
         (
             "NewToken",
             json!({ "name": { "minLength": 1, "maxLength": 256 } }),
-            json!({ "not": {
-                "required": ["read_only", "write_only"],
-                "properties": { "read_only": set, "write_only": set },
-            } }),
+            json!({ "not": { "anyOf": [
+                { "required": ["read_only", "write_only"],
+                  "properties": { "read_only": set, "write_only": set } },
+                { "required": ["admin", "read_only"], "properties": { "admin": set, "read_only": set } },
+                { "required": ["admin", "write_only"], "properties": { "admin": set, "write_only": set } },
+                { "required": ["admin", "prefix"],
+                  "properties": { "admin": set, "prefix": { "not": { "enum": [""] } } } },
+            ] } }),
         ),
         (
             "WhichVersion",

@@ -13,6 +13,7 @@ mod protocols;
 mod registry;
 mod rollouts;
 mod scrub;
+mod usage;
 
 use std::fs;
 
@@ -38,6 +39,7 @@ use quorate_runtime_tokio::node::status::Status;
 use self::protocols::StoreState;
 use super::Front;
 use super::access::Caller;
+use super::operation::Permission;
 use super::problem::Problem;
 use quorate_control::exposition::{Exposition, Format};
 use quorate_control::failures::node_failure;
@@ -87,7 +89,10 @@ pub(super) async fn metrics(
     services(&mut out, &state);
     backups(&mut out, &state);
     scrub::export(&mut out, &state);
-    ingress::export(&mut out, &state);
+    // The names of applications are not public.
+    let names_apps = caller.authorize(Permission::ReadAll, &[]).is_ok();
+    ingress::export(&mut out, &state, names_apps);
+    usage::export(&mut out, &state, names_apps);
     recorder(&mut out, &state);
     traces(&mut out);
     out.gauge("quorate_audit_bytes", "Size of this node's copy of the audit log")

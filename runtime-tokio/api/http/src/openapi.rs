@@ -154,7 +154,7 @@ impl Generator<'_> {
         match needs {
             Permission::Nothing | Permission::Host | Permission::Whoever => {}
             Permission::Owner => {
-                let note = "Available only to the user who owns the node, on the node's machine.";
+                let note = "Available only to the user who owns the node, on the node's machine or with its admin token.";
                 described["description"] = json!(note);
             }
             _ => {

@@ -107,7 +107,7 @@ impl HttpClient for Http {
 
 pub(crate) struct Client {
     node: Node,
-    directory: String,
+    pub(crate) directory: String,
     authorities: Vec<reqwest::Certificate>,
     email: Option<String>,
 }

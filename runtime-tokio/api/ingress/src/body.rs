@@ -2,13 +2,15 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::client::conn::http1::SendRequest;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::routes::{RequestBody, Use};
+use crate::routes::Use;
+use crate::upload::Upload;
 
 #[derive(Debug)]
 pub(crate) enum ResponseBody {
@@ -21,9 +23,11 @@ pub(crate) enum ResponseBody {
 #[derive(Debug)]
 pub(crate) struct Relayed {
     body: Incoming,
-    sender: Option<SendRequest<RequestBody>>,
+    sender: Option<SendRequest<Upload>>,
     used: Use,
     has_ended: bool,
+    /// The application's `drain`, if only the end of the connection marks the end of the body.
+    drain: Option<Duration>,
     /// Ends a stream of events, which would otherwise delay a stop until its timeout. Clients reconnect.
     withdrawn: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
@@ -31,23 +35,33 @@ pub(crate) struct Relayed {
 impl Relayed {
     pub(crate) fn new(
         body: Incoming,
-        sender: SendRequest<RequestBody>,
+        sender: SendRequest<Upload>,
         used: Use,
         is_endless: bool,
+        drain: Option<Duration>,
     ) -> Relayed {
         let withdrawn = is_endless.then(|| Box::pin(used.0.withdrawn.clone().cancelled_owned()));
-        Relayed { body, sender: Some(sender), used, has_ended: false, withdrawn }
+        Relayed { body, sender: Some(sender), used, has_ended: false, drain, withdrawn }
     }
+}
+
+/// Why a response is incomplete.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BodyError {
+    #[error(transparent)]
+    Connection(#[from] hyper::Error),
+    #[error("the program was stopped before it had finished its response")]
+    Stopped,
 }
 
 impl Body for ResponseBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = BodyError;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let relayed = match self.get_mut() {
             ResponseBody::Relayed(relayed) => relayed,
             ResponseBody::Own(text) => {
@@ -61,7 +75,10 @@ impl Body for ResponseBody {
         {
             return Poll::Ready(None);
         }
-        frame
+        if relayed.has_ended && relayed.drain.is_some_and(|it| relayed.used.0.has_drained_for(it)) {
+            return Poll::Ready(Some(Err(BodyError::Stopped)));
+        }
+        frame.map_err(BodyError::from)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use quorate_app_host::registry::Registry;
 use quorate_app_host::secrets::{Known, Secrets};
 use quorate_core::apps::ingress::HostName;
-use quorate_core::apps::ingress::certificate::{CLAIM_MS, Certificate};
+use quorate_core::apps::ingress::certificate::{CLAIM_MS, Certificate, is_current};
 use quorate_core::apps::record::View;
-use quorate_core::apps::record::deployment::certificate_key;
+use quorate_core::apps::record::deployment::{certificate_key, common_directory};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Read};
@@ -72,6 +72,8 @@ struct Wanted {
     secret: String,
     /// Whether the operator provides it.
     is_own: bool,
+    /// The ACME directory, if all ingresses with HTTPS have the same.
+    directory: Option<String>,
 }
 
 /// What this node has found in a host name's secret.
@@ -85,6 +87,7 @@ enum Found {
 
 fn wanted(view: &View) -> Vec<Wanted> {
     let mut all = Vec::new();
+    let directory = common_directory(view.deployments().ingress.values());
     for (app, record) in view.apps() {
         let Some(http) = record.definition.http.as_ref().filter(|http| http.https) else {
             continue;
@@ -104,6 +107,7 @@ fn wanted(view: &View) -> Vec<Wanted> {
                     .as_ref()
                     .map_or_else(|| format!("certificate:{host}"), ToString::to_string),
                 is_own: http.certificate.is_some(),
+                directory: directory.map(str::to_owned),
             }
         }));
     }
@@ -117,10 +121,14 @@ pub(crate) async fn maintain(shared: &Shared, mut view: watch::Receiver<View>, a
     // Serving the certificates needs no quorum, and does not wait for an order.
     let load = async {
         let mut cache = BTreeMap::new();
+        if view.changed().await.and(changes.changed().await).is_err() {
+            return;
+        }
         loop {
             let wanted = wanted(&view.borrow_and_update());
             let all = load_all(shared, wanted, &changes.borrow_and_update(), &mut cache);
             findings.send_replace(all);
+            shared.has_certificates.cancel();
             tokio::select! {
                 _ = view.changed() => {}
                 _ = changes.changed() => {}
@@ -159,6 +167,7 @@ fn load_all(
         let sealed = known.get(&wanted.secret);
         let unchanged =
             earlier.remove(&wanted.host).filter(|(before, _)| before.as_ref() == sealed);
+        let mut is_postponed = false;
         let entry = unchanged.unwrap_or_else(|| {
             let value = sealed.map(|sealed| sealed.open(&wanted.secret, &shared.node.identity()));
             let found =
@@ -167,14 +176,21 @@ fn load_all(
                     Some(None) => Found::Unreadable(Instant::now()),
                     Some(Some(Err(error))) => Found::Invalid(Arc::new(error)),
                     Some(Some(Ok((certificate, validity)))) => {
-                        lock(&shared.certificates.0).insert(wanted.host.to_string(), certificate);
+                        let mut served = lock(&shared.certificates.0);
+                        is_postponed = wanted.is_own
+                            && !is_current(validity, wall().0)
+                            && served.contains_key(wanted.host.as_str());
+                        if !is_postponed {
+                            served.insert(wanted.host.to_string(), certificate);
+                        }
                         Found::Valid(validity)
                     }
                 };
             (sealed.cloned(), found)
         });
         let found = entry.1.clone();
-        cache.insert(wanted.host.clone(), entry);
+        // A postponed certificate is read again, because its validity may begin.
+        cache.insert(wanted.host.clone(), (entry.0.filter(|_| !is_postponed), entry.1));
         (wanted, found)
     };
     let all = all.into_iter().map(&mut load).collect();
@@ -197,9 +213,13 @@ async fn reconcile(
             record.validity_ms = None;
         }
         (Found::Unreadable(_), _) => return Ok(()),
+        (Found::Valid(validity), true) if !is_current(*validity, now_ms) => {
+            let why = if now_ms < validity.0 { "is not valid yet" } else { "has expired" };
+            record.problem = format!("the certificate in the secret {} {why}", wanted.secret);
+        }
         (Found::Valid(validity), is_own) => {
             record.validity_ms = Some(*validity);
-            if is_own {
+            if is_own || record.failures == 0 {
                 record.problem.clear();
             }
         }
@@ -209,7 +229,16 @@ async fn reconcile(
         (Found::Nothing, true) => {
             record.problem = format!("the secret {} is not set", wanted.secret);
         }
-        (Found::Nothing | Found::Invalid(_), false) => record.validity_ms = None,
+        (Found::Nothing | Found::Invalid(_), false) => {
+            record.validity_ms = None;
+            // Without a failed order, the problem was that of the operator's own certificate.
+            if record.failures == 0 {
+                record.problem.clear();
+            }
+        }
+    }
+    if let Some(directory) = &wanted.directory {
+        record.require_directory(directory);
     }
     let is_due = !wanted.is_own && record.is_due(now_ms);
     if is_due {
@@ -232,7 +261,10 @@ async fn reconcile(
     }
     let now_ms = wall().0;
     let record = |record: &mut Certificate| match &ordered {
-        Ok(validity) => record.on_issued(*validity, now_ms),
+        Ok(validity) => {
+            record.on_issued(*validity, now_ms);
+            record.directory = Some(acme.directory.clone());
+        }
         Err(error) => record.on_failed(error.to_string(), now_ms),
     };
     registry.update(&wanted.key, record).await

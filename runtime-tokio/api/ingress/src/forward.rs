@@ -4,30 +4,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use http_body_util::{Either, Empty};
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper::upgrade::{self, OnUpgrade};
 use hyper::{Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use quorate_app_host::instances::Refusal;
 use quorate_app_host::instances::tunnel::{Duplex, Guard};
+use quorate_app_host::instances::{Instances, Refusal};
 use quorate_core::apps::ingress::Delivery;
+use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::task;
 use tokio::io::copy_bidirectional;
 use tokio::sync::{SemaphorePermit, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
 use crate::body::{Relayed, ResponseBody};
-use crate::routes::{Backend, RequestBody, Route, Routes, Use};
+use crate::routes::{Backend, Route, Routes, Use};
+use crate::upload::Upload;
 use crate::{Shared, headers};
 
 /// Maximum number of requests that a node holds.
 pub(crate) const MAX_HELD: usize = 10_000;
 /// Interval between attempts while the routes do not change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between probes of an instance whose node does not answer.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for sending the response that switches the protocol.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -110,16 +113,24 @@ impl<'a> Search<'a> {
     /// Connects to an instance's port for the TCP port `listen`, or else for HTTP.
     pub(crate) async fn connect(
         &self,
-        backend: &Backend,
+        backend: &Arc<Backend>,
         listen: Option<u16>,
     ) -> Option<(Box<dyn Duplex>, Guard)> {
         let connect = self.shared.instances.connect(backend.node, &self.route.app, listen);
         let connected = backend.withdrawn.run_until_cancelled(connect).await?;
+        if matches!(connected, Err(Refusal::Unreachable(_)))
+            && !backend.is_unreachable.swap(true, Ordering::Relaxed)
+        {
+            let instances = self.shared.instances.clone();
+            let probe =
+                await_return(instances, self.route.app.clone(), Arc::clone(backend), listen);
+            task::spawn(self.shared.closing.clone().run_until_cancelled_owned(probe));
+        }
         let log = |error: &Refusal| debug!(app = %self.route.app, node = %backend.node.short(), %error, "cannot connect");
         connected.inspect_err(log).ok()
     }
 
-    async fn open(&self, backend: &Backend) -> Option<SendRequest<RequestBody>> {
+    async fn open(&self, backend: &Arc<Backend>) -> Option<SendRequest<Upload>> {
         let (stream, guard) = self.connect(backend, None).await?;
         let (sender, connection) =
             Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await.ok()?;
@@ -132,6 +143,18 @@ impl<'a> Search<'a> {
     }
 }
 
+/// Probes an unreachable instance, so that no request has to wait for it while others can answer.
+async fn await_return(instances: Instances, app: Name, backend: Arc<Backend>, listen: Option<u16>) {
+    let probe = async {
+        while let Err(Refusal::Unreachable(_)) = instances.connect(backend.node, &app, listen).await
+        {
+            sleep(PROBE_INTERVAL).await;
+        }
+    };
+    backend.withdrawn.run_until_cancelled(probe).await;
+    backend.is_unreachable.store(false, Ordering::Relaxed);
+}
+
 /// Sends a request whose headers are prepared. `upgrade` is the client's side if it has asked for one.
 pub(crate) async fn forward(
     shared: &Arc<Shared>,
@@ -141,8 +164,12 @@ pub(crate) async fn forward(
 ) -> Result<Response<ResponseBody>, Undelivered> {
     let has_body = !request.body().is_end_stream();
     let mut delivery = Delivery::new(request.method().as_str(), has_body);
-    let mut request =
-        request.map(|body| if has_body { Either::Left(body) } else { Either::Right(Empty::new()) });
+    let mut request = request.map(Upload::new);
+    // Without either header, hyper drops the body of a GET.
+    if has_body && !request.headers().contains_key(header::CONTENT_LENGTH) {
+        let chunked = header::HeaderValue::from_static("chunked");
+        request.headers_mut().insert(header::TRANSFER_ENCODING, chunked);
+    }
     let mut search = Search::new(shared, route);
     loop {
         let used = search.next().await?;
@@ -157,7 +184,9 @@ pub(crate) async fn forward(
         let copy = delivery.is_repeatable().then(|| copy_of(&request));
         let sent = backend.lost.run_until_cancelled(sender.try_send_request(request)).await;
         let unsent = match sent {
-            Some(Ok(response)) => return Ok(relay(shared, response, (sender, used), upgrade)),
+            Some(Ok(response)) => {
+                return Ok(relay(shared, route, response, (sender, used), upgrade));
+            }
             Some(Err(mut error)) => {
                 debug!(app = %route.app, error = %error.error(), "a request has no response");
                 error.take_message()
@@ -169,8 +198,8 @@ pub(crate) async fn forward(
     }
 }
 
-fn copy_of(request: &Request<RequestBody>) -> Request<RequestBody> {
-    let mut copy = Request::new(Either::Right(Empty::new()));
+fn copy_of(request: &Request<Upload>) -> Request<Upload> {
+    let mut copy = Request::new(Upload::default());
     copy.method_mut().clone_from(request.method());
     copy.uri_mut().clone_from(request.uri());
     copy.headers_mut().clone_from(request.headers());
@@ -179,10 +208,14 @@ fn copy_of(request: &Request<RequestBody>) -> Request<RequestBody> {
 
 fn relay(
     shared: &Arc<Shared>,
+    route: &Route,
     mut response: Response<Incoming>,
-    (sender, used): (SendRequest<RequestBody>, Use),
+    (sender, used): (SendRequest<Upload>, Use),
     client: Option<OnUpgrade>,
 ) -> Response<ResponseBody> {
+    let has_framing = response.body().size_hint().exact().is_some()
+        || response.headers().contains_key(header::TRANSFER_ENCODING);
+    let drain = (!has_framing).then_some(route.drain);
     headers::remove_hop_by_hop(response.headers_mut());
     // A client with HTTP/1.1 keeps its connection, even if the program speaks HTTP/1.0.
     *response.version_mut() = hyper::Version::HTTP_11;
@@ -193,7 +226,7 @@ fn relay(
     }
     let kind = response.headers().get(header::CONTENT_TYPE);
     let is_endless = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
-    response.map(|body| ResponseBody::Relayed(Relayed::new(body, sender, used, is_endless)))
+    response.map(|body| ResponseBody::Relayed(Relayed::new(body, sender, used, is_endless, drain)))
 }
 
 /// Joins the two sides of an upgraded connection, until the instance or this node stops.

@@ -1,6 +1,6 @@
 //! The headers that a proxy removes and adds.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
@@ -69,7 +69,7 @@ pub(crate) fn describe_client(
         .filter(|_| is_trusted)
         .filter_map(|it| it.to_str().ok());
     let mut chain: Vec<IpAddr> =
-        earlier.flat_map(|it| it.split(',')).filter_map(|it| it.trim().parse().ok()).collect();
+        earlier.flat_map(|it| it.split(',')).filter_map(|it| address(it.trim())).collect();
     chain.push(client.ip);
     // Whatever precedes the last address that is not a proxy's was written by the client.
     let first =
@@ -87,6 +87,12 @@ pub(crate) fn describe_client(
     // The ingress answers this itself, when it begins to read the body.
     headers.remove(header::EXPECT);
     join_cookies(headers);
+}
+
+/// Reads an entry of `X-Forwarded-For`. Some load balancers add the client's port.
+fn address(entry: &str) -> Option<IpAddr> {
+    let with_port = || Some(entry.parse::<SocketAddr>().ok()?.ip());
+    entry.trim_matches(['[', ']']).parse().ok().or_else(with_port)
 }
 
 /// Returns whether this header describes the client and must be removed. CGI programs treat `_` in a
@@ -131,7 +137,7 @@ mod tests {
     #[test]
     fn only_a_trusted_proxy_can_name_the_client() {
         let claims = [
-            (FORWARDED_FOR, "192.0.2.66, 192.0.2.7"),
+            (FORWARDED_FOR, "192.0.2.66, 192.0.2.7:5555"),
             (FORWARDED_PROTO, "https"),
             ("x_real_ip", "192.0.2.66"),
         ];

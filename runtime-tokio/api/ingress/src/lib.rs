@@ -19,6 +19,7 @@ mod pem;
 mod respond;
 mod routes;
 mod tcp;
+mod upload;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -28,21 +29,24 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use quorate_app_host::instances::Instances;
-use quorate_core::apps::record::View;
 use quorate_core::apps::record::deployment::IngressNode;
+use quorate_core::apps::record::{APPS, View};
+use quorate_runtime_tokio::node::cluster::{ClusterError, Error, Read};
 use quorate_runtime_tokio::{Node, task};
-use tokio::net::TcpListener;
+use tokio::net::{TcpSocket, lookup_host};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
-use tracing::info;
+use tracing::{debug, info};
 
 use certificates::Certificates;
 use routes::Routes;
 
 /// How long the requests in progress delay the node's shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between the attempts of a starting ingress to reach a quorum.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The settings of an ingress.
 #[derive(Clone, Debug, Default)]
@@ -97,6 +101,9 @@ struct Shared {
     /// The limits on clients' connections, and on requests that wait for an instance.
     connections: Arc<Semaphore>,
     held: Semaphore,
+    /// Cancelled once the routes, and the certificates, have been read from the registry.
+    has_routes: CancellationToken,
+    has_certificates: CancellationToken,
     closing: CancellationToken,
     tasks: TaskTracker,
 }
@@ -114,7 +121,8 @@ pub struct Ingress {
 }
 
 impl Ingress {
-    /// Opens the listeners.
+    /// Takes the addresses. They refuse connections until the node knows the applications, so that
+    /// clients try another node.
     pub async fn start(
         config: Config,
         node: Node,
@@ -132,6 +140,8 @@ impl Ingress {
             https_port: https.map(|address| address.port()),
             connections: Arc::new(Semaphore::new(listener::max_connections())),
             held: Semaphore::new(forward::MAX_HELD),
+            has_routes: CancellationToken::new(),
+            has_certificates: CancellationToken::new(),
             closing: CancellationToken::new(),
             tasks: TaskTracker::new(),
         });
@@ -143,13 +153,16 @@ impl Ingress {
         let mut record = IngressNode::default();
         record.http = http.map(|address| address.port());
         record.https = shared.https_port;
+        record.acme_directory = config.acme_directory;
         let ip = http.or(https).map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
         let own = Arc::clone(&shared);
         let background = task::spawn(async move {
+            catch_up(&own.node).await;
             let view = watch::Sender::new(View::default());
+            let changes = view.subscribe();
             let orders = async {
                 match own.https_port {
-                    Some(_) => certificates::maintain(&own, view.subscribe(), acme).await,
+                    Some(_) => certificates::maintain(&own, changes, acme).await,
                     None => std::future::pending().await,
                 }
             };
@@ -173,19 +186,39 @@ impl Ingress {
     }
 }
 
-async fn bind(address: Option<&str>) -> Result<Option<(TcpListener, SocketAddr)>, StartError> {
+/// Waits until this node's registry is current. After a restart it lacks the entries that a leader has
+/// yet to confirm, and their host names would seem not to exist.
+async fn catch_up(node: &Node) {
+    loop {
+        match node.cluster().get(APPS, Read::Linearizable).await {
+            Ok(_) | Err(ClusterError::Stopped | ClusterError::Refused(Error::NoCluster)) => return,
+            Err(error) => debug!(%error, "the ingress waits for the registry"),
+        }
+        sleep(CATCH_UP_INTERVAL).await;
+    }
+}
+
+async fn bind(address: Option<&str>) -> Result<Option<(TcpSocket, SocketAddr)>, StartError> {
     let Some(address) = address else { return Ok(None) };
     let failed = |error| StartError::Listen(address.to_owned(), error);
-    let socket = match (TcpListener::bind(address).await, address.strip_prefix("[::]:")) {
+    let socket = match (reserve(address).await, address.strip_prefix("[::]:")) {
         // The machine may have no IPv6.
         (Err(error), Some(port)) if error.kind() != io::ErrorKind::AddrInUse => {
-            TcpListener::bind(format!("0.0.0.0:{port}")).await
+            reserve(&format!("0.0.0.0:{port}")).await
         }
         (bound, _) => bound,
     };
     let socket = socket.map_err(failed)?;
     let local = socket.local_addr().map_err(failed)?;
     Ok(Some((socket, local)))
+}
+
+/// Binds a socket that does not listen yet.
+async fn reserve(address: &str) -> io::Result<TcpSocket> {
+    let address = lookup_host(address).await?.next().ok_or(io::ErrorKind::AddrNotAvailable)?;
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address).map(|()| socket)
 }
 
 /// Locks state that stays valid if a holder panics.

@@ -16,12 +16,12 @@ use nix::sys::resource::{Resource, getrlimit};
 use quorate_runtime_tokio::task;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
-use tracing::{debug, warn};
+use tracing::{debug, error, warn};
 
 use crate::Shared;
 use crate::headers::Client;
@@ -29,6 +29,8 @@ use crate::respond::respond;
 
 /// Maximum number of clients' connections, if the limit on open files allows it.
 const MAX_CONNECTIONS: u64 = 16_384;
+/// Number of connections that the kernel queues for a listener.
+const BACKLOG: u32 = 4_096;
 /// Maximum size of a request's headers, in bytes.
 const MAX_HEADER_BYTES: u32 = 64 << 10;
 /// Maximum number of concurrent requests on one HTTP/2 connection.
@@ -156,7 +158,25 @@ pub(crate) async fn accept(
     }
 }
 
-pub(crate) async fn serve_http(shared: Arc<Shared>, socket: TcpListener, tls: Option<TlsAcceptor>) {
+pub(crate) async fn serve_http(shared: Arc<Shared>, socket: TcpSocket, tls: Option<TlsAcceptor>) {
+    let loaded = async {
+        shared.has_routes.cancelled().await;
+        if shared.https_port.is_some() {
+            shared.has_certificates.cancelled().await;
+        }
+    };
+    let socket = match shared
+        .closing
+        .run_until_cancelled(loaded)
+        .await
+        .map(|()| socket.listen(BACKLOG))
+    {
+        Some(Ok(socket)) => socket,
+        Some(Err(error)) => {
+            return error!(%error, "the ingress cannot listen: free its port, and restart the node");
+        }
+        None => return,
+    };
     while let Some((stream, from)) = accept(&shared, &socket).await {
         let client = Client { ip: from.ip().to_canonical(), is_tls: tls.is_some() };
         let serve = serve_connection(Arc::clone(&shared), stream, client, tls.clone());

@@ -1,13 +1,10 @@
 //! The applications that the ingress serves, and its connections to their instances.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{Either, Empty};
-use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use quorate_app_host::instances::traffic::AppTraffic;
 use quorate_core::apps::ingress::{HOLD_MS, HostName};
@@ -19,14 +16,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::upload::Upload;
 use crate::{Shared, lock};
 
 /// Maximum number of idle connections to one instance.
 const MAX_IDLE: usize = 512;
 /// Time after which an idle connection to an instance is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-
-pub(crate) type RequestBody = Either<Incoming, Empty<Bytes>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
@@ -41,6 +37,7 @@ pub(crate) struct Route {
     pub(crate) wants_https: bool,
     /// How long a request waits for an instance. It is zero if none is meant to run.
     pub(crate) hold: Duration,
+    pub(crate) drain: Duration,
     pub(crate) traffic: Arc<AppTraffic>,
     backends: Vec<(Availability, Arc<Backend>)>,
 }
@@ -50,12 +47,15 @@ pub(crate) struct Route {
 pub(crate) struct Backend {
     pub(crate) node: NodeId,
     ready_ms: u64,
-    idle: Mutex<Vec<(SendRequest<RequestBody>, Instant)>>,
+    idle: Mutex<Vec<(SendRequest<Upload>, Instant)>>,
     active: AtomicUsize,
     /// When it was last chosen, by a counter.
     last_chosen: AtomicU64,
+    /// Whether its node has stopped answering. Without a quorum, the registry cannot report that.
+    pub(crate) is_unreachable: AtomicBool,
     /// Cancelled when it gets no more requests.
     pub(crate) withdrawn: CancellationToken,
+    withdrawn_at: OnceLock<Instant>,
     /// Cancelled when no more responses can be expected of it.
     pub(crate) lost: CancellationToken,
 }
@@ -106,6 +106,7 @@ impl Routes {
                 app: name.clone(),
                 wants_https: definition.http.as_ref().is_some_and(|http| http.https),
                 hold: Duration::from_millis(if app.runs() { hold_ms } else { 0 }),
+                drain: Duration::from_millis(definition.http.as_ref().map_or(0, |it| it.drain.0)),
                 traffic: Arc::clone(traffic.entry(name.clone()).or_default()),
                 backends,
             };
@@ -123,6 +124,7 @@ impl Routes {
                 let availability =
                     later.iter().find(|(_, it)| Arc::ptr_eq(it, backend)).map(|(it, _)| *it);
                 if availability.is_none_or(|availability| availability == Availability::Draining) {
+                    backend.withdrawn_at.get_or_init(Instant::now);
                     backend.withdrawn.cancel();
                 }
                 // If its node runs another instance, the connections themselves end.
@@ -147,6 +149,7 @@ impl Route {
             let last_failure = failed.iter().position(|node| *node == backend.node);
             (
                 last_failure,
+                backend.is_unreachable.load(Ordering::Relaxed),
                 *availability,
                 backend.active.load(Ordering::Relaxed),
                 backend.last_chosen.load(Ordering::Relaxed),
@@ -169,13 +172,21 @@ impl Backend {
             idle: Mutex::default(),
             active: AtomicUsize::new(0),
             last_chosen: AtomicU64::new(0),
+            is_unreachable: AtomicBool::new(false),
             withdrawn: CancellationToken::new(),
+            withdrawn_at: OnceLock::new(),
             lost: CancellationToken::new(),
         })
     }
 
+    /// Returns whether the instance's node may have stopped waiting for its responses. That node began to
+    /// count before this one heard of it.
+    pub(crate) fn has_drained_for(&self, drain: Duration) -> bool {
+        self.withdrawn_at.get().is_some_and(|at| at.elapsed() >= drain - drain / 4)
+    }
+
     /// Takes a connection that has been idle for less than `max_idle`.
-    pub(crate) fn reuse(&self, max_idle: Duration) -> Option<SendRequest<RequestBody>> {
+    pub(crate) fn reuse(&self, max_idle: Duration) -> Option<SendRequest<Upload>> {
         let mut idle = lock(&self.idle);
         let found = idle.iter().rposition(|(sender, _)| sender.is_ready())?;
         let (sender, since) = idle.remove(found);
@@ -185,7 +196,7 @@ impl Backend {
     }
 
     /// Keeps a connection whose response has ended.
-    pub(crate) fn keep(&self, sender: SendRequest<RequestBody>) {
+    pub(crate) fn keep(&self, sender: SendRequest<Upload>) {
         let mut idle = lock(&self.idle);
         if idle.len() >= MAX_IDLE {
             idle.retain(|(sender, _)| !sender.is_closed());
@@ -205,6 +216,9 @@ impl Backend {
 
 /// Keeps the routes up to date with `view`.
 pub(crate) async fn maintain(shared: &Shared, mut view: watch::Receiver<View>) {
+    if view.changed().await.is_err() {
+        return;
+    }
     loop {
         let next = shared
             .routes
@@ -212,6 +226,7 @@ pub(crate) async fn maintain(shared: &Shared, mut view: watch::Receiver<View>) {
             .next(&view.borrow_and_update(), &mut shared.instances.traffic.apps());
         let earlier = shared.routes.send_replace(next);
         earlier.retire(&shared.routes.borrow());
+        shared.has_routes.cancel();
         if let Ok(Err(_)) = timeout(IDLE_TIMEOUT / 2, view.changed()).await {
             return;
         }

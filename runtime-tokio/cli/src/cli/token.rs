@@ -29,6 +29,10 @@ pub(super) enum TokenCommand {
         /// Allow only writes, as for a sensor that must not see what others have written
         #[arg(long, conflicts_with = "read_only")]
         write_only: bool,
+        /// Allow everything that the node's owner can do, including running programs; only this node
+        /// accepts the token
+        #[arg(long, conflicts_with_all = ["read_only", "write_only", "prefix"])]
+        admin: bool,
         /// The token expires after this time, such as 30d
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         expires: Option<Duration>,
@@ -48,10 +52,10 @@ pub(super) enum TokenCommand {
 
 pub(super) fn request(command: TokenCommand) -> Request {
     let request = match command {
-        TokenCommand::Create { name, prefix, read_only, write_only, expires, rate } => {
+        TokenCommand::Create { name, prefix, read_only, write_only, admin, expires, rate } => {
             let ms = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
             let (prefix, lifetime_ms) = (blob(prefix), expires.map(ms));
-            TokenAsk::Create { name, prefix, read_only, write_only, lifetime_ms, rate }
+            TokenAsk::Create { name, prefix, read_only, write_only, admin, lifetime_ms, rate }
         }
         TokenCommand::List => TokenAsk::List,
         TokenCommand::Revoke { id } => TokenAsk::Revoke { id },
@@ -90,6 +94,9 @@ impl Show for TokenDoc {
         };
         if self.write_only {
             text += ", write-only";
+        }
+        if self.admin {
+            text += ", admin";
         }
         if let Some(rate) = rate {
             text += &format!(", {rate}");

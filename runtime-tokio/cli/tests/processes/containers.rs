@@ -18,6 +18,8 @@ use crate::process::TestNode;
 #[derive(Default)]
 struct EngineState {
     images: Vec<String>,
+    /// The digest of each tag that can be pulled.
+    registry: BTreeMap<String, String>,
     containers: BTreeMap<String, Json>,
     /// The mutating requests received, as `METHOD PATH`.
     requests: Vec<String>,
@@ -71,6 +73,19 @@ impl Engine {
         (&stream).write_all(format!("{head}\r\n\r\n{answer}").as_bytes()).ok()
     }
 
+    fn pull(&self, query: &str) -> (u16, Json) {
+        let bytes = query.split('%').skip(1).map(|it| u8::from_str_radix(it, 16).unwrap());
+        let image = String::from_utf8(bytes.collect()).unwrap();
+        let mut state = self.state();
+        let is_known =
+            |(tag, digest): (&String, _)| *tag == image || image == format!("shop@{digest}");
+        if !state.registry.iter().any(is_known) {
+            return (200, json!({ "error": "manifest unknown" }));
+        }
+        state.images.push(image);
+        (200, json!({ "status": "Downloaded" }))
+    }
+
     fn answer(
         &self,
         method: &str,
@@ -84,6 +99,13 @@ impl Engine {
             self.state().requests.push(format!("{method} {path}"));
         }
         match (method, &parts[..]) {
+            ("POST", _) if route == "/images/create" => self.pull(query),
+            ("GET", [image, "json"]) if route.starts_with("/images/") => {
+                let state = self.state();
+                let digests = state.registry.get(*image).map(|it| [format!("shop@{it}")]);
+                let status = if state.images.iter().any(|it| it == image) { 200 } else { 404 };
+                (status, json!({ "RepoDigests": digests }))
+            }
             ("GET", ["json"]) => {
                 let state = self.state();
                 let all = state.containers.iter();
@@ -231,4 +253,38 @@ async fn a_container_runs_and_ends_as_a_program_does() {
         "{:?}",
         state.requests
     );
+}
+
+#[tokio::test]
+async fn every_node_pulls_the_same_digest_and_a_bad_tag_changes_nothing() {
+    let home = tempfile::tempdir().unwrap();
+    let engines = [Engine::default(), Engine::default()];
+    let mut nodes = [TestNode::new(), TestNode::new()];
+    for (number, (node, engine)) in nodes.iter_mut().zip(&engines).enumerate() {
+        let socket = home.path().join(format!("{number}.sock"));
+        engine.listen(&socket);
+        engine.state().registry.insert("shop:7".to_owned(), "sha256:07".to_owned());
+        node.start_as(|mut up| {
+            up.env("DOCKER_HOST", format!("unix://{}", socket.display()));
+            up
+        });
+    }
+    let [ada, ben] = &nodes;
+    ada.run(&["cluster", "init"]).ok();
+    ada.admit(ben);
+    ada.run(&["cluster", "add", &ben.id]).ok();
+    let file = file(home.path());
+    let apply = || ada.run(&["app", "apply", file.to_str().unwrap()]);
+    apply().ok();
+    let is_everywhere = |shop: &Json| {
+        let has_it = |it: &Engine| it.state().images.contains(&"shop@sha256:07".to_owned());
+        shop["state"] == "ready" && engines.iter().all(has_it)
+    };
+    ada.until_shop("both nodes have the image", is_everywhere).await;
+    assert!(apply().out.contains("unchanged"));
+
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("shop:7", "shop:8")).unwrap();
+    let refused = apply();
+    assert!(refused.err.contains("cannot pull `shop:8`: manifest unknown"), "{refused:?}");
+    assert!(ada.run(&["app", "show", "shop"]).out.contains("shop:7@sha256:07"));
 }

@@ -125,3 +125,30 @@ async fn every_member_takes_a_token_until_it_is_revoked() {
     assert_eq!(ask(&ada, &shared, "GET", KEYS, "").status, 401);
     assert!(ada.run(&["token", "list"]).ok().contains("no tokens"));
 }
+
+#[tokio::test]
+async fn an_admin_token_administers_only_its_own_node_and_is_audited_by_name() {
+    let [ada, ben] = [place(), place()];
+    ada.admit(&ben);
+    let tokens = "/v1/stores/main/tokens";
+    let admin = token(&ada, &["alice", "--admin"]);
+    let id = admin.split('_').nth(1).unwrap();
+    let bearer = format!("Authorization: Bearer {admin}");
+    let headers = [bearer.as_str(), "Content-Type: application/json"];
+    let created = request(&ada.http(), "POST", tokens, &headers, r#"{"name":"made"}"#);
+    assert_eq!(created.status, 200, "{created:?}");
+    let audit = ada.run(&["audit"]).ok();
+    assert!(audit.lines().any(|it| it.contains("made") && it.contains(" alice")), "{audit}");
+    assert_eq!(ask(&ada, &token(&ada, &["plain"]), "GET", tokens, "").status, 403);
+
+    ben.synced().await;
+    let refused = ask(&ben, &admin, "GET", tokens, "");
+    assert!(refused.body.contains("only on the node that created it"), "{refused:?}");
+    ben.run(&["token", "revoke", id]).ok();
+    ben.synced().await;
+    assert_eq!(ask(&ada, &admin, "GET", tokens, "").status, 401);
+
+    let outdated = token(&ada, &["bob", "--admin"]);
+    ada.run(&["key", "rotate"]).ok();
+    assert_eq!(ask(&ada, &outdated, "GET", tokens, "").status, 401);
+}

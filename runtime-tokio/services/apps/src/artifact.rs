@@ -11,9 +11,6 @@ use tar::{Archive, Builder, EntryType, Header};
 pub const MAX_BYTES: u64 = 4 << 30;
 /// Maximum number of files and directories in an artifact.
 pub const MAX_ENTRIES: u64 = 500_000;
-/// The architectures by their number in an ELF header.
-const MACHINES: [(u16, &str); 5] =
-    [(3, "x86"), (40, "arm"), (62, "x86_64"), (183, "aarch64"), (243, "riscv64")];
 
 /// Writes the file or directory `source` as an artifact, and returns its digest. The files become read-only, since a change
 /// would be lost at the next start.
@@ -131,32 +128,4 @@ pub(crate) fn unpack(archive: impl Read, into: &Path) -> io::Result<()> {
     let mut archive = Archive::new(archive);
     archive.set_preserve_mtime(false);
     archive.unpack(into)
-}
-
-/// Returns what `program` was built for, if it is a binary that this machine cannot run.
-pub(crate) fn foreign_platform(program: &Path) -> io::Result<Option<&'static str>> {
-    let mut head = Vec::new();
-    File::open(program)?.take(20).read_to_end(&mut head)?;
-    let own = std::env::consts::ARCH;
-    Ok(match head[..] {
-        [0x7f, b'E', b'L', b'F', ..] if !cfg!(target_os = "linux") => Some("Linux"),
-        [0x7f, b'E', b'L', b'F', .., low, high] => {
-            let known =
-                MACHINES.iter().find(|(number, _)| *number == u16::from_le_bytes([low, high]));
-            let runs = |name: &str| {
-                name == own || [("x86", "x86_64"), ("arm", "aarch64")].contains(&(name, own))
-            };
-            known.map(|(_, name)| *name).filter(|name| !runs(name))
-        }
-        [0xcf, 0xfa, 0xed, 0xfe, ..] | [0xca, 0xfe, 0xba, 0xbe, ..]
-            if !cfg!(target_os = "macos") =>
-        {
-            Some("macOS")
-        }
-        [b'M', b'Z', 0x90, ..] => Some("Windows"),
-        [b'P', b'K', 3, 4, ..] | [0x1f, 0x8b, ..] => {
-            Some("no machine (it is a compressed archive)")
-        }
-        _ => None,
-    })
 }

@@ -11,20 +11,25 @@ use quorate_core::apps::agent::Command;
 use quorate_core::apps::definition::Definition;
 use quorate_core::machine::NodeId;
 use quorate_platform::fs;
+use quorate_runtime_tokio::task;
 use quorate_units::format_size;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::backend::{self, find_user};
+use crate::backend::{self, find_user, images};
 use crate::databases::{directories, path_of};
 use crate::provision::Provisions;
+use crate::standby_files::keep_extracted;
 use crate::support::check_platform;
 
 /// The interval between inspections, and the timeout of systemd and the container engine.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The interval while there is an obstacle, which an operator may be removing.
 const FAST_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between attempts to pull an image. Registries limit their rate.
+const PULL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// One application on this node.
 #[derive(Clone, Debug)]
@@ -39,6 +44,10 @@ pub(crate) struct Inspector {
 impl Inspector {
     /// Reports each result to the agent, until it is dropped.
     pub(crate) async fn repeat(self, agent: mpsc::Sender<Command>) {
+        let files = directories(&self.folder, self.me, &self.definition);
+        let _extraction = files.map(|it| AbortOnDropHandle::new(task::spawn(keep_extracted(it))));
+        let mut pull_at = Instant::now();
+        let mut pull_failure = None;
         loop {
             let this =
                 Inspector { definition: self.provisions.locate(&self.definition), ..self.clone() };
@@ -50,10 +59,17 @@ impl Inspector {
             let late = |_| Err("systemd or the container engine does not answer".to_owned());
             let external = timeout(INTERVAL, backend::inspect(&self.definition)).await;
             obstacles.extend(external.unwrap_or_else(late).err());
+            obstacles.extend(pull_failure.clone().filter(|_| !obstacles.is_empty()));
             let pause = if obstacles.is_empty() { INTERVAL } else { FAST_INTERVAL };
             let app = self.definition.name.clone();
             if agent.send(Command::Inspected { app, obstacles }).await.is_err() {
                 return;
+            }
+            if let Some(image) =
+                self.definition.image.as_ref().filter(|_| pull_at <= Instant::now())
+            {
+                pull_failure = images::provide(image).await.err().map(|error| error.to_string());
+                pull_at = Instant::now() + PULL_INTERVAL;
             }
             sleep(pause).await;
         }
@@ -139,13 +155,8 @@ impl Inspector {
         let config = directories(&self.folder, self.me, &self.definition);
         let Some(config) = config.filter(|it| !it.has_files()) else { return Ok(()) };
         let needed = quorate_files::used_bytes(&config.archive);
-        let free = |path: &Path| {
-            let disk = path.ancestors().find_map(|it| statvfs(it).ok())?;
-            #[allow(clippy::useless_conversion, reason = "the types differ between platforms")]
-            Some(u64::from(disk.blocks_available()).saturating_mul(disk.fragment_size()))
-        };
         // The archive does not say cheaply which directory needs the space.
-        match config.directories.iter().filter_map(|(_, path)| free(path)).max() {
+        match config.directories.iter().filter_map(|(_, path)| free_bytes(path)).max() {
             Some(free) if free < needed => Err(format!(
                 "its files need about {}, which is more than their disk has free",
                 format_size(needed.next_multiple_of(1 << 20))
@@ -153,4 +164,11 @@ impl Inspector {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns the free space of the disk on which `path` is, or would be created.
+pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
+    let disk = path.ancestors().find_map(|it| statvfs(it).ok())?;
+    #[allow(clippy::useless_conversion, reason = "the types differ between platforms")]
+    Some(u64::from(disk.blocks_available()).saturating_mul(disk.fragment_size()))
 }

@@ -1,17 +1,19 @@
 //! Reaches an application's instance on any node: to connect to its port (`tunnel`), to run a command
-//! beside it (`exec`), or to have the node fetch an artifact.
+//! beside it (`exec`), to read its `usage`, or to have the node fetch an artifact or an image.
 //!
 //! Each stream begins with a request and its verdict. Nothing reaches the program before that.
 
 pub mod exec;
 pub mod traffic;
 pub mod tunnel;
+pub mod usage;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::apps::definition::{ARTIFACT_TIMEOUT_MS, Definition, MAX_WORDS_BYTES};
+use quorate_core::apps::image::{Presence, is_pinned};
 use quorate_core::apps::record::{APPS, View, encode};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
@@ -27,6 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use crate::Apps;
+use crate::backend::images;
 use crate::follow::{Update, follow};
 use crate::framing::{read_message, write_messages};
 use crate::registry::Registry;
@@ -47,6 +50,9 @@ enum Request {
     Exec(Name, Vec<String>),
     /// Extract and check the artifact of this definition in JSON.
     Stage(Vec<u8>),
+    /// Look up this image, after pulling it if the flag is set. Its [`Presence`] follows the verdict.
+    Image(String, bool),
+    Usage(Name),
 }
 
 /// Why a request to a node failed. Nothing was sent to the program, so a retry is safe.
@@ -123,6 +129,18 @@ impl Instances {
         self.request(node, Request::Stage(encode(definition)), within).await.map(drop)
     }
 
+    /// Returns what `node` has under the name `image`. With `pulls` it first pulls a tag, or a digest
+    /// that it lacks.
+    pub async fn image(&self, node: NodeId, image: &str, pulls: bool) -> Result<Presence, Refusal> {
+        if node == self.node.id() {
+            return find_image(image, pulls).await;
+        }
+        let within = if pulls { Duration::from_millis(ARTIFACT_TIMEOUT_MS) } else { 3 * TIMEOUT };
+        let mut stream = self.request(node, Request::Image(image.into(), pulls), within).await?;
+        let presence = timeout(TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await;
+        Ok(presence.map_err(io::Error::from)??)
+    }
+
     async fn request(
         &self,
         node: NodeId,
@@ -172,6 +190,12 @@ impl Instances {
                 send_verdict(&mut stream, Err(&Refusal::Failed(why))).await
             }
             Request::Exec(app, run) => exec::serve(apps, &app, run, stream).await,
+            Request::Usage(app) => usage::serve(apps, &app, stream).await,
+            Request::Image(image, pulls) => {
+                let found = find_image(&image, pulls).await;
+                send_verdict(&mut stream, found.as_ref().map(drop)).await?;
+                write_messages(&mut stream, found.ok().as_slice()).await
+            }
             Request::Stage(definition) => {
                 let definition: Definition = serde_json::from_slice(&definition)?;
                 definition.check().map_err(io::Error::other)?;
@@ -195,6 +219,22 @@ impl Instances {
 async fn stage(apps: &Apps, definition: &Definition) -> Result<(), Refusal> {
     let staged = apps.local.provisions.stage(definition, false).await;
     staged.map_err(|error| Refusal::Failed(error.to_string()))
+}
+
+async fn find_image(image: &str, pulls: bool) -> Result<Presence, Refusal> {
+    // A simulation has no container engine.
+    if cfg!(madsim) {
+        return Ok(Presence::Built);
+    }
+    let find = async {
+        match (pulls, is_pinned(image)) {
+            (true, true) => images::provide(image).await?,
+            (true, false) => images::pull(image).await?,
+            (false, _) => {}
+        }
+        images::find(image).await
+    };
+    find.await.map_err(|error| Refusal::Failed(error.to_string()))
 }
 
 async fn send_verdict(stream: &mut Stream, verdict: Result<(), &Refusal>) -> io::Result<()> {

@@ -153,6 +153,11 @@ impl Scheduler {
 pub(crate) enum ReleaseError {
     #[error("its release command {1}: see `quorate app logs {0} --job release`")]
     Failed(Name, Exit),
+    #[error(
+        "its release command has failed, and is not repeated: see `quorate app logs {0} --job release`. \
+         Then `quorate app rollback {0}`, or try again with `quorate app restart {0}`"
+    )]
+    FailedEarlier(Name),
     #[error("its release command did not finish: {0}")]
     Command(#[from] CommandError),
     #[error("its release command was not run, because the data from before it cannot be kept: {0}")]
@@ -175,6 +180,11 @@ pub(crate) async fn release(
     if registry.update(&key, |all: &mut Releases| all.is_done(version)).await? {
         return Ok(());
     }
+    let (defined, ..) = registry.app(app).await?;
+    let build = defined.map_or(0, |it| it.build);
+    if registry.update(&key, |all: &mut Releases| all.has_failed(version, build)).await? {
+        return Err(ReleaseError::FailedEarlier(app.clone()));
+    }
     for database in databases {
         database.record_restore_point().await.map_err(ReleaseError::History)?;
     }
@@ -184,6 +194,10 @@ pub(crate) async fn release(
     match program.run(command).await?.ended().await? {
         Exit::Code(0) => {
             Ok(registry.update(&key, |all: &mut Releases| all.finish(version)).await?)
+        }
+        exit @ Exit::Code(code) => {
+            registry.update(&key, |all: &mut Releases| all.fail(version, build, code)).await?;
+            Err(ReleaseError::Failed(app.clone(), exit))
         }
         exit => Err(ReleaseError::Failed(app.clone(), exit)),
     }

@@ -166,6 +166,11 @@ impl Program {
         self.until(|status| status.started.is_some()).await
     }
 
+    /// Returns the ID of the program's main process, once it has started.
+    pub(crate) fn process(&self) -> Option<i32> {
+        self.status.borrow().started
+    }
+
     /// Waits until the program reports readiness.
     pub(crate) async fn ready(&self) -> Result<(), String> {
         self.until(|status| status.ready).await

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufReader, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -22,6 +22,8 @@ use quorate_secrets::Value;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use crate::backend::find_user;
+use crate::executable::{self, Defect};
 use crate::secrets::{SecretError, Secrets};
 use crate::{RETRY, artifact, private};
 
@@ -48,10 +50,12 @@ pub(crate) enum ProvisionError {
     Altered,
     #[error("cannot extract its artifact: {0}")]
     Disk(#[from] io::Error),
-    #[error("the artifact has no executable file `{0}`: correct `run`, or `chmod +x` the file")]
-    NoProgram(String),
-    #[error("`{0}` was built for {1}, but this is {arch} {os}", arch = std::env::consts::ARCH, os = std::env::consts::OS)]
-    OtherPlatform(String, &'static str),
+    #[error("`{0}` in its artifact {1}")]
+    Program(String, Defect),
+    #[error(
+        "the user `{0}` cannot reach its artifact or secrets in the node's data directory: run `chmod o+x {1}`"
+    )]
+    Closed(String, String),
     #[error(transparent)]
     Secret(#[from] SecretError),
 }
@@ -201,12 +205,32 @@ impl Provisions {
         Ok(all)
     }
 
-    /// Extracts the artifact unless that has been done, and checks its program.
+    /// Checks that the program's user can pass through the directories above the applications'.
+    fn check_reachable(&self, definition: &Definition) -> Result<(), ProvisionError> {
+        let has_files = definition.artifact.is_some() || !definition.secret_files.is_empty();
+        let name = definition.user.as_ref().filter(|_| has_files && definition.image.is_none());
+        // A missing user is reported with its own advice.
+        let Some(user) = name.and_then(|it| find_user(it).ok()).filter(|it| it.uid != 0) else {
+            return Ok(());
+        };
+        // A group's permission may be an access control list that admits the user.
+        let is_closed = |it: fs::Metadata| it.uid() != user.uid && it.mode() & 0o011 == 0;
+        let closed =
+            self.folder.ancestors().skip(1).filter(|it| it.metadata().is_ok_and(is_closed));
+        let closed: Vec<String> = closed.map(|it| it.display().to_string()).collect();
+        match closed.is_empty() {
+            true => Ok(()),
+            false => Err(ProvisionError::Closed(user.name, closed.join(" "))),
+        }
+    }
+
+    /// Extracts the artifact unless that has been done, and checks its programs.
     pub(crate) async fn stage(
         &self,
         definition: &Definition,
         starts: bool,
     ) -> Result<(), ProvisionError> {
+        self.check_reachable(definition)?;
         if definition.artifact.is_none() {
             return Ok(());
         }
@@ -228,18 +252,16 @@ impl Provisions {
             Ok::<(), ProvisionError>(())
         };
         task::spawn(extract).await.map_err(io::Error::other)??;
-        let program = PathBuf::from(&self.locate(definition).run[0]);
-        let named = definition.run[0].clone();
-        if !program.starts_with(&directory) {
-            return Ok(());
+        let located = self.locate(definition);
+        let jobs = located.job.values().map(|job| &job.run);
+        for words in [&located.run, &located.release].into_iter().chain(jobs) {
+            let program = Path::new(words.first().map_or("", String::as_str));
+            if let Ok(name) = program.strip_prefix(&directory) {
+                let failed = |defect| ProvisionError::Program(name.display().to_string(), defect);
+                executable::check(program).map_err(failed)?;
+            }
         }
-        if !fs::metadata(&program)
-            .is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
-        {
-            return Err(ProvisionError::NoProgram(named));
-        }
-        artifact::foreign_platform(&program)?
-            .map_or(Ok(()), |it| Err(ProvisionError::OtherPlatform(named, it)))
+        Ok(())
     }
 
     async fn extract(

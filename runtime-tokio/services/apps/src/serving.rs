@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 
+use crate::instances::usage;
 use crate::jobs::Scheduler;
 use crate::program::Program;
 use crate::provision::Provisions;
@@ -26,6 +27,7 @@ pub(crate) struct Served {
     pub(crate) program: Program,
     /// Has a receiver for each open HTTP connection of an ingress.
     pub(crate) connections: watch::Sender<()>,
+    pub(crate) usage: watch::Receiver<usage::History>,
 }
 
 type Schedulers = BTreeMap<Name, (watch::Sender<Job>, AbortOnDropHandle<()>)>;
@@ -41,8 +43,17 @@ impl Serving {
     }
 
     pub(crate) fn begin(&self, definition: Arc<Definition>, program: Program) {
-        let served = Served { definition, program, connections: watch::Sender::new(()) };
-        self.lock().entry(served.definition.name.clone()).or_insert((served, Schedulers::new()));
+        self.lock().entry(definition.name.clone()).or_insert_with(|| {
+            let (history, usage) = watch::channel(usage::History::new());
+            // The process of a unit or a container is only its proxy, and a simulated one is none.
+            if let Some(main) =
+                program.process().filter(|_| !definition.run.is_empty() && !cfg!(madsim))
+            {
+                task::spawn(usage::record(main, history));
+            }
+            let served = Served { definition, program, connections: watch::Sender::new(()), usage };
+            (served, Schedulers::new())
+        });
     }
 
     /// Refuses new connections and ends the jobs. The future waits until the ingress of every node has seen

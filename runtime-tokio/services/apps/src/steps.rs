@@ -54,6 +54,8 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time allowed for a program to notice that its port is taken and exit. Until then, the other
 /// process would pass its health check.
 const PORT_CONFLICT_WAIT: Duration = Duration::from_secs(2);
+const PORT_TAKEN: &str =
+    "another process was already listening on its port: stop that process, or choose another port";
 
 /// The steps in progress and the running programs.
 #[derive(Debug)]
@@ -437,6 +439,11 @@ impl Steps {
             }
             if program.port_was_taken() {
                 sleep(PORT_CONFLICT_WAIT).await;
+                // The ingress would send the application's requests to the other process.
+                if definition.http.is_some() && !outside {
+                    let result = Err(PORT_TAKEN.to_owned());
+                    return drop(command_tx.send(Command::Ended { app: name, run, result }).await);
+                }
             }
             let mut reported = None::<Instant>;
             while let Err(cause) = probe.check(within).await {

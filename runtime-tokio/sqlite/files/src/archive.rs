@@ -43,6 +43,13 @@ fn encode(entry: &Entry) -> Vec<u8> {
     postcard::to_allocvec(entry).expect("an entry can be encoded")
 }
 
+/// Returns the URI with which SQLite reads a file without locks and without a WAL.
+fn unlocked_uri(path: &Path) -> PathBuf {
+    let bytes = path.as_os_str().as_encoded_bytes();
+    let escaped: String = bytes.iter().map(|byte| format!("%{byte:02x}")).collect();
+    format!("file:{escaped}?immutable=1").into()
+}
+
 /// Returns the size of the pages that an archive uses, or 0 if it cannot be read. The caller must not
 /// have it open in SQLite, whose locks would be released.
 #[must_use]
@@ -55,8 +62,7 @@ pub fn used_bytes(path: &Path) -> u64 {
 }
 
 impl Archive {
-    /// Opens the archive, and creates its tables if the database is empty.
-    pub(crate) fn open(path: &Path) -> Result<Archive, String> {
+    fn connect(path: &Path, is_replica: bool) -> Result<Archive, String> {
         let failed =
             |error: &dyn std::fmt::Display| format!("cannot open {}: {error}", path.display());
         // The program may be able to write to the archive's directory.
@@ -64,12 +70,38 @@ impl Archive {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => path.to_owned(),
             real => real.map_err(|error| failed(&error))?,
         };
-        let flags = OpenFlags::default() | OpenFlags::SQLITE_OPEN_NOFOLLOW;
+        let (name, flags) = match is_replica {
+            true => {
+                (unlocked_uri(&real), OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI)
+            }
+            false => (real, OpenFlags::default()),
+        };
+        let flags = flags | OpenFlags::SQLITE_OPEN_NOFOLLOW;
         let connection =
-            Connection::open_with_flags(real, flags).map_err(|error| failed(&error))?;
-        let (path, chunks) = (path.to_owned(), BTreeMap::new());
-        let archive =
-            Archive { path, connection, chunks, garbage: Vec::new(), uncommitted_bytes: 0 };
+            Connection::open_with_flags(name, flags).map_err(|error| failed(&error))?;
+        Ok(Archive {
+            path: path.to_owned(),
+            connection,
+            chunks: BTreeMap::new(),
+            garbage: Vec::new(),
+            uncommitted_bytes: 0,
+        })
+    }
+
+    /// Opens a replica of the archive for reading, without its locks. Changes arrive meanwhile, so any
+    /// read may fail, and the entries may be from different commits. Chunks are verified as always.
+    pub(crate) fn open_replica(path: &Path) -> Result<Archive, String> {
+        let archive = Archive::connect(path, true)?;
+        let header = "SELECT * FROM pragma_application_id, pragma_user_version";
+        match archive.row(header, [], |row| <(i32, i32)>::try_from(row))? {
+            (APPLICATION_ID, FORMAT) => Ok(archive),
+            _ => Err(archive.error("it has another format")),
+        }
+    }
+
+    /// Opens the archive, and creates its tables if the database is empty.
+    pub(crate) fn open(path: &Path) -> Result<Archive, String> {
+        let archive = Archive::connect(path, false)?;
         archive.connection.busy_timeout(Duration::from_secs(30)).map_err(|it| archive.error(it))?;
         // The commit gate fsyncs each commit. Spilling would write frames twice.
         archive.batch("PRAGMA page_size = 8192; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA cache_spill = OFF")?;

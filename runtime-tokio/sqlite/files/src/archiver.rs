@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate_platform::fs;
 use quorate_replication::files::capture::{Scope, Tracker};
-use quorate_replication::files::startup::{Action, Situation, rereads_all};
+use quorate_replication::files::startup::{Action, rereads_all};
 use quorate_replication::files::{Path, Tree};
 
 use crate::archive::{Archive, CHUNK_BYTES};
@@ -16,7 +16,7 @@ use crate::root::Root;
 use crate::source::{Local, Source, WRITE_THROUGH};
 use crate::verify::{Verified, is_damaged};
 use crate::watch::Watcher;
-use crate::writers;
+use crate::{standby, writers};
 
 /// The number of chunks that one call verifies.
 const VERIFY_CHUNKS: usize = (1_usize << 20).div_ceil(CHUNK_BYTES);
@@ -26,6 +26,9 @@ const REPORT_FOR: Duration = Duration::from_secs(10);
 
 /// Minimum interval between searches for files that are written without an fsync.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Interval at which a start checks whether a standby's extraction has stopped.
+const LOCK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Creates an empty archive. If this node has files, no other starts the program without them.
 ///
@@ -49,6 +52,8 @@ pub struct Archiver {
     local: Local,
     tracker: Tracker,
     unsettled: Option<(Path, Instant)>,
+    /// Keeps a standby's extraction away from the program's directories.
+    _lock: fs::File,
     /// When the writers were last searched, and whether a file has changed since.
     search: (Option<Instant>, bool),
 }
@@ -60,6 +65,13 @@ impl Archiver {
     ///
     /// Returns the reason why the program must not start.
     pub fn start(config: &Config, progress: Progress<'_>) -> Result<Archiver, String> {
+        let lock = loop {
+            match standby::try_lock(config)? {
+                Some(lock) => break lock,
+                None => progress("waiting for the extraction of", 0)?,
+            }
+            std::thread::sleep(LOCK_INTERVAL);
+        };
         let (mut local, mut archive) = (Local::open(config)?, Archive::open(&config.archive)?);
         let (mut tree, memo) = (archive.load()?, Memo::read(&config.state).unwrap_or_default());
         let actions = decide(&local, &archive, &tree, &memo)?;
@@ -106,6 +118,7 @@ impl Archiver {
             local,
             tracker: Tracker::new(keys),
             unsettled: None,
+            _lock: lock,
             search: (None, false),
         };
         archiver.update(Scope::All, !imports, progress)?;
@@ -248,13 +261,7 @@ fn decide(
     let (generation, importer) = archive.state()?;
     let importer = importer.filter(|node| *node != local.config.node);
     let action = |root: &Root| {
-        let is_same = memo.tree.get(&root.key).is_some_and(|it| it.stamp.file == root.id);
-        let situation = Situation {
-            is_archived: tree.contains_key(&root.key),
-            awaits_other_node: importer.is_some(),
-            continues_archive: is_same && memo.generation == Some(generation),
-            is_empty: !local.config.has_files_in(&root.path),
-        };
+        let situation = memo.situation(&local.config, root, tree, generation, importer.is_some());
         Some(situation.decide()).filter(|it| *it != Action::Refuse).ok_or_else(|| format!(
             "node {:.10} has not finished replicating {}: move the application there, or copy the files to this node",
             importer.as_deref().unwrap_or_default(),

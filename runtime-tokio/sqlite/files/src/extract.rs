@@ -44,16 +44,21 @@ impl Extraction<'_> {
             let identity =
                 (entry.link != 0).then(|| (entry.link, entry.modified_ns, entry.chunks().to_vec()));
             let first = identity.map_or(path, |it| *links.entry(it).or_insert(path));
+            let metadata = |it: &Entry| (it.mode, it.owner.clone(), it.modified_ns);
+            let is_current = |it: &&Entry| !it.is_directory() && metadata(it) == metadata(entry);
+            if let Some(current) = existing.get(path).filter(is_current) {
+                entry.stamp = current.stamp;
+                continue;
+            }
             self.at(path, |this, at| {
                 match existing.get(path) {
                     Some(_) => {}
                     None if first == path => this.create(at, &entry.contents)?,
                     None => fs::hard_link(&this.local.root(first).locate(first)?.path, &at.path)?,
                 }
-                let metadata = |it: &Entry| (it.mode, it.owner.clone(), it.modified_ns);
                 if entry.is_directory() {
                     directories.insert(path.clone());
-                } else if existing.get(path).map(metadata) != Some(metadata(entry)) {
+                } else {
                     this.set_metadata(at, entry)?;
                 }
                 entry.stamp = stamp(&at.path.symlink_metadata()?);

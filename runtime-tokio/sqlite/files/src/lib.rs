@@ -8,6 +8,7 @@
 //! | `source`, `watch`, `mounts` | reading the directories; their change notifications |
 //! | `history`, `logs`, `writers` | which parts of a file cannot have changed; who has it open for writing |
 //! | `extract`, `quarantine` | making a directory equal to the archive; the files that are in the way |
+//! | `standby` | extracting ahead of a takeover |
 //! | `root`, `owners` | paths that cannot leave a directory; users and groups |
 //! | `memo` | what this node's directories had when the program last ran here |
 #![deny(missing_docs)]
@@ -25,6 +26,7 @@ mod owners;
 mod quarantine;
 mod root;
 mod source;
+mod standby;
 #[cfg(all(test, target_os = "linux"))]
 mod tests;
 mod verify;
@@ -41,5 +43,7 @@ pub use archiver::{Archiver, create_archive};
 pub use config::{Config, Progress};
 pub use quarantine::latest_quarantine;
 pub use root::create_directory;
+#[doc(hidden)]
+pub use standby::extract_on_standby;
 #[doc(hidden)]
 pub use verify::Verified;

@@ -4,7 +4,11 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_replication::files::startup::Situation;
 use quorate_replication::files::{self, Contents, Entry, Stamp, Tree};
+
+use crate::config::Config;
+use crate::root::Root;
 
 const FILE: &str = "files.memo";
 
@@ -38,6 +42,24 @@ impl Memo {
             generation: generation.filter(|_| is_same_boot),
             tree: entries.into_iter().map(entry).collect(),
         })
+    }
+
+    /// Compares a directory with an archive that has these entries and this generation.
+    pub(crate) fn situation(
+        &self,
+        config: &Config,
+        root: &Root,
+        archived: &Tree,
+        generation: i64,
+        awaits_other_node: bool,
+    ) -> Situation {
+        let is_same = self.tree.get(&root.key).is_some_and(|it| it.stamp.file == root.id);
+        Situation {
+            is_archived: archived.contains_key(&root.key),
+            awaits_other_node,
+            continues_archive: is_same && self.generation == Some(generation),
+            is_empty: !config.has_files_in(&root.path),
+        }
     }
 
     pub(crate) fn write(state: &Path, generation: Option<i64>, tree: &Tree) -> Result<(), String> {

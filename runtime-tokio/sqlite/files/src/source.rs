@@ -363,7 +363,8 @@ impl Directories for Source<'_> {
         }
         let read = self.local.root(path).locate(path).and_then(|at| {
             let entry = self.entry(&at, path, known, has_changed);
-            if entry.as_ref().ok().map(Option::as_ref) != Some(known) {
+            let has_changed = entry.as_ref().ok().map(Option::as_ref) != Some(known);
+            if has_changed && self.local.watcher.is_some() {
                 await_notifications(&at.parent);
             }
             entry
@@ -376,6 +377,8 @@ impl Directories for Source<'_> {
     }
 
     fn list(&mut self, path: &[u8]) -> Result<Option<Vec<Vec<u8>>>, String> {
+        // A scan that reads no file must be cancellable too.
+        (self.progress)(if self.archive.is_some() { "replicating" } else { "checking" }, 0)?;
         let listed = self.local.root(path).locate(path).and_then(|at| {
             let directory = at.open()?;
             self.local.watcher.iter_mut().try_for_each(|it| it.add(&directory, path))?;

@@ -10,7 +10,9 @@ use quorate_replication::files::capture::Scope;
 
 use crate::archive::CHUNK_BYTES;
 use crate::root::stamp;
-use crate::{Archiver, Config, create_archive, create_directory};
+use crate::{
+    Archiver, Config, create_archive, create_directory, extract_on_standby, latest_quarantine,
+};
 
 struct Pair(tempfile::TempDir);
 
@@ -274,4 +276,46 @@ fn files_that_cannot_be_protected_are_reported() {
         archiver.capture(Scope::All, &mut |_, _| Ok(())).unwrap();
         assert!(archiver.warning().contains(warning), "{}", archiver.warning());
     }
+}
+
+/// Enough entries for a standby to extract them.
+const MANY_FILES: &str = "mkdir many; cd many; seq 2100 | xargs touch; cd ..";
+
+#[test]
+fn a_takeover_extracts_only_what_the_standby_lacks() {
+    let pair = Pair::new();
+    let standby = pair.config("b");
+    pair.run("a", &format!("{MANY_FILES}; seq 90000 > big; echo 1 > small; echo 1 > gone"));
+    let interrupt =
+        &mut |activity, _| if activity == "extracting" { Err(String::new()) } else { Ok(()) };
+    assert!(extract_on_standby(&standby, None, interrupt).is_err());
+    let generation = extract_on_standby(&standby, None, &mut |_, _| Ok(())).unwrap();
+    assert!(generation.is_some());
+    assert_eq!(pair.listing("b"), pair.listing("a"));
+
+    pair.run("a", "echo 22 > small; rm gone");
+    let mut extracted = 0;
+    let mut count = |activity, bytes| {
+        extracted += if activity == "extracting" { bytes } else { 0 };
+        Ok(())
+    };
+    let archiver = Archiver::start(&standby, &mut count).unwrap();
+    assert_eq!(extracted, 3);
+    assert_eq!(pair.listing("b"), pair.listing("a"));
+    assert_eq!(latest_quarantine(&standby.state), None);
+    drop(archiver);
+}
+
+#[test]
+fn a_standby_leaves_manual_changes_and_shared_directories_alone() {
+    let pair = Pair::new();
+    pair.run("a", MANY_FILES);
+    pair.start("a").stop(&mut |_, _| Ok(())).unwrap();
+    pair.sh("a", "echo edited > manual");
+    extract_on_standby(&pair.config("a"), None, &mut |_, _| Ok(())).unwrap();
+    assert_eq!(pair.sh("a", "cat manual"), "edited");
+
+    let shared = Config { directories: pair.config("a").directories, ..pair.config("b") };
+    extract_on_standby(&shared, None, &mut |_, _| Ok(())).unwrap();
+    assert_eq!(pair.sh("a", "cat manual"), "edited");
 }

@@ -55,7 +55,9 @@ impl Cluster {
     /// Raises the feature level if `error` is for the lack of it, and the cluster may do that by itself.
     /// Returns whether the request should be repeated.
     pub(super) async fn has_raised_level_for(&self, error: &ClusterError) -> bool {
-        if *error != Error::Refused(super::Refusal::Undecodable).into() || self.is_external() {
+        // The limit on a request's size rises with the level.
+        let causes = [Error::Refused(super::Refusal::Undecodable), Error::TooLarge];
+        if !causes.map(ClusterError::from).contains(error) || self.is_external() {
             return false;
         }
         let raise = async {

@@ -29,10 +29,11 @@ impl Apps<'_> {
         for node in &mut definition.place.nodes {
             *node = resolve_target(&self.hosted.node, node).await?.to_string();
         }
-        let name = &definition.name;
         definition.job.values().try_for_each(check_zone).map_err(refused)?;
         self.check_secrets(&definition).await?;
         self.stage(&definition).await?;
+        let pull_failure = self.pull(&mut definition).await?;
+        let name = &definition.name;
         let next = |view: &View, build| match view.app(name) {
             Some(app) => {
                 update::apply((app, view.update(name)), &definition, build).map_err(refused)
@@ -64,7 +65,7 @@ impl Apps<'_> {
             "`{name}` had `files` before. If it has moved or its machine has rebooted since, those files \
              are restored and newer ones quarantined: check `quorate app status {name}`"
         )));
-        self.done(name, done, note).await
+        self.done(name, done, note.or(pull_failure)).await
     }
 
     /// Ends the pause after failed orders of certificates, since the operator may have corrected the DNS.

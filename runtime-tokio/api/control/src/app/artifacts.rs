@@ -1,17 +1,19 @@
 //! Has the nodes fetch an artifact before its definition is applied, and deletes those that are not needed.
 
 use quorate_app_host::instances::{Instances, Refusal};
-use quorate_core::apps::artifact::key_prefix;
+use quorate_core::apps::artifact::{key_prefix, obsolete};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::placement::explain;
-use quorate_core::apps::record::{App, Key, encode};
+use quorate_core::apps::record::{App, Key, View, encode};
 use quorate_core::apps::words::Name;
+use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::read::Keys;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::{Apps, node_names};
+use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::protocol::{Code, Failure};
 
@@ -32,7 +34,7 @@ impl Apps<'_> {
             return Err(Failure::new(Code::Usage, message));
         }
         let name = &definition.name;
-        let mut view = self.view().await?;
+        let view = self.view().await?;
         let unreachable = self
             .registry
             .unreachable()
@@ -42,17 +44,8 @@ impl Apps<'_> {
         definition
             .check_supported(&view, &unreachable)
             .map_err(|wrong| refused(wrong.to_string()))?;
-        // A build that no node has failed.
-        let app = App {
-            definition: definition.clone(),
-            build: u64::MAX,
-            stopped: false,
-            moved: None,
-            zone: None,
-        };
-        view.take(Key::App(name.clone()).text().as_bytes(), Some(&encode(&app)));
         let mut all = JoinSet::new();
-        for node in explain(&view, name).iter().filter(|it| it.score.is_some()).map(|it| it.node) {
+        for node in eligible_nodes(view, definition) {
             let instances = self.instances()?.clone();
             let definition = definition.clone();
             all.spawn(task::boxed(async move { (node, instances.stage(node, &definition).await) }));
@@ -69,7 +62,7 @@ impl Apps<'_> {
         Err(refused(format!("`{name}` was not changed, because it cannot run on {node}: {why}")))
     }
 
-    /// Deletes an application's artifacts, except those of its current and its previous definition.
+    /// Deletes the artifacts that an application no longer needs.
     pub(super) async fn prune_artifacts(&self, name: &Name) {
         let prefix = key_prefix(name);
         let prune = async {
@@ -84,10 +77,14 @@ impl Apps<'_> {
             let kept = current.into_iter().chain(view.update(name).map(|update| &update.previous));
             let kept: Vec<String> =
                 kept.filter_map(|it| Some(format!("{prefix}{}", it.artifact_digest()?))).collect();
-            for item in
-                stored.iter().filter(|item| !kept.iter().any(|key| key.as_bytes() == item.key))
-            {
-                self.hosted.node.delete(&item.key).await.map_err(node_failure)?;
+            let mut uploads = Vec::new();
+            for item in stored {
+                let heads = snapshot.heads(&item.key).await.map_err(node_failure)?;
+                let at_ms = heads.iter().map(|it| it.written.0).max().unwrap_or_default();
+                uploads.push((String::from_utf8_lossy(&item.key).into_owned(), at_ms));
+            }
+            for key in obsolete(&uploads, &kept, now_ms()) {
+                self.hosted.node.delete(key.as_bytes()).await.map_err(node_failure)?;
             }
             Ok::<(), Failure>(())
         };
@@ -95,4 +92,16 @@ impl Apps<'_> {
             warn!(app = %name, %error, "cannot delete old artifacts; the next deploy tries again");
         }
     }
+}
+
+/// Returns the nodes that could run `definition` if it were applied.
+pub(super) fn eligible_nodes(mut view: View, definition: &Definition) -> Vec<NodeId> {
+    let mut definition = definition.clone();
+    // The applications that it follows may move.
+    definition.place.beside.clear();
+    let name = definition.name.clone();
+    // A build that no node has failed.
+    let app = App { definition, build: u64::MAX, stopped: false, moved: None, zone: None };
+    view.take(Key::App(name.clone()).text().as_bytes(), Some(&encode(&app)));
+    explain(&view, &name).iter().filter(|it| it.score.is_some()).map(|it| it.node).collect()
 }

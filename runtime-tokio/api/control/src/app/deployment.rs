@@ -12,6 +12,8 @@ use crate::protocol::deploy::{CertificateDoc, DeploymentDoc, JobDoc};
 
 /// A certificate is reported once less than this part of its validity is left.
 const EXPIRY_WARNING_DIVISOR: u64 = 6;
+/// The difference between two nodes' clocks that is not reported, in milliseconds.
+const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
     let records = view.deployments();
@@ -93,6 +95,12 @@ pub(super) fn warnings(
         );
     }
     for JobDoc { name: job, runs, .. } in &doc.jobs {
+        if let Some(run) = runs.last().filter(|run| run.due_ms > now_ms() + CLOCK_TOLERANCE_MS) {
+            all.push(format!(
+                "the job `{job}` last ran for {}, which is in the future, so it may skip occurrences: check the clocks",
+                utc(run.due_ms)
+            ));
+        }
         let Some(run) = runs.iter().rfind(|run| run.outcome != Outcome::Running) else { continue };
         let how = match run.outcome {
             Outcome::Failed => "failed",

@@ -3,7 +3,7 @@
 use std::io;
 
 use quorate_app_host::instances::exec::{Output, PIECE_BYTES};
-use quorate_core::apps::record::State;
+use quorate_core::apps::record::{App, State, View};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 
@@ -19,6 +19,13 @@ impl Apps<'_> {
         mut run: Vec<String>,
         requested: Option<NodeId>,
     ) -> Result<(), Failure> {
+        let is_starting = |view: &View| {
+            let has = |state| view.reports(name).any(|(_, report)| report.state == state);
+            let runs = view.app(name).is_some_and(App::runs);
+            runs && ![State::Ready, State::Pausing, State::Failed].into_iter().any(has)
+        };
+        // A script may run this right after `app apply`.
+        self.wait_while(is_starting).await?;
         let view = self.view().await?;
         view.app(name).ok_or_else(|| missing(name))?;
         let ready = view.reports(name).filter(|(node, it)| {

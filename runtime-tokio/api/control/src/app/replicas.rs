@@ -126,7 +126,8 @@ impl Diagnosis<'_> {
         let (node, report) = reports().min_by_key(|(_, report)| report.absent)?;
         let help = match report.absent {
             true => format!(
-                "create the database at that path on one of these nodes (`sqlite3 PATH 'PRAGMA \
+                "a new application gets an empty database within seconds. If this persists, \
+                 create the database at that path on one of these nodes (`sqlite3 PATH 'PRAGMA \
                  journal_mode=WAL'` creates an empty one), or load one with {}. If the database \
                  is on another node: `quorate app move {} NODE`",
                 self.restore, self.name

@@ -57,7 +57,8 @@ impl Apps<'_> {
         mut source: Source,
         yes: bool,
     ) -> Result<(), Failure> {
-        let requested_ms = if let Source::Time(at_ms) = source { at_ms } else { u64::MAX };
+        // A file may be from before any release.
+        let requested_ms = if let Source::Time(at_ms) = source { at_ms } else { 0 };
         let view = self.view().await?;
         let app = view.app(name).ok_or_else(|| missing(name))?;
         let databases = select_databases(app, database, &source)?;

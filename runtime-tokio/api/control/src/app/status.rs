@@ -30,7 +30,15 @@ impl NodeNames {
 
 /// Returns the status of an application.
 pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App) -> AppDoc {
-    let reports: Vec<(NodeId, &Report)> = view.reports(name).collect();
+    // The report of a machine that has just died outlasts its lock.
+    let latest = view.reports(name).filter_map(|(_, report)| report.token).max();
+    let is_superseded = |report: &Report| {
+        app.definition.mode == Mode::Singleton
+            && report.state == State::Ready
+            && report.token.is_some_and(|token| Some(token) < latest)
+    };
+    let reports: Vec<(NodeId, &Report)> =
+        view.reports(name).filter(|(_, report)| !is_superseded(report)).collect();
     let count = |state: State| reports.iter().filter(|(_, report)| report.state == state).count();
     let wanted = match app.definition.mode {
         _ if !app.runs() => 0,
@@ -38,12 +46,7 @@ pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App)
         Mode::Ring => app.definition.instances().min(view.table(name).len().max(1)),
         Mode::Singleton | Mode::Pool => app.definition.instances(),
     };
-    // A machine that has just died may still be reported as ready, but a singleton counts only
-    // once.
-    let ready = match app.definition.mode {
-        Mode::Singleton => count(State::Ready).min(1),
-        Mode::Pool | Mode::Ring => count(State::Ready),
-    };
+    let ready = count(State::Ready);
     let context = StatusContext { view, called: names, name, app, reports: &reports };
     let (state, why, help) = match () {
         () if view.is_unread(name) => {

@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
-use super::deploy::{DeploymentDoc, SecretDoc};
+use super::deploy::{DeploymentDoc, SecretDoc, UsageDoc};
 use super::tagged::tagged;
 
 /// A request about applications.
@@ -35,6 +35,10 @@ pub enum AppAsk {
     },
     /// Returns each node's placement score for an application, with the reasons.
     Explain {
+        name: Name,
+    },
+    /// Returns the processor time and memory of each ready instance.
+    Usage {
         name: Name,
     },
     /// Returns the owner of a key in a ring.
@@ -204,6 +208,13 @@ tagged! { "answer", JsonSchema
             /// An additional note for the user.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             note: Option<String>,
+        },
+        /// What the instance on `node` has used in the last ten minutes, oldest first.
+        Usage {
+            node: String,
+            samples: Vec<UsageDoc>,
+            /// Why that is not known.
+            problem: Option<String>,
         },
         /// A command has started beside the program on `node`.
         Executing {

@@ -1,4 +1,4 @@
-//! Replies about secrets, and about an application's ingress and jobs.
+//! Replies about secrets, and about an application's ingress, jobs and use of resources.
 
 use quorate_core::apps::jobs::Run;
 use schemars::JsonSchema;
@@ -56,4 +56,16 @@ pub struct JobDoc {
     pub time_zone: String,
     /// The latest runs, oldest first.
     pub runs: Vec<Run>,
+}
+
+/// What a program and its descendants used at one time.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct UsageDoc {
+    /// The time, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// The processor time since the previous sample, in thousandths of a core.
+    pub millicores: u64,
+    /// The resident memory.
+    pub memory_bytes: u64,
 }

@@ -410,6 +410,7 @@ fn of_app(request: &AppAsk) -> Properties<'_> {
         AppAsk::Status { .. }
         | AppAsk::Show { .. }
         | AppAsk::Explain { .. }
+        | AppAsk::Usage { .. }
         | AppAsk::Owner { .. }
         | AppAsk::Logs { .. }
         | AppAsk::Rebalance { dry_run: true }

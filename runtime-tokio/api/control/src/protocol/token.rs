@@ -22,6 +22,8 @@ pub enum TokenAsk {
         read_only: bool,
         #[serde(default, skip_serializing_if = "Not::not")]
         write_only: bool,
+        #[serde(default, skip_serializing_if = "Not::not")]
+        admin: bool,
         lifetime_ms: Option<u64>,
         rate: Option<Rate>,
     },
@@ -63,6 +65,9 @@ pub struct TokenDoc {
     /// Whether the token may write values but not read them.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub write_only: bool,
+    /// Whether the token has the rights of the owner. Only the node that created it accepts it.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub admin: bool,
     pub created_ms: u64,
     pub expires_ms: Option<u64>,
     pub rate: Option<Rate>,

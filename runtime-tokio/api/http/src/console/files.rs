@@ -43,6 +43,7 @@ pub(super) const FILES: &[(&str, &str)] = embedded![
     "views/app/data.js",
     "views/app/definition.js",
     "views/app/index.js",
+    "views/app/jobs.js",
     "views/app/logs.js",
     "views/app/placement.js",
     "views/app/status.js",

@@ -1,12 +1,13 @@
 //! The metrics of this node's ingress.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_control::exposition::Exposition;
 
 use crate::Front;
 
-pub(super) fn export(out: &mut Exposition, state: &Front) {
+pub(super) fn export(out: &mut Exposition, state: &Front, names_apps: bool) {
     let traffic = state.hosted.instances.as_ref().map(|it| it.traffic.clone()).unwrap_or_default();
     out.gauge("quorate_ingress_connections", "Open connections of the ingress's clients");
     out.sample(&[], traffic.connections.load(Relaxed));
@@ -15,7 +16,7 @@ pub(super) fn export(out: &mut Exposition, state: &Front) {
         "Connections beyond the ingress's limit",
     );
     out.sample(&[], traffic.refused.load(Relaxed));
-    let apps = traffic.apps().clone();
+    let apps = if names_apps { traffic.apps().clone() } else { BTreeMap::new() };
     out.counter("quorate_ingress_responses_total", "Responses of the ingress, by class of status");
     for (app, traffic) in &apps {
         for (class, count) in ["1xx", "2xx", "3xx", "4xx", "5xx"].iter().zip(&traffic.responses) {

@@ -299,6 +299,19 @@ pub(super) const ROUTES: &[Route] = &[
         )],
     ),
     commands(
+        "/v1/apps/{name}/usage",
+        &[listing(
+            read(
+                "appUsage",
+                Permission::ReadAll,
+                "Get each instance's processor time and memory in the last ten minutes",
+                |it| Ok(app(AppAsk::Usage { name: it.segment()? })),
+            )
+            .returns(|it| it.variant::<AppAnswer>("usage"))
+            .cli(&["app usage"]),
+        )],
+    ),
+    commands(
         "/v1/apps/{name}/restore",
         &[confirmed(
             change(

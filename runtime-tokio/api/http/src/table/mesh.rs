@@ -264,7 +264,7 @@ pub(super) const ROUTES: &[Route] = &[
                 "createToken",
                 "Create an access token, which is returned only once",
                 |it| {
-                    let NewToken { name, prefix, read_only, write_only, expires, rate } =
+                    let NewToken { name, prefix, read_only, write_only, admin, expires, rate } =
                         it.body()?;
                     let lifetime_ms = expires.map(|it| it.0);
                     Ok(Request::Token {
@@ -273,6 +273,7 @@ pub(super) const ROUTES: &[Route] = &[
                             prefix,
                             read_only,
                             write_only,
+                            admin,
                             lifetime_ms,
                             rate,
                         },

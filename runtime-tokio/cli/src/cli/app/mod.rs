@@ -79,6 +79,11 @@ pub(super) enum AppCommand {
         /// The application's name
         name: Name,
     },
+    /// Show each instance's use of the processor and of memory, now and in the last ten minutes
+    Usage {
+        /// The application's name
+        name: Name,
+    },
     /// Show which node owns a key's partition (shard) in a ring, with its address and fencing token
     Owner {
         /// The name of an application in ring mode
@@ -273,6 +278,7 @@ pub(super) fn app_request(command: AppCommand) -> Result<Request, Failure> {
         AppCommand::Status { name } | AppCommand::Check { name } => AppAsk::Status { name },
         AppCommand::Show { name } => AppAsk::Show { name },
         AppCommand::Explain { name } => AppAsk::Explain { name },
+        AppCommand::Usage { name } => AppAsk::Usage { name },
         AppCommand::Owner { name, key } => AppAsk::Owner { name, key: key.as_bytes().into() },
         AppCommand::Logs { name, lines, on, job: Some(job), .. } => {
             AppAsk::JobLogs { name, job, lines, node: on }

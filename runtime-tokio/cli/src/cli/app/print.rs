@@ -13,9 +13,9 @@ use quorate_control::protocol::app::{
     AppAnswer, AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, NodeDoc, OwnerDoc, RestoreDoc, RingDoc,
     TransferDoc,
 };
-use quorate_control::protocol::deploy::{DeploymentDoc, JobDoc, SecretDoc};
+use quorate_control::protocol::deploy::{DeploymentDoc, JobDoc, SecretDoc, UsageDoc};
 use quorate_control::protocol::health::NodeState;
-use quorate_units::format_millis;
+use quorate_units::{format_millis, format_size};
 
 /// Number of moves in the status of an application. `--json` has all that are kept.
 const SHOWN_MOVES: usize = 5;
@@ -36,6 +36,9 @@ impl Show for AppAnswer {
                     writeln!(out, "    {points:>14}  {}", plain(&reason.text))?;
                 }
                 Ok(())
+            }
+            AppAnswer::Usage { node, samples, problem } => {
+                writeln!(out, "{}  {}", column(node), usage(samples, problem.as_deref()))
             }
             AppAnswer::Owner(OwnerDoc { partition, node, address, token }) => {
                 let address = address.iter().map(|address| format!("  {}", plain(address)));
@@ -76,6 +79,18 @@ impl Show for AppAnswer {
             AppAnswer::Rebalanced { moves, dry_run } => print_transfers(moves, *dry_run, out),
         }
     }
+}
+
+fn usage(samples: &[UsageDoc], problem: Option<&str>) -> String {
+    let Some(last) = samples.last() else {
+        return problem.map_or("not measured yet".to_owned(), |it| plain(it).to_string());
+    };
+    let now_and_peak =
+        |of: fn(&UsageDoc) -> u64| [of(last), samples.iter().map(of).fold(0, u64::max)];
+    let [cpu, peak_cpu] = now_and_peak(|it| it.millicores.div_ceil(10));
+    let [memory, peak_memory] =
+        now_and_peak(|it| it.memory_bytes.next_multiple_of(1 << 20)).map(format_size);
+    format!("{cpu} % of a core (peak {peak_cpu} %), {memory} of memory (peak {peak_memory})")
 }
 
 fn print_outcome(name: &str, done: &str, out: &mut Output) -> io::Result<()> {

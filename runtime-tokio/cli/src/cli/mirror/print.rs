@@ -73,6 +73,11 @@ fn print_reupload_warning(out: &mut impl Write, owner: &ReturnDoc) -> io::Result
     )
 }
 
+fn counted(count: impl ToString, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}
+
 fn row(out: &mut impl Write, name: &str, text: &str) -> io::Result<()> {
     writeln!(out, "{name:<11}{text}")
 }
@@ -80,7 +85,9 @@ fn row(out: &mut impl Write, name: &str, text: &str) -> io::Result<()> {
 fn print_summary(out: &mut impl Write, status: &MirrorDoc) -> io::Result<()> {
     let MirrorDoc { stores, owners, held_bytes, reserved_bytes, quota_bytes, .. } = status;
     let (used, quota) = (size(*held_bytes), size(*quota_bytes));
-    row(out, "holds", &format!("{stores} stores for {owners} owners, {used} of {quota}"))?;
+    let stores = counted(stores, "store");
+    let owners = counted(owners, "owner");
+    row(out, "holds", &format!("{stores} for {owners}, {used} of {quota}"))?;
     let default_quota = size(status.owner_quota_bytes);
     row(
         out,
@@ -94,7 +101,7 @@ fn print_summary(out: &mut impl Write, status: &MirrorDoc) -> io::Result<()> {
         row(out, "trusts", short(node))?;
     }
     for (reason, GoneDoc { stores, bytes }) in &status.gone {
-        row(out, "evicted", &format!("{stores} stores, {}: {reason}", size(*bytes)))?;
+        row(out, "evicted", &format!("{}, {}: {reason}", counted(stores, "store"), size(*bytes)))?;
     }
     Ok(())
 }
@@ -103,7 +110,11 @@ fn print_owner(out: &mut impl Write, owner: &OwnerDoc) -> io::Result<()> {
     let OwnerDoc { owner, charged_bytes, quota_bytes, stores } = owner;
     let used = size(*charged_bytes);
     let quota = size(*quota_bytes);
-    row(out, "owner", &format!("{}  {used} of {quota} in {} stores", short(owner), stores.len()))
+    row(
+        out,
+        "owner",
+        &format!("{}  {used} of {quota} in {}", short(owner), counted(stores.len(), "store")),
+    )
 }
 
 fn print_store(out: &mut impl Write, store: &HeldDoc) -> io::Result<()> {

@@ -55,3 +55,28 @@ async fn an_artifact_with_a_secret_is_released_once_and_rolled_back() {
         assert!(!node.log().contains("hunter2"), "{}", node.log());
     }
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_usage_of_a_programs_children_is_seen_from_every_node() {
+    let nodes = three();
+    let shop = Shop::new();
+    let file = shop.home.path().join("shop.toml");
+    let hungry =
+        "import time\nheld = b'x' * 50_000_000\nwhile True: sum(range(99999)); time.sleep(0.05)";
+    let run = json!(["sh", "-c", "python3 -c \"$0\" & wait", hungry]);
+    fs::write(&file, format!("name = 'shop'\nrun = {run}\n")).unwrap();
+    nodes[0].run(&["app", "apply", file.to_str().unwrap()]).ok();
+    for node in &nodes {
+        let is_measured = |_: &Json| {
+            let usage = node.run(&["--json", "app", "usage", "shop"]).out;
+            let usage: Json = serde_json::from_str(&usage).unwrap_or_default();
+            let is_busy = |it: &Json| {
+                it["memory_bytes"].as_u64() > Some(50_000_000)
+                    && it["millicores"].as_u64() > Some(0)
+            };
+            usage["samples"].as_array().is_some_and(|all| all.iter().any(is_busy))
+        };
+        node.until_shop("its usage is known", is_measured).await;
+    }
+}

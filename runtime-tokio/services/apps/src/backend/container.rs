@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::engine::{Engine, EngineResponse};
+use super::images::{self, engine_name};
 use super::limits::CPU_PERIOD_US;
 use super::{ExternalWorkload, container_gate};
 use crate::command::{Failure, TAIL_BYTES};
@@ -71,7 +72,7 @@ impl<'a> Container<'a> {
         let network =
             network.as_deref().unwrap_or(if ports.is_empty() { "host" } else { "bridge" });
         let mut document = json!({
-            "Image": self.image,
+            "Image": engine_name(self.image),
             "Env": env,
             "Labels": { "quorate.app": self.definition.name.as_str() },
             "ExposedPorts": exposed,
@@ -189,7 +190,7 @@ impl<'a> Container<'a> {
 
     /// Fails if the engine could not create the container.
     pub(super) async fn inspect(&self) -> Result<(), String> {
-        let path = format!("/images/{}/json", self.image);
+        let path = format!("/images/{}/json", engine_name(self.image));
         let image = self.engine.request(Method::GET, &path, None).await?;
         if image.status == StatusCode::NOT_FOUND {
             return Err(self.creation_error(image).await);
@@ -277,6 +278,7 @@ impl<'a> Container<'a> {
 
 impl ExternalWorkload for Container<'_> {
     async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), String> {
+        images::provide(self.image).await.map_err(|error| error.to_string())?;
         self.check_no_other_starter().await?;
         self.check_settings().await?;
         begins().map_err(|error| error.to_string())?;
@@ -284,7 +286,7 @@ impl ExternalWorkload for Container<'_> {
         let path = format!("/containers/create?name={}", self.name);
         let mut request = self.create_request();
         if !self.definition.database.is_empty() {
-            let path = format!("/images/{}/json", self.image);
+            let path = format!("/images/{}/json", engine_name(self.image));
             let found = self.engine.request(Method::GET, &path, None).await?;
             if !found.status.is_success() {
                 return Err(self.creation_error(found).await);

@@ -66,6 +66,17 @@ impl Engine {
         path: &str,
         body: Option<&Json>,
     ) -> Result<EngineResponse, String> {
+        self.request_as(None, method, path, body).await
+    }
+
+    /// Like [`request`](Self::request), with the `credentials` that the engine passes to a registry.
+    pub(super) async fn request_as(
+        &self,
+        credentials: Option<HeaderValue>,
+        method: Method,
+        path: &str,
+        body: Option<&Json>,
+    ) -> Result<EngineResponse, String> {
         let stream =
             UnixStream::connect(&self.socket).await.map_err(|error| self.connect_error(&error))?;
         let broken = |error: &dyn std::fmt::Display| format!("{}: {error}", self.socket.display());
@@ -80,6 +91,9 @@ impl Engine {
         *request.uri_mut() = path.parse::<Uri>().map_err(|error| broken(&error))?;
         request.headers_mut().insert(HOST, HeaderValue::from_static("engine"));
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        if let Some(credentials) = credentials {
+            request.headers_mut().insert("x-registry-auth", credentials);
+        }
         let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
         let (status, body) = (response.status(), response.into_body());
         Ok(EngineResponse { status, body, _connection: connection })

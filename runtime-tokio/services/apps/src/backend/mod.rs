@@ -30,6 +30,7 @@ mod container;
 mod container_gate;
 mod custom;
 mod engine;
+pub(crate) mod images;
 mod journal;
 pub(crate) mod limits;
 mod process;

@@ -1,11 +1,13 @@
 //! Connections from an ingress to a program's port.
 
 use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::net::streams::Stream;
-use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -25,6 +27,48 @@ pub struct Guard(
     #[expect(dead_code, reason = "only its lifetime matters")] Option<watch::Receiver<()>>,
 );
 
+/// A connection to an HTTP server, which may answer a request and close without reading its body. The
+/// failure to send the rest must not hide that answer, so it counts as the end of the connection.
+struct HttpStream(TcpStream);
+
+fn unless_closed<T>(polled: Poll<io::Result<T>>, instead: T) -> Poll<io::Result<T>> {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected};
+    polled.map(|result| match result {
+        Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected) => {
+            Ok(instead)
+        }
+        result => result,
+    })
+}
+
+impl AsyncRead for HttpStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        out: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        unless_closed(Pin::new(&mut self.0).poll_read(cx, out), ())
+    }
+}
+
+impl AsyncWrite for HttpStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        unless_closed(Pin::new(&mut self.0).poll_write(cx, bytes), bytes.len())
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        unless_closed(Pin::new(&mut self.0).poll_shutdown(cx), ())
+    }
+}
+
 impl Instances {
     /// Connects to the program on `node`: to its port for the ingress's TCP port `listen`, or else for HTTP.
     /// Keep the guard as long as the connection.
@@ -35,9 +79,7 @@ impl Instances {
         listen: Option<u16>,
     ) -> Result<(Box<dyn Duplex>, Guard), Refusal> {
         if node == self.node.id() {
-            let (stream, guard) =
-                connect(self.apps.as_ref().ok_or(Refusal::NotReady)?, app, listen).await?;
-            return Ok((Box::new(stream), guard));
+            return connect(self.apps.as_ref().ok_or(Refusal::NotReady)?, app, listen).await;
         }
         let stream = self.request(node, Request::Connect(app.clone(), listen), TIMEOUT).await?;
         Ok((Box::new(stream), Guard(None)))
@@ -54,15 +96,18 @@ async fn connect(
     apps: &Apps,
     app: &Name,
     listen: Option<u16>,
-) -> Result<(TcpStream, Guard), Refusal> {
+) -> Result<(Box<dyn Duplex>, Guard), Refusal> {
     let (served, guard) = apps.local.serving.get(app).ok_or(Refusal::NotReady)?;
     let port = served.definition.forwarded_port(listen).ok_or(Refusal::NotReady)?;
     let probe = Probe::of_app(&served.definition, apps.node.address());
     let connected = timeout(TIMEOUT, probe.connect_tcp(port)).await.map_err(io::Error::from)?;
     let stream = connected.map_err(Refusal::Failed)?;
     stream.set_nodelay(true)?;
-    // Only the program knows when a plain TCP connection is between two requests.
-    Ok((stream, Guard(listen.is_none().then_some(guard))))
+    Ok(match listen {
+        None => (Box::new(HttpStream(stream)), Guard(Some(guard))),
+        // Only the program knows when a plain TCP connection is between two requests.
+        Some(_) => (Box::new(stream), Guard(None)),
+    })
 }
 
 pub(super) async fn serve(

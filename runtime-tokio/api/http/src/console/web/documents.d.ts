@@ -86,6 +86,27 @@ interface App {
   databases?: Database[];
   ring?: { partitions: number; moving: number; unowned: number; shares: Share[] };
   moves?: Move[];
+  deployment?: { certificates: { host: string; expires_ms: number | null }[]; jobs: Job[]; release_ms: number | null };
+}
+
+interface Usage {
+  node: string;
+  samples: { at_ms: number; millicores: number; memory_bytes: number }[];
+}
+
+interface Job {
+  name: string;
+  schedule: string;
+  time_zone: string;
+  runs: JobRun[];
+}
+
+interface JobRun {
+  node: string;
+  started_ms: number;
+  ended_ms: number | null;
+  outcome: string;
+  code: number | null;
 }
 
 interface Instance {
@@ -273,6 +294,7 @@ interface Token {
   prefix: Bytes;
   read_only: boolean;
   write_only?: boolean;
+  admin?: boolean;
   created_ms: number;
   expires_ms: number | null;
 }

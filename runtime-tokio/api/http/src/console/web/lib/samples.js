@@ -1,4 +1,4 @@
-// The data of graphs. The node keeps no history, so the console records what it reads while a graph is shown.
+// The data of graphs. The node keeps no history of its metrics, so the console records what it reads while a graph is shown.
 
 import { read } from './api.js';
 import { poll } from './live.js';

@@ -64,11 +64,11 @@ function identity(session, status) {
     saveToken(null);
     location.reload();
   };
-  const rights = session.writes ? 'may change keys' : 'read-only';
+  const rights = session.owner ? 'admin' : session.writes ? 'may change keys' : 'read-only';
   return html`<div class="identity">
     ${status ? html`<p>Served by <b>${nodeName(status.node)}</b>, version ${status.version}</p>` : nothing}
-    <p>${session.owner ? "You are the node's owner" : html`Signed in as <b>${session.token}</b>, ${rights}`}</p>
+    <p>${session.token ? html`Signed in as <b>${session.token}</b>, ${rights}` : "You are the node's owner"}</p>
     <p><a href="${ROOT}/#status">Status page</a> · <a href="${ROOT}/v1/openapi.json">API</a></p>
-    ${session.owner ? nothing : button('Sign out', signOut)}
+    ${session.token ? button('Sign out', signOut) : nothing}
   </div>`;
 }

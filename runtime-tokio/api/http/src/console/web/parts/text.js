@@ -12,6 +12,7 @@ const TONES = [
   ['good', ['success']],
   ['warn', ['degraded', 'partly', 'starting', 'waiting', 'stopping', 'pausing', 'behind', 'warning', 'disconnected']],
   ['warn', ['cordoned', 'draining', 'drained', 'gives', 'wants', 'elected', 'conflict', 'paused', 'trial']],
+  ['warn', ['interrupted']],
   ['bad', ['failing', 'failed', 'unplaced', 'unreachable', 'down', 'critical', 'forked', 'revoked', 'refused']],
   ['bad', ['rolled_back', 'halted', 'not_fetched', 'wrong_hash', 'not_started', 'timed_out', 'quarantined']],
 ];

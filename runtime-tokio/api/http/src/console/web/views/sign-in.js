@@ -54,6 +54,6 @@ export function signInView() {
     <div role="alert">${refusal ? notice('bad', sentence(refusal)) : nothing}</div>
     <button class="primary">Sign in</button>
     <p class="quiet">The node's owner needs no token in a browser on the node's machine, and can create one for you:</p>
-    ${command('quorate token create NAME --read-only')}
+    ${command('quorate token create NAME --read-only')} ${command('quorate token create NAME --admin')}
   </form></main>`;
 }

@@ -16,8 +16,7 @@ export function tokensView() {
   const joining = watch('/v1/join-tokens', SLOW_POLL_MS).data;
   return html`${heading({
     title: 'Tokens',
-    summary:
-      'An access token lets a program or a person use the API and this console. No token permits administration.',
+    summary: 'An access token lets a program or a person use the API and this console.',
     actions: button('New token', create, 'primary'),
   })}
   ${loaded(watch(TOKENS, SLOW_POLL_MS), accessTokens)} ${joining?.length > 0 ? joinTokens(joining) : nothing}`;
@@ -32,7 +31,7 @@ function accessTokens(tokens) {
     text: (it) => `${it.name} ${it.id}`,
     columns: [
       ['Name', (it) => display(it.name)],
-      ['Access', (it) => (it.read_only ? 'read-only' : it.write_only ? 'write-only' : 'read and write')],
+      ['Access', accessOf],
       ['Prefix', (it) => (it.prefix ? html`<code>${display(it.prefix)}</code>` : NONE)],
       ['Created', (it) => time(it.created_ms)],
       ['Expires', (it) => (it.expires_ms ? time(it.expires_ms) : 'never')],
@@ -40,6 +39,12 @@ function accessTokens(tokens) {
       ['Actions', (it) => button('Revoke', () => revoke(it), 'danger')],
     ],
   });
+}
+
+/** @param {Token} token */
+function accessOf({ admin, read_only, write_only }) {
+  if (admin) return 'admin';
+  return read_only ? 'read-only' : write_only ? 'write-only' : 'read and write';
 }
 
 /** @param {JoinToken[]} tokens */
@@ -61,10 +66,11 @@ function create() {
     ['read-only', 'Read-only'],
     ['all', 'Read and write'],
     ['write-only', 'Write-only'],
+    ['admin', 'Admin: everything, including running programs'],
   ];
   ask({
     title: 'New access token',
-    text: 'Every node of the mesh accepts it.',
+    text: 'Every node of the mesh accepts it. An admin token is accepted only by this node.',
     verb: 'Create',
     fields: [
       { name: 'name', label: 'Name' },
@@ -84,7 +90,11 @@ function create() {
       );
     },
     run: async ({ name, access, prefix, expires }) => {
-      const rights = { read_only: access === 'read-only', write_only: access === 'write-only' };
+      const rights = {
+        read_only: access === 'read-only',
+        write_only: access === 'write-only',
+        admin: access === 'admin',
+      };
       const { token } = await send('POST', TOKENS, { name, prefix, expires: expires || undefined, ...rights });
       return revealed('Access token', token);
     },

@@ -10,6 +10,7 @@ import { badge } from '../../parts/text.js';
 import { html, nothing } from '../../vendor/lit-html/lit-html.js';
 import { dataTab } from './data.js';
 import { definitionTab } from './definition.js';
+import { jobsTab } from './jobs.js';
 import { logsTab } from './logs.js';
 import { placementTab } from './placement.js';
 import { statusTab } from './status.js';
@@ -27,6 +28,7 @@ import { statusTab } from './status.js';
 const TABS = [
   { id: 'status', label: 'Status', view: statusTab },
   { id: 'logs', label: 'Logs', view: (app) => logsTab(app.name), needsOwner: true },
+  { id: 'jobs', label: 'Jobs', view: jobsTab, applies: ({ deployment: it }) => it?.jobs.length || it?.release_ms },
   { id: 'definition', label: 'Definition', view: definitionTab, needsOwner: true },
   { id: 'placement', label: 'Placement', view: placementTab },
   { id: 'data', label: 'Restore', view: dataTab, applies: (app) => app.databases?.length, needsOwner: true },

@@ -17,6 +17,7 @@ const MAX_LINE_CHARS = 4000;
 const COLOURS = /\\u\{1b\}\[[\d;]*m/g;
 
 /** @typedef {{ node: string, text: string, atMs?: number, isNote?: boolean, isOpen?: boolean }} Line */
+/** @typedef {{ node: string, text: Bytes, times_ms?: number[], note?: string }} Output */
 
 /** @type {Line[] | undefined} */
 let frozen;
@@ -44,6 +45,17 @@ export function logsTab(name, node) {
     <header>${filter('Filter lines')}${toggle('Pause', 'paused')}</header>
     ${loaded(live, show)}
   </div>`;
+}
+
+/**
+ * Shows output that is not followed.
+ * @param {Output[]} pieces
+ * @param {string} label
+ */
+export function outputOf(pieces, label) {
+  const lines = pieces.reduce(appended, []);
+  if (lines.length === 0) return nothing;
+  return html`<div class="log short" tabindex="0" role="region" aria-label=${label}><div>${lines.map(line)}</div></div>`;
 }
 
 /** @param {Line} line */
@@ -78,7 +90,7 @@ async function follow(path, state, signal) {
 
 /**
  * @param {Line[]} before
- * @param {{ node: string, text: Bytes, times_ms?: number[], note?: string }} output
+ * @param {Output} output
  * @returns {Line[]}
  */
 function appended(before, { node, text, times_ms = [], note }) {

@@ -1,7 +1,10 @@
 // An application's status. Each function in `PANELS` draws one subject, or nothing if the application lacks it.
 
-import { capitalized, counted, duration, number } from '../../lib/format.js';
+import { url } from '../../lib/api.js';
+import { capitalized, counted, duration, number, size } from '../../lib/format.js';
+import { watch } from '../../lib/live.js';
 import { samples } from '../../lib/samples.js';
+import { nodeName } from '../../lib/status.js';
 import { graph } from '../../parts/graph.js';
 import { empty, notice, panel } from '../../parts/layout.js';
 import { table } from '../../parts/table.js';
@@ -9,9 +12,12 @@ import { badge, joined, NONE, nodeLink, sentence, time, toneOf } from '../../par
 import { html, nothing } from '../../vendor/lit-html/lit-html.js';
 
 const MAX_MOVES = 8;
+const MAX_GRAPHED_INSTANCES = 6;
+/** The interval at which nodes measure their programs. */
+const USAGE_POLL_MS = 5000;
 
 /** @type {((app: App, context: Context) => unknown)[]} */
-const PANELS = [problems, addresses, instances, databases, partitions, history];
+const PANELS = [problems, addresses, instances, resources, certificates, databases, partitions, history];
 
 /**
  * @param {App} app
@@ -69,6 +75,34 @@ function checks({ checks }) {
     return html`<p>${name} <span class="results" role="img" aria-label=${summary} title=${summary}>${marks}</span>
       ${why && html`<small>${sentence(why)}</small>`}</p>`;
   });
+}
+
+/** @param {App} app */
+function resources({ name }) {
+  /** @type {Usage[]} */
+  const all = watch(url`/v1/apps/${name}/usage`, USAGE_POLL_MS).data ?? [];
+  const graphs = (/** @type {Usage} */ { node, samples }) => {
+    const cpu = samples.map((it) => ({ atMs: it.at_ms, value: it.millicores }));
+    const memory = samples.map((it) => ({ atMs: it.at_ms, value: it.memory_bytes }));
+    return [
+      graph(`CPU on ${nodeName(node)}`, cpu, (it) => `${number(Math.ceil(it / 10))} % of a core`),
+      graph(`Memory on ${nodeName(node)}`, memory, size),
+    ];
+  };
+  if (all.length === 0) return nothing;
+  return panel('Resources', html`<div class="graphs">${all.slice(0, MAX_GRAPHED_INSTANCES).map(graphs)}</div>`);
+}
+
+/** @param {App} app */
+function certificates({ deployment }) {
+  if (!deployment?.certificates.length) return nothing;
+  return panel(
+    'Certificates',
+    table(deployment.certificates, [
+      ['Host name', (it) => it.host],
+      ['Expires', (it) => (it.expires_ms ? time(it.expires_ms) : badge('not issued', 'warn'))],
+    ]),
+  );
 }
 
 /** @param {App} app */

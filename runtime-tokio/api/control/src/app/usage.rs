@@ -1,0 +1,44 @@
+//! `quorate app usage`.
+
+use quorate_app_host::instances::usage::Sample;
+use quorate_core::apps::record::State;
+use quorate_core::apps::words::Name;
+use quorate_runtime_tokio::task;
+use tokio::task::JoinSet;
+
+use super::{Apps, missing};
+use crate::protocol::app::AppAnswer;
+use crate::protocol::deploy::UsageDoc;
+use crate::protocol::{Code, Failure};
+
+impl Apps<'_> {
+    pub(super) async fn usage(&self, name: &Name) -> Result<(), Failure> {
+        let view = self.view().await?;
+        if view.app(name).ok_or_else(|| missing(name))?.definition.run.is_empty() {
+            let message = format!(
+                "only a program that is started with `run` is measured: for `{name}`, use `docker \
+                 stats` or `systemctl status` on its node"
+            );
+            return Err(Failure::new(Code::Refused, message));
+        }
+        let mut all = JoinSet::new();
+        for (node, _) in view.reports(name).filter(|(_, report)| report.state == State::Ready) {
+            let instances = self.instances()?.clone();
+            let name = name.clone();
+            all.spawn(task::boxed(async move { (node, instances.usage(node, &name).await) }));
+        }
+        let mut answers = all.join_all().await;
+        answers.sort_by_key(|(node, _)| *node);
+        for (node, answer) in answers {
+            let document = |Sample { at_ms, millicores, memory_bytes, .. }| UsageDoc {
+                at_ms,
+                millicores,
+                memory_bytes,
+            };
+            let problem = answer.as_ref().err().map(ToString::to_string);
+            let samples = answer.into_iter().flatten().map(document).collect();
+            self.send(AppAnswer::Usage { node: node.to_string(), samples, problem }).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,120 @@
+//! Finds out whether this machine could start a file, without starting it.
+
+use std::env::consts::{ARCH, OS};
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+/// Number of bytes at the start of a file that are examined. Linkers put the loader's name there.
+const HEAD_BYTES: u64 = 4_096;
+/// The architectures by their number in an ELF header.
+const MACHINES: [(u16, &str); 5] =
+    [(3, "x86"), (40, "arm"), (62, "x86_64"), (183, "aarch64"), (243, "riscv64")];
+/// The type of the ELF program header that names the dynamic loader.
+const PT_INTERP: u64 = 3;
+
+/// Why a file cannot be started. Each message follows the file's name.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Defect {
+    #[error("is missing or not executable: correct its name, or `chmod +x` the file")]
+    Missing,
+    #[error("cannot be read: {0}")]
+    Unreadable(#[from] io::Error),
+    #[error("was built for {0}, but this is {ARCH} {OS}")]
+    OtherPlatform(&'static str),
+    #[error("is a compressed archive: extract it")]
+    Compressed,
+    #[error("is neither a binary nor a script that begins with `#!`: check the download")]
+    NotAProgram,
+    #[error("has Windows line endings: convert it with `dos2unix`")]
+    CarriageReturn,
+    #[error(
+        "needs {0}, which this machine lacks: install it, or build the program for this system"
+    )]
+    NoInterpreter(String),
+}
+
+/// Checks the file's mode, its format, and that its interpreter or loader exists.
+pub(crate) fn check(program: &Path) -> Result<(), Defect> {
+    if !program.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0) {
+        return Err(Defect::Missing);
+    }
+    let mut head = Vec::new();
+    File::open(program)?.take(HEAD_BYTES).read_to_end(&mut head)?;
+    let interpreter = match &head[..] {
+        [0x7f, b'E', b'L', b'F', ..] if OS != "linux" => Err(Defect::OtherPlatform("Linux")),
+        [0x7f, b'E', b'L', b'F', ..] => check_machine(&head).map(|()| loader(&head)),
+        [0xcf, 0xfa, 0xed, 0xfe, ..] | [0xca, 0xfe, 0xba, 0xbe, ..] => match OS {
+            "macos" => Ok(None),
+            _ => Err(Defect::OtherPlatform("macOS")),
+        },
+        [b'M', b'Z', 0x90, ..] => Err(Defect::OtherPlatform("Windows")),
+        // A portable executable, which begins as a shell script.
+        [b'M', b'Z', ..] => Ok(None),
+        [b'P', b'K', 3, 4, ..] | [0x1f, 0x8b, ..] => Err(Defect::Compressed),
+        [b'#', b'!', script @ ..] => script_interpreter(script),
+        _ => Err(Defect::NotAProgram),
+    }?;
+    let missing = interpreter.filter(|it| it.starts_with('/') && !Path::new(it).exists());
+    missing.map_or(Ok(()), |it| Err(Defect::NoInterpreter(it.escape_debug().to_string())))
+}
+
+fn script_interpreter(script: &[u8]) -> Result<Option<String>, Defect> {
+    let line = script.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    if line.ends_with(b"\r") {
+        return Err(Defect::CarriageReturn);
+    }
+    Ok(String::from_utf8_lossy(line).split_whitespace().next().map(str::to_owned))
+}
+
+/// Reads a little-endian number.
+fn number(head: &[u8], at: u64, bytes: usize) -> Option<u64> {
+    let digits = head.get(usize::try_from(at).ok()?..)?.get(..bytes)?;
+    Some(digits.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
+}
+
+fn check_machine(head: &[u8]) -> Result<(), Defect> {
+    let machine = number(head, 18, 2).ok_or(Defect::NotAProgram)?;
+    let name = MACHINES.iter().find(|(it, _)| u64::from(*it) == machine).map(|(_, name)| *name);
+    let runs = |name: &str| {
+        name == ARCH || [("x86", "x86_64"), ("arm", "aarch64")].contains(&(name, ARCH))
+    };
+    name.filter(|name| !runs(name)).map_or(Ok(()), |name| Err(Defect::OtherPlatform(name)))
+}
+
+/// Returns the dynamic loader of a 64-bit ELF file.
+fn loader(head: &[u8]) -> Option<String> {
+    let table = number(head, 32, 8).filter(|at| head[4] == 2 && *at < HEAD_BYTES)?;
+    let entry_bytes = number(head, 54, 2)?;
+    let mut entries = (0..number(head, 56, 2)?).map(|index| table + index * entry_bytes);
+    let entry = entries.find(|at| number(head, *at, 4) == Some(PT_INTERP))?;
+    let name = head.get(usize::try_from(number(head, entry + 8, 8)?).ok()?..)?;
+    Some(std::ffi::CStr::from_bytes_until_nul(name).ok()?.to_string_lossy().into_owned())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::fs::{self, Permissions};
+
+    use super::*;
+
+    #[test]
+    fn files_that_cannot_start_are_recognised() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("program");
+        let verdict = |contents: &[u8]| {
+            fs::write(&path, contents).unwrap();
+            fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
+            check(&path).err().map(|it| it.to_string()).unwrap_or_default()
+        };
+        let mut binary = fs::read("/bin/sh").unwrap();
+        assert_eq!([verdict(&binary), verdict(b"#!/bin/sh -e\n")], ["", ""]);
+        let at = binary.windows(4).position(|it| it == b"/ld-").unwrap();
+        binary[at + 1] = b'x';
+        assert!(verdict(&binary).contains("/xd-"));
+        assert!(verdict(b"#!/bin/sh\r\n").contains("line endings"));
+        assert!(verdict(b"#! /no/python\n").contains("needs /no/python"));
+        assert!(verdict(b"<html>404").contains("neither") && verdict(b"").contains("neither"));
+    }
+}

@@ -1,0 +1,67 @@
+//! Keeps a standby's replicated directories close to their archive.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use quorate_files::{Config, extract_on_standby};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use crate::inspection::free_bytes;
+
+/// Minimum interval between two extractions.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// An extraction is followed by a pause this many times as long, up to `MAX_INTERVAL`.
+const DUTY_CYCLE: u32 = 10;
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
+/// The space that an extraction leaves to the replicas, whose failure would block commits.
+const RESERVED_BYTES: u64 = 1 << 30;
+/// Number of consecutive failures that is logged. Fewer are normal, since the archive keeps changing.
+const FAILURES_TO_REPORT: u32 = 10;
+
+/// Extracts the archive whenever it has changed, until it is dropped.
+pub(crate) async fn keep_extracted(config: Config) {
+    let cancelled = CancellationToken::new();
+    let _cancel_on_drop = cancelled.clone().drop_guard();
+    let mut generation = None;
+    let mut failures = 0;
+    let mut pause = INTERVAL;
+    loop {
+        sleep(pause).await;
+        let started_at = Instant::now();
+        let own = config.clone();
+        let cancelled = cancelled.clone();
+        let extract = move || {
+            let mut progress = |_, _| check(&own.state, &cancelled);
+            extract_on_standby(&own, generation, &mut progress)
+        };
+        let directory = config.state.display();
+        match spawn_blocking(extract).await.unwrap_or_else(|error| Err(error.to_string())) {
+            Ok(extracted) => {
+                generation = extracted;
+                failures = 0;
+            }
+            Err(error) if failures + 1 == FAILURES_TO_REPORT => {
+                warn!(%directory, %error, "cannot extract the files ahead of a takeover, which will be slower");
+                failures += 1;
+            }
+            Err(error) => {
+                debug!(%directory, %error, "an extraction on a standby was interrupted");
+                failures += 1;
+            }
+        }
+        pause = (started_at.elapsed() * DUTY_CYCLE).clamp(INTERVAL, MAX_INTERVAL);
+    }
+}
+
+fn check(directory: &Path, cancelled: &CancellationToken) -> Result<(), String> {
+    if cancelled.is_cancelled() {
+        return Err("this node is no longer a standby".to_owned());
+    }
+    match free_bytes(directory) {
+        Some(free) if free < RESERVED_BYTES => Err("the disk has less than 1 GiB free".to_owned()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,91 @@
+//! Extracts the archive on a standby, so that a takeover has to write only the latest changes.
+//!
+//! The result is only a cache. The memo records what was written, and a start compares that with the
+//! archive as always. So it does no harm that the replica changes while it is read.
+
+use std::fs::{File, TryLockError};
+
+use quorate_replication::files::startup::is_slow_to_extract;
+use quorate_replication::files::{Entry, Path, Stamp};
+
+use crate::archive::{Archive, used_bytes};
+use crate::config::{Config, Progress};
+use crate::extract::Extraction;
+use crate::memo::Memo;
+use crate::quarantine::Quarantine;
+use crate::root::Root;
+use crate::source::Local;
+
+/// Takes the right to change the directories, unless someone has it.
+pub(crate) fn try_lock(config: &Config) -> Result<Option<File>, String> {
+    let failed = |error| format!("cannot lock {}: {error}", config.state.display());
+    let directory = File::open(&config.state).map_err(failed)?;
+    match directory.try_lock() {
+        Ok(()) => Ok(Some(directory)),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(error)) => Err(failed(error)),
+    }
+}
+
+/// Updates a standby's directories, unless the archive still has the generation `last`. Returns the
+/// generation to pass next time.
+///
+/// # Errors
+///
+/// Fails if `progress` does, if a file cannot be written, or if a change arrived in the middle of a
+/// read. The next call continues the work.
+pub fn extract_on_standby(
+    config: &Config,
+    last: Option<i64>,
+    progress: Progress<'_>,
+) -> Result<Option<i64>, String> {
+    // A WAL belongs to a program that has run here, and has commits that the file itself lacks.
+    let has_wal = std::fs::exists(format!("{}-wal", config.archive.display())).unwrap_or(true);
+    let bytes = used_bytes(&config.archive);
+    if has_wal || bytes == 0 {
+        return Ok(None);
+    }
+    let Some(_lock) = try_lock(config)? else { return Ok(None) };
+    let mut archive = Archive::open_replica(&config.archive)?;
+    let (generation, importer) = archive.state()?;
+    let mut own = config.clone();
+    own.directories.retain(|(name, _)| !name.starts_with('/'));
+    if last == Some(generation) || own.directories.is_empty() {
+        return Ok(last);
+    }
+    let mut tree = archive.load()?;
+    if !is_slow_to_extract(tree.len() as u64, bytes) {
+        return Ok(Some(generation));
+    }
+    let mut local = Local::open(&own)?;
+    let mut memo = Memo::read(&config.state).unwrap_or_default();
+    let state = config.state.canonicalize().unwrap_or_else(|_| config.state.clone());
+    let is_due = |root: &&Root| {
+        let situation = memo.situation(&local.config, root, &tree, generation, importer.is_some());
+        situation.extracts_on_standby(root.path.starts_with(&state))
+    };
+    let keys: Vec<Path> = local.roots.iter().filter(is_due).map(|it| it.key.clone()).collect();
+    if keys.is_empty() {
+        return Ok(Some(generation));
+    }
+    if memo.generation.is_some() {
+        // An interrupted extraction must not pass for a manual change.
+        Memo::write(&config.state, None, &memo.tree)?;
+    }
+    let mut extraction = Extraction {
+        local: &mut local,
+        archive: &archive,
+        remembered: &memo.tree,
+        quarantine: &Quarantine::next(&config.state),
+        progress,
+    };
+    let result = keys.iter().try_for_each(|key| extraction.run(key, &mut tree));
+    if result.is_ok() {
+        memo.tree.retain(|path, _| !keys.iter().any(|key| path.starts_with(key)));
+        memo.tree.extend(keys.into_iter().map(|key| (key, Entry::default())));
+    }
+    // Files that the memo lacks would later be quarantined instead of deleted.
+    memo.tree.extend(tree.into_iter().filter(|(_, it)| it.stamp != Stamp::default()));
+    Memo::write(&config.state, None, &memo.tree)?;
+    result.map(|()| Some(generation))
+}
