@@ -35,10 +35,10 @@ FILES_PER_DIRECTORY = 1000
 def create_data(directory: Path, megabytes: int, files: int) -> None:
     directory.mkdir(parents=True)
     with closing(sqlite3.connect(directory / "main.db", isolation_level=None)) as database:
-        database.executescript("CREATE TABLE beats (x); CREATE TABLE large (x); BEGIN")
+        database.executescript("CREATE TABLE beats (x); CREATE TABLE large (x); PRAGMA synchronous=OFF")
         for _ in range(megabytes):
             database.execute("INSERT INTO large VALUES (randomblob(1000000))")
-        database.executescript("COMMIT; PRAGMA journal_mode=WAL")
+        database.execute("PRAGMA journal_mode=WAL")
     for number in range(files):
         path = directory / f"data/{number // FILES_PER_DIRECTORY}/{number}"
         path.parent.mkdir(parents=True, exist_ok=True)
