@@ -203,6 +203,15 @@ impl View {
         self.up.iter().chain(self.cards.keys()).copied().collect()
     }
 
+    /// Counts the nodes that would run a first application as up. Until there is one, they do not
+    /// report that themselves.
+    #[doc(hidden)]
+    pub fn assume_idle_nodes_are_up(&mut self) {
+        if self.apps.is_empty() {
+            self.up.extend(self.features.keys());
+        }
+    }
+
     /// Returns the operator's settings for a node.
     #[must_use]
     pub fn card(&self, node: NodeId) -> Option<&Card> {

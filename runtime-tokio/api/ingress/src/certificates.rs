@@ -72,8 +72,6 @@ struct Wanted {
     secret: String,
     /// Whether the operator provides it.
     is_own: bool,
-    /// The ACME directory, if all ingresses with HTTPS have the same.
-    directory: Option<String>,
 }
 
 /// What this node has found in a host name's secret.
@@ -87,7 +85,6 @@ enum Found {
 
 fn wanted(view: &View) -> Vec<Wanted> {
     let mut all = Vec::new();
-    let directory = common_directory(view.deployments().ingress.values());
     for (app, record) in view.apps() {
         let Some(http) = record.definition.http.as_ref().filter(|http| http.https) else {
             continue;
@@ -107,7 +104,6 @@ fn wanted(view: &View) -> Vec<Wanted> {
                     .as_ref()
                     .map_or_else(|| format!("certificate:{host}"), ToString::to_string),
                 is_own: http.certificate.is_some(),
-                directory: directory.map(str::to_owned),
             }
         }));
     }
@@ -237,8 +233,12 @@ async fn reconcile(
             }
         }
     }
-    if let Some(directory) = &wanted.directory {
-        record.require_directory(directory);
+    if record.directory.as_ref().is_some_and(|issuer| *issuer != acme.directory) {
+        let view = registry.heard().await?;
+        let agreed = common_directory(view.deployments().ingress.values());
+        if agreed == Some(&acme.directory) {
+            record.require_directory(&acme.directory);
+        }
     }
     let is_due = !wanted.is_own && record.is_due(now_ms);
     if is_due {

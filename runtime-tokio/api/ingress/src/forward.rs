@@ -1,5 +1,6 @@
 //! Delivers a request to an instance, and holds it while there is none.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -29,6 +30,8 @@ use crate::{Shared, headers};
 pub(crate) const MAX_HELD: usize = 10_000;
 /// Interval between attempts while the routes do not change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Time after which a request tries another instance if a node has not accepted its connection.
+const SLOW_CONNECT: Duration = Duration::from_secs(1);
 /// Interval between probes of an instance whose node does not answer.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for sending the response that switches the protocol.
@@ -117,17 +120,31 @@ impl<'a> Search<'a> {
         listen: Option<u16>,
     ) -> Option<(Box<dyn Duplex>, Guard)> {
         let connect = self.shared.instances.connect(backend.node, &self.route.app, listen);
-        let connected = backend.withdrawn.run_until_cancelled(connect).await?;
-        if matches!(connected, Err(Refusal::Unreachable(_)))
-            && !backend.is_unreachable.swap(true, Ordering::Relaxed)
-        {
+        let mut connect = pin!(backend.withdrawn.run_until_cancelled(connect));
+        let connected = match timeout(SLOW_CONNECT, &mut connect).await {
+            Ok(connected) => connected?,
+            Err(_) if self.suspect(backend, listen) && self.route.has_alternatives() => {
+                return None;
+            }
+            Err(_) => connect.await?,
+        };
+        if let Err(Refusal::Unreachable(_)) = connected {
+            self.suspect(backend, listen);
+        }
+        let log = |error: &Refusal| debug!(app = %self.route.app, node = %backend.node.short(), %error, "cannot connect");
+        connected.inspect_err(log).ok()
+    }
+
+    /// Makes requests avoid an instance until its node answers. Returns false if they already do.
+    fn suspect(&self, backend: &Arc<Backend>, listen: Option<u16>) -> bool {
+        let is_new = !backend.is_unreachable.swap(true, Ordering::Relaxed);
+        if is_new {
             let instances = self.shared.instances.clone();
             let probe =
                 await_return(instances, self.route.app.clone(), Arc::clone(backend), listen);
             task::spawn(self.shared.closing.clone().run_until_cancelled_owned(probe));
         }
-        let log = |error: &Refusal| debug!(app = %self.route.app, node = %backend.node.short(), %error, "cannot connect");
-        connected.inspect_err(log).ok()
+        is_new
     }
 
     async fn open(&self, backend: &Arc<Backend>) -> Option<SendRequest<Upload>> {

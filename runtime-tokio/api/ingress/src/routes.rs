@@ -138,6 +138,11 @@ impl Routes {
 }
 
 impl Route {
+    /// Returns whether more than one instance takes requests.
+    pub(crate) fn has_alternatives(&self) -> bool {
+        self.backends.iter().filter(|(it, _)| *it != Availability::Draining).count() > 1
+    }
+
     /// Chooses the instance with the fewest requests, and among those the least recently chosen. One that has
     /// `failed` this request comes last.
     pub(crate) fn choose(&self, failed: &[NodeId]) -> Option<Use> {

@@ -96,6 +96,7 @@ impl Apps<'_> {
 
 /// Returns the nodes that could run `definition` if it were applied.
 pub(super) fn eligible_nodes(mut view: View, definition: &Definition) -> Vec<NodeId> {
+    view.assume_idle_nodes_are_up();
     let mut definition = definition.clone();
     // The applications that it follows may move.
     definition.place.beside.clear();
