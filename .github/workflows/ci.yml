@@ -108,7 +108,7 @@ jobs:
       - name: Check that the tag is the binary's version
         run: |
           chmod +x binaries/*/dist/quorate
-          test "$(binaries/x86_64-unknown-linux-gnu/dist/quorate --version)" = "quorate ${GITHUB_REF_NAME#v}"
+          test "$(binaries/x86_64-unknown-linux-gnu/dist/quorate --version)" = "quorate ${GITHUB_REF_NAME#v} (${GITHUB_SHA:0:10})"
       - name: Import the signing key
         env:
           SIGNING_KEY: ${{ secrets.SIGNING_KEY }}

@@ -45,10 +45,11 @@ Exit codes (`lock` and `leader --run` exit with their command's code):
 
 /// The help heading of the options that every command accepts.
 const GLOBAL: &str = "Global options";
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("QUORATE_BUILD"), ")");
 
 /// Replicated key-value stores, consensus and application failover in one binary.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "quorate", version, after_help = AFTER_HELP, max_term_width = 100)]
+#[command(name = "quorate", version = VERSION, after_help = AFTER_HELP, max_term_width = 100)]
 pub(super) struct Cli {
     #[command(flatten)]
     pub(super) global: Global,

@@ -55,7 +55,9 @@ pub(crate) fn and_run(cx: &Context) -> Result {
     let binary = cx.scratch.join("bin/quorate");
     let quorate = || cmd!(cx.sh, "{binary} --data node");
     let version = cmd!(cx.sh, "{binary} --version").read()?;
-    ensure(version == concat!("quorate ", env!("CARGO_PKG_VERSION")), version)?;
+    let repository = root();
+    let commit = cmd!(cx.sh, "git -C {repository} rev-parse --short=10 HEAD").read()?;
+    ensure(version == format!("quorate {} ({commit})", env!("CARGO_PKG_VERSION")), version)?;
 
     // If a check fails, the reaper stops the node.
     let up = quorate().args(["up", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
