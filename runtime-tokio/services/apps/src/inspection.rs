@@ -5,7 +5,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::sys::statvfs::statvfs;
 use nix::unistd::geteuid;
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::definition::Definition;
@@ -21,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::backend::{self, find_user, images};
 use crate::databases::{directories, path_of};
 use crate::provision::Provisions;
-use crate::standby_files::keep_extracted;
+use crate::standby_files::{free_bytes, keep_extracted};
 use crate::support::check_platform;
 
 /// The interval between inspections, and the timeout of systemd and the container engine.
@@ -164,11 +163,4 @@ impl Inspector {
             _ => Ok(()),
         }
     }
-}
-
-/// Returns the free space of the disk on which `path` is, or would be created.
-pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
-    let disk = path.ancestors().find_map(|it| statvfs(it).ok())?;
-    #[allow(clippy::useless_conversion, reason = "the types differ between platforms")]
-    Some(u64::from(disk.blocks_available()).saturating_mul(disk.fragment_size()))
 }

@@ -6,7 +6,7 @@
 pub mod exec;
 pub mod traffic;
 pub mod tunnel;
-pub mod usage;
+mod usage;
 
 use std::io;
 use std::sync::Arc;

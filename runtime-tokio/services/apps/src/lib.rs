@@ -88,6 +88,7 @@ mod steps;
 mod support;
 pub mod timeline;
 mod tokens;
+pub mod usage;
 pub mod zones;
 
 pub use databases::Database;

@@ -14,10 +14,10 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 
-use crate::instances::usage;
 use crate::jobs::Scheduler;
 use crate::program::Program;
 use crate::provision::Provisions;
+use crate::usage;
 
 /// A program that is ready.
 #[derive(Clone, Debug)]

@@ -3,13 +3,12 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use nix::sys::statvfs::statvfs;
 use quorate_files::{Config, extract_on_standby};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
-
-use crate::inspection::free_bytes;
 
 /// Minimum interval between two extractions.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -64,4 +63,11 @@ fn check(directory: &Path, cancelled: &CancellationToken) -> Result<(), String> 
         Some(free) if free < RESERVED_BYTES => Err("the disk has less than 1 GiB free".to_owned()),
         _ => Ok(()),
     }
+}
+
+/// Returns the free space of the disk on which `path` is, or would be created.
+pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
+    let disk = path.ancestors().find_map(|it| statvfs(it).ok())?;
+    #[allow(clippy::useless_conversion, reason = "the types differ between platforms")]
+    Some(u64::from(disk.blocks_available()).saturating_mul(disk.fragment_size()))
 }

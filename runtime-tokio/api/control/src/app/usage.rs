@@ -1,6 +1,6 @@
 //! `quorate app usage`.
 
-use quorate_app_host::instances::usage::Sample;
+use quorate_app_host::usage::Sample;
 use quorate_core::apps::record::State;
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::task;

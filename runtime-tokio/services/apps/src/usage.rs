@@ -1,0 +1,85 @@
+//! Measures the processor time and memory of a program, and keeps a short history.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::time::Duration;
+
+use nix::unistd::{SysconfVar, sysconf};
+use quorate_runtime_tokio::host::wall;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Number of samples that are kept, which covers ten minutes.
+const MAX_SAMPLES: usize = 120;
+/// Maximum number of a program's processes that are counted.
+const MAX_PROCESSES: usize = 4_096;
+
+/// What a program and its descendants use.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Sample {
+    /// When it was taken, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// The processor time since the previous sample, in thousandths of a core.
+    pub millicores: u64,
+    /// The resident memory. Pages that several processes share count for each.
+    pub memory_bytes: u64,
+}
+
+/// The latest samples, oldest first.
+pub(crate) type History = VecDeque<Sample>;
+
+/// Samples the process `main` until nobody reads the history.
+pub(crate) async fn record(main: i32, history: watch::Sender<History>) {
+    let mut previous = None::<(Instant, u64)>;
+    while !history.is_closed() {
+        let Ok(Some((cpu_ms, memory_bytes))) = spawn_blocking(move || measure(main)).await else {
+            return;
+        };
+        if let Some((since, before_ms)) = previous.replace((Instant::now(), cpu_ms)) {
+            let elapsed_ms = (since.elapsed().as_millis() as u64).max(1);
+            let millicores = cpu_ms.saturating_sub(before_ms) * 1_000 / elapsed_ms;
+            history.send_modify(|all| {
+                all.drain(..all.len().saturating_sub(MAX_SAMPLES - 1));
+                all.push_back(Sample { at_ms: wall().0, millicores, memory_bytes });
+            });
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Returns the processor time in milliseconds and the memory of a process and its descendants, or
+/// `None` if it has ended or the system has no `/proc`.
+fn measure(main: i32) -> Option<(u64, u64)> {
+    let setting = |name| u64::try_from(sysconf(name).ok()??).ok();
+    let (mut ticks, mut pages) = counters(main)?;
+    let mut left = children(main);
+    for _ in 0..MAX_PROCESSES {
+        let Some(process) = left.pop() else { break };
+        let (own_ticks, own_pages) = counters(process).unwrap_or_default();
+        ticks += own_ticks;
+        pages += own_pages;
+        left.extend(children(process));
+    }
+    Some((ticks * 1_000 / setting(SysconfVar::CLK_TCK)?, pages * setting(SysconfVar::PAGE_SIZE)?))
+}
+
+/// Returns the clock ticks of a process, with those of its exited children, and its resident pages.
+fn counters(process: i32) -> Option<(u64, u64)> {
+    let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
+    let stat = String::from_utf8_lossy(&stat);
+    // The name before the fields may contain anything.
+    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+    // The numbers are those of proc_pid_stat(5).
+    let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+    Some(((14..=17).map(field).sum::<Option<u64>>()?, field(24)?))
+}
+
+fn children(process: i32) -> Vec<i32> {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    let lists = threads.filter_map(|it| fs::read_to_string(it.path().join("children")).ok());
+    lists.collect::<String>().split_whitespace().filter_map(|it| it.parse().ok()).collect()
+}
