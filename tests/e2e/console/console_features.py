@@ -127,7 +127,7 @@ def jobs(site: Site, console: Console, inspector: Inspector) -> None:
     console.shows("<b>late</b>")
     console.shows("migrated")
     inspector.inspect(console, "used jobs")
-    site.ada.run("app", "remove", "reports", "--yes")
+    site.ada.run("app", "remove", "reports")
 
 
 FEATURES = [locks_leases_and_history, zones, backups_and_mirrors, rollouts, jobs]

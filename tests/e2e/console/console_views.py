@@ -186,6 +186,19 @@ def tokens_behind_a_proxy(site: Site, _: Console, inspector: Inspector) -> None:
         assert console.main.get_by_role("button").count() == 0
 
 
+def an_admin_acts_behind_a_proxy(site: Site, _: Console, inspector: Inspector) -> None:
+    admin = site.ada.text("token", "create", "alice", "--admin")
+    with proxy(site.ada.http, "/kv") as address, site.console(f"{address}/console") as console:
+        console.sign_in(admin)
+        expect(console.page.get_by_role("banner")).to_contain_text("Signed in as alice, admin")
+        console.open("apps/shop")
+        console.shows("% of a core")
+        inspector.inspect(console, "admin")
+        console.press("Restart")
+        console.confirm("Restart", "quorate app restart shop")
+        until("the audit log has the name", lambda: "alice" in site.ada.run("audit", "--action", "restart application"))
+
+
 def agrees_with_status(site: Site, console: Console, verdict: str) -> None:
     """Waits until the console has this verdict, and gives each of its causes in the words of `status`."""
 
@@ -225,4 +238,11 @@ def outages(site: Site, console: Console, inspector: Inspector) -> None:
     agrees_with_status(site, console, "healthy")
 
 
-CHECKS = [healthy_views, markup_stays_text, every_key_is_on_one_page, tokens_behind_a_proxy, outages]
+CHECKS = [
+    healthy_views,
+    markup_stays_text,
+    every_key_is_on_one_page,
+    tokens_behind_a_proxy,
+    an_admin_acts_behind_a_proxy,
+    outages,
+]
