@@ -70,7 +70,7 @@ impl Archiver {
                 Some(lock) => break lock,
                 None => progress("waiting for the extraction of", 0)?,
             }
-            std::thread::sleep(LOCK_INTERVAL);
+            std::thread::park_timeout(LOCK_INTERVAL);
         };
         let (mut local, mut archive) = (Local::open(config)?, Archive::open(&config.archive)?);
         let (mut tree, memo) = (archive.load()?, Memo::read(&config.state).unwrap_or_default());
