@@ -83,7 +83,7 @@ impl Show for AppAnswer {
 
 fn usage(samples: &[UsageDoc], problem: Option<&str>) -> String {
     let Some(last) = samples.last() else {
-        return problem.map_or("not measured yet".to_owned(), |it| plain(it).to_string());
+        return problem.map_or("not measured yet".to_owned(), plain);
     };
     let now_and_peak =
         |of: fn(&UsageDoc) -> u64| [of(last), samples.iter().map(of).fold(0, u64::max)];
