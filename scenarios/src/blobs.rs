@@ -133,7 +133,7 @@ impl Contents {
         let material = material(it.content);
         let parts: Vec<_> = std::iter::from_fn(|| it.reading.ask()).collect();
         // The extra request is for the next list of hashes.
-        if parts.len() > AHEAD + 1 {
+        if parts.len() > AHEAD::get() + 1 {
             return cx.fail(format!(
                 "read-ahead must be bounded: reader {reader} requests {} parts at once",
                 parts.len()

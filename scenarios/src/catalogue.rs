@@ -1,5 +1,7 @@
 //! The catalogue of all scenarios. To add a system, add a line to [`SYSTEMS`].
 
+use std::sync::LazyLock;
+
 use quorate_sim::Origin;
 
 use crate::scenario::Named;
@@ -40,6 +42,12 @@ static SYSTEMS: [&[Named]; 26] = [
 
 /// Returns all scenarios.
 pub fn catalogue() -> impl Iterator<Item = &'static Named> {
+    static VARIANTS: LazyLock<Vec<Named>> =
+        LazyLock::new(|| plain().filter_map(Named::with_small_limits).collect());
+    plain().chain(&*VARIANTS)
+}
+
+fn plain() -> impl Iterator<Item = &'static Named> {
     SYSTEMS.into_iter().chain(quorate_app_scenarios::SYSTEMS).flatten()
 }
 

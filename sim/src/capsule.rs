@@ -106,7 +106,7 @@ impl<O: Clone> Capsule<O> {
     {
         let (system, plan) = scenario.build(seed);
         let run = plan.draw(&system, seed);
-        let outcome = Sim::new(system, run.clone(), false).finish();
+        let outcome = Sim::new(system, run.clone(), false).with_limits_of(scenario).finish();
         match &outcome.result {
             Ok(()) => Err(Box::new(outcome)),
             Err(failure) => Ok(Capsule {
@@ -120,7 +120,7 @@ impl<O: Clone> Capsule<O> {
     }
 
     /// Builds the capsule's cluster, positioned before its first event. `system` must be the one
-    /// that the scenario builds for [`Run::seed`].
+    /// that the scenario builds for [`Run::seed`]. See also [`Sim::with_limits_of`].
     ///
     /// # Errors
     /// If the run is incompatible with the system, because the capsule was edited or was written by

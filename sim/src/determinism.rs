@@ -39,7 +39,7 @@ pub const REPEATS: u64 = 16;
 /// The first event that differs between two runs.
 pub fn check_determinism<C: Scenario>(scenario: &C, seed: u64) -> Result<(), Box<Difference>> {
     let first = record(scenario, seed);
-    let drawn: DynScenario<'_, C::System> = &|seed| scenario.build(seed);
+    let drawn = DynScenario::new(scenario);
     let run = |seed, keep| run_recording(&drawn, seed, keep);
     for repeat in 0..REPEATS {
         if repeat % 4 == 3 {

@@ -9,7 +9,7 @@
 use core::fmt;
 
 use crate::outcome::{Failure, FailureKind};
-use crate::violation::property_of;
+use crate::violation::{LIMITS, property_of};
 
 /// Minimum length at which a word made only of the letters `a` to `f` is treated as a hash.
 const HASH_LETTERS_MIN: usize = 6;
@@ -35,7 +35,8 @@ impl Failure {
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         // The expected and actual values change while a run is shrunk; the property does not.
-        let property = property_of(&self.reason).unwrap_or(&self.reason);
+        let reason = self.reason.rsplit_once(LIMITS).map_or(&*self.reason, |(reason, _)| reason);
+        let property = property_of(reason).unwrap_or(reason);
         Fingerprint { kind: self.kind, shape: shape(property) }
     }
 }

@@ -184,7 +184,7 @@ impl fmt::Display for Report {
 /// on the number of threads, unless [`Options::failures_max`] stops the search early.
 #[must_use]
 pub fn many<C: Scenario>(scenario: &C, seeds: Range<u64>, options: Options) -> Report {
-    let drawn: DynScenario<'_, C::System> = &|seed| scenario.build(seed);
+    let drawn = DynScenario::new(scenario);
     run_in_parallel(&|seed, detail| run_recording(&drawn, seed, detail), seeds, options)
 }
 

@@ -22,6 +22,7 @@ use core::hash::Hash;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use quorate_machine::limits::SmallLimits;
 use quorate_machine::{Cx, Input, Machine, NodeId, Time};
 
 use crate::SimTime;
@@ -32,11 +33,12 @@ use crate::network::Arrival;
 use crate::panics::quiet;
 use crate::queue::Due;
 use crate::recording::About;
+use crate::scenario::Scenario;
 use crate::schedule::{Action, Fork, Run};
 use crate::shared::Shared;
 use crate::system::{Event, HostCx, Message, System, View};
 use crate::trace::{Participants, What};
-use crate::violation::report;
+use crate::violation::{LIMITS, report};
 use crate::world::{FIRST_START_US, PendingEffect, World};
 
 pub use crate::outcome::{Failure, FailureKind, Outcome};
@@ -71,6 +73,7 @@ pub struct Sim<S: System> {
     /// Number of the run's forks applied so far. `next_fork` is the step of the next one.
     forks_taken: usize,
     next_fork: u64,
+    limits: Option<SmallLimits>,
 }
 
 impl<S: System> fmt::Debug for Sim<S> {
@@ -122,7 +125,16 @@ impl<S: System> Sim<S> {
             effective_actions: struck,
             forks_taken,
             next_fork,
+            limits: None,
         }
+    }
+
+    /// Gives the run the small limits of its seed, if `scenario` has them. Call it before the first
+    /// event.
+    #[must_use]
+    pub fn with_limits_of(mut self, scenario: &dyn Scenario<System = S>) -> Sim<S> {
+        self.limits = scenario.has_small_limits().then(|| SmallLimits::new(self.run.seed));
+        self
     }
 
     /// Returns a clone that shares its machines with this run. A machine is copied when either run
@@ -233,6 +245,18 @@ impl<S: System> Sim<S> {
     /// A panic becomes the run's failure. All callers share this loop, so that it is compiled once
     /// per system.
     pub(crate) fn run_while(&mut self, until: SimTime, wanted: &mut dyn FnMut(&Self) -> bool) {
+        if self.done() {
+            return;
+        }
+        let Some(mut limits) = self.limits.take() else { return self.run_events(until, wanted) };
+        limits.apply(&mut || self.run_events(until, wanted));
+        if let Some(failure) = &mut self.world.failure {
+            failure.reason += &format!("{LIMITS}{limits}");
+        }
+        self.limits = Some(limits);
+    }
+
+    fn run_events(&mut self, until: SimTime, wanted: &mut dyn FnMut(&Self) -> bool) {
         let body = AssertUnwindSafe(|| while !self.done() && wanted(self) && self.next(until.0) {});
         if let Err(message) = quiet(|| catch_unwind(body)) {
             self.world.sink.0.clear();

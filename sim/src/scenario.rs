@@ -13,6 +13,12 @@ pub trait Scenario: Sync {
     /// Returns the system and its plan. Anything that varies between runs, such as the number of
     /// nodes, must be derived from `seed`.
     fn build(&self, seed: u64) -> (Self::System, Plan<<Self::System as System>::Op>);
+
+    /// Returns whether each seed also draws small values for the machines'
+    /// [limits](quorate_machine::limits).
+    fn has_small_limits(&self) -> bool {
+        false
+    }
 }
 
 impl<S: System, F: Fn(u64) -> (S, Plan<S::Op>) + Sync> Scenario for F {
@@ -24,14 +30,39 @@ impl<S: System, F: Fn(u64) -> (S, Plan<S::Op>) + Sync> Scenario for F {
 
 /// A type-erased scenario. The simulator uses it internally so that its code is compiled once per
 /// system, not once per scenario.
-pub(crate) type DynScenario<'a, S> = &'a (dyn Fn(u64) -> (S, Plan<<S as System>::Op>) + Sync);
+pub(crate) struct DynScenario<'a, S: System> {
+    scenario: &'a dyn Scenario<System = S>,
+    has_small_limits: bool,
+}
+
+impl<'a, S: System> DynScenario<'a, S> {
+    pub(crate) fn new(scenario: &'a dyn Scenario<System = S>) -> Self {
+        DynScenario { scenario, has_small_limits: scenario.has_small_limits() }
+    }
+
+    pub(crate) fn with_small_limits(scenario: &'a dyn Scenario<System = S>) -> Self {
+        DynScenario { scenario, has_small_limits: true }
+    }
+}
+
+impl<S: System> Scenario for DynScenario<'_, S> {
+    type System = S;
+
+    fn build(&self, seed: u64) -> (S, Plan<S::Op>) {
+        self.scenario.build(seed)
+    }
+
+    fn has_small_limits(&self) -> bool {
+        self.has_small_limits
+    }
+}
 
 /// Builds the cluster for `seed`, positioned before its first event.
 #[must_use]
 pub fn prepare<C: Scenario>(scenario: &C, seed: u64, record: bool) -> Sim<C::System> {
     let (system, plan) = scenario.build(seed);
     let run = plan.draw(&system, seed);
-    Sim::new(system, run, record)
+    Sim::new(system, run, record).with_limits_of(scenario)
 }
 
 /// Runs one seed.

@@ -126,7 +126,7 @@ pub fn shrink<C: Scenario>(
 where
     Op<C>: Send + Sync,
 {
-    let drawn: DynScenario<'_, C::System> = &|seed| scenario.build(seed);
+    let drawn = DynScenario::new(scenario);
     shrink_drawn(&drawn, capsule, effort, on_progress)
 }
 
@@ -138,7 +138,7 @@ fn shrink_drawn<S: System<Op: Send + Sync>>(
 ) -> Result<Shrunk<S::Op>, Stale> {
     let (system, _) = scenario.build(capsule.run.seed);
     let sim = capsule.prepare(system, false).map_err(|unfit| Stale(unfit.to_string()))?;
-    let outcome = sim.finish();
+    let outcome = sim.with_limits_of(scenario).finish();
     let wanted = capsule.failure.fingerprint();
     match &outcome.result {
         Ok(()) => return Err(Stale("the run does not fail".to_owned())),

@@ -12,6 +12,7 @@ mod walk;
 use std::fmt;
 use std::ops::{ControlFlow, Range};
 
+use quorate_machine::limits::CAN_VARY;
 use serde::de::IgnoredAny;
 
 use crate::capsule::{NO_FAILURE, ParseError, Unfit};
@@ -129,6 +130,12 @@ pub trait Trial: Sync {
     /// run starts.
     fn many(&self, seeds: Range<u64>, options: Options, before: &(dyn Fn() + Sync)) -> Report;
 
+    /// Returns this scenario with [small limits](Scenario::has_small_limits), or `None` if this
+    /// build cannot vary limits.
+    fn with_small_limits(&self) -> Option<Box<dyn Trial + '_>> {
+        None
+    }
+
     /// Replays a run to its end. `origin` identifies the current code, for comparison with a
     /// capsule's.
     ///
@@ -182,7 +189,14 @@ impl<C: Scenario<System: System<Op: Send + Sync> + 'static>> Trial for C {
             before();
             self.build(seed)
         };
-        many(&build, seeds, options)
+        match self.has_small_limits() {
+            true => many(&DynScenario::with_small_limits(&build), seeds, options),
+            false => many(&DynScenario::new(&build), seeds, options),
+        }
+    }
+
+    fn with_small_limits(&self) -> Option<Box<dyn Trial + '_>> {
+        CAN_VARY.then(|| Box::new(DynScenario::with_small_limits(self)) as _)
     }
 
     fn replay(&self, origin: &Origin, start: &Start, keep: Keep) -> Result<Replay, Refused> {
@@ -258,7 +272,7 @@ impl<C: Scenario<System: System<Op: Send + Sync> + 'static>> Trial for C {
         options: guided::Options,
         on_progress: &mut dyn FnMut(&guided::Progress) -> ControlFlow<()>,
     ) -> Compared {
-        let drawn: DynScenario<'_, C::System> = &|seed| self.build(seed);
+        let drawn = DynScenario::new(self);
         let compared = guided::compare(&drawn, seed, options, on_progress);
         let capsule = |searched: &guided::Searched<<C::System as System>::Op>| {
             let found = searched.failures.first()?;
@@ -282,7 +296,7 @@ fn begin<C: Scenario>(
         Start::Capsule(text) => {
             let capsule: Capsule<<C::System as System>::Op> = text.parse()?;
             let (system, _) = scenario.build(capsule.run.seed);
-            Ok((capsule.prepare(system, record)?, Some(capsule)))
+            Ok((capsule.prepare(system, record)?.with_limits_of(scenario), Some(capsule)))
         }
     }
 }

@@ -6,6 +6,8 @@ use core::fmt::{Debug, Display};
 const EXPECTED: &str = "expected: ";
 /// Label of the line with the actual outcome, padded to the width of [`EXPECTED`].
 const ACTUAL: &str = "actual:   ";
+/// Starts the last line of a report, if the run had small limits.
+pub(crate) const LIMITS: &str = "\nlimits:   ";
 /// Maximum number of characters shown of each value.
 const WIDTH_MAX: usize = 100;
 /// Number of characters shown before the first difference when the values are truncated.

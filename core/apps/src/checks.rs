@@ -19,6 +19,7 @@ use crate::words::{Name, Ready, Span, Wrong, check_command};
 pub const MAX_CHECKS: usize = 16;
 /// Number of results that a check's history has.
 pub const HISTORY: usize = 10;
+quorate_machine::limit!(pub HISTORY: usize, 1..=4);
 
 /// A named health check.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -135,7 +136,7 @@ impl Monitor {
         let fails = |other: &Name| self.statuses.get(other).is_some_and(|it| !it.why.is_empty());
         let is_excused = dependencies(checks, name).into_iter().any(fails);
         let status = self.statuses.entry(name.clone()).or_default();
-        if status.history.len() == HISTORY {
+        if status.history.len() == HISTORY::get() {
             status.history.remove(0);
         }
         let failures = self.failures.entry(name.clone()).or_default();

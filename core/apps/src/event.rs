@@ -51,8 +51,10 @@ pub const MAX_SUBJECT_BYTES: usize = 255;
 pub const MAX_VALUE_BYTES: usize = 256 << 10;
 /// Maximum number of recent events that a node buffers.
 pub const MAX_RECENT: usize = 8_192;
+quorate_machine::limit!(pub MAX_RECENT: usize, 4..=64);
 /// Maximum total size of the recent events that a node buffers, in bytes.
 pub const MAX_RECENT_BYTES: usize = 16 << 20;
+quorate_machine::limit!(pub MAX_RECENT_BYTES: usize, 1_024..=16_384);
 /// Upper bound on an event's memory overhead beyond its value and subject, in bytes.
 const EVENT_BYTES: usize = 128;
 
@@ -295,7 +297,7 @@ impl Recent {
         // since, and must see the second.
         self.bytes += size(&item);
         self.items.push_back(item);
-        while self.items.len() > MAX_RECENT || self.bytes > MAX_RECENT_BYTES {
+        while self.items.len() > MAX_RECENT::get() || self.bytes > MAX_RECENT_BYTES::get() {
             let Some(oldest) = self.items.pop_front() else { return };
             self.bytes -= size(&oldest);
             self.first += 1;

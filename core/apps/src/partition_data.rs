@@ -15,6 +15,7 @@ use crate::words::{Id, Span, Wrong};
 
 /// Maximum number of partitions that a node receives, and gives away, at a time.
 pub const MAX_TRANSFERS: usize = 4;
+quorate_machine::limit!(pub MAX_TRANSFERS: usize, 1..=2);
 
 /// Where a ring keeps its partitions' directories.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -72,6 +72,7 @@ pub const PATIENCE_MS: u64 = 500;
 
 /// Maximum number of partitions claimed or released in one registry transaction.
 const BATCH: usize = 32;
+quorate_machine::limit!(BATCH: usize, 1..=4);
 /// Delay before an unanswered registry request is retried, in milliseconds.
 const RETRY_MS: u64 = 200;
 /// Delay after a failed claim, in milliseconds, so that the node's view can catch up.
@@ -494,7 +495,7 @@ impl Ring {
                 PartitionStage::Owned if program == ProgramState::Ends => {}
                 PartitionStage::Owned if is_moving && owned.program_notified => {
                     // A partition is unavailable from its release until its directory is copied.
-                    if program == ProgramState::Serves && outgoing >= MAX_TRANSFERS {
+                    if program == ProgramState::Serves && outgoing >= MAX_TRANSFERS::get() {
                         continue;
                     }
                     outgoing += usize::from(here.has_data);

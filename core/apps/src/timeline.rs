@@ -26,6 +26,7 @@ mod tests;
 
 /// Maximum number of moves that are kept for one application. The oldest are dropped.
 pub const MAX_MOVES: usize = 32;
+quorate_machine::limit!(pub MAX_MOVES: usize, 1..=4);
 
 /// An instance became ready on a node that did not serve the application just before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -374,7 +375,7 @@ impl History {
             Ok(_) => {}
             Err(at) => self.moves.insert(at, new),
         }
-        if self.moves.len() > MAX_MOVES {
+        if self.moves.len() > MAX_MOVES::get() {
             self.moves.remove(0);
         }
     }

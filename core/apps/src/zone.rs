@@ -66,6 +66,7 @@ pub const MAX_GATES: usize = 8;
 /// Number of past handovers for which database checksums are retained. They let a returning zone
 /// recognize that it has no unreplicated commits.
 const MAX_HANDOVER_CHECKSUMS: usize = 16;
+quorate_machine::limit!(MAX_HANDOVER_CHECKSUMS: usize, 2..=4);
 /// How long a node that was down waits for the other zones to name the primary zone before it
 /// starts the program, in milliseconds.
 pub const ANSWER_WITHIN_MS: u64 = 5_000;
@@ -361,7 +362,7 @@ impl Zone {
         for (database, sum) in databases {
             let began = self.began.entry(database).or_default();
             began.push(sum);
-            began.drain(..began.len().saturating_sub(MAX_HANDOVER_CHECKSUMS));
+            began.drain(..began.len().saturating_sub(MAX_HANDOVER_CHECKSUMS::get()));
         }
         let had_leases = self.witnessed().is_some();
         self.take_back();

@@ -113,21 +113,27 @@ use watches::Watches;
 pub const MAX_TIMEOUT_MS: u64 = 60 * 60 * 1_000;
 /// Maximum number of unanswered requests from this node's clients.
 pub const MAX_PENDING: usize = 1 << 14;
+quorate_machine::limit!(pub MAX_PENDING: usize, 8..=64);
 /// Maximum number of reads, lease renewals and membership changes that may wait at the leader.
 /// These requests have no log entry of their own.
 pub const MAX_WAITING: usize = 1 << 14;
+quorate_machine::limit!(pub MAX_WAITING: usize, 4..=64);
 /// Maximum size of a request, in bytes.
 pub const MAX_REQUEST_BYTES: usize = 1 << 20;
 /// Maximum size of a request from feature level 3, in bytes.
 pub const MAX_LEVEL_3_REQUEST_BYTES: usize = 3 << 20;
 /// Maximum number of watches on a node.
 pub const MAX_WATCHES: usize = 1_024;
+quorate_machine::limit!(pub MAX_WATCHES: usize, 16..=64);
 /// Maximum number of former clusters that a node remembers, in addition to the most recent one.
 pub const MAX_FORMER: usize = 256;
+quorate_machine::limit!(pub MAX_FORMER: usize, 2..=8);
 /// Maximum number of unacknowledged updates in flight to a watcher.
 pub const WINDOW: usize = 256;
+quorate_machine::limit!(pub WINDOW: usize, 1..=16);
 /// Maximum number of entries by which a learner may lag and still be promoted to voter.
 pub const CAUGHT_UP: u64 = 64;
+quorate_machine::limit!(pub CAUGHT_UP: u64, 4..=32);
 /// Maximum interval between entries that advance the log clock while leases exist, in milliseconds.
 pub const BEAT_MS: u64 = 500;
 /// Maximum time for which a lease renewal waits to be batched with others, in milliseconds.
@@ -147,9 +153,11 @@ pub const HELLO_MS: u64 = 5_000;
 /// Total size of log entries, in bytes, that triggers compaction even if there are fewer than
 /// [`Config::compact_entries`].
 pub const COMPACT_BYTES: u64 = 64 << 20;
+quorate_machine::limit!(pub COMPACT_BYTES: u64, 2_048..=32_768);
 /// Maximum total size of the entries retained after a snapshot, in bytes, regardless of
 /// [`Config::keep_entries`].
 pub const KEEP_BYTES: u64 = 16 << 20;
+quorate_machine::limit!(pub KEEP_BYTES: u64, 64..=1_024);
 
 /// Configuration of a cluster node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -115,10 +115,13 @@ pub(crate) use window::{Flight, Window};
 pub const MAX_MEMBERS: usize = 64;
 /// Maximum number of uncommitted entries that a leader accepts.
 pub const MAX_UNCOMMITTED: u64 = 1 << 16;
+quorate_machine::limit!(pub MAX_UNCOMMITTED: u64, 16..=256);
 /// Maximum number of reads that may wait for the leader to confirm its leadership.
 pub const MAX_READS: usize = 1 << 14;
+quorate_machine::limit!(pub MAX_READS: usize, 2..=32);
 /// Maximum size of one snapshot chunk, in bytes.
 pub const MAX_CHUNK: usize = 256 * 1024;
+quorate_machine::limit!(pub MAX_CHUNK: usize, 256..=4_096);
 /// Maximum size of a snapshot that a node accepts, in bytes.
 pub const MAX_SNAPSHOT: u64 = 1 << 32;
 /// Maximum amount by which a message's ballot number may exceed the highest that this node has

@@ -88,10 +88,13 @@ use versions::Versions;
 
 /// Maximum number of revisions whose changes are retained for watches, below level 3.
 pub const MAX_HISTORY: usize = 8_192;
+quorate_machine::limit!(pub MAX_HISTORY: usize, 4..=64);
 /// Maximum total size of the keys and values in the retained changes, in bytes, below level 3.
 pub const MAX_HISTORY_BYTES: u64 = 16 << 20;
+quorate_machine::limit!(pub MAX_HISTORY_BYTES: u64, 1_024..=16_384);
 /// Maximum number of items in one reply.
 pub const MAX_ITEMS: usize = 4_096;
+quorate_machine::limit!(pub MAX_ITEMS: usize, 1..=8);
 
 /// The cluster's linearizable store of keys, leases and locks. See the [module](self).
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

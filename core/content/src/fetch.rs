@@ -72,12 +72,12 @@ impl Fetch {
         expected: Vec<Hash>,
     ) -> bool {
         if let Some(wanted) = self.wanted.values_mut().find(|wanted| wanted.part == part) {
-            return wanted.readers.len() < MAX_READERS && {
+            return wanted.readers.len() < MAX_READERS::get() && {
                 wanted.readers.insert(reader);
                 true
             };
         }
-        if self.wanted.len() >= MAX_WANTED {
+        if self.wanted.len() >= MAX_WANTED::get() {
             return false;
         }
         if self.wanted.is_empty() {
@@ -331,10 +331,10 @@ impl Fetch {
     }
 
     pub(super) fn check(&self) {
-        assert!(self.wanted.len() <= MAX_WANTED);
+        assert!(self.wanted.len() <= MAX_WANTED::get());
         for wanted in self.wanted.values() {
             assert!(!wanted.readers.is_empty(), "every pending part has a reader");
-            assert!(wanted.readers.len() <= MAX_READERS);
+            assert!(wanted.readers.len() <= MAX_READERS::get());
         }
     }
 }

@@ -95,12 +95,16 @@ pub const WINDOW: [usize; 2] = [4, 16];
 pub const SLOWER_MS: u64 = 500;
 /// Maximum number of blobs that are fetched concurrently.
 pub const MAX_FETCHES: usize = 64;
+quorate_machine::limit!(pub MAX_FETCHES: usize, 2..=8);
 /// Maximum number of pending parts per blob.
 pub const MAX_WANTED: usize = 64;
+quorate_machine::limit!(pub MAX_WANTED: usize, 4..=16);
 /// Maximum number of readers waiting for one part.
 pub const MAX_READERS: usize = 64;
+quorate_machine::limit!(pub MAX_READERS: usize, 2..=8);
 /// Maximum number of concurrent disk reads for one peer. A correct peer never requests more.
 pub const MAX_SERVED: usize = 4 * WINDOW[1];
+quorate_machine::limit!(pub MAX_SERVED: usize, 4..=16);
 
 /// A message of the blob transfer protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -350,7 +354,7 @@ impl Content {
     /// fetches are active.
     fn fetch(&mut self, content: &Hash, bytes: u64, now: Time) -> Option<&mut Fetch> {
         if !self.fetches.contains_key(content) {
-            if self.fetches.len() >= MAX_FETCHES {
+            if self.fetches.len() >= MAX_FETCHES::get() {
                 let mut idle = self.fetches.iter().filter(|(_, fetch)| fetch.is_idle());
                 let idle = idle.next().map(|(content, _)| *content)?;
                 bug!(lingering_fetches_keep_their_room => return None);
@@ -382,7 +386,7 @@ impl Content {
                 fx.send_now(from, Message::Lacks { content, part });
             }
             Message::Get { content, part } => {
-                if peer.served < MAX_SERVED {
+                if peer.served < MAX_SERVED::get() {
                     peer.served += 1;
                     fx.emit_now(Event::Read { peer: from, content, part });
                 }
@@ -591,8 +595,8 @@ impl Machine for Content {
     }
 
     fn check(&self) {
-        assert!(self.fetches.len() <= MAX_FETCHES);
+        assert!(self.fetches.len() <= MAX_FETCHES::get());
         self.fetches.values().for_each(Fetch::check);
-        assert!(self.peers.values().all(|peer| peer.served <= MAX_SERVED));
+        assert!(self.peers.values().all(|peer| peer.served <= MAX_SERVED::get()));
     }
 }

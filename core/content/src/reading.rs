@@ -16,6 +16,7 @@ use super::shape::{BLOCK_GROUPS, GROUP_BYTES, Part, RUN_GROUPS, Shape, hashes};
 /// Read-ahead limit: the maximum number of runs (consecutive groups) that are in flight or
 /// buffered.
 pub const AHEAD: usize = 16;
+quorate_machine::limit!(pub AHEAD: usize, 1..=4);
 
 /// A sequential read of a byte range of a blob.
 #[derive(Clone, Debug)]
@@ -90,7 +91,7 @@ impl Reading {
             }
         }
         let under_way = self.asked.iter().filter(|part| matches!(part, Part::Bytes { .. })).count();
-        if under_way + self.buffered.len() >= AHEAD {
+        if under_way + self.buffered.len() >= AHEAD::get() {
             return None;
         }
         // Align runs, so that all readers request the same runs and each is fetched only once.

@@ -154,7 +154,7 @@ impl Backend {
         if is_refused || (growth > 0 && self.mirror.bytes + growth > MAX_BYTES) {
             return Err(Refusal::Full.into());
         }
-        if self.tasks.len() >= MAX_PENDING {
+        if self.tasks.len() >= MAX_PENDING::get() {
             return Err(Error::Busy);
         }
         self.tasks.add(job, Some(ticket), cx.now.after_ms(timeout_ms.min(MAX_TIMEOUT_MS)));
@@ -278,7 +278,7 @@ impl Backend {
         }
         self.advance_mirror(cx.now);
         while let Some(job) = self.handovers.next(cx.now) {
-            if self.tasks.len() < MAX_PENDING {
+            if self.tasks.len() < MAX_PENDING::get() {
                 self.tasks.add(job, None, cx.now.after_ms(5 * HANDOVER_MS));
             }
         }

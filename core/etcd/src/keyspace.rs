@@ -66,8 +66,8 @@ fn take_page<T>(
     let (mut page, mut bytes) = (Vec::new(), 0);
     let more = all.any(|next| {
         bytes += size(&next);
-        let is_full = page.len() == MAX_ITEMS.min(limit as usize)
-            || (bytes > MAX_ITEM_BYTES && !page.is_empty());
+        let is_full = page.len() == MAX_ITEMS::get().min(limit as usize)
+            || (bytes > MAX_ITEM_BYTES::get() && !page.is_empty());
         page.extend((!is_full).then_some(next));
         is_full
     });
@@ -85,7 +85,7 @@ pub(crate) fn reads(query: &Query) -> Vec<Op> {
     // One more key shows whether another page follows.
     let get_page = |keys, limit: u32| Op::Get {
         keys,
-        limit: MAX_ITEMS.min(limit as usize) as u64 + 1,
+        limit: MAX_ITEMS::get().min(limit as usize) as u64 + 1,
         revision: 0,
     };
     match query {

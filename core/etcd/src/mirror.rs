@@ -19,6 +19,7 @@ use crate::records::{self, KEYS};
 
 /// Number of keys per page while loading.
 const PAGE_KEYS: u64 = 256;
+quorate_machine::limit!(PAGE_KEYS: u64, 1..=4);
 /// Loading fails beyond this many bytes. Writes stop at half of it.
 const MAX_LOADED_BYTES: u64 = 2 * MAX_BYTES;
 
@@ -82,7 +83,7 @@ impl Mirror {
                 let keys = Keys::Range { start, end: None };
                 Call::Txn(Txn::of(vec![Op::Get {
                     keys,
-                    limit: PAGE_KEYS,
+                    limit: PAGE_KEYS::get(),
                     revision: pages.revision,
                 }]))
             }
@@ -108,7 +109,7 @@ impl Mirror {
             pages.revision = revision;
         }
         pages.items.extend(page.iter().map(|(key, item)| (key.clone(), item.clone())));
-        if page.len() as u64 >= PAGE_KEYS {
+        if page.len() as u64 >= PAGE_KEYS::get() {
             self.loading = Some((pages, bytes));
             return Ok(SortedSet::new());
         }
@@ -159,7 +160,8 @@ impl Mirror {
             self.history.insert(self.keyspace.revision, (changes.into(), bytes));
             self.history_bytes += bytes;
         }
-        while (self.history.len() > MAX_HISTORY || self.history_bytes > MAX_HISTORY_BYTES)
+        while (self.history.len() > MAX_HISTORY::get()
+            || self.history_bytes > MAX_HISTORY_BYTES::get())
             && let Some((&revision, &(_, bytes))) = self.history.first_key_value()
         {
             self.history.remove(&revision);

@@ -37,7 +37,7 @@ impl Watches {
     }
 
     pub(crate) fn add(&mut self, id: u64, target: Target, from: Option<u64>, out: &mut Outbox) {
-        if self.watches.len() >= MAX_WATCHES {
+        if self.watches.len() >= MAX_WATCHES::get() {
             return report(out, id, WatchUpdate::Ended(WatchEnd::TooMany));
         }
         self.watches.insert(id, Watch { target, from, has_begun: false, unacknowledged: 0 });
@@ -76,7 +76,7 @@ impl Watch {
             report(out, id, WatchUpdate::Began { from: *from });
         }
         for (revision, changes) in history {
-            if self.unacknowledged >= WINDOW {
+            if self.unacknowledged >= WINDOW::get() {
                 return true;
             }
             *from = revision + 1;

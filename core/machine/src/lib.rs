@@ -40,6 +40,7 @@ extern crate alloc;
 pub mod cow;
 mod effects;
 pub mod hasher;
+pub mod limits;
 pub mod mutant;
 pub mod planted;
 #[doc(hidden)]

@@ -54,8 +54,10 @@ pub const MAX_ROUNDS: u32 = 5;
 pub const MAX_PEERS_A_ROUND: usize = 8;
 /// Maximum number of entries in one request.
 pub const MAX_RANGE: u64 = 4_096;
+quorate_machine::limit!(pub MAX_RANGE: u64, 2..=32);
 /// Maximum number of gaps, with one gap per author. Further gaps are abandoned immediately.
 pub const MAX_GAPS: usize = 1_024;
+quorate_machine::limit!(pub MAX_GAPS: usize, 1..=8);
 /// Maximum number of peers remembered as having revealed a gap, which equals the number tried in
 /// one round.
 pub const MAX_SHOWN_BY: usize = MAX_PEERS_A_ROUND;
@@ -252,7 +254,7 @@ impl Gaps {
             }
             return;
         }
-        if self.gaps.len() == MAX_GAPS {
+        if self.gaps.len() == MAX_GAPS::get() {
             return self.abandon(scope, author, (from, to), announced_only);
         }
         let gap = Gap {
@@ -367,7 +369,7 @@ impl Gaps {
     ) {
         let Some(gap) = self.gaps.get_mut(&author) else { return };
         let peer_height = gap.heights.get(&peer).copied().unwrap_or(gap.to);
-        let (from, to) = (gap.from, peer_height.min(gap.from.saturating_add(MAX_RANGE - 1)));
+        let (from, to) = (gap.from, peer_height.min(gap.from.saturating_add(MAX_RANGE::get() - 1)));
         gap.in_flight = Some(RangeRequest { peer, from, to, is_guess });
         gap.tried.insert(peer);
         gap.due = scope.after_jittered(ANSWER_MS << gap.round);
@@ -398,8 +400,8 @@ impl Gaps {
         match *message {
             Message::Want { author, from, to } => {
                 let from = from.max(1);
-                let last = from.saturating_add(MAX_RANGE - 1);
-                bug!(huge_numbers_overflow => let last = from + MAX_RANGE - 1);
+                let last = from.saturating_add(MAX_RANGE::get() - 1);
+                bug!(huge_numbers_overflow => let last = from + MAX_RANGE::get() - 1);
                 let to = to.min(last);
                 if from <= to {
                     scope.fx.emit(Event::Wanted { peer, author, from, to });
@@ -548,7 +550,7 @@ impl Machine for Gaps {
     }
 
     fn check(&self) {
-        assert!(self.gaps.len() <= MAX_GAPS, "{} gaps", self.gaps.len());
+        assert!(self.gaps.len() <= MAX_GAPS::get(), "{} gaps", self.gaps.len());
         for (author, gap) in &self.gaps {
             assert!(0 < gap.from && gap.from <= gap.to, "the gap of {author:?} is empty");
             assert!(gap.tried.len() <= MAX_PEERS_A_ROUND && gap.round < MAX_ROUNDS);

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of positions in one message.
 pub const MAX_POINTS: usize = 16;
+quorate_machine::limit!(pub MAX_POINTS: usize, 4..=8);
 
 /// A fork bisection message between peers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -67,7 +68,7 @@ pub fn begin(chain: &Chain, seq: u64) -> Vec<(u64, [u8; 16])> {
 #[must_use]
 pub fn answer(chain: &Chain, theirs: &[(u64, [u8; 16])]) -> Answer {
     let ascending = theirs.windows(2).all(|pair| pair[0].0 < pair[1].0);
-    if !ascending || theirs.len() > MAX_POINTS {
+    if !ascending || theirs.len() > MAX_POINTS::get() {
         return Answer::Nothing;
     }
     let (mut agrees, mut differs) = (0, None);
@@ -92,7 +93,7 @@ pub fn answer(chain: &Chain, theirs: &[(u64, [u8; 16])]) -> Answer {
 /// position `low` unless it is 0.
 fn points(chain: &Chain, low: u64, high: u64) -> Vec<(u64, [u8; 16])> {
     let anchors = u64::from(low > 0);
-    let count = (high - low).min(MAX_POINTS as u64 - anchors);
+    let count = (high - low).min(MAX_POINTS::get() as u64 - anchors);
     let at = |n: u64| low + (u128::from(high - low) * u128::from(n) / u128::from(count)) as u64;
     let seqs = (1 - anchors..=count).map(at);
     seqs.filter_map(|seq| Some((seq, chain.get(seq)?.hash.prefix()))).collect()

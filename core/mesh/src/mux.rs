@@ -61,6 +61,7 @@ pub mod upload;
 pub const FIRST_BYTES: u64 = 64 << 10;
 /// Maximum window of one stream, in bytes.
 pub const MOST_BYTES: u64 = 1 << 20;
+quorate_machine::limit!(pub MOST_BYTES: u64, 65_536..=262_144);
 /// Maximum total by which the windows of a connection's streams may exceed their initial size, in
 /// bytes.
 pub const ALL_BYTES: u64 = 16 << 20;
@@ -70,6 +71,7 @@ pub const MOST_UNREAD_BYTES: u64 = 96 << 20;
 /// Size of a stream's send buffer, in bytes. It is small so that urgent data does not queue behind
 /// much other data.
 pub const WAITING_BYTES: usize = 16 << 10;
+quorate_machine::limit!(pub WAITING_BYTES: usize, 1_024..=8_192);
 /// Maximum number of bytes that one stream sends before the next stream is served.
 pub const TURN_BYTES: usize = 4 << 10;
 /// Approximate number of bytes gathered into one batch.
@@ -225,7 +227,7 @@ impl Mux {
         if stream.reset || stream.out != SendState::Open {
             return Err(Gone);
         }
-        let taken = bytes.len().min(WAITING_BYTES - stream.to_send.len());
+        let taken = bytes.len().min(WAITING_BYTES::get() - stream.to_send.len());
         stream.to_send.extend(&bytes[..taken]);
         // Bytes buffered earlier must be sent first, so they inherit this priority. Later bytes do
         // not.
@@ -537,7 +539,8 @@ impl Mux {
             return;
         }
         bug!(credit_is_not_renewed => return);
-        let fits = self.granted_bytes + stream.window <= ALL_BYTES && stream.window < MOST_BYTES;
+        let fits =
+            self.granted_bytes + stream.window <= ALL_BYTES && stream.window < MOST_BYTES::get();
         if core::mem::take(&mut stream.peer_blocked) && fits {
             self.granted_bytes += stream.window;
             stream.window *= 2;

@@ -46,12 +46,15 @@ pub mod tree;
 
 /// Maximum number of entries pushed in one step.
 pub const MAX_NEWS: usize = 64;
+quorate_machine::limit!(pub MAX_NEWS: usize, 1..=8);
 /// Maximum number of bytes pushed to each peer in one step.
 pub const MAX_NEWS_BYTES: usize = 256 * 1024;
+quorate_machine::limit!(pub MAX_NEWS_BYTES: usize, 256..=4_096);
 /// Maximum number of chains in one IHAVE ([`Word`]).
 pub const MAX_WORD: usize = 1024;
 /// Maximum number of chains for which one peer is tracked as being ahead of this node.
 pub const MAX_AHEAD: usize = 128;
+quorate_machine::limit!(pub MAX_AHEAD: usize, 1..=4);
 /// Batching interval for IHAVEs, in milliseconds. The first IHAVE is sent immediately, and later
 /// ones are collected for this long.
 pub const GATHER_MS: u64 = 10;
@@ -294,7 +297,7 @@ impl Spread {
         if height <= local_height {
             return false;
         }
-        let full = it.ahead.len() >= MAX_AHEAD && !it.ahead.contains_key(&author);
+        let full = it.ahead.len() >= MAX_AHEAD::get() && !it.ahead.contains_key(&author);
         bug!(any_word_is_believed => let full = false);
         if full || now < it.graylisted_until {
             return false;
@@ -410,7 +413,7 @@ impl Spread {
             assert!(is_told, "a pending IHAVE is not covered by the deadline");
         }
         assert!(
-            self.peers.values().all(|peer| peer.ahead.len() <= MAX_AHEAD),
+            self.peers.values().all(|peer| peer.ahead.len() <= MAX_AHEAD::get()),
             "a peer has more than MAX_AHEAD tracked chains"
         );
         self.trees.check();
@@ -442,7 +445,7 @@ impl Spread {
 #[must_use]
 pub fn is_few(entries: &[Bytes]) -> bool {
     let bytes: usize = entries.iter().map(Bytes::len).sum();
-    entries.len() <= 1 || entries.len() <= MAX_NEWS && bytes <= MAX_NEWS_BYTES
+    entries.len() <= 1 || entries.len() <= MAX_NEWS::get() && bytes <= MAX_NEWS_BYTES::get()
 }
 
 /// Returns the author whose key starts with `prefix`. `first_from` must return the first known

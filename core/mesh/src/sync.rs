@@ -84,8 +84,10 @@ pub const MAX_TURNS: u32 = 1_024;
 /// Number of cells in the first batch. In 98 % of sessions this decodes twenty differing tips,
 /// which is ten advanced chains.
 pub const FIRST_CELLS: u32 = 48;
+quorate_machine::limit!(pub FIRST_CELLS: u32, 4..=16);
 /// A frontier with at most this many chains is sent as plain tips instead of cells.
 pub const SMALL_FRONTIER: u64 = 16;
+quorate_machine::limit!(pub SMALL_FRONTIER: u64, 0..=3);
 /// A frontier this many times smaller than the peer's is sent as plain tips instead of cells.
 pub const MUCH_SMALLER: u64 = 4;
 
@@ -439,7 +441,7 @@ impl SyncPeer {
         step: Step,
     ) -> Option<Session<Side>> {
         let peer = self.id;
-        for chains in step.chains.chunks(MAX_TIPS_PER_MESSAGE) {
+        for chains in step.chains.chunks(MAX_TIPS_PER_MESSAGE::get()) {
             session.reported = true;
             scope.fx.emit(Event::Differs { peer, chains: chains.to_vec() });
         }

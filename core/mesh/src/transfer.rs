@@ -36,14 +36,17 @@ pub use quorate_store::store::{PAGE_BYTES, PAGE_ENTRIES};
 
 /// Initial page size on a new link, in bytes of entries.
 pub const FIRST_PAGE_BYTES: usize = 8 * 1024;
+quorate_machine::limit!(pub FIRST_PAGE_BYTES: usize, 128..=1_024);
 /// Minimum page size, in bytes of entries.
 pub const LEAST_PAGE_BYTES: usize = 2 * 1024;
+quorate_machine::limit!(pub LEAST_PAGE_BYTES: usize, 64..=512);
 /// Queueing delay up to which a full page doubles the page size, in milliseconds.
 pub const QUICK_MS: u64 = 1_000;
 /// Queueing delay from which a page halves the page size, in milliseconds.
 pub const SLOW_MS: u64 = 3_000;
 /// Maximum number of pages in flight to one peer.
 pub const WINDOW: usize = 4;
+quorate_machine::limit!(pub WINDOW: usize, 1..=3);
 /// Timeout for a page's acknowledgement, in milliseconds, in addition to the transmission time of
 /// its bytes.
 pub const STALL_MS: u64 = 20_000;
@@ -140,8 +143,8 @@ struct Pace {
 
 impl Default for Pace {
     fn default() -> Self {
-        let page_bytes = FIRST_PAGE_BYTES;
-        bug!(pages_of_one_length => let page_bytes = PAGE_BYTES);
+        let page_bytes = FIRST_PAGE_BYTES::get();
+        bug!(pages_of_one_length => let page_bytes = PAGE_BYTES::get());
         Self { page_bytes: page_bytes as u64, least_ms: None }
     }
 }
@@ -154,10 +157,10 @@ impl Pace {
         // A page sent before the last doubling is smaller than the current size, so it does not
         // justify another doubling.
         if waited_ms <= QUICK_MS && bytes >= self.page_bytes {
-            self.page_bytes = (self.page_bytes * 2).min(PAGE_BYTES as u64);
+            self.page_bytes = (self.page_bytes * 2).min(PAGE_BYTES::get() as u64);
         } else if waited_ms >= SLOW_MS {
             bug!(pages_of_one_length => return);
-            self.page_bytes = (self.page_bytes / 2).max(LEAST_PAGE_BYTES as u64);
+            self.page_bytes = (self.page_bytes / 2).max(LEAST_PAGE_BYTES::get() as u64);
         }
     }
 }
@@ -307,7 +310,7 @@ impl Transfer {
                 outgoing.order.len(),
                 "every range has an entry in the send order"
             );
-            assert!(outgoing.reading.len() + outgoing.in_flight.len() <= WINDOW);
+            assert!(outgoing.reading.len() + outgoing.in_flight.len() <= WINDOW::get());
         }
     }
 }
@@ -315,7 +318,7 @@ impl Transfer {
 impl Outgoing {
     /// Returns whether the window is full.
     fn is_full(&self) -> bool {
-        self.reading.len() + self.in_flight.len() >= WINDOW
+        self.reading.len() + self.in_flight.len() >= WINDOW::get()
     }
 
     /// Discards all state except the page size learned for the link.
@@ -337,7 +340,7 @@ impl Outgoing {
     /// Dequeues the log positions for one page, lowest clock first.
     fn fill(&mut self, chains: &Chains) -> Vec<u64> {
         let (mut positions, mut bytes) = (Vec::new(), 0);
-        while bytes < self.pace.page_bytes as usize && positions.len() < PAGE_ENTRIES {
+        while bytes < self.pace.page_bytes as usize && positions.len() < PAGE_ENTRIES::get() {
             let Some((_, author)) = self.order.pop_first() else { break };
             let Some((next, to)) = self.ranges.remove(&author) else { continue };
             // Skip entries that have been truncated from the chain in the meantime.

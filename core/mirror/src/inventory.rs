@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 pub const MAX_ITEMS: usize = 1_000_000;
 /// Maximum number of items in one message.
 pub const PAGE_ITEMS: usize = 2_048;
+quorate_machine::limit!(pub PAGE_ITEMS: usize, 1..=4);
 
 /// A reference to a blob, and the entry that has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -117,10 +118,10 @@ impl Inventory {
     /// `may_remove` tells whether the member has seen an item's entry, and can read all entries.
     #[must_use]
     pub fn plan(&self, own: &BTreeSet<Item>, may_remove: impl Fn(&Item) -> bool) -> Update {
-        let add: Vec<Item> = own.difference(&self.items).copied().take(PAGE_ITEMS).collect();
+        let add: Vec<Item> = own.difference(&self.items).copied().take(PAGE_ITEMS::get()).collect();
         // Additions go first, so that a blob that has moved to another key is never unlisted.
         let stale = self.items.difference(own).filter(|item| may_remove(item));
-        let remove = stale.copied().take(PAGE_ITEMS - add.len()).collect();
+        let remove = stale.copied().take(PAGE_ITEMS::get() - add.len()).collect();
         Update { add, remove }
     }
 }

@@ -30,14 +30,17 @@ const CLOCK_EVERY_MS: u64 = 60_000;
 const UNKNOWN_PEER_TIMEOUT_MS: u64 = 10_000;
 /// Maximum number of recent evictions that are retained.
 const MAX_EVICTIONS: usize = 1024;
+quorate_machine::limit!(MAX_EVICTIONS: usize, 1..=4);
 /// Maximum number of receipts that can be waiting for the host.
 const MAX_PENDING: usize = 1024;
+quorate_machine::limit!(MAX_PENDING: usize, 1..=4);
 /// A renewal is not persisted if it extends the lease by less than its duration divided by this
 /// number.
 const MIN_EXTENSION_DIVISOR: u64 = 100;
 /// For an owner with at most this many stores, adding one lowers the others' size limits at once.
 /// With more stores, each has only a small share anyway.
 const FEW_STORES: usize = 16;
+quorate_machine::limit!(FEW_STORES: usize, 1..=2);
 
 /// The grounds on which a mirror admits an owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -224,7 +227,7 @@ impl Server {
             *until = None;
         }
         // Drop the oldest request if the host has not answered it. Its owner will retry.
-        if self.receipts.len() >= MAX_PENDING {
+        if self.receipts.len() >= MAX_PENDING::get() {
             self.receipts.pop_first();
         }
         self.next_ticket += 1;
@@ -290,7 +293,7 @@ impl Server {
     /// for `new`.
     fn share_quota(&mut self, step: &mut StepContext<'_>, owner: &NodeId, new: &Hash) {
         let stores = self.books.account(owner).map(|account| &account.stores);
-        let few = stores.filter(|stores| stores.len() <= FEW_STORES).into_iter().flatten();
+        let few = stores.filter(|stores| stores.len() <= FEW_STORES::get()).into_iter().flatten();
         let others: Vec<Hash> = few.filter(|store| *store != new).copied().collect();
         others.into_iter().for_each(|store| self.update_limit(step, store));
     }
@@ -604,7 +607,7 @@ impl Server {
         let eviction = Eviction { serial, store, owner, reason, bytes, at, told: is_notified };
         // Drop the oldest record first. In the other order, a crash in between would leave the list
         // over its limit permanently.
-        if self.evictions.len() >= MAX_EVICTIONS
+        if self.evictions.len() >= MAX_EVICTIONS::get()
             && let Some(oldest) = self.evictions.keys().next().copied()
         {
             self.record(step, Body::Forgotten(oldest));
@@ -672,7 +675,10 @@ impl Server {
 
     pub(super) fn check(&self) {
         self.books.check();
-        assert!(self.evictions.len() <= MAX_EVICTIONS && self.receipts.len() <= MAX_PENDING);
+        assert!(
+            self.evictions.len() <= MAX_EVICTIONS::get()
+                && self.receipts.len() <= MAX_PENDING::get()
+        );
     }
 }
 

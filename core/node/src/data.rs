@@ -77,7 +77,7 @@ impl Node {
             WriteFence::Joining if !self.is_known() => Some(WriteError::NotAMember),
             WriteFence::Joining if self.peers.open.is_empty() => Some(WriteError::CatchingUp),
             WriteFence::Learning { .. } | WriteFence::Joining => {
-                (self.own.waiting.len() >= MAX_WAITING_WRITES).then_some(WriteError::Busy)
+                (self.own.waiting.len() >= MAX_WAITING_WRITES::get()).then_some(WriteError::Busy)
             }
             WriteFence::Down | WriteFence::Suspect => {
                 let why = self.store.as_ref().map(Store::catching_up);
@@ -143,7 +143,7 @@ impl Node {
                 self.exchange.transfer.acknowledged(from, serial, step.cx.now);
             }
             transfer::Message::Page { serial, entries, last } => {
-                if entries.len() > PAGE_ENTRIES {
+                if entries.len() > PAGE_ENTRIES::get() {
                     return self.disconnect(step, from, Disconnect::Malformed);
                 }
                 let Some(summary) = self.ingest(step, from, entries) else { return };

@@ -40,7 +40,7 @@ impl Node {
 
     /// Handles gossiped entries from a peer, whether pushed or requested.
     pub(super) fn on_news(&mut self, step: &mut Step<'_>, from: NodeId, News(entries): News) {
-        if entries.len() > MAX_NEWS {
+        if entries.len() > MAX_NEWS::get() {
             return self.disconnect(step, from, Disconnect::Malformed);
         }
         if let Some(mut summary) = self.ingest(step, from, entries) {
@@ -153,7 +153,7 @@ impl Node {
         }
         for (author, to) in heights {
             let tip = self.tip(&author);
-            let is_near = !tip.closed && to <= tip.height.saturating_add(MAX_NEWS as u64);
+            let is_near = !tip.closed && to <= tip.height.saturating_add(MAX_NEWS::get() as u64);
             // A known member's first write may consist of many entries.
             let members = self.store.as_ref().map(Store::membership);
             let is_known = tip.height > 0 || members.is_some_and(|it| it.is_current(&author));
@@ -182,7 +182,7 @@ impl Node {
     ) -> bool {
         let Some(store) = self.store.as_ref().filter(|_| self.is_large()) else { return false };
         let to = range.to.min(store.tip(&range.author).height);
-        if to.saturating_sub(range.from) >= MAX_NEWS as u64 {
+        if to.saturating_sub(range.from) >= MAX_NEWS::get() as u64 {
             return false;
         }
         let chain = store.chains().of(&range.author);
@@ -192,7 +192,7 @@ impl Node {
             positions.push(meta.position);
             bytes += meta.bytes as usize;
         }
-        let few = bytes <= MAX_NEWS_BYTES || positions.len() == 1;
+        let few = bytes <= MAX_NEWS_BYTES::get() || positions.len() == 1;
         few && self.read(step, positions, ReadPurpose::News { peer })
     }
 }

@@ -125,12 +125,15 @@ pub const CATCH_UP_WAIT_MAX_MS: u64 = 5_000;
 pub const LONG_CUT_MS: u64 = 60_000;
 /// Maximum number of writes queued while the node checks that its own chain is complete.
 pub const MAX_WAITING_WRITES: usize = 1024;
+quorate_machine::limit!(pub MAX_WAITING_WRITES: usize, 2..=16);
 /// Maximum number of entry body reads in progress.
 pub const MAX_READS: usize = 4096;
+quorate_machine::limit!(pub MAX_READS: usize, 8..=64);
 /// Maximum number of peer addresses that a node stores.
 pub const MAX_CONTACTS: usize = 1024;
 /// Maximum number of addresses sent to a peer in one message.
 pub const MAX_CONTACTS_SENT: usize = 64;
+quorate_machine::limit!(pub MAX_CONTACTS_SENT: usize, 2..=8);
 /// Maximum number of entries by non-members or of other stores that a peer may send within
 /// [`STRIKES_MS`].
 pub const MAX_STRIKES: u32 = 64;
@@ -654,8 +657,8 @@ impl Machine for Node {
             );
         }
         assert!(
-            self.own.waiting.len() <= MAX_WAITING_WRITES
-                && self.reads.in_progress.len() <= MAX_READS
+            self.own.waiting.len() <= MAX_WAITING_WRITES::get()
+                && self.reads.in_progress.len() <= MAX_READS::get()
         );
         assert!(self.peers.contacts.len() <= MAX_CONTACTS);
     }

@@ -24,6 +24,7 @@ use super::{
 
 /// Maximum number of peers whose disconnect reasons are remembered.
 const MAX_RECENT_DISCONNECTS: usize = 32;
+quorate_machine::limit!(MAX_RECENT_DISCONNECTS: usize, 2..=8);
 
 /// The connected peers and the known peer addresses.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
@@ -232,7 +233,7 @@ impl Node {
             handshake::Event::RefusedBy { peer, reason } => {
                 self.disconnect(step, peer, Disconnect::RefusedBy(reason));
                 if reason == Reason::Removed {
-                    if self.peers.rejected_as_removed_by.len() < MAX_RECENT_DISCONNECTS {
+                    if self.peers.rejected_as_removed_by.len() < MAX_RECENT_DISCONNECTS::get() {
                         self.peers.rejected_as_removed_by.insert(peer);
                     }
                     // Removal is permanent, so stop dialling this peer. A large mesh has many more
@@ -412,7 +413,7 @@ impl Node {
         self.close(step, peer);
         *self.peers.disconnected.entry(reason).or_default() += 1;
         self.peers.recent_disconnects.retain(|(other, ..)| *other != peer);
-        if self.peers.recent_disconnects.len() == MAX_RECENT_DISCONNECTS {
+        if self.peers.recent_disconnects.len() == MAX_RECENT_DISCONNECTS::get() {
             self.peers.recent_disconnects.pop_front();
         }
         self.peers.recent_disconnects.push_back((peer, reason, step.cx.wall));
@@ -562,7 +563,7 @@ impl Node {
             self.sampling.small
         };
         let mut others = Vec::new();
-        for contact in contacts.into_iter().take(MAX_CONTACTS_SENT) {
+        for contact in contacts.into_iter().take(MAX_CONTACTS_SENT::get()) {
             let Contact { node, address } = &contact;
             let known =
                 self.peers.contacts.get(node).is_some_and(|(known, _)| known.address == *address);

@@ -46,7 +46,7 @@ impl Node {
         positions: Vec<u64>,
         reading: ReadPurpose,
     ) -> bool {
-        if self.reads.in_progress.len() >= MAX_READS {
+        if self.reads.in_progress.len() >= MAX_READS::get() {
             return false;
         }
         self.reads.last += 1;

@@ -102,13 +102,13 @@ impl Node {
 /// Selects the contacts to send to a peer: all of `contacts`, or a random subset that fits in one
 /// message.
 pub(super) fn sample_contacts(cx: Cx, mut contacts: Vec<&Contact>) -> Vec<Contact> {
-    if contacts.len() > MAX_CONTACTS_SENT {
+    if contacts.len() > MAX_CONTACTS_SENT::get() {
         let mut random = cx.random("contacts");
-        for at in 0..MAX_CONTACTS_SENT {
+        for at in 0..MAX_CONTACTS_SENT::get() {
             let left = (contacts.len() - at) as u64;
             contacts.swap(at, at + (random.next_u64() % left) as usize);
         }
-        contacts.truncate(MAX_CONTACTS_SENT);
+        contacts.truncate(MAX_CONTACTS_SENT::get());
     }
     contacts.into_iter().cloned().collect()
 }

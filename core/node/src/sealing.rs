@@ -21,7 +21,7 @@ impl Node {
     pub(super) fn start_decryption(&mut self, step: &mut Step<'_>) {
         if !self.late_keys.decrypting
             && self.is_opening()
-            && self.reads.in_progress.len() < MAX_READS
+            && self.reads.in_progress.len() < MAX_READS::get()
         {
             self.decrypt_next_page(step);
         }

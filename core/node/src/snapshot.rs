@@ -24,7 +24,7 @@ pub fn next_page<Ops: Into<Vec<u16>>>(
     lasting: &mut impl Iterator<Item = (u64, usize, Ops)>,
 ) -> (Vec<u64>, Vec<Vec<u16>>) {
     let (mut positions, mut operations, mut bytes) = (Vec::new(), Vec::new(), 0);
-    while positions.len() < PAGE_ENTRIES && bytes < PAGE_BYTES {
+    while positions.len() < PAGE_ENTRIES::get() && bytes < PAGE_BYTES::get() {
         let Some((position, length, ops)) = lasting.next() else { break };
         positions.push(position);
         operations.push(ops.into());

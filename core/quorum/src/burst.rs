@@ -17,8 +17,10 @@ use super::tally::rank;
 
 /// Number of votes that are verified on arrival in each [`super::BATCH_DELAY_US`] interval.
 const VERIFIED_ON_ARRIVAL: u32 = 64;
+quorate_machine::limit!(VERIFIED_ON_ARRIVAL: u32, 1..=8);
 /// Maximum number of queued votes per maintainer.
 const MAX_WAITING: usize = 16;
+quorate_machine::limit!(MAX_WAITING: usize, 1..=4);
 
 /// The queue of votes that have not been verified yet.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +37,7 @@ impl Burst {
             (self.since, self.checked) = (now, 0);
         }
         self.checked += 1;
-        self.checked > VERIFIED_ON_ARRIVAL
+        self.checked > VERIFIED_ON_ARRIVAL::get()
     }
 
     /// Queues a vote. If its author's queue is now full, removes and returns those votes, newest
@@ -47,7 +49,7 @@ impl Burst {
         if !waiting.iter().any(|(_, queued)| *queued == event) {
             waiting.push((signal, event));
         }
-        if waiting.len() < MAX_WAITING { Vec::new() } else { self.take_votes(&author) }
+        if waiting.len() < MAX_WAITING::get() { Vec::new() } else { self.take_votes(&author) }
     }
 
     /// Returns the authors that have queued votes.

@@ -108,6 +108,7 @@ pub const COUNT_EVERY_US: u64 = 30_000_000;
 const BATCH_DELAY_US: u64 = 50_000;
 /// Number of records after which a checkpoint record is written.
 const CHECKPOINT_EVERY: u32 = 4_096;
+quorate_machine::limit!(CHECKPOINT_EVERY: u32, 4..=64);
 
 /// The stage of the rollout on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -265,7 +266,7 @@ impl Quorum {
         Arc::make_mut(&mut self.kept).apply(&record);
         step.fx.persist(record);
         self.records += 1;
-        if self.records >= CHECKPOINT_EVERY {
+        if self.records >= CHECKPOINT_EVERY::get() {
             self.records = 0;
             step.fx.persist(Record::Checkpoint(Arc::clone(&self.kept)));
         }

@@ -22,8 +22,10 @@ use super::{Refusal, Refusals};
 
 /// Maximum number of claims verified in one batch.
 pub(super) const BATCH: usize = 1_024;
+quorate_machine::limit!(pub(super) BATCH: usize, 1..=4);
 /// Maximum number of reports in one page of a listing.
 pub const MAX_PAGE: usize = 256;
+quorate_machine::limit!(pub MAX_PAGE: usize, 1..=4);
 
 /// The reports of one rollout.
 #[derive(Clone, Debug)]
@@ -188,13 +190,13 @@ impl Reports {
     /// Returns the next claims to verify. Those that matter on their own come first. Then come as
     /// many of the decisive wave's successes as are still needed, if that many are queued.
     fn batch(&self, policy: &Policy) -> Vec<NodeId> {
-        let (mut from, mut most) = (&self.waiting, BATCH);
+        let (mut from, mut most) = (&self.waiting, BATCH::get());
         if from.is_empty()
             && let Some((wave, enough)) = self.decisive(self.waves.my_wave(), policy)
         {
             let lacking = enough.saturating_sub(self.successes[wave]) as usize;
             from = &self.early[wave];
-            most = if from.len() < lacking { 0 } else { lacking.min(BATCH) };
+            most = if from.len() < lacking { 0 } else { lacking.min(BATCH::get()) };
         }
         from.keys().take(most).copied().collect()
     }
@@ -311,10 +313,10 @@ impl Reports {
     /// and included if they fit in one batch.
     pub(super) fn successes(&self, verify: Verify) -> Vec<u32> {
         let mut successes = self.successes.clone();
-        let others = self.slots.iter().filter(|(_, slot)| !slot.checked).take(BATCH + 1);
+        let others = self.slots.iter().filter(|(_, slot)| !slot.checked).take(BATCH::get() + 1);
         let others: Vec<(&NodeId, &SignedReport)> =
             others.map(|(node, slot)| (node, &*slot.signed)).collect();
-        if others.len() <= BATCH {
+        if others.len() <= BATCH::get() {
             let claims: Vec<&SignedReport> = others.iter().map(|(_, signed)| *signed).collect();
             let all = SignedReport::signed(&claims, verify);
             let well = |signed: &SignedReport| {
@@ -347,9 +349,9 @@ impl Reports {
     ) -> (Vec<Arc<SignedReport>>, Option<NodeId>) {
         use core::ops::Bound;
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let slots = self.slots.range((from, Bound::Unbounded)).take(MAX_PAGE);
+        let slots = self.slots.range((from, Bound::Unbounded)).take(MAX_PAGE::get());
         let slots: Vec<(&NodeId, &Slot)> = slots.collect();
-        let next = slots.last().filter(|_| slots.len() == MAX_PAGE).map(|(node, _)| **node);
+        let next = slots.last().filter(|_| slots.len() == MAX_PAGE::get()).map(|(node, _)| **node);
         let claims: Vec<&SignedReport> =
             slots.iter().filter(|(_, slot)| !slot.checked).map(|(_, slot)| &*slot.signed).collect();
         let all = SignedReport::signed(&claims, verify);

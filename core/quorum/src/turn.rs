@@ -167,7 +167,7 @@ impl Quorum {
         let reports = &mut self.rollouts[rollout].1;
         // These claims may still be unverified, because no decision has depended on them.
         let claims = nodes.iter().filter(|node| reports.report_of(node) == Some(false));
-        let claims: Vec<NodeId> = claims.take(BATCH).copied().collect();
+        let claims: Vec<NodeId> = claims.take(BATCH::get()).copied().collect();
         reports.check_each(&claims, self.config.verify, &mut self.refusals);
         nodes.retain(|node| reports.report_of(node) != Some(true));
     }

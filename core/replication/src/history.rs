@@ -15,6 +15,7 @@ use crate::Position;
 /// Maximum number of primary terms that are remembered. A replica that is further behind is treated
 /// as diverged.
 pub const MAX_TURNS: usize = 1_000;
+quorate_machine::limit!(pub MAX_TURNS: usize, 2..=8);
 
 /// The identity of a change: its fencing token and the resulting position. A replica reports that
 /// of its last change.
@@ -62,7 +63,7 @@ impl History {
     pub fn push(&mut self, change_id: ChangeId) {
         assert!(change_id.position.txid > self.last.txid, "change numbers must increase");
         if self.turns.last().is_none_or(|(token, _)| *token != change_id.token) {
-            if self.turns.len() >= MAX_TURNS {
+            if self.turns.len() >= MAX_TURNS::get() {
                 self.turns.remove(0);
             }
             self.turns.push((change_id.token, self.last.txid + 1));

@@ -16,6 +16,7 @@ use crate::{ChangeId, Event, InSync, Message};
 const RETRANSMIT_US: u64 = 200_000;
 /// No message is sent to a peer while this many bytes of changes are unacknowledged.
 const MAX_IN_FLIGHT_BYTES: u64 = 4 << 20;
+quorate_machine::limit!(MAX_IN_FLIGHT_BYTES: u64, 1..=4_096);
 /// Minimum interval between instructions to compare pages, in microseconds. A replica that is not
 /// ready for one answers with its position again at once.
 const REFETCH_US: u64 = 50_000;
@@ -143,7 +144,7 @@ impl Replication {
                 return peer.order_fetch(step, to, *token, peer.sent);
             };
             let has_room = peer.flow == Flow::Open
-                && self.window.bytes_between(acked, peer.sent) < MAX_IN_FLIGHT_BYTES;
+                && self.window.bytes_between(acked, peer.sent) < MAX_IN_FLIGHT_BYTES::get();
             if peer.sent > acked && !has_room {
                 return;
             }

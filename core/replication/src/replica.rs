@@ -19,6 +19,7 @@ use crate::{
 pub const MAX_PEERS: usize = 16;
 /// Number of records after which a snapshot of the persistent state is written.
 const SNAPSHOT_EVERY: u32 = 1_000;
+quorate_machine::limit!(SNAPSHOT_EVERY: u32, 2..=32);
 
 /// The replication settings of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -194,13 +195,13 @@ impl Replication {
     }
 
     pub(crate) fn persist_record(&mut self, step: &mut StepContext<'_>, record: Record) {
-        bug!(every_thousandth_change_is_left_out => if self.records + 1 >= SNAPSHOT_EVERY {
+        bug!(every_thousandth_change_is_left_out => if self.records + 1 >= SNAPSHOT_EVERY::get() {
             self.records += 1;
             return self.persist_snapshot(step);
         });
         step.fx.persist(record);
         self.records += 1;
-        if self.records >= SNAPSHOT_EVERY {
+        if self.records >= SNAPSHOT_EVERY::get() {
             self.persist_snapshot(step);
         }
     }
@@ -414,7 +415,7 @@ impl Machine for Replication {
 
     fn restore(&mut self, record: Record) {
         let state = &mut self.state;
-        self.records = SNAPSHOT_EVERY.min(self.records + 1);
+        self.records = SNAPSHOT_EVERY::get().min(self.records + 1);
         match record {
             Record::Promised(token) => state.promised = token,
             Record::Change(change) => {

@@ -15,6 +15,7 @@ use crate::Position;
 pub const CHECK_INTERVAL_MS: u64 = 10_000;
 /// Maximum number of intervals. The oldest are dropped.
 const MAX_INTERVALS: usize = 1_000;
+quorate_machine::limit!(MAX_INTERVALS: usize, 2..=8);
 /// Time that an interval also covers after its end: the period between two checks, plus a second
 /// for the check itself.
 const GRACE_MS: u64 = CHECK_INTERVAL_MS + 1_000;
@@ -114,7 +115,7 @@ impl Timeline {
                 last.to_ms = expected_ms.unwrap_or(last.to_ms);
             }
         }
-        if self.intervals.len() >= MAX_INTERVALS {
+        if self.intervals.len() >= MAX_INTERVALS::get() {
             (_, self.legacy) = (self.intervals.remove(0), 0);
         }
         let (from_ms, to_ms) = (now_ms, now_ms);

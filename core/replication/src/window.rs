@@ -8,13 +8,17 @@ use crate::{Change, ChangeId};
 /// Maximum total size of the retained changes, in bytes. A replica that is further behind compares
 /// pages instead.
 pub const WINDOW_BYTES: usize = 16 << 20;
+quorate_machine::limit!(pub WINDOW_BYTES: usize, 256..=16_384);
 /// Maximum number of retained changes.
 pub const WINDOW_CHANGES: usize = 10_000;
+quorate_machine::limit!(pub WINDOW_CHANGES: usize, 2..=32);
 /// Maximum total size of the changes in one message, in bytes, unless the message has only one.
 pub const MESSAGE_BYTES: usize = 256 << 10;
+quorate_machine::limit!(pub MESSAGE_BYTES: usize, 1..=1_024);
 /// Maximum size of a change that is sent in a message, in bytes. For a larger change, or one
 /// without a body, replicas compare pages.
 pub const CHANGE_BYTES: usize = 4 << 20;
+quorate_machine::limit!(pub CHANGE_BYTES: usize, 64..=4_096);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Window {
@@ -32,13 +36,13 @@ impl Window {
     }
 
     pub(crate) fn push(&mut self, change: &Change) {
-        if change.body.is_empty() || change.body.len() > CHANGE_BYTES {
+        if change.body.is_empty() || change.body.len() > CHANGE_BYTES::get() {
             return self.begin(change.stand);
         }
         self.bytes += change.body.len();
         self.changes.push_back(change.clone());
         self.ends.push_back(self.ends.back().unwrap_or(&0) + change.body.len() as u64);
-        while self.bytes > WINDOW_BYTES || self.changes.len() > WINDOW_CHANGES {
+        while self.bytes > WINDOW_BYTES::get() || self.changes.len() > WINDOW_CHANGES::get() {
             let Some(oldest) = self.changes.pop_front() else { break };
             self.ends.pop_front();
             self.bytes -= oldest.body.len();
@@ -63,7 +67,7 @@ impl Window {
         let fits = |change: &&Change| {
             let first = bytes == 0;
             bytes += change.body.len().max(1);
-            first || bytes <= MESSAGE_BYTES
+            first || bytes <= MESSAGE_BYTES::get()
         };
         Some((before, self.changes.iter().skip(skip).take_while(fits).cloned().collect()))
     }
@@ -79,7 +83,7 @@ impl Window {
     }
 
     pub(crate) fn check(&self) {
-        assert!(self.bytes <= WINDOW_BYTES && self.changes.len() <= WINDOW_CHANGES);
+        assert!(self.bytes <= WINDOW_BYTES::get() && self.changes.len() <= WINDOW_CHANGES::get());
     }
 }
 

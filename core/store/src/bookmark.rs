@@ -32,6 +32,7 @@ use crate::watch::Pattern;
 /// Maximum number of changes delivered individually. Beyond this, resending the current state is
 /// faster.
 pub const MAX_CHANGES: usize = 65_536;
+quorate_machine::limit!(pub MAX_CHANGES: usize, 2..=32);
 /// Maximum number of chains in a bookmark, which has to fit in a request header.
 pub const MAX_CHAINS: usize = 1024;
 /// Length of the prefixes of author IDs and entry hashes in a bookmark, in bytes.
@@ -176,7 +177,7 @@ fn collect_changes(
             let latest = changed.entry(key).or_default();
             *latest = last.max(*latest);
         }
-        if changed.len() > MAX_CHANGES {
+        if changed.len() > MAX_CHANGES::get() {
             return None;
         }
     }

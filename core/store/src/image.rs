@@ -21,6 +21,7 @@ pub const VERSION: u64 = 3;
 
 /// Approximate size of the pages in which a snapshot is written, in bytes.
 const PAGE_BYTES: usize = 64 << 10;
+quorate_machine::limit!(PAGE_BYTES: usize, 64..=2_048);
 
 /// A buffered writer that outputs an index snapshot page by page.
 pub struct Sink<'a> {
@@ -38,7 +39,7 @@ impl core::fmt::Debug for Sink<'_> {
 impl<'a> Sink<'a> {
     /// Creates a sink that passes each page to `write`, until `write` returns `false`.
     pub fn new(write: &'a mut dyn FnMut(&[u8]) -> bool) -> Sink<'a> {
-        Sink { page: Vec::with_capacity(PAGE_BYTES * 2), write, is_open: true }
+        Sink { page: Vec::with_capacity(PAGE_BYTES::get() * 2), write, is_open: true }
     }
 
     /// Returns whether the consumer still accepts pages.
@@ -61,7 +62,7 @@ impl<'a> Sink<'a> {
     /// Writes bytes without a length prefix.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.page.extend_from_slice(bytes);
-        if self.page.len() >= PAGE_BYTES {
+        if self.page.len() >= PAGE_BYTES::get() {
             self.flush_page();
         }
     }

@@ -27,12 +27,16 @@ use crate::entry::Entry;
 
 /// Maximum total number of orphans.
 pub const MAX_ORPHANS: usize = 8192;
+quorate_machine::limit!(pub MAX_ORPHANS: usize, 256..=512);
 /// Maximum total size of the orphans, in bytes.
 pub const MAX_ORPHAN_BYTES: usize = 16 << 20;
+quorate_machine::limit!(pub MAX_ORPHAN_BYTES: usize, 524_288..=1_048_576);
 /// Maximum number of orphans by one author.
 pub const MAX_ORPHANS_PER_AUTHOR: usize = 2048;
+quorate_machine::limit!(pub MAX_ORPHANS_PER_AUTHOR: usize, 130..=256);
 /// Maximum number of orphans received from one peer.
 pub const MAX_ORPHANS_PER_PEER: usize = 4096;
+quorate_machine::limit!(pub MAX_ORPHANS_PER_PEER: usize, 130..=256);
 /// Maximum distance between an orphan's sequence number and its author's chain height.
 pub const MAX_DISTANCE: u64 = 16_384;
 /// How long an orphan is retained, in milliseconds. Anti-entropy runs many times in this period.
@@ -309,9 +313,9 @@ impl Orphans {
         assert_eq!(self.counted, count);
         assert_eq!(self.by_author.values().sum::<usize>(), count);
         assert_eq!(self.by_peer.values().sum::<usize>(), count);
-        assert!(count <= MAX_ORPHANS && self.bytes <= MAX_ORPHAN_BYTES);
-        assert!(self.by_author.values().all(|count| *count <= MAX_ORPHANS_PER_AUTHOR));
-        assert!(self.by_peer.values().all(|count| *count <= MAX_ORPHANS_PER_PEER));
+        assert!(count <= MAX_ORPHANS::get() && self.bytes <= MAX_ORPHAN_BYTES::get());
+        assert!(self.by_author.values().all(|count| *count <= MAX_ORPHANS_PER_AUTHOR::get()));
+        assert!(self.by_peer.values().all(|count| *count <= MAX_ORPHANS_PER_PEER::get()));
     }
 
     /// Returns the authors that have orphans, for status reports.
@@ -329,15 +333,15 @@ impl Orphans {
     /// Depending on the quota, this is the highest orphan of that author, of that peer, or of the
     /// author with the most orphans.
     fn over_quota(&self, author: NodeId, peer: NodeId) -> Option<(NodeId, u64)> {
-        if self.by_author.get(&author).is_some_and(|count| *count > MAX_ORPHANS_PER_AUTHOR) {
+        if self.by_author.get(&author).is_some_and(|count| *count > MAX_ORPHANS_PER_AUTHOR::get()) {
             return self.highest_of(author);
         }
-        if self.by_peer.get(&peer).is_some_and(|count| *count > MAX_ORPHANS_PER_PEER) {
+        if self.by_peer.get(&peer).is_some_and(|count| *count > MAX_ORPHANS_PER_PEER::get()) {
             let theirs =
                 self.orphans.iter().filter(|(_, orphan)| !orphan.sheltered && orphan.from == peer);
             return theirs.max_by_key(|((_, seq), _)| *seq).map(|(key, _)| *key);
         }
-        if self.counted > MAX_ORPHANS || self.bytes > MAX_ORPHAN_BYTES {
+        if self.counted > MAX_ORPHANS::get() || self.bytes > MAX_ORPHAN_BYTES::get() {
             let (most, _) = self.by_author.iter().max_by_key(|(_, count)| **count)?;
             return self.highest_of(*most);
         }

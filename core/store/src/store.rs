@@ -55,8 +55,10 @@ pub use sealing::Sealing;
 /// Target size in bytes of a page: a batch of entries that is read from the log, or sent over a
 /// fast link.
 pub const PAGE_BYTES: usize = 128 * 1024;
+quorate_machine::limit!(pub PAGE_BYTES: usize, 512..=4_096);
 /// Maximum number of entries in a page.
 pub const PAGE_ENTRIES: usize = 1024;
+quorate_machine::limit!(pub PAGE_ENTRIES: usize, 2..=16);
 
 /// A store's genesis record: its founder, and a nonce that distinguishes that founder's stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -27,8 +27,10 @@ use crate::value::{Found, Reading, read, scan};
 
 /// Maximum number of unacknowledged updates per watch.
 pub const WINDOW: usize = 256;
+quorate_machine::limit!(pub WINDOW: usize, 1..=8);
 /// Maximum number of queued updates per watch.
 pub const MAX_PENDING: usize = 8192;
+quorate_machine::limit!(pub MAX_PENDING: usize, 2..=32);
 /// Maximum number of watches on a node.
 pub const MAX_WATCHES: usize = 1024;
 
@@ -164,7 +166,7 @@ impl Watches {
             if watch.lagged || !watch.pattern.matches(key) {
                 continue;
             }
-            if watch.pending.len() >= MAX_PENDING {
+            if watch.pending.len() >= MAX_PENDING::get() {
                 watch.lagged = true;
                 watch.snapshot = None;
                 watch.pending = VecDeque::from([Update::Lagged]);
@@ -199,7 +201,7 @@ impl Watch {
     fn next_update(&mut self, is_held: &impl Fn(&Write) -> bool) -> Option<Update> {
         // Deliver `Lagged` even if the reader's window is full.
         let urgent = self.lagged && !self.pending.is_empty();
-        if self.unacknowledged >= WINDOW && !urgent {
+        if self.unacknowledged >= WINDOW::get() && !urgent {
             return None;
         }
         loop {

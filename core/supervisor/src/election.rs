@@ -27,6 +27,7 @@ const ZONE_GRACE_MS: u64 = 1_500;
 const ZONE_LEASE_WAIT_MS: u64 = 1_000;
 /// Maximum number of abandoned candidacies that are being withdrawn. Older ones are left to expire.
 const MAX_DEPARTURES: usize = 8;
+quorate_machine::limit!(MAX_DEPARTURES: usize, 1..=4);
 
 /// The state of the application that an election depends on.
 #[derive(Clone, Copy, Debug)]
@@ -254,7 +255,7 @@ pub(crate) struct Departures(Vec<Candidate>);
 impl Departures {
     pub(crate) fn add(&mut self, port: &mut Port, mut candidate: Candidate) {
         candidate.leave(port);
-        self.0.drain(..(self.0.len() + 1).saturating_sub(MAX_DEPARTURES));
+        self.0.drain(..(self.0.len() + 1).saturating_sub(MAX_DEPARTURES::get()));
         self.0.push(candidate);
     }
 

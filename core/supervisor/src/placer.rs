@@ -16,6 +16,7 @@ use crate::election::Departures;
 
 /// Maximum number of placement tables written in one transaction.
 const TABLES_PER_TXN: usize = 64;
+quorate_machine::limit!(TABLES_PER_TXN: usize, 1..=3);
 /// Delay before the agent learns of a failed write, and so retries it, in milliseconds.
 const WRITE_RETRY_MS: u64 = 1_000;
 
@@ -114,7 +115,7 @@ impl Placer {
 }
 
 fn write(port: &mut Port, token: u64, mut then: Vec<Op>) -> Write {
-    let rest = then.split_off(then.len().min(TABLES_PER_TXN));
+    let rest = then.split_off(then.len().min(TABLES_PER_TXN::get()));
     let fence = Some(Fence { name: PLACER.into(), token });
     let txn = Command::Txn { compare: Vec::new(), then, otherwise: Vec::new(), fence };
     Write::Running { token, ticket: port.change(txn), rest }

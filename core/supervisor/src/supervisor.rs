@@ -33,6 +33,7 @@ const HANDOVER_TIMEOUT_MS: u64 = 2_000;
 const REVOKE_TIMEOUT_MS: u64 = 1_000;
 /// Maximum number of requests from other zones that are served concurrently.
 const MAX_ZONE_REQUESTS: usize = 512;
+quorate_machine::limit!(MAX_ZONE_REQUESTS: usize, 8..=32);
 /// The bits of a ticket above this many identify its application.
 const TICKET_BITS: u32 = 40;
 
@@ -240,7 +241,7 @@ impl Supervisor {
                 let served = self.applications.values().map(|(_, it)| it.zones.server.requests());
                 // Calls leave room for lease renewals.
                 let is_call = matches!(request.what, RequestKind::Connect(..));
-                if served.sum::<usize>() >= MAX_ZONE_REQUESTS / if is_call { 2 } else { 1 } {
+                if served.sum::<usize>() >= MAX_ZONE_REQUESTS::get() / if is_call { 2 } else { 1 } {
                     let busy =
                         ZoneResponse::Refused("the node is serving too many requests".into());
                     return step.events.push(Event::Reply(id, ZoneReply::Send(busy.into(), None)));

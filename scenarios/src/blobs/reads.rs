@@ -140,7 +140,7 @@ impl ReadModel {
             return Some(next);
         }
         let count = (first + 1).next_multiple_of(RUN_GROUPS).min(self.unasked.end) - first;
-        (self.runs.len() < AHEAD).then_some(Part::Bytes { first, count })
+        (self.runs.len() < AHEAD::get()).then_some(Part::Bytes { first, count })
     }
 
     fn ask(&mut self, draws: &mut RandomInput) {

@@ -176,9 +176,9 @@ impl BlobReference {
             Command::Keeps { content, keeps: false } => drop(self.kept.remove(content)),
             Command::Want { reader, content, part, .. } => {
                 let is_full = match self.wishes.get(content).map(|it| (it, it.parts.get(part))) {
-                    None => self.wishes.len() >= MAX_FETCHES,
-                    Some((blob, None)) => blob.parts.len() >= MAX_WANTED,
-                    Some((_, Some(wanted))) => wanted.readers.len() >= MAX_READERS,
+                    None => self.wishes.len() >= MAX_FETCHES::get(),
+                    Some((blob, None)) => blob.parts.len() >= MAX_WANTED::get(),
+                    Some((_, Some(wanted))) => wanted.readers.len() >= MAX_READERS::get(),
                 };
                 let busy = Event::Failed { readers: vec![*reader], why: Why::Busy };
                 let is_refused = effects
@@ -254,7 +254,7 @@ impl BlobReference {
                 let reads = matches!(effects, [Effect::Emit { event: it, .. }] if *it == read);
                 assert_eq!(
                     reads,
-                    peer.served < MAX_SERVED,
+                    peer.served < MAX_SERVED::get(),
                     "a requested part must be read (left) exactly when the peer is below its limit (right)"
                 );
                 peer.served += usize::from(reads);

@@ -12,6 +12,7 @@ mod membership;
 mod requests;
 mod step;
 
+use quorate_core::cluster::CAUGHT_UP;
 use quorate_core::cluster::{
     Body, ClientRequest, Cluster, ClusterId, Command, Config, Error, Event, Health, Message, Read,
     Record, Request, Role, Seat,
@@ -34,8 +35,6 @@ const TIMEOUT_MAX_MS: u64 = 3_600_000;
 const HELLO_MS: u64 = 5_000;
 /// Number of election timeouts without a reply after which a member counts as unreachable.
 const SILENT_TIMEOUTS: u64 = 3;
-/// Maximum number of entries by which a learner may lag and still be promoted.
-const CAUGHT_UP: u64 = 64;
 /// Time by which a leadership transfer may outlast its request's timeout.
 const HANDS_OVER_MS: u64 = 500;
 /// Interval, in steps, between checks of the node's status.
@@ -411,7 +410,7 @@ impl ClusterChecker {
                 let matched = log.matched(node).filter(|_| self.links.contains_key(node));
                 let lacks = log.last().index - matched.unwrap_or(0);
                 // The node may have proposed more entries later in the step.
-                *entries <= lacks && (lacks > CAUGHT_UP || matched.unwrap_or(0) == 0)
+                *entries <= lacks && (lacks > CAUGHT_UP::get() || matched.unwrap_or(0) == 0)
             }),
             Error::NoCluster => self.cluster.is_none(),
             Error::OldCopy => self.is_suspended,
@@ -437,7 +436,8 @@ impl ClusterChecker {
         let (since, now) = (log.members_since(), log.members());
         let (_, before) = std::mem::replace(&mut self.members, (since, now.clone()));
         for node in now.voters.iter().filter(|node| leads && before.learners.contains(*node)) {
-            let near = log.matched(node).is_none_or(|at| at > 0 && at + CAUGHT_UP + 1 >= since);
+            let near =
+                log.matched(node).is_none_or(|at| at > 0 && at + CAUGHT_UP::get() + 1 >= since);
             self.holds(near, || format!("a learner must catch up before it is promoted: {node:?} becomes a voter at index \
                  {since} while more than 64 entries behind"));
         }

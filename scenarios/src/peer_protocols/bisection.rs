@@ -36,7 +36,7 @@ pub(super) fn act(env: &mut BenchEnv) {
     let anywhere = shared + 1 + env.below(both - shared);
     let mut points = begin(sides[0], env.of(&[shared + 1, both, beyond, anywhere]));
     let twice = [points.clone(), points.split_last().map(|it| vec![*it.0]).unwrap_or_default()];
-    let too_many: Vec<_> = (1..=MAX_POINTS as u64 + 1).map(|seq| (seq, [0; 16])).collect();
+    let too_many: Vec<_> = (1..=MAX_POINTS::get() as u64 + 1).map(|seq| (seq, [0; 16])).collect();
     for wrong in [twice.concat(), too_many, vec![(sides[1].held() + 1, [0; 16])], Vec::new()] {
         assert_eq!(
             answer(sides[1], &wrong),
@@ -44,9 +44,9 @@ pub(super) fn act(env: &mut BenchEnv) {
             "invalid bisection points must get no answer: {wrong:?}"
         );
     }
-    for turn in 1..=both.ilog(MAX_POINTS as u64 - 1) as usize + 2 {
+    for turn in 1..=both.ilog(MAX_POINTS::get() as u64 - 1) as usize + 2 {
         assert!(
-            points.len() <= MAX_POINTS,
+            points.len() <= MAX_POINTS::get(),
             "a bisection message must carry at most {MAX_POINTS} points: found {}",
             points.len()
         );

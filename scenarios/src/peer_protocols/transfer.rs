@@ -55,7 +55,7 @@ pub(super) fn act(env: &mut BenchEnv) {
             received.extend(positions);
         }
         assert!(
-            acks.len() <= WINDOW,
+            acks.len() <= WINDOW::get(),
             "at most {WINDOW} pages may be in flight: found {}",
             acks.len()
         );

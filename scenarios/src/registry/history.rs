@@ -35,7 +35,7 @@ impl HistoryModel {
         }
         self.bytes += bytes(changes);
         self.revisions.insert(revision, changes.to_vec());
-        while self.revisions.len() > MAX_HISTORY || self.bytes > MAX_HISTORY_BYTES {
+        while self.revisions.len() > MAX_HISTORY::get() || self.bytes > MAX_HISTORY_BYTES::get() {
             let first = self.revisions.first_key_value().map(|(at, changes)| (*at, bytes(changes)));
             let Some((first, bytes)) = first else { break };
             self.revisions.remove(&first);

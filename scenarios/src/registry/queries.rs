@@ -186,8 +186,8 @@ fn page<T>(all: impl Iterator<Item = T>, limit: u32, size: impl Fn(&T) -> usize)
     let (mut page, mut bytes) = (Vec::new(), 0);
     for one in all {
         bytes += size(&one);
-        let fits = page.is_empty() || bytes <= MAX_ITEM_BYTES;
-        if page.len() >= MAX_ITEMS.min(limit as usize) || !fits {
+        let fits = page.is_empty() || bytes <= MAX_ITEM_BYTES::get();
+        if page.len() >= MAX_ITEMS::get().min(limit as usize) || !fits {
             return (page, true);
         }
         page.push(one);

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_core::value::Found;
+use quorate_core::watch::WINDOW;
 use quorate_core::watch::{Pattern, Update, Watches};
 
 use super::draw::{Dice, KEYS, pattern};
@@ -11,8 +12,6 @@ use super::marks::told;
 use super::observed::{Queue, StoreWatchers};
 use super::store_machine::StoreMachine;
 
-/// The documented limits on updates in flight, pending updates and watches.
-const WINDOW: usize = 256;
 const PENDING_MAX: usize = 8_192;
 const WATCHES_MAX: u64 = 1_024;
 /// Random watches have ids below this.
@@ -132,7 +131,7 @@ impl StoreMachine {
         };
         for _ in 0..most {
             let wanted = self.watchers.queues.iter_mut().find_map(|(id, queue)| {
-                if queue.on_their_way >= WINDOW && !queue.lags {
+                if queue.on_their_way >= WINDOW::get() && !queue.lags {
                     return None;
                 }
                 let update = std::iter::from_fn(|| {
@@ -176,7 +175,7 @@ impl StoreMachine {
         self.watchers = StoreWatchers::default();
         self.begin(0, Pattern::Key(key.clone()));
         if self.rng.one_in(2) {
-            self.tell_change(&key, WINDOW + 1);
+            self.tell_change(&key, WINDOW::get() + 1);
             self.send(usize::MAX);
         }
         self.tell_change(&key, PENDING_MAX - self.watchers.queues[&0].pending.len());

@@ -66,7 +66,7 @@ impl<O: Clone> Path<O> {
         record: bool,
     ) -> Sim<C::System> {
         let (system, _) = scenario.build(self.seed);
-        Sim::new(system, self.run(scenario), record)
+        Sim::new(system, self.run(scenario), record).with_limits_of(scenario)
     }
 
     /// Returns the run's conditions, schedule and forks.
@@ -243,7 +243,7 @@ pub fn plain<C: Scenario>(
     options: Options,
     mut progress: impl FnMut(&Progress) -> ControlFlow<()>,
 ) -> Searched<Op<C>> {
-    let drawn: DynScenario<'_, C::System> = &|seed| scenario.build(seed);
+    let drawn = DynScenario::new(scenario);
     GuidedSearch::new(&drawn, seed, options).run(false, &mut progress)
 }
 
@@ -256,7 +256,7 @@ pub fn guided<C: Scenario>(
     options: Options,
     mut progress: impl FnMut(&Progress) -> ControlFlow<()>,
 ) -> Searched<Op<C>> {
-    let drawn: DynScenario<'_, C::System> = &|seed| scenario.build(seed);
+    let drawn = DynScenario::new(scenario);
     GuidedSearch::new(&drawn, seed, options).run(true, &mut progress)
 }
 

@@ -80,7 +80,7 @@ impl<O: Clone + Hash> Ops<O> {
 impl<S: System<Op: Send>> Subject for Numbered<'_, S> {
     fn attempt(&self, run: &Run<Number>, steps_max: u64) -> Option<Outcome> {
         let (system, _) = self.scenario.build(run.seed);
-        let mut sim = Sim::new(system, self.restore_ops(run), false);
+        let mut sim = Sim::new(system, self.restore_ops(run), false).with_limits_of(self.scenario);
         sim.run_while(SimTime(FOREVER_US), &mut |sim| sim.world.steps < steps_max);
         sim.failure().is_some().then(|| sim.stop())
     }

@@ -52,6 +52,17 @@ impl Named {
     pub const fn reaching(self, marks: &'static [&'static str]) -> Named {
         Named { marks, ..self }
     }
+
+    /// Returns the variant `NAME+limits`, whose seeds also draw [small
+    /// limits](quorate_machine::limits), or `None` if this build cannot vary limits. It is never
+    /// freed, so call this once for a program's table.
+    #[must_use]
+    pub fn with_small_limits(&self) -> Option<Named> {
+        let trial = Box::leak(self.trial.with_small_limits()?);
+        let name = format!("{}+limits", self.name).leak();
+        let about = format!("{}, with small limits", self.about).leak();
+        Some(Named { name, system: self.system, about, marks: &[], trial })
+    }
 }
 
 impl fmt::Debug for Named {

@@ -14,8 +14,10 @@ use super::{Event, EventCursor, FeedItem, Pattern, Recent};
 pub const MAX_SUBJECTS: usize = 64;
 /// Maximum number of events scanned per batch. Publishers are blocked during the scan.
 const BATCH: usize = 64;
+quorate_machine::limit!(BATCH: usize, 1..=4);
 /// Soft limit on the size of the event values in one batch, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
+quorate_machine::limit!(BATCH_BYTES: usize, 1..=1_024);
 
 /// A subscription request from a follower to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -100,7 +102,7 @@ impl FeedSender {
         }
         self.cursor = begin;
         let mut bytes = 0;
-        for items in items.take(BATCH) {
+        for items in items.take(BATCH::get()) {
             self.cursor.next += 1;
             if let FeedItem::Event(event) = items
                 && event.node == me
@@ -110,7 +112,7 @@ impl FeedSender {
                 bytes += event.value.len();
                 words.push(FeedMessage::Said(self.cursor.next, (**event).clone()));
             }
-            if bytes > BATCH_BYTES {
+            if bytes > BATCH_BYTES::get() {
                 break;
             }
         }

@@ -28,6 +28,7 @@ pub const MAX_AGES: usize = 2 * MAX_SUBJECTS;
 const TIME_RESOLUTION_MS: u64 = 1_000;
 /// Maximum number of recorded publication times. Beyond it the oldest are merged.
 const MAX_TIMES: usize = 1_024;
+quorate_machine::limit!(MAX_TIMES: usize, 2..=8);
 
 /// The subjects and times of the events recently published on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -45,7 +46,7 @@ impl PublishedSubjects {
         if self.times.back().is_none_or(|(_, before)| *before <= now) {
             self.times.push_back((recent.end().next, now.after_ms(TIME_RESOLUTION_MS)));
         }
-        if self.times.len() > MAX_TIMES
+        if self.times.len() > MAX_TIMES::get()
             && let Some((first, _)) = self.times.pop_front()
         {
             self.times[0].0 = first;

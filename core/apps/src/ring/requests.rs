@@ -25,12 +25,13 @@ impl Ring {
         if let Some((partition, _)) = free.clone().find(|(_, owned)| owned.release_separately) {
             return Some(RegistryRequest::Free([*partition].into()));
         }
-        let free: Vec<Partition> = free.map(|(partition, _)| *partition).take(BATCH).collect();
+        let free: Vec<Partition> =
+            free.map(|(partition, _)| *partition).take(BATCH::get()).collect();
         if !free.is_empty() {
             return Some(RegistryRequest::Free(free));
         }
         let prepared = self.owned.values().filter_map(|owned| owned.transfer.as_ref()?.to_commit());
-        let prepared: Vec<_> = prepared.take(BATCH).collect();
+        let prepared: Vec<_> = prepared.take(BATCH::get()).collect();
         if !prepared.is_empty() {
             return Some(RegistryRequest::Locate(prepared));
         }
@@ -126,7 +127,7 @@ impl Ring {
         let owned = ring.into_iter().flat_map(|ring| ring.owners()).filter(|(_, owner)| own(owner));
         let unknown =
             owned.map(|(partition, _)| partition).filter(|it| !self.owned.contains_key(it));
-        let mut strays: Vec<Partition> = unknown.take(BATCH).collect();
+        let mut strays: Vec<Partition> = unknown.take(BATCH::get()).collect();
         let is_in_step = strays.is_empty() && registered == self.registered_address.as_ref();
         bug!(late_claims_are_forgotten => let is_in_step = true);
         if is_in_step {
@@ -180,7 +181,7 @@ impl Ring {
             .zip(owners)
             .filter(|(_, owner)| *owner == Some(me))
             .map(|(partition, _)| partition);
-        let claims = own.filter(|partition| is_free(*partition)).take(BATCH).collect();
+        let claims = own.filter(|partition| is_free(*partition)).take(BATCH::get()).collect();
         self.waits = waits;
         claims
     }

@@ -103,7 +103,7 @@ impl Ring {
             if is_wanted
                 && matches!(transfer.phase, Phase::Queued)
                 && let Some(source) = transfer.source(here)
-                && running < MAX_TRANSFERS
+                && running < MAX_TRANSFERS::get()
             {
                 let token = owned.token;
                 let directory = match transfer.from {

@@ -30,6 +30,7 @@ use crate::zone::ZoneId;
 pub const AGAIN_MS: u64 = 50;
 /// Maximum number of circuit breakers. When it is exceeded, all are reset.
 pub const MAX_KNOWN: usize = 4_096;
+quorate_machine::limit!(pub MAX_KNOWN: usize, 1..=4);
 
 /// The instances to which a call may go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,7 +150,7 @@ impl Caller {
                 (why, may_repeat)
             }
         };
-        if self.breakers.len() >= MAX_KNOWN && !self.breakers.contains_key(&key) {
+        if self.breakers.len() >= MAX_KNOWN::get() && !self.breakers.contains_key(&key) {
             self.breakers.clear();
         }
         self.breakers.entry(key).or_default().heard(now, false);

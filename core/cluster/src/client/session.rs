@@ -14,6 +14,7 @@ use crate::registry::{Command, MAX_OPS, Op, Refusal, Reply};
 const RETRY_MS: u64 = 200;
 /// A transaction takes no further key once it has this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
+quorate_machine::limit!(BATCH_BYTES: usize, 1..=512);
 
 /// Keeps a set of keys attached to one lease, and rewrites them under a new lease if that expires.
 /// It has no lease while it has no keys.
@@ -112,7 +113,7 @@ impl Session {
         }
         let (mut then, mut keys, mut bytes) = (Vec::new(), Vec::new(), 0);
         while then.len() < MAX_OPS
-            && bytes < BATCH_BYTES
+            && bytes < BATCH_BYTES::get()
             && let Some(name) = self.dirty.pop_first()
         {
             let (key, value) = (name.clone().into(), self.wanted.get(&name));

@@ -238,7 +238,7 @@ impl Cluster {
             None if self.writes_snapshot_files() => self.start_file_compaction(step),
             Some(Compacting::Files(_)) => self.continue_file_compaction(step),
             None => {
-                let many = entries >= most || self.bytes >= COMPACT_BYTES;
+                let many = entries >= most || self.bytes >= COMPACT_BYTES::get();
                 let worth = self.bytes + 64 * entries >= state / 2 || entries >= 16 * most;
                 if many && worth {
                     let (state, bytes) = (self.registry.clone(), self.bytes);
@@ -248,7 +248,7 @@ impl Cluster {
             Some(Compacting::Marked { state, bytes }) => {
                 let (index, bytes) = (state.revision(), *bytes);
                 let few = applied < index + self.config.keep_entries;
-                if few && self.bytes - bytes < KEEP_BYTES {
+                if few && self.bytes - bytes < KEEP_BYTES::get() {
                     return;
                 }
                 let Some(Compacting::Marked { state, .. }) = self.compacting.take() else { return };

@@ -16,6 +16,7 @@ use crate::log::Ballot;
 /// Number of recent requests per node incarnation that are tracked individually. Older requests are
 /// treated as accepted.
 const MAX_REMEMBERED: usize = 4_096;
+quorate_machine::limit!(MAX_REMEMBERED: usize, 2..=32);
 /// Number of incarnations tracked per node.
 const MAX_INCARNATIONS: usize = 4;
 
@@ -78,7 +79,7 @@ impl Deduplicator {
         if before == PriorOutcome::New {
             above.insert(serial, PriorOutcome::TakenUp);
         }
-        if above.len() > MAX_REMEMBERED {
+        if above.len() > MAX_REMEMBERED::get() {
             *floor = above.pop_first().map_or(*floor, |(oldest, _)| oldest);
         }
         before

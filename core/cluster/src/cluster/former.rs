@@ -140,7 +140,7 @@ impl Cluster {
     fn remember(&mut self, seat: FormerSeat) {
         // The node has already left, so this cannot fail. Evict the oldest cluster, whose members
         // are the least likely to be still running.
-        if self.former.len() >= MAX_FORMER {
+        if self.former.len() >= MAX_FORMER::get() {
             self.former.remove(0);
         }
         self.former.push(seat);

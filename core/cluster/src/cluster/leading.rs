@@ -377,7 +377,7 @@ impl Cluster {
             return self.answer(step, asker, Some(result));
         });
         let Some(leading) = &mut self.leading else { return };
-        let full = leading.waiting_count() >= MAX_WAITING;
+        let full = leading.waiting_count() >= MAX_WAITING::get();
         match request {
             Request::Change(command) => leading.commands.push((asker, command)),
             _ if full => self.answer(step, asker, Some(Err(Error::Busy))),

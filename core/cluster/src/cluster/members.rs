@@ -439,7 +439,7 @@ impl Cluster {
         }
         let members = self.log.members();
         let aspires =
-            |node: &&NodeId| members.learners.contains(*node) && self.lag(node) <= CAUGHT_UP;
+            |node: &&NodeId| members.learners.contains(*node) && self.lag(node) <= CAUGHT_UP::get();
         if let Some(node) = self.registry.aspirants().iter().find(aspires) {
             let members = promoted(members, *node);
             if self.can_commit_change(step.cx.now, &members) == Some(true) {
@@ -504,7 +504,7 @@ impl Cluster {
                 None => Plan::Refuse(Error::NotAMember(node)),
                 Some(Seat::Voter) => Plan::Done,
                 Some(Seat::Witness) => Plan::Refuse(Error::WrongSeat(node)),
-                Some(Seat::Learner) if self.lag(&node) > CAUGHT_UP => {
+                Some(Seat::Learner) if self.lag(&node) > CAUGHT_UP::get() => {
                     let entries = self.lag(&node).min(self.log.last().index);
                     Plan::Refuse(Error::Behind { entries })
                 }

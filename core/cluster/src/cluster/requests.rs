@@ -19,7 +19,9 @@ use crate::registry::{Command, Compare, Fence, Item, Level, Op, Origin, Query, R
 /// Maximum number of requests or answers in one message. `MAX_BATCH_BYTES` limits their total size,
 /// unless a single one is larger.
 const MAX_BATCH: usize = 4_096;
+quorate_machine::limit!(MAX_BATCH: usize, 1..=4);
 const MAX_BATCH_BYTES: usize = 1 << 20;
+quorate_machine::limit!(MAX_BATCH_BYTES: usize, 64..=2_048);
 /// Estimated overhead of an answer or list item beyond its key and value, in bytes. Thousands of
 /// small items also make a large message.
 const ANSWER_BYTES: usize = 64;
@@ -165,7 +167,7 @@ impl Requests {
             self.timers.len(),
             "every request is answered by its deadline"
         );
-        assert!(self.waiting.len() <= MAX_PENDING);
+        assert!(self.waiting.len() <= MAX_PENDING::get());
         let is_unsubmitted = |serial: &u64| {
             self.waiting
                 .get(serial)
@@ -237,7 +239,7 @@ impl Cluster {
         if self.id.is_none() {
             return Err(Error::NoCluster);
         }
-        if self.requests.waiting.len() >= MAX_PENDING {
+        if self.requests.waiting.len() >= MAX_PENDING::get() {
             return Err(Error::Busy);
         }
         let is_level_3 = self.level >= Level::V3.number();
@@ -579,7 +581,7 @@ pub(super) fn answer_bytes(answer: &Answer) -> usize {
             | Reply::Names { .. }
             | Reply::Lease { .. }
             | Reply::Leases { .. },
-        )) => MAX_BATCH_BYTES,
+        )) => MAX_BATCH_BYTES::get(),
         _ => 0,
     };
     ANSWER_BYTES + more
@@ -592,7 +594,9 @@ pub(super) fn batches<T>(all: Vec<T>, weight: impl Fn(&T) -> usize) -> Vec<Vec<T
     for one in all {
         bytes += weight(&one);
         match batches.last_mut() {
-            Some(batch) if batch.len() < MAX_BATCH && bytes <= MAX_BATCH_BYTES => batch.push(one),
+            Some(batch) if batch.len() < MAX_BATCH::get() && bytes <= MAX_BATCH_BYTES::get() => {
+                batch.push(one)
+            }
             _ => {
                 bytes = weight(&one);
                 batches.push([one].into());

@@ -34,7 +34,7 @@ impl Watches {
 
     pub(super) fn taken(&mut self, watch: u64, count: usize) {
         if let Some(watch) = self.watches.get_mut(&watch) {
-            bug!(last_update_told_again => if watch.unacknowledged == WINDOW { watch.from -= 1 });
+            bug!(last_update_told_again => if watch.unacknowledged == WINDOW::get() { watch.from -= 1 });
             watch.unacknowledged = watch.unacknowledged.saturating_sub(count);
             self.behind = true;
         }
@@ -67,7 +67,7 @@ impl Cluster {
             return emit(WatchUpdate::Ended(WatchEnd::NoData));
         }
         let watches = &mut self.watches.watches;
-        if watches.len() >= MAX_WATCHES && !watches.contains_key(&watch) {
+        if watches.len() >= MAX_WATCHES::get() && !watches.contains_key(&watch) {
             return emit(WatchUpdate::Ended(WatchEnd::TooMany));
         }
         let from = from.unwrap_or(self.registry.revision() + 1);
@@ -98,7 +98,7 @@ impl Cluster {
                 return false;
             };
             for (revision, changes) in history {
-                if watch.unacknowledged >= WINDOW {
+                if watch.unacknowledged >= WINDOW::get() {
                     return true;
                 }
                 watch.from = revision + 1;

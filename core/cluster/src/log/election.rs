@@ -20,6 +20,7 @@ use super::{ElectionRole, Event, Log, LogStep};
 /// Size of the batches in which a candidate is sent entries, in bytes. On a slow link, a larger
 /// one would outlast the election.
 const TAIL_BYTES: u64 = 128 << 10;
+quorate_machine::limit!(TAIL_BYTES: u64, 64..=1_024);
 
 /// State of a node in the pre-vote phase.
 #[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
@@ -264,7 +265,7 @@ impl Log {
 
     /// Returns the next entries for a candidate.
     fn tail(&self, after: u64) -> Page {
-        self.entries.batch(after, self.entries.last_index(), false, TAIL_BYTES).0
+        self.entries.batch(after, self.entries.last_index(), false, TAIL_BYTES::get()).0
     }
 
     /// Handles a candidate's request for a promise.

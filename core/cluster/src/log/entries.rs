@@ -9,14 +9,17 @@ use super::page::Page;
 
 /// Maximum number of entries in one message.
 pub const MAX_ENTRIES_PER_MESSAGE: usize = 4_096;
+quorate_machine::limit!(pub MAX_ENTRIES_PER_MESSAGE: usize, 1..=8);
 /// Maximum total payload of one message, in bytes, unless a single entry is larger.
 pub const MAX_BYTES_PER_MESSAGE: usize = 1 << 20;
+quorate_machine::limit!(pub MAX_BYTES_PER_MESSAGE: usize, 256..=4_096);
 
 /// Approximate size of an encoded entry without its payload, in bytes.
 const ENTRY_BYTES: u64 = 40;
 
 /// A page with fewer entries than this is merged with the following pages before it is sent.
 const MIN_PAGE_ENTRIES: usize = 128;
+quorate_machine::limit!(MIN_PAGE_ENTRIES: usize, 1..=8);
 
 /// The log entries that follow the latest snapshot.
 #[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
@@ -243,8 +246,9 @@ impl Entries {
         let at = self.find(index + 1)?;
         let StoredPage { first, weight, page } = &self.pages[at];
         let skip = (index + 1 - first) as usize;
-        let fits = page.len() <= MAX_ENTRIES_PER_MESSAGE && *weight <= MAX_BYTES_PER_MESSAGE;
-        let enough = at + 1 == self.pages.len() || page.len() - skip >= MIN_PAGE_ENTRIES;
+        let fits =
+            page.len() <= MAX_ENTRIES_PER_MESSAGE::get() && *weight <= MAX_BYTES_PER_MESSAGE::get();
+        let enough = at + 1 == self.pages.len() || page.len() - skip >= MIN_PAGE_ENTRIES::get();
         (fits && enough).then(|| page.clone().after(skip))
     }
 
@@ -260,7 +264,7 @@ impl Entries {
     /// Returns the entries from after `index` up to `last`, or the fewest of them that have
     /// `bytes` when encoded. Also returns their size.
     pub(super) fn batch(&self, index: u64, last: u64, blank: bool, bytes: u64) -> (Page, u64) {
-        let page = self.page(index, blank, MAX_BYTES_PER_MESSAGE.min(2 * bytes as usize));
+        let page = self.page(index, blank, MAX_BYTES_PER_MESSAGE::get().min(2 * bytes as usize));
         let mut size = 0;
         let mut count = 0;
         for entry in page.iter().take((last - index) as usize) {
@@ -288,7 +292,7 @@ impl Entries {
             bytes <= max_bytes || bytes == entry.payload.weight()
         };
         let more = self.pages.range(at + 1..).flat_map(|stored| stored.page.iter());
-        let entries = page[skip..].iter().chain(more).take(MAX_ENTRIES_PER_MESSAGE);
+        let entries = page[skip..].iter().chain(more).take(MAX_ENTRIES_PER_MESSAGE::get());
         let entries = entries.take_while(fits).cloned();
         if !blank {
             return entries.collect::<Vec<Entry>>().into();

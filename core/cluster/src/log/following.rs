@@ -14,6 +14,7 @@ use super::{ElectionRole, Event, Log, LogStep, MAX_CHUNK, MAX_SNAPSHOT, Record};
 
 /// Maximum number of snapshot chunks that are requested at a time.
 const MAX_PULLS: usize = 8;
+quorate_machine::limit!(MAX_PULLS: usize, 1..=4);
 
 #[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
 pub(super) struct IncomingSnapshot {
@@ -42,7 +43,7 @@ impl IncomingSnapshot {
             data: Vec::new(),
             requested_at: Time::ZERO,
             total,
-            chunk_bytes: MAX_CHUNK as u64,
+            chunk_bytes: MAX_CHUNK::get() as u64,
             flights: VecDeque::new(),
             window: Window::default(),
         }
@@ -51,7 +52,7 @@ impl IncomingSnapshot {
     /// Requests as many further chunks as the window allows.
     fn pull(&mut self, step: &mut LogStep<'_>, from: NodeId, ballot: Ballot) {
         self.requested_at = step.cx.now;
-        while self.window.has_room() && self.flights.len() < MAX_PULLS {
+        while self.window.has_room() && self.flights.len() < MAX_PULLS::get() {
             let offset = self.data.len() as u64 + self.flights.len() as u64 * self.chunk_bytes;
             if offset >= self.total && !self.flights.is_empty() {
                 return;

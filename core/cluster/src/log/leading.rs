@@ -24,6 +24,7 @@ const BATCH_US: u64 = 5_000;
 /// Lag, in entries, above which replication to witnesses does not wait for a follower that has just
 /// returned.
 const MAX_AWAITED_LAG: u64 = 1_024;
+quorate_machine::limit!(MAX_AWAITED_LAG: u64, 1..=32);
 
 /// Time for which a commit waits for an append to carry it to the followers, in microseconds. A
 /// message of its own, and the reply, would double the traffic of a sequential writer.
@@ -413,7 +414,8 @@ impl Log {
         let feed = behind && follower.chunk_sent_at.is_none_or(is_lost);
         let has_advanced = follower.matched > before;
         let lacks = last.saturating_sub(follower.matched);
-        follower.behind = lacks > MAX_AWAITED_LAG && (follower.behind || back || matched.is_err());
+        follower.behind =
+            lacks > MAX_AWAITED_LAG::get() && (follower.behind || back || matched.is_err());
         let more = more || has_advanced && leading.has_witness;
         if feed {
             self.serve_snapshot(step, from, ballot, None);
@@ -517,7 +519,7 @@ impl Log {
             return step.refuse(ticket, self.not_leader(step.cx.me));
         };
         let waiting = self.entries.last_index() - self.commit;
-        if data.is_empty() || waiting + data.len() as u64 > MAX_UNCOMMITTED {
+        if data.is_empty() || waiting + data.len() as u64 > MAX_UNCOMMITTED::get() {
             return step.refuse(ticket, Refusal::Busy);
         }
         let first = Position { ballot, index: self.entries.last_index() + 1 };
@@ -535,7 +537,7 @@ impl Log {
         if by_lease && leading.announced {
             return step.fx.emit(Event::Readable { ticket, index });
         }
-        if leading.reads.len() >= MAX_READS {
+        if leading.reads.len() >= MAX_READS::get() {
             return step.refuse(ticket, Refusal::Busy);
         }
         // All reads that arrive before the next heartbeat share one round.
@@ -580,7 +582,7 @@ impl Log {
             requested.filter(|(requested, _)| requested == at).map_or(0, |(_, offset)| offset);
         let total = data.len() as u64;
         let begin = offset.min(total) as usize;
-        let piece = data.slice(begin..data.len().min(begin + MAX_CHUNK));
+        let piece = data.slice(begin..data.len().min(begin + MAX_CHUNK::get()));
         let (at, members) = (*at, members.clone());
         let piece = Box::new(Piece { at, members, offset, total, data: piece });
         step.fx.send_now(to, Message::Chunk { ballot, piece });
@@ -623,7 +625,7 @@ fn fitting(payloads: &[Payload]) -> usize {
     let mut bytes = 0;
     let fits = |payload: &&Payload| {
         bytes += payload.weight();
-        bytes <= MAX_BYTES_PER_MESSAGE
+        bytes <= MAX_BYTES_PER_MESSAGE::get()
     };
-    payloads.iter().take(MAX_ENTRIES_PER_MESSAGE).take_while(fits).count().max(1)
+    payloads.iter().take(MAX_ENTRIES_PER_MESSAGE::get()).take_while(fits).count().max(1)
 }

@@ -15,6 +15,7 @@ const EAGER_APPENDS: u32 = 2;
 
 /// Maximum number of appends in flight.
 const MAX_APPENDS: usize = 128;
+quorate_machine::limit!(MAX_APPENDS: usize, 1..=8);
 
 #[derive(Clone, Debug, Default, Hash, serde::Serialize, serde::Deserialize)]
 pub(super) struct Pipeline {
@@ -34,7 +35,7 @@ impl Pipeline {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.window.has_room() && self.flights.len() < MAX_APPENDS
+        self.window.has_room() && self.flights.len() < MAX_APPENDS::get()
     }
 
     /// Returns whether entries are sent without waiting for more.

@@ -12,11 +12,15 @@ use super::entries::MAX_BYTES_PER_MESSAGE;
 /// Bounds and initial size of a window, in bytes. A full one and the largest entry together must
 /// fit in a host's send queue.
 const MIN_BYTES: u64 = 32 << 10;
+quorate_machine::limit!(MIN_BYTES: u64, 512..=2_048);
 const MAX_BYTES: u64 = 2 << 20;
+quorate_machine::limit!(MAX_BYTES: u64, 2_048..=16_384);
 const FIRST_BYTES: u64 = 128 << 10;
+quorate_machine::limit!(FIRST_BYTES: u64, 512..=4_096);
 
 /// Bytes below which a message is not worth its overhead.
 const MIN_MESSAGE_BYTES: u64 = 16 << 10;
+quorate_machine::limit!(MIN_MESSAGE_BYTES: u64, 128..=1_024);
 
 /// Time for which data may queue, in microseconds. It covers the receiver's fsync and scheduling.
 const QUEUE_US: u64 = 80_000;
@@ -40,7 +44,7 @@ pub(crate) struct Flight {
 
 impl Default for Window {
     fn default() -> Window {
-        Window { bytes: FIRST_BYTES, in_flight: 0, unloaded_us: u64::MAX }
+        Window { bytes: FIRST_BYTES::get(), in_flight: 0, unloaded_us: u64::MAX }
     }
 }
 
@@ -52,7 +56,7 @@ impl Window {
 
     /// Returns the size of message with which the link stays busy while one is acknowledged.
     pub(crate) fn message_bytes(&self) -> u64 {
-        (self.bytes / 4).clamp(MIN_MESSAGE_BYTES, MAX_BYTES_PER_MESSAGE as u64)
+        (self.bytes / 4).max(MIN_MESSAGE_BYTES::get()).min(MAX_BYTES_PER_MESSAGE::get() as u64)
     }
 
     pub(crate) fn send(&mut self, bytes: u64, now: Time) -> Flight {
@@ -64,7 +68,7 @@ impl Window {
     pub(crate) fn on_delivered(&mut self, flight: Flight, now: Time) {
         self.in_flight -= flight.bytes;
         let took_us = now.since_us(flight.sent).max(1);
-        if flight.ahead < MIN_BYTES || took_us < self.unloaded_us {
+        if flight.ahead < MIN_BYTES::get() || took_us < self.unloaded_us {
             self.unloaded_us = took_us;
         }
         let target_us = self.unloaded_us + self.unloaded_us / 2 + QUEUE_US;
@@ -75,7 +79,7 @@ impl Window {
             true => self.bytes.min(fitting),
             false => self.bytes.max(fitting.min(2 * load)),
         };
-        self.bytes = bytes.clamp(MIN_BYTES, MAX_BYTES);
+        self.bytes = bytes.max(MIN_BYTES::get()).min(MAX_BYTES::get());
     }
 
     /// Gives up all messages in flight.

@@ -37,7 +37,7 @@ impl History {
     }
 
     pub(super) fn is_too_long(&self) -> bool {
-        self.revisions.len() > MAX_HISTORY || self.bytes > MAX_HISTORY_BYTES
+        self.revisions.len() > MAX_HISTORY::get() || self.bytes > MAX_HISTORY_BYTES::get()
     }
 
     pub(super) fn append(&mut self, revision: u64, changes: Vec<Change>) {

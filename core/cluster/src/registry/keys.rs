@@ -212,7 +212,7 @@ impl Registry {
         limit: u32,
         keys_only: bool,
     ) -> Reply {
-        let limit = MAX_ITEMS.min(limit as usize);
+        let limit = MAX_ITEMS::get().min(limit as usize);
         let (mut items, mut bytes, mut more) = (Vec::new(), 0, false);
         for (key, value) in page(&self.keys, prefix, after) {
             let mut item = value.item(key);
@@ -220,7 +220,7 @@ impl Registry {
                 item.value = Bytes::new();
             }
             bytes += item.key.len() + item.value.len();
-            if items.len() == limit || (bytes > MAX_ITEM_BYTES && !items.is_empty()) {
+            if items.len() == limit || (bytes > MAX_ITEM_BYTES::get() && !items.is_empty()) {
                 more = true;
                 bug!(cut_lists_seem_whole => more = items.len() == limit);
                 break;

@@ -126,7 +126,7 @@ impl Registry {
         let mut bytes = 0;
         let fits = |name: &&Bytes| {
             bytes += name.len();
-            bytes <= MAX_ITEM_BYTES
+            bytes <= MAX_ITEM_BYTES::get()
         };
         let names = self.leases.get(&id)?.names.keys().take_while(fits).cloned().collect();
         Some(LeaseView { names, ..self.lease_without_names(id)? })
@@ -150,7 +150,7 @@ impl Registry {
     }
 
     pub(super) fn list_leases(&self, after: u64, limit: u32) -> Reply {
-        let limit = MAX_ITEMS.min(limit as usize);
+        let limit = MAX_ITEMS::get().min(limit as usize);
         let mut ids = self.leases.range(after.saturating_add(1)..).map(|(id, _)| *id);
         let leases: Vec<LeaseView> =
             ids.by_ref().take(limit).filter_map(|id| self.lease_without_names(id)).collect();

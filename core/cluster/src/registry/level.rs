@@ -39,6 +39,9 @@ pub const MAX_CANDIDATES: usize = 256;
 /// Maximum total size of the keys and values in one reply, in bytes, unless a single item is
 /// larger.
 pub const MAX_ITEM_BYTES: usize = 1 << 20;
+quorate_machine::limit!(pub MAX_ITEM_BYTES: usize, 64..=2_048);
+/// Maximum size of the items that a transaction reads below level 3, in bytes.
+const MAX_READ_BYTES: usize = MAX_ITEM_BYTES;
 
 /// A cluster-wide feature level. Its number is also the format version of the snapshots written at that level.
 #[derive(
@@ -107,7 +110,7 @@ impl Level {
                 keys: MAX_KEYS,
                 bytes: MAX_BYTES,
                 ops: MAX_OPS,
-                read_bytes: MAX_ITEM_BYTES,
+                read_bytes: MAX_READ_BYTES,
                 leases: MAX_LEASES,
                 per_lease: MAX_PER_LEASE,
                 min_ttl_ms: MIN_TTL_MS,

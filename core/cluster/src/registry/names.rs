@@ -225,11 +225,11 @@ impl Registry {
     }
 
     pub(super) fn list_names(&self, prefix: &Bytes, after: Option<&Bytes>, limit: u32) -> Reply {
-        let limit = MAX_ITEMS.min(limit as usize);
+        let limit = MAX_ITEMS::get().min(limit as usize);
         let (mut names, mut bytes, mut more) = (Vec::new(), 0, false);
         for (name, Name { holder, .. }) in page(&self.names, prefix, after) {
             bytes += name.len() + holder.as_ref().map_or(0, |holder| holder.value.len());
-            if names.len() == limit || (bytes > MAX_ITEM_BYTES && !names.is_empty()) {
+            if names.len() == limit || (bytes > MAX_ITEM_BYTES::get() && !names.is_empty()) {
                 more = true;
                 break;
             }

@@ -22,10 +22,12 @@ const CHANGE_BYTES: u64 = 320;
 
 /// Number of changes after which an entry stops dropping revisions.
 const MAX_TRIM_CHANGES: usize = 1_024;
+quorate_machine::limit!(MAX_TRIM_CHANGES: usize, 1..=16);
 
 /// Number of changes that a beat drops, which takes a few milliseconds. The leader proposes one beat
 /// at a time until none are left.
 const BEAT_TRIM_CHANGES: usize = 128;
+quorate_machine::limit!(BEAT_TRIM_CHANGES: usize, 1..=8);
 
 /// Time between a compaction and the dropping of its revisions, in milliseconds. Watches that are
 /// running need it to deliver the last changes before the compaction.
@@ -162,9 +164,9 @@ impl Registry {
     pub(super) fn trim_history(&mut self, added: u64, is_beat: bool) {
         self.advance_trim_schedule();
         let goal_bytes = self.versions.bytes.saturating_sub(2 * added);
-        let goal_changes = if is_beat { BEAT_TRIM_CHANGES } else { 0 };
+        let goal_changes = if is_beat { BEAT_TRIM_CHANGES::get() } else { 0 };
         let mut dropped = 0;
-        while dropped < MAX_TRIM_CHANGES
+        while dropped < MAX_TRIM_CHANGES::get()
             && (self.versions.bytes > goal_bytes || dropped < goal_changes)
             && self.must_trim()
             && let Some((revision, changes)) = self.history.pop_oldest()
@@ -205,7 +207,7 @@ impl Registry {
     fn must_trim(&self) -> bool {
         let Versions { bytes, quota, schedule, .. } = &self.versions;
         self.history.first_change().is_some_and(|first| {
-            let is_old = first <= schedule.expired && *bytes > MAX_HISTORY_BYTES;
+            let is_old = first <= schedule.expired && *bytes > MAX_HISTORY_BYTES::get();
             first < schedule.below || is_old || *bytes > quota.history_bytes
         })
     }

@@ -15,6 +15,7 @@ use super::{ENOUGH, LIFE_MS, PACE_MS, PROVIDE_MS, REFRESH_MS};
 
 /// Maximum number of scheduled answers to searches. Searches beyond it must be repeated.
 const MAX_ANSWERS: usize = 256;
+quorate_machine::limit!(MAX_ANSWERS: usize, 2..=16);
 
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct OwnAnnouncement {
@@ -107,7 +108,7 @@ impl OwnAnnouncement {
 
     /// Schedules `content` to be announced at `at`, unless enough other nodes announce it first.
     pub(super) fn answer(&mut self, content: Hash, at: Time) {
-        if self.answers.len() < MAX_ANSWERS {
+        if self.answers.len() < MAX_ANSWERS::get() {
             self.answers.entry(content).or_insert((at, 0));
         }
     }
@@ -170,6 +171,6 @@ impl OwnAnnouncement {
     }
 
     pub(super) fn check(&self) {
-        assert!(self.contents.len() <= MAX_CONTENTS && self.answers.len() <= MAX_ANSWERS);
+        assert!(self.contents.len() <= MAX_CONTENTS && self.answers.len() <= MAX_ANSWERS::get());
     }
 }

@@ -39,6 +39,7 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of authors whose last entry time is tracked. Further authors get no tree.
 pub const MAX_TREES: usize = 4_096;
+quorate_machine::limit!(pub MAX_TREES: usize, 1..=8);
 /// An author is busy while its entries arrive less than this many milliseconds apart.
 pub const IDLE_MS: u64 = 120_000;
 /// Hold-down time during which a new parent is not replaced, in milliseconds, because pushes from
@@ -129,7 +130,7 @@ impl Trees {
         self.sweep(now);
         let Some(tree) = self.trees.get_mut(&author).filter(|tree| !tree.is_idle(now)) else {
             self.forget(&author);
-            if self.trees.len() < MAX_TREES {
+            if self.trees.len() < MAX_TREES::get() {
                 self.trees.insert(author, Tree { last_entry_at: now, ..Tree::default() });
             }
             return Arrival::Alone;
@@ -255,7 +256,7 @@ impl Trees {
     }
 
     pub(super) fn check(&self) {
-        assert!(self.trees.len() <= MAX_TREES, "{} trees", self.trees.len());
+        assert!(self.trees.len() <= MAX_TREES::get(), "{} trees", self.trees.len());
         for (until, author) in &self.waits {
             let awaited = self.trees.get(author).and_then(|tree| tree.awaited);
             assert_eq!(

@@ -11,12 +11,15 @@ use crate::iblt::{Cell, Id};
 
 /// Maximum number of tips in one message.
 pub const MAX_TIPS_PER_MESSAGE: usize = 4_096;
+quorate_machine::limit!(pub MAX_TIPS_PER_MESSAGE: usize, 1..=4);
 
 /// Maximum number of cells in one message.
 pub const MAX_CELLS_PER_MESSAGE: u32 = 8_192;
+quorate_machine::limit!(pub MAX_CELLS_PER_MESSAGE: u32, 16..=64);
 
 /// Maximum number of ids in one message.
 pub const MAX_IDS_PER_MESSAGE: usize = 16_384;
+quorate_machine::limit!(pub MAX_IDS_PER_MESSAGE: usize, 1..=4);
 
 /// Approximate size of a tip on the wire, in bytes: 32 for the author, 16 for the hash, and 1 to 9
 /// for the height. Used to choose between sending tips and sending cells.
@@ -125,13 +128,14 @@ impl Body {
     pub(super) fn is_bounded(&self) -> bool {
         match self {
             Body::Tell { tips, .. } | Body::Whole { tips, .. } => {
-                tips.len() <= MAX_TIPS_PER_MESSAGE
+                tips.len() <= MAX_TIPS_PER_MESSAGE::get()
             }
             Body::Differ { tips, unknown, .. } => {
-                tips.len() <= MAX_TIPS_PER_MESSAGE && unknown.len() <= MAX_IDS_PER_MESSAGE
+                tips.len() <= MAX_TIPS_PER_MESSAGE::get()
+                    && unknown.len() <= MAX_IDS_PER_MESSAGE::get()
             }
-            Body::Cells { cells, .. } => cells.len() <= MAX_CELLS_PER_MESSAGE as usize,
-            Body::Wants { wants } => wants.len() <= MAX_TIPS_PER_MESSAGE,
+            Body::Cells { cells, .. } => cells.len() <= MAX_CELLS_PER_MESSAGE::get() as usize,
+            Body::Wants { wants } => wants.len() <= MAX_TIPS_PER_MESSAGE::get(),
             Body::Offer { .. } | Body::More { .. } | Body::Fetch | Body::Same | Body::Ask => true,
         }
     }

@@ -244,8 +244,8 @@ impl Initiator {
 
     /// Builds the next page of differing tips, followed by ids once no tips remain.
     fn differ(&mut self, mut rest: Vec<Tip>, mut unknown: Vec<Id>, then: AfterPages) -> Body {
-        let page: Vec<Tip> = rest.drain(..rest.len().min(MAX_TIPS_PER_MESSAGE)).collect();
-        let ids = if rest.is_empty() { unknown.len().min(MAX_IDS_PER_MESSAGE) } else { 0 };
+        let page: Vec<Tip> = rest.drain(..rest.len().min(MAX_TIPS_PER_MESSAGE::get())).collect();
+        let ids = if rest.is_empty() { unknown.len().min(MAX_IDS_PER_MESSAGE::get()) } else { 0 };
         let request = Body::Differ {
             tips: page.iter().map(WireTip::of).collect(),
             unknown: unknown.drain(..ids).collect(),
@@ -299,9 +299,12 @@ impl Responder {
         let our_chains = frontier.len() as u64;
         let equal = frontier.digest() == digest;
         bug!(equal_if_as_many_chains => let equal = equal || our_chains == their_chains);
-        let serving = if our_chains <= SMALL_FRONTIER || their_chains / MUCH_SMALLER > our_chains {
+        let serving = if our_chains <= SMALL_FRONTIER::get()
+            || their_chains / MUCH_SMALLER > our_chains
+        {
             Serving::Whole { after: None, complete: false }
-        } else if their_chains <= SMALL_FRONTIER || our_chains / MUCH_SMALLER > their_chains {
+        } else if their_chains <= SMALL_FRONTIER::get() || our_chains / MUCH_SMALLER > their_chains
+        {
             Serving::Asked { after: None }
         } else {
             let key = Key::of(session, nonce);
@@ -444,15 +447,15 @@ fn first_word(bytes: &[u8; 32]) -> u64 {
 /// Returns the size of the batch that follows the first `sent` cells: the requested number, but at
 /// least half of `sent`, so that a session needs few batches.
 fn next_batch(sent: u32, requested: u32) -> u32 {
-    let batch = if sent == 0 { FIRST_CELLS } else { requested.max(sent / 2) };
-    batch.min(MAX_CELLS_PER_MESSAGE).min(MAX_CELLS - sent)
+    let batch = if sent == 0 { FIRST_CELLS::get() } else { requested.max(sent / 2) };
+    batch.min(MAX_CELLS_PER_MESSAGE::get()).min(MAX_CELLS - sent)
 }
 
 /// Returns the tips that follow `after`, up to the limit of a message, and whether they are the
 /// last.
 fn page(frontier: &Frontier, after: Option<NodeId>) -> (Vec<Tip>, bool) {
     let mut rest = frontier.after(after);
-    let page = rest.by_ref().take(MAX_TIPS_PER_MESSAGE).collect();
+    let page = rest.by_ref().take(MAX_TIPS_PER_MESSAGE::get()).collect();
     (page, rest.next().is_none())
 }
 

@@ -18,6 +18,7 @@ use super::{Contents, Entry, MAX_ENTRIES, Path, Tree, below, join, split};
 const MAX_ROUNDS: usize = 32;
 /// Maximum number of changed paths. Beyond it, everything is scanned instead.
 const MAX_CHANGED: usize = 100_000;
+quorate_machine::limit!(MAX_CHANGED: usize, 1..=8);
 /// Size from which a file that is still open is read for an fsync, but not for a commit, in bytes.
 const LARGE_BYTES: u64 = 4 << 20;
 
@@ -118,7 +119,8 @@ impl Tracker {
     }
 
     fn poll(&mut self, source: &mut impl Directories) -> Result<Vec<(Path, Change)>, String> {
-        let news = source.poll()?.filter(|news| news.len() + self.changed.len() <= MAX_CHANGED);
+        let news =
+            source.poll()?.filter(|news| news.len() + self.changed.len() <= MAX_CHANGED::get());
         bug!(overflow_is_not_rescanned => let news = Some(news.unwrap_or_default()));
         let everything = || self.roots.iter().map(|it| (it.clone(), Change::Subtree)).collect();
         let news = news.unwrap_or_else(everything);

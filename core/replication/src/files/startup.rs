@@ -8,6 +8,7 @@ use super::{Contents, Entry, Tree};
 
 /// Maximum size of the directories whose files are all read before a start, in bytes.
 const MAX_REREAD_BYTES: u64 = 256 << 20;
+quorate_machine::limit!(MAX_REREAD_BYTES: u64, 1..=65_536);
 /// Opening a file takes about as long as reading this many bytes.
 const OPEN_BYTES: u64 = 16 << 10;
 
@@ -90,5 +91,6 @@ pub fn is_damaged(local: &Entry, archived: &Entry) -> bool {
 /// file system has not noticed. Larger directories would delay a failover too much.
 #[must_use]
 pub fn rereads_all(remembered: &Tree) -> bool {
-    remembered.values().map(|it| it.stamp.length + OPEN_BYTES).sum::<u64>() <= MAX_REREAD_BYTES
+    remembered.values().map(|it| it.stamp.length + OPEN_BYTES).sum::<u64>()
+        <= MAX_REREAD_BYTES::get()
 }

@@ -40,10 +40,12 @@ pub(super) use page::{add_write, write};
 
 /// Size in bytes above which a page with more than one slot is split.
 const PAGE_BYTES: usize = 2048;
+quorate_machine::limit!(PAGE_BYTES: usize, 128..=512);
 /// Approximate overhead per page in bytes, for its first name and its place in the map.
 const PAGE_OVERHEAD_BYTES: usize = 160;
 /// Maximum number of a slot's replaced writes that are stored on its page.
 const MAX_INLINE_REPLACED: usize = 8;
+quorate_machine::limit!(MAX_INLINE_REPLACED: usize, 1..=2);
 
 /// The heads of a slot, with the winner first. The usual case of one head needs no allocation.
 #[derive(Clone, Debug, Default)]
@@ -137,7 +139,7 @@ impl Slots {
         let spot = PagePosition::find(page, name.as_bytes());
         let mut slot = spot.own().map(slot).unwrap_or_default();
         let done = change(&mut slot);
-        let far = if slot.past.len() > MAX_INLINE_REPLACED {
+        let far = if slot.past.len() > MAX_INLINE_REPLACED::get() {
             core::mem::take(&mut slot.past)
         } else {
             Vec::new()

@@ -16,6 +16,7 @@ const MAX_PINNED: usize = 100_000;
 
 /// Maximum number of peers whose key is remembered in case they are pinned later.
 const MAX_RECENT: usize = 1_024;
+quorate_machine::limit!(MAX_RECENT: usize, 1..=4);
 
 /// What a node knows about other nodes' keys.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +40,7 @@ impl KeyTable {
         let (node, key) = (chain.node(), KnownKey::of(chain));
         // A handshake with the previous key, during its window, must not hide the newer one.
         if key.generation > self.recent.get(&node).map_or(0, |seen| seen.generation) {
-            if self.recent.len() >= MAX_RECENT {
+            if self.recent.len() >= MAX_RECENT::get() {
                 self.recent.pop_first();
             }
             self.recent.insert(node, key);

@@ -253,7 +253,7 @@ impl Store {
                 if !meta.sealed.is_some_and(readable) {
                     continue;
                 }
-                if bytes >= PAGE_BYTES || positions.len() >= PAGE_ENTRIES {
+                if bytes >= PAGE_BYTES::get() || positions.len() >= PAGE_ENTRIES::get() {
                     self.unread.next = Some(ChainPosition { author, seq });
                     return positions;
                 }

@@ -40,6 +40,7 @@ const QUORUM_READ_MS: u64 = 2_000;
 const FOLLOWER_TIMEOUT_MS: u64 = 3_000;
 /// Maximum number of followers that are tracked and waited for.
 const MAX_FOLLOWERS: usize = 64;
+quorate_machine::limit!(MAX_FOLLOWERS: usize, 2..=4);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Server {
@@ -94,7 +95,7 @@ impl Server {
 
     fn record_poll(&mut self, now: Time, follower: NodeId, is_notified: bool) {
         self.followers.retain(|_, (polled, _)| now <= polled.after_ms(FOLLOWER_TIMEOUT_MS));
-        if self.followers.len() < MAX_FOLLOWERS {
+        if self.followers.len() < MAX_FOLLOWERS::get() {
             self.followers.insert(follower, (now, is_notified));
         }
     }

@@ -20,6 +20,7 @@ use crate::registry::{Edit, Get, List, Update};
 
 /// Maximum number of concurrent rounds. Requests to unresponsive zones take a while to time out.
 const MAX_ROUNDS: usize = 32;
+quorate_machine::limit!(MAX_ROUNDS: usize, 2..=8);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rounds {
@@ -144,7 +145,7 @@ impl Rounds {
             && io.reached(self.next)
         {
             self.next = io.after_ms(terms.renewal_ms().max(1));
-            if self.running.len() < MAX_ROUNDS {
+            if self.running.len() < MAX_ROUNDS::get() {
                 self.running.push(Phase::Reading(Get::app(io.port, io.app), io.now()));
             }
         }

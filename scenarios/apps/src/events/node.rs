@@ -104,7 +104,7 @@ impl PubSubNode {
             |item: &FeedItem| if let FeedItem::Event(it) = item { it.value.len() } else { 0 };
         let (_, all) = self.recent.from(EventCursor { next: 0, ..self.recent.end() });
         let (count, bytes) = all.fold((0, 0), |(count, sum), it| (count + 1, sum + bytes(it)));
-        if count > MAX_RECENT || bytes > MAX_RECENT_BYTES {
+        if count > MAX_RECENT::get() || bytes > MAX_RECENT_BYTES::get() {
             return Err(format!("{count} events totalling {bytes} bytes, which exceeds the limit"));
         }
         let Some(Announcements { mut saying, mut speakers, .. }) = self.crowded.clone() else {

@@ -70,7 +70,7 @@ impl GossipChecker {
             bytes += chain.from(before + 1).map(|meta| meta.bytes as usize).sum::<usize>();
             tips.extend((now.height > before).then_some((prefix(author), now.height)));
         }
-        let is_few = count <= 1 || count <= MAX_NEWS && bytes <= MAX_NEWS_BYTES;
+        let is_few = count <= 1 || count <= MAX_NEWS::get() && bytes <= MAX_NEWS_BYTES::get();
         for peer in seen.staying().filter(|_| seen.stays(&from)) {
             let (pushed, is_owed) = (pushed(seen, peer), is_few && peer != from);
             if pushed > if is_owed { count } else { 0 } && !is_cut {
@@ -107,7 +107,8 @@ impl GossipChecker {
             let mut members = summary.members.iter().map(|(id, ..)| id);
             let Some(author) = members.find(|id| prefix(id) == of) else { continue };
             let chain = summary.chain(author);
-            let is_near = (chain.height + 1..=chain.height + MAX_NEWS as u64).contains(&height);
+            let is_near =
+                (chain.height + 1..=chain.height + MAX_NEWS::get() as u64).contains(&height);
             if is_near && self.asked.get(author).is_none_or(|to| *to <= chain.height) {
                 self.owed_requests.entry(*author).or_insert((
                     height,

@@ -128,7 +128,7 @@ impl OwnChain {
             Stage::Hidden => true,
             Stage::Joining if !seen.was.held.is_known => refusal == Some(&WriteError::NotAMember),
             Stage::Joining if seen.open.is_empty() => refusal == Some(&WriteError::CatchingUp),
-            Stage::Joining | Stage::Learning { .. } if waited < MAX_WAITING_WRITES => {
+            Stage::Joining | Stage::Learning { .. } if waited < MAX_WAITING_WRITES::get() => {
                 answer.is_none()
             }
             Stage::Joining | Stage::Learning { .. } => refusal == Some(&WriteError::Busy),

@@ -126,9 +126,9 @@ fn is_malformed(message: &Message, store: &Store) -> bool {
         !checkpoint.is_well_formed() || checkpoint.store != store.id() || !it.is_signed(remembered)
     };
     match message {
-        Message::News(News(entries)) => are_none(entries, MAX_NEWS),
+        Message::News(News(entries)) => are_none(entries, MAX_NEWS::get()),
         Message::Transfer(transfer::Message::Page { entries, .. }) => {
-            are_none(entries, transfer::PAGE_ENTRIES)
+            are_none(entries, transfer::PAGE_ENTRIES::get())
         }
         Message::Word(Word(heights)) => heights.len() > MAX_WORD,
         Message::Tree(tree::Message::Brief(heights)) => heights.len() > MAX_WORD,

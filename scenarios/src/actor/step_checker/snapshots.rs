@@ -262,7 +262,7 @@ impl Snapshots {
         for (_, message) in seen.step.of_checkpoints() {
             let Said::Page(Page { entries, .. }) = message else { continue };
             let but_one: usize = entries.iter().rev().skip(1).map(|(entry, _)| entry.len()).sum();
-            if entries.len() > PAGE_ENTRIES || but_one >= PAGE_BYTES {
+            if entries.len() > PAGE_ENTRIES::get() || but_one >= PAGE_BYTES::get() {
                 return Err("a snapshot page must stay within the limits on entries and bytes: the node sent a larger one".to_owned());
             }
         }

@@ -79,13 +79,13 @@ fn reason(seen: &StepContext<'_>) -> Option<&'static str> {
     let is_far = |(of, height): &_| {
         let mut members = now.held.members.iter().filter(|(_, state, _)| *state == State::Active);
         let chain = members.find(|(id, ..)| prefix(id) == *of).map(|(id, ..)| now.held.chain(id));
-        chain.is_some_and(|it| it.cut.is_none() && *height > it.height + MAX_NEWS as u64)
+        chain.is_some_and(|it| it.cut.is_none() && *height > it.height + MAX_NEWS::get() as u64)
     };
     match message {
         Message::Transfer(_) => (new > 0).then_some("has received a page of new entries"),
         Message::News(_) if seen.is_large(now) || seen.open.len() < 2 => None,
         Message::News(_) => {
-            (new > MAX_NEWS as u64).then_some("has gained more entries than it pushes")
+            (new > MAX_NEWS::get() as u64).then_some("has gained more entries than it pushes")
         }
         _ if now.room.is_some() || now.awaits_snapshot => None,
         _ => announced_heights(message).iter().any(is_far).then_some("is far behind"),

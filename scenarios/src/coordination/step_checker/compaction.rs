@@ -6,6 +6,7 @@
 //! - A watch receives changes in the step that applies them, up to its window. It ends when the
 //!   node no longer has data, and receives nothing afterwards.
 
+use quorate_core::cluster::WINDOW;
 use quorate_core::cluster::{Cluster, Command, Config, Event, Role, WatchEnd, WatchUpdate};
 use quorate_core::log::{Entry, Payload};
 use quorate_core::machine::sorted::SortedMap;
@@ -15,8 +16,6 @@ use super::ClusterChecker;
 use super::step::{Step, keeps_data};
 use super::unless;
 
-/// Maximum number of unacknowledged updates of a watch.
-const WINDOW: usize = 256;
 /// Total entry size from which a snapshot may be taken early because of size.
 const HEAVY_BYTES: usize = 16 << 20;
 
@@ -148,7 +147,7 @@ impl ClusterChecker {
                 WatchUpdate::Changed { revision, .. } => {
                     (watch.next, watch.untaken) = (revision + 1, watch.untaken + 1);
                     unless(
-                        watch.untaken <= WINDOW,
+                        watch.untaken <= WINDOW::get(),
                         "a watch may have at most 256 unacknowledged updates, but it has more",
                     )?;
                 }
@@ -163,7 +162,7 @@ impl ClusterChecker {
             "a node without data must end its watches, but some are still open",
         )?;
         let registry = cluster.registry();
-        let behind = |it: &&mut Watch| it.untaken < WINDOW && it.next <= registry.revision();
+        let behind = |it: &&mut Watch| it.untaken < WINDOW::get() && it.next <= registry.revision();
         for watch in self.watches.values_mut().filter(behind) {
             let since = registry.changes(watch.next.max(registry.oldest())).into_iter().flatten();
             let missed = since.flat_map(|(_, all)| all).any(|it| watch.target.matches(it));

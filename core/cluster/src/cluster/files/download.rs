@@ -19,6 +19,7 @@ use crate::registry::Registry;
 
 /// Maximum number of pieces that are requested or being stored.
 const WINDOW: usize = 8;
+quorate_machine::limit!(WINDOW: usize, 1..=4);
 
 /// Time without a piece after which the missing ones are requested again, in milliseconds.
 const RETRY_MS: u64 = 1_000;
@@ -200,7 +201,7 @@ impl Cluster {
             let (file, offset) = download.next;
             match download.wanted.get(file) {
                 Some((wanted, _)) if offset >= wanted.bytes => download.next = (file + 1, 0),
-                Some(_) if download.pieces.len() < WINDOW && download.window.has_room() => {
+                Some(_) if download.pieces.len() < WINDOW::get() && download.window.has_room() => {
                     download.request_next(files.piece_bytes, step.cx.now);
                     self.fetch_piece(step, (file, offset));
                 }
@@ -244,7 +245,7 @@ impl Cluster {
                 step.fx.send_now(from, Message { cluster, body });
             }
             (FileMessage::Fetch { name, offset, length }, _) => {
-                let has_room = files.reads < WINDOW * MAX_MEMBERS && length <= PIECE_BYTES;
+                let has_room = files.reads < WINDOW::get() * MAX_MEMBERS && length <= PIECE_BYTES;
                 if has_room && files.stored.contains(&name) && self.log.members().has(&from) {
                     files.reads += 1;
                     run(step, Job::Read { peer: from, name, offset, length });

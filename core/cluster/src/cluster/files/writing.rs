@@ -19,6 +19,7 @@ use crate::registry::Level;
 
 /// Maximum total size of the entries that are retained for lagging followers, in bytes.
 const KEEP_BYTES: u64 = 4 << 20;
+quorate_machine::limit!(KEEP_BYTES: u64, 64..=1_024);
 
 /// The work of replaying an entry and of loading a key, each as a number of bytes.
 const ENTRY_COST: u64 = 512;
@@ -68,14 +69,17 @@ impl Cluster {
         let (applied, base) = (self.registry.revision(), self.log.base().index);
         let due = self.config.compact_entries.saturating_add(self.config.keep_entries);
         let is_damaged = self.is_snapshot_damaged();
-        if applied.saturating_sub(base) < due.max(1) && self.bytes < COMPACT_BYTES && !is_damaged {
+        if applied.saturating_sub(base) < due.max(1)
+            && self.bytes < COMPACT_BYTES::get()
+            && !is_damaged
+        {
             return;
         }
         let voters = &self.log.members().voters;
         let position = voters.iter().position(|voter| *voter == step.cx.me).unwrap_or(0) as u64;
         let rank = Rank { position, voters: voters.len() as u64 };
         // A small compaction delays nothing, and an overdue one must not let the log grow.
-        let can_wait = (KEEP_BYTES..2 * COMPACT_BYTES).contains(&self.bytes);
+        let can_wait = (KEEP_BYTES::get()..2 * COMPACT_BYTES::get()).contains(&self.bytes);
         if can_wait && !is_damaged && !rank.has_turn(self.registry.clock_ms()) {
             return;
         }
@@ -113,7 +117,7 @@ impl Cluster {
     fn compactable(&self) -> (u64, u64) {
         let (mut index, mut kept) = (self.registry.revision(), 0);
         let first = index.saturating_sub(self.config.keep_entries).max(self.log.base().index);
-        while index > first && kept < KEEP_BYTES {
+        while index > first && kept < KEEP_BYTES::get() {
             if let Some(Payload::Data(data)) = self.log.get(index).map(|entry| &entry.payload) {
                 kept += data.len() as u64;
             }
@@ -167,7 +171,7 @@ impl Cluster {
         let is_short =
             self.registry.revision() < last.revision.saturating_add(self.config.keep_entries);
         let is_urgent = *status == FileStatus::Written && self.is_snapshot_damaged();
-        if is_short && self.bytes - replaced_bytes < KEEP_BYTES && !is_urgent {
+        if is_short && self.bytes - replaced_bytes < KEEP_BYTES::get() && !is_urgent {
             return;
         }
         let (files, status, replaced_bytes) = (files.clone(), *status, *replaced_bytes);
@@ -178,7 +182,7 @@ impl Cluster {
             return;
         }
         // Each round must be shorter than the last, or the writes would never catch up.
-        if (KEEP_BYTES..last.bytes).contains(&excess) && files.len() < MAX_FILES {
+        if (KEEP_BYTES::get()..last.bytes).contains(&excess) && files.len() < MAX_FILES {
             return self.write_increment(step, files, end);
         }
         let manifest =

@@ -15,6 +15,7 @@ use crate::registry::{Change, Item, Registry};
 
 /// Number of items that a [`Selection`] reads at a time.
 const BATCH: usize = 256;
+quorate_machine::limit!(BATCH: usize, 1..=4);
 
 impl Select {
     /// Selects all of `keys` at the newest revision, in ascending order.
@@ -145,7 +146,8 @@ impl PendingRead {
             (count, resume_after) = (usize::from(value.is_some()), None);
         } else if *sort_by == SortBy::Key {
             items = self.batch(None);
-            (count, resume_after) = (self.count(), items.get(BATCH - 1).map(|it| it.key.clone()));
+            (count, resume_after) =
+                (self.count(), items.get(BATCH::get() - 1).map(|it| it.key.clone()));
         } else {
             (count, items, resume_after) = (self.count(), self.sorted(limit), None);
         }
@@ -185,7 +187,7 @@ impl PendingRead {
     }
 
     fn batch(&self, after: Option<&Bytes>) -> Vec<Item> {
-        self.matches(after).take(BATCH).map(|(key, value)| value.item(key)).collect()
+        self.matches(after).take(BATCH::get()).map(|(key, value)| value.item(key)).collect()
     }
 
     /// Returns at least the first `limit + 1` items in order, with memory in proportion to that.
@@ -193,7 +195,7 @@ impl PendingRead {
         let (mut items, wanted) = (Vec::new(), limit.saturating_add(1));
         for (key, value) in self.matches(None) {
             items.push(value.item(key));
-            if items.len() > wanted.saturating_mul(2).max(BATCH) {
+            if items.len() > wanted.saturating_mul(2).max(BATCH::get()) {
                 items.select_nth_unstable_by(wanted, |a, b| self.select.compare(a, b));
                 items.truncate(wanted);
             }
@@ -232,7 +234,7 @@ impl Iterator for Selection {
         self.remaining = self.remaining.checked_sub(1)?;
         if self.batch.len() == 0 {
             let batch = self.read.batch(Some(&self.resume_after.take()?));
-            self.resume_after = batch.get(BATCH - 1).map(|item| item.key.clone());
+            self.resume_after = batch.get(BATCH::get() - 1).map(|item| item.key.clone());
             self.batch = batch.into_iter();
         }
         self.batch.next()

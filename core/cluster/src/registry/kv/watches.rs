@@ -21,7 +21,9 @@ const MAX_KEYS_BYTES: usize = 64 << 20;
 
 /// An update ends with the revision at which it has this many bytes, or has examined this many changes.
 const BATCH_BYTES: usize = 256 << 10;
+quorate_machine::limit!(BATCH_BYTES: usize, 1..=1_024);
 const BATCH_CHANGES: usize = 4_096;
+quorate_machine::limit!(BATCH_CHANGES: usize, 1..=8);
 
 /// The changes that a watch reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -343,7 +345,7 @@ fn read_events(
 ) -> Option<(Vec<KeyEvent>, Option<u64>)> {
     let (mut events, mut bytes, mut examined) = (Vec::new(), 0, 0);
     for (revision, changes) in registry.changes(from).ok()? {
-        if bytes >= BATCH_BYTES || examined >= BATCH_CHANGES {
+        if bytes >= BATCH_BYTES::get() || examined >= BATCH_CHANGES::get() {
             return Some((events, Some(revision)));
         }
         examined += changes.len();

@@ -17,6 +17,7 @@ pub(crate) const HEADER_BYTES: usize = 8;
 
 /// A block ends with the record that takes it to this length, in bytes.
 const BLOCK_BYTES: usize = 1 << 20;
+quorate_machine::limit!(BLOCK_BYTES: usize, 16..=1_024);
 
 /// Takes a block, and returns `None` to stop the writer.
 pub(crate) type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Option<()>;
@@ -51,7 +52,7 @@ impl BlockWriter<'_> {
 
     pub(crate) fn record(&mut self, record: &impl Serialize) -> Option<()> {
         self.block = postcard::to_extend(record, core::mem::take(&mut self.block)).ok()?;
-        if self.block.len() >= BLOCK_BYTES { self.flush() } else { Some(()) }
+        if self.block.len() >= BLOCK_BYTES::get() { self.flush() } else { Some(()) }
     }
 
     fn flush(&mut self) -> Option<()> {

@@ -141,14 +141,14 @@ impl<'a> PagePosition<'a> {
             add_cell(&mut page, Cell { shared, rest, ..next });
         }
         page.extend_from_slice(&self.page[self.end..]);
-        if page.len() <= PAGE_BYTES {
+        if page.len() <= PAGE_BYTES::get() {
             return (page.into_boxed_slice().into(), None);
         }
         // Choose the split point so that ascending insertions, even into several ranges at once,
         // produce full pages.
         let target = match self.at {
-            at if at < PAGE_BYTES / 4 * 3 => page.len() / 2,
-            at if end == page.len() || end > PAGE_BYTES => at,
+            at if at < PAGE_BYTES::get() / 4 * 3 => page.len() / 2,
+            at if end == page.len() || end > PAGE_BYTES::get() => at,
             _ => end,
         };
         let next = split(&mut page, target);
@@ -195,7 +195,7 @@ pub(super) fn rewritten<'n, T>(
         }
         let mut slot = spot.own().map(slot).unwrap_or_default();
         same.iter().for_each(|one| change(&mut slot, one));
-        if slot.past.len() > MAX_INLINE_REPLACED {
+        if slot.past.len() > MAX_INLINE_REPLACED::get() {
             far.push((&same[0].0, core::mem::take(&mut slot.past)));
         }
         let start = out.len();
@@ -238,11 +238,11 @@ pub(super) fn split_oversized(
     mut each: impl FnMut(SlotName, Vec<u8>),
 ) {
     let goes_on = |fresh: &core::ops::Range<usize>| {
-        fresh.start >= PAGE_BYTES / 4 * 3 || fresh.len() > PAGE_BYTES
+        fresh.start >= PAGE_BYTES::get() / 4 * 3 || fresh.len() > PAGE_BYTES::get()
     };
     let end = fresh.filter(goes_on).map(|fresh| fresh.end);
     let after = match end {
-        Some(end) if page.len() > PAGE_BYTES && end < page.len() => split(&mut page, end),
+        Some(end) if page.len() > PAGE_BYTES::get() && end < page.len() => split(&mut page, end),
         _ => None,
     };
     let parts = [
@@ -250,9 +250,9 @@ pub(super) fn split_oversized(
         after.map(|(name, page)| (name, page, false)),
     ];
     for (mut name, mut page, is_full) in parts.into_iter().flatten() {
-        while page.len() > PAGE_BYTES {
-            let count = page.len().div_ceil(PAGE_BYTES);
-            let most = if is_full { PAGE_BYTES } else { page.len() / count };
+        while page.len() > PAGE_BYTES::get() {
+            let count = page.len().div_ceil(PAGE_BYTES::get());
+            let most = if is_full { PAGE_BYTES::get() } else { page.len() / count };
             let end = last_within(&page, most);
             let Some((next_name, next)) = split(&mut page, end) else { break };
             each(core::mem::replace(&mut name, next_name), core::mem::replace(&mut page, next));
