@@ -40,10 +40,22 @@ static SYSTEMS: [&[Named]; 26] = [
     &key_rotation::SCENARIOS,
 ];
 
+/// The scenarios that also run as `NAME+limits`. The others time their steps or fill a limit
+/// exactly, or add little to these.
+const SMALL_LIMITS: &str = "swarm prune prune_sealed long_absence equivocation mesh_cluster stores \
+    key_rotation voters far_behind cluster cluster_members cluster_watchers cluster_requests \
+    cluster_far_behind cluster_several cluster_lost cluster_restore cluster_upgrade cluster_ranges \
+    cluster_files_recovery cluster_damage fleet mirrors mirror_deletions crowd providers content \
+    content_reads streams_thin apps ring ring_data services databases database_operators \
+    database_restores directory_captures node_cluster node_zones node_witness node_federation \
+    node_stores node_storage node_updates zone_switchover events events_many etcd_backend";
+
 /// Returns all scenarios.
 pub fn catalogue() -> impl Iterator<Item = &'static Named> {
-    static VARIANTS: LazyLock<Vec<Named>> =
-        LazyLock::new(|| plain().filter_map(Named::with_small_limits).collect());
+    static VARIANTS: LazyLock<Vec<Named>> = LazyLock::new(|| {
+        let varied = plain().filter(|it| SMALL_LIMITS.split(' ').any(|name| name == it.name));
+        varied.filter_map(Named::with_small_limits).collect()
+    });
     plain().chain(&*VARIANTS)
 }
 

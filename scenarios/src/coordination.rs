@@ -221,6 +221,9 @@ impl System for Coordination {
     type Machine = ClusterNode;
     type Op = ClusterOp;
 
+    /// The properties learn every change from the registries' histories.
+    const FIXED_LIMITS: &[&str] = &["MAX_HISTORY", "MAX_HISTORY_BYTES"];
+
     fn nodes(&self) -> usize {
         self.nodes
     }

@@ -396,6 +396,9 @@ impl System for Fleet {
     type Machine = FleetProcess;
     type Op = FleetOp;
 
+    /// Reports must be counted in time, which takes one round per batch.
+    const FIXED_LIMITS: &[&str] = &["BATCH"];
+
     fn nodes(&self) -> usize {
         self.nodes + self.carriers.len()
     }

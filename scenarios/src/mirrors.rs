@@ -326,6 +326,9 @@ impl System for Mirrors {
     type Machine = MirrorProcess;
     type Op = MirrorOp;
 
+    /// The step checker knows when an eviction may be forgotten.
+    const FIXED_LIMITS: &[&str] = &["MAX_EVICTIONS"];
+
     fn nodes(&self) -> usize {
         self.mirrors + self.owners
     }

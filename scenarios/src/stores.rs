@@ -150,6 +150,9 @@ impl System for Stores {
     type Machine = StoreMachine;
     type Op = Op;
 
+    /// The workload stays below these, or fills them exactly.
+    const FIXED_LIMITS: &[&str] = &["MAX_CHANGES", "MAX_PENDING"];
+
     fn nodes(&self) -> usize {
         self.habits.nodes
     }

@@ -213,6 +213,10 @@ impl System for Voters {
     type Machine = Voter;
     type Op = Act;
 
+    /// The step checker knows when a leader has room to send.
+    const FIXED_LIMITS: &[&str] =
+        &["FIRST_BYTES", "MIN_BYTES", "MAX_APPENDS", "MAX_AWAITED_LAG", "MAX_UNCOMMITTED"];
+
     fn nodes(&self) -> usize {
         self.nodes
     }

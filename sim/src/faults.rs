@@ -598,7 +598,11 @@ impl<S: System> Sim<S> {
 
     /// Checks whether the cluster has converged, and ends the run or schedules the next check.
     pub(crate) fn poll(&mut self) {
-        match self.system.converged(&View { world: &self.world }) {
+        let converged = self.system.converged(&View { world: &self.world });
+        match converged.and_then(|()| self.check_final_restart()) {
+            Ok(()) if self.begin_final_restart() => {
+                self.world.queue.push(self.world.now + self.run.poll_us.max(1), Due::Poll);
+            }
             Ok(()) => {
                 self.done = true;
                 if let Err(reason) = self.system.finished(&View { world: &self.world }) {

@@ -14,6 +14,7 @@
 //! - [`picture::html`] renders a recorded run as an HTML page, and [`shiviz::log`] exports it for
 //!   ShiViz.
 //! - [`check`] checks the responses that clients received. [`mismatch`] formats a failure report.
+//! - [`generate`] makes random inputs from their types.
 //! - [`explore`] has coverage-guided and exhaustive searches.
 //! - [`Capsule`] is a failing run saved as a file. [`shrink()`] minimizes it while it still fails.
 //! - [`Cursor`] moves forwards and backwards through a run and shows what each node saw.
@@ -94,6 +95,7 @@ mod effects;
 pub mod explore;
 mod faults;
 mod fingerprint;
+pub mod generate;
 mod growth;
 mod hazards;
 mod kind;
@@ -108,6 +110,7 @@ pub mod picture;
 mod prng;
 mod queue;
 pub mod recording;
+mod restart;
 pub mod run;
 mod scenario;
 pub mod schedule;
@@ -115,6 +118,7 @@ mod shared;
 pub mod shiviz;
 pub mod shrink;
 mod size;
+mod step_kinds;
 pub mod swarm;
 mod system;
 mod time;
@@ -148,7 +152,7 @@ pub use swarm::{Plan, Swarm, Timed};
 pub use system::{Command, Event, HostCx, Message, Record, System, View};
 pub use time::{FOREVER_US, SimTime, ms, secs};
 pub use torn::{Tail, Torn};
-pub use violation::mismatch;
+pub use violation::{mismatch, violated};
 
 /// The value that a progress callback returns to continue a search. `ControlFlow::Break` stops it.
 pub const CONTINUE: core::ops::ControlFlow<()> = core::ops::ControlFlow::Continue(());

@@ -33,9 +33,11 @@ use crate::network::Arrival;
 use crate::panics::quiet;
 use crate::queue::Due;
 use crate::recording::About;
+use crate::restart::FinalRestart;
 use crate::scenario::Scenario;
 use crate::schedule::{Action, Fork, Run};
 use crate::shared::Shared;
+use crate::step_kinds::kind_of_step;
 use crate::system::{Event, HostCx, Message, System, View};
 use crate::trace::{Participants, What};
 use crate::violation::{LIMITS, report};
@@ -74,6 +76,9 @@ pub struct Sim<S: System> {
     forks_taken: usize,
     next_fork: u64,
     limits: Option<SmallLimits>,
+    /// The node and the kind of the last step. Computed only once a search has set it.
+    pub(crate) last_step: Option<(usize, u64)>,
+    pub(crate) final_restart: Option<FinalRestart>,
 }
 
 impl<S: System> fmt::Debug for Sim<S> {
@@ -126,6 +131,8 @@ impl<S: System> Sim<S> {
             forks_taken,
             next_fork,
             limits: None,
+            last_step: None,
+            final_restart: None,
         }
     }
 
@@ -133,7 +140,8 @@ impl<S: System> Sim<S> {
     /// event.
     #[must_use]
     pub fn with_limits_of(mut self, scenario: &dyn Scenario<System = S>) -> Sim<S> {
-        self.limits = scenario.has_small_limits().then(|| SmallLimits::new(self.run.seed));
+        self.limits =
+            scenario.has_small_limits().then(|| SmallLimits::new(self.run.seed, S::FIXED_LIMITS));
         self
     }
 
@@ -529,6 +537,9 @@ impl<S: System> Sim<S> {
         let ticked = matches!(input, Input::Tick);
         machine.handle(cx, input, &mut world.sink);
         machine.check();
+        if let Some(last_step) = &mut self.last_step {
+            *last_step = (node, kind_of_step(&world.sink.0));
+        }
         if ticked
             && let Some(deadline) = machine.deadline()
             && deadline <= cx.now

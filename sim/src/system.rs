@@ -18,6 +18,7 @@ use crate::disk::{Log, Loss};
 use crate::outcome::{Failure, FailureKind};
 use crate::prng::Rng;
 use crate::queue::Due;
+use crate::schedule::Fault;
 use crate::size::Size;
 use crate::trace::{Participants, What};
 use crate::violation::report;
@@ -44,6 +45,10 @@ pub trait System: Clone {
         >;
     /// A workload operation, such as "put k v at node 2".
     type Op: Clone + Debug + Hash + Serialize + DeserializeOwned;
+
+    /// The names of the [limits](quorate_machine::limits) that are never made small, because this
+    /// system's properties assume their values.
+    const FIXED_LIMITS: &'static [&'static str] = &[];
 
     /// Returns the number of nodes, from 1 to 65,534. It must not change during a run.
     fn nodes(&self) -> usize;
@@ -143,6 +148,14 @@ pub trait System: Clone {
         Vec::new()
     }
 
+    /// Returns faults that may strike `node` at this moment without breaking an assumption of the
+    /// properties. A [guided](crate::explore::guided) search adds one just after the node has taken
+    /// a rare step. If there are none, it uses the plan's random faults.
+    fn faults_for(&self, node: usize, view: &View<'_, Self>, rng: &mut Rng) -> Vec<Fault> {
+        let _ = (node, view, rng);
+        Vec::new()
+    }
+
     /// Selects the *core*: the nodes that the heal phase heals, such as a random quorum. Other
     /// nodes stay down, paused or partitioned, but no new faults start. `None` heals all nodes.
     fn core(&mut self, rng: &mut Rng) -> Option<Vec<usize>> {
@@ -190,6 +203,14 @@ pub trait System: Clone {
     fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
         let _ = view;
         Ok(())
+    }
+
+    /// Returns the labelled values that a running node reports and that a restart must not change.
+    /// If the node that the seed selects has any once the cluster has converged, it is crashed. The
+    /// cluster must then converge again, with the same values on that node.
+    fn durable_report(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {
+        let _ = (node, view);
+        Vec::new()
     }
 
     /// Returns a reason why not converging in time is acceptable, for example because faults

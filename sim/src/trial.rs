@@ -9,6 +9,7 @@ mod named;
 mod replay;
 mod walk;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::{ControlFlow, Range};
 
@@ -146,6 +147,13 @@ pub trait Trial: Sync {
     /// Runs a seed, and returns its outcome and the pairs of faults and operations that occurred.
     fn pairs(&self, seed: u64) -> (Outcome, Table);
 
+    /// Runs a seed, and returns its outcome and the kinds of its steps: a hash for each combination
+    /// of records, messages and events that a step has produced. `None` if that is not supported.
+    fn kinds_of_steps(&self, seed: u64) -> Option<(Outcome, BTreeSet<u64>)> {
+        let _ = seed;
+        None
+    }
+
     /// Returns a cursor positioned before the run's first event.
     ///
     /// # Errors
@@ -223,6 +231,16 @@ impl<C: Scenario<System: System<Op: Send + Sync> + 'static>> Trial for C {
             named.push((at, name));
         }
         (sim.finish(), Table::of(&named))
+    }
+
+    fn kinds_of_steps(&self, seed: u64) -> Option<(Outcome, BTreeSet<u64>)> {
+        let (mut sim, mut kinds) = (prepare(self, seed, false), BTreeSet::new());
+        sim.last_step = Some((0, 0));
+        sim.run_while(SimTime(u64::MAX), &mut |sim| {
+            kinds.extend(sim.last_step.map(|(_, kind)| kind));
+            true
+        });
+        Some((sim.finish(), kinds))
     }
 
     fn walk(&self, start: &Start) -> Result<Box<dyn Walk>, Refused> {

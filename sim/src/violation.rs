@@ -45,6 +45,18 @@ pub fn mismatch(
     compare(&property, &format!("{expected:?}"), &format!("{actual:?}"))
 }
 
+/// Returns a failure report from the violated `property`, and descriptions of what was `expected`
+/// and what happened.
+///
+/// ```
+/// let report = quorate_sim::violated("a lock has one holder", "node 1 waits", "it holds the lock");
+/// assert_eq!(report, "a lock has one holder\nexpected: node 1 waits\nactual:   it holds the lock");
+/// ```
+#[must_use]
+pub fn violated(property: impl Display, expected: impl Display, actual: impl Display) -> String {
+    report(&property, &expected.to_string(), &actual.to_string())
+}
+
 /// The non-generic part of [`mismatch`], which takes the `Debug` text of both values.
 pub(crate) fn compare(property: &dyn Display, expected: &str, actual: &str) -> String {
     let expected: Vec<char> = readable(expected).chars().collect();

@@ -106,15 +106,16 @@ const fn mix(value: u64) -> u64 {
 #[non_exhaustive]
 pub struct SmallLimits {
     seed: u64,
+    fixed: &'static [&'static str],
     /// The limits read so far, by ID, each with its small value if it has one.
     read: Vec<(&'static Limit, Option<u64>)>,
 }
 
 impl SmallLimits {
-    /// Creates the limits that `seed` determines.
+    /// Creates the limits that `seed` determines. Those with a name in `fixed` keep their constants.
     #[must_use]
-    pub fn new(seed: u64) -> SmallLimits {
-        SmallLimits { seed, read: Vec::new() }
+    pub fn new(seed: u64, fixed: &'static [&'static str]) -> SmallLimits {
+        SmallLimits { seed, fixed, read: Vec::new() }
     }
 }
 
@@ -181,10 +182,13 @@ mod current {
     }
 
     fn look_up(limit: &'static Limit) -> Option<u64> {
-        CURRENT.with_borrow_mut(|SmallLimits { seed, read }| {
+        CURRENT.with_borrow_mut(|SmallLimits { seed, fixed, read }| {
             let found = read.binary_search_by_key(&limit.id, |(limit, _)| limit.id);
             let index = found.unwrap_or_else(|index| {
-                read.insert(index, (limit, limit.draw(*seed)));
+                read.insert(
+                    index,
+                    (limit, limit.draw(*seed).filter(|_| !fixed.contains(&limit.name))),
+                );
                 index
             });
             read[index].1
@@ -233,17 +237,19 @@ mod tests {
 
     #[test]
     fn seeds_draw_every_small_value_and_the_constant() {
-        let drawn: BTreeSet<u32> = (0..200).map(|seed| page(&mut SmallLimits::new(seed))).collect();
+        let drawn: BTreeSet<u32> =
+            (0..200).map(|seed| page(&mut SmallLimits::new(seed, &[]))).collect();
         assert_eq!(drawn, [2, 3, 4, 5, PAGE].into());
+        assert_eq!(page(&mut SmallLimits::new(3, &["PAGE"])), PAGE);
         assert_eq!(PAGE::get(), PAGE);
     }
 
     #[test]
     fn a_run_keeps_its_values_and_lists_those_that_it_read() {
-        let mut limits = SmallLimits::new(3);
+        let mut limits = SmallLimits::new(3, &[]);
         assert_eq!(limits.to_string(), "none");
         let first = page(&mut limits);
-        page(&mut SmallLimits::new(7));
+        page(&mut SmallLimits::new(7, &[]));
         assert_eq!(page(&mut limits), first);
         assert_eq!(limits.to_string(), alloc::format!("tests::PAGE = {first}"));
     }

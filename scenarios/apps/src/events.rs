@@ -19,7 +19,8 @@ mod plans;
 use std::sync::Arc;
 
 use quorate_core::apps::event::{
-    Age, Event, EventCursor, FeedMessage, MAX_SUBJECTS, Pattern, Question, Subject,
+    Age, Event, EventCursor, FeedMessage, MAX_RECENT, MAX_RECENT_BYTES, MAX_SUBJECTS, Pattern,
+    Question, Subject,
 };
 use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::{HostCx, Loss, Rng, SimTime, System, View, ms};
@@ -299,8 +300,10 @@ impl System for Events {
         self.clients[client].place = Some(cursor);
         let left = self.clients[client].left.take();
         let was_away = left.is_some_and(|left| left.after_us(ms(LINGER_MS * 4 / 5)) < cx.now());
+        let is_small =
+            (MAX_RECENT::get(), MAX_RECENT_BYTES::get()) != (MAX_RECENT, MAX_RECENT_BYTES);
         match news {
-            Delivery::Missed if !(self.has_died || self.many || was_away) => {
+            Delivery::Missed if !(self.has_died || self.many || was_away || is_small) => {
                 cx.fail(format!("a gap may be reported only if events can have been lost: client {client} got one without cause"));
             }
             Delivery::Live => self.clients[client].live = Some(cx.now()),

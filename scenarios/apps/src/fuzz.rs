@@ -7,6 +7,8 @@ mod definitions;
 mod delivery;
 mod formats;
 mod generators;
+mod grammar;
+mod mirrored;
 mod placer;
 mod records;
 mod retention;
@@ -19,8 +21,10 @@ use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
-pub(crate) static OF_APPS: [Named; 6] = scenarios! { "apps", Functions;
+pub(crate) static OF_APPS: [Named; 8] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at and beyond its limits, are accepted or rejected as documented" ["read", "refused"];
+    app_grammar "definitions that are generated from their type are checked, stored and kept from older nodes" ["new setting"];
+    mirror_deletions "members that lag list blobs at mirrors that share a bucket, and logs are rolled back and uploaded" ["blob unlisted", "upload skipped"];
     service_catalog "service instances register, become unhealthy and deregister, and are looked up, watched and called" *calls::MARKS;
     app_placer "one placer with arbitrary registry contents, over seconds or days" *placer::MARKS;
     app_holding "one virtual IP receives arbitrary responses from its OS and link, at any time" *virtual_ip::MARKS;
@@ -50,6 +54,9 @@ pub(crate) enum Case {
     Records(u64),
     Switchover(u64),
     Retention(u64),
+    Grammar(u64),
+    MirroredBlobs(u64),
+    Uploads(u64),
 }
 
 /// A system of one idle node, whose operations run the fuzzing cases.
@@ -83,6 +90,9 @@ impl System for Functions {
             Case::Holding(seed) => virtual_ip::judge(&mut rng(seed), &mark),
             Case::Records(seed) => records::judge(&mut rng(seed), &mark),
             Case::Retention(seed) => retention::judge(&mut rng(seed), &mark),
+            Case::Grammar(seed) => grammar::judge(&mut rng(seed), &mark),
+            Case::MirroredBlobs(seed) => mirrored::judge_blobs(&mut rng(seed), &mark),
+            Case::Uploads(seed) => mirrored::judge_uploads(&mut rng(seed), &mark),
             Case::Switchover(seed) => switchover::judge(&mut rng(seed), &mark),
         };
         if let Err(wrong) = judged {
@@ -119,6 +129,14 @@ fn cases(seed: u64, kinds: &[fn(u64) -> Case], count: u64) -> (Functions, Plan<C
 
 fn app_definitions(seed: u64) -> (Functions, Plan<Case>) {
     cases(seed, &[Case::Definition, Case::Definition, Case::Words], 300)
+}
+
+fn app_grammar(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::Grammar], 100)
+}
+
+fn mirror_deletions(seed: u64) -> (Functions, Plan<Case>) {
+    cases(seed, &[Case::MirroredBlobs, Case::Uploads], 8)
 }
 
 fn service_catalog(seed: u64) -> (Functions, Plan<Case>) {

@@ -558,3 +558,17 @@ impl Effects<Node> for NodeEffects<'_> {
         self.events.push(event);
     }
 }
+
+/// Returns what a member reports about its cluster, and a restart must not change.
+#[must_use]
+pub fn durable_report(cluster: &quorate_core::cluster::Cluster) -> Vec<(&'static str, String)> {
+    let (status, registry) = (cluster.status(), cluster.registry());
+    let seats: Vec<_> = status.members.iter().map(|it| (it.node, it.seat)).collect();
+    vec![
+        ("its cluster", format!("{:?}", status.cluster)),
+        ("the members", format!("{seats:?}")),
+        ("the cluster's health", format!("{:?}", status.health)),
+        ("the feature level", format!("{:?}", registry.level())),
+        ("the quota", format!("{:?}", registry.quota())),
+    ]
+}

@@ -218,8 +218,12 @@ impl Hazards {
         if is_same && takes_part && self.is_seated(node, leader) {
             return Ok(());
         }
-        let (status, condition) = (own.status(), own.condition());
-        Err(format!("every node must catch up and take part: {node} has {status:?}, {condition:?}"))
+        let expected =
+            format!("node {node} takes part at revision {}", leader.registry().revision());
+        let (revision, repair, aside) =
+            (own.registry().revision(), own.repair(), own.stands_aside());
+        let actual = format!("revision {revision}, repair: {repair:?}, suspension: {aside:?}");
+        Err(quorate_sim::violated("every node catches up and takes part", expected, actual))
     }
 }
 

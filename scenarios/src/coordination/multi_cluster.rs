@@ -179,12 +179,7 @@ impl MultiCluster {
             };
         }
         self.registries.insert(at, registry.clone());
-        let (prefix, after, limit, keys_only) = (Bytes::new(), None, 4_096, true);
-        let listed = registry.query(&Query::List { prefix, after, limit, keys_only });
-        let Ok(Reply::Items { items, .. }) = listed else {
-            return Err("listing all keys must succeed: the query returned no list".to_owned());
-        };
-        let tickets = items.iter().filter_map(|item| item.key[..].try_into().ok());
+        let tickets = registry.items().filter_map(|item| item.key[..].try_into().ok());
         let tickets: Vec<u64> = tickets.map(u64::from_be_bytes).collect();
         let foreign = |to: &ClusterId| *to != id && !id.succeeds(to);
         if let Some(ticket) = tickets.iter().find(|it| self.asked.get(it).is_some_and(foreign)) {

@@ -1,4 +1,4 @@
-//! Clients use ranges, nested transactions, watches and compaction on a cluster that keeps its
+//! Clients send [every kind of request](workload) and watch ranges, on a cluster that keeps its
 //! snapshots in files. One node joins late. File jobs are delayed, reordered and fail.
 //!
 //! Properties: the history is linearizable in the order of revisions. That is, every result equals
@@ -8,28 +8,34 @@
 //! also after a forced recovery, and in the end has no files beyond it and the next one.
 
 use bytes::Bytes;
+use quorate_app_scenarios::server::durable_report;
 use quorate_core::cluster::files::FileJob;
 use quorate_core::cluster::{
     ClientRequest, Cluster, Command, Config, Event, GENERATION, Read, Record, Request, Role, Seat,
 };
 use quorate_core::log::{Payload, Timing};
 use quorate_core::machine::Machine;
+use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::kv::{self, Keys, Select, Update, Watch, Watches};
 use quorate_core::registry::{self, Act, Item, Level, Proposal, Query, Registry, Reply};
-use quorate_sim::{Fault, HostCx, Loss, Plan, Rng, SimTime, System, View, mismatch, ms, secs};
+use quorate_sim::{
+    Fault, HostCx, Loss, Plan, Rng, SimTime, System, View, mismatch, ms, secs, violated,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Named, scenarios};
 
 mod model;
 pub(super) mod process;
+mod workload;
 
-use model::{Model, Write};
+use model::{Model, Part, Verdict};
 use process::{Disk, HostCommand, PIECE_BYTES, Process};
+use workload::{Client, ELECTION};
 
 pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "cluster", Ranges;
     cluster_ranges "ranges, transactions and watches are linearizable while snapshot files are written and transferred"
-        ["comparison held", "range deleted", "past revision read", "read compacted", "watch event", "watch progress", "election won", "increment written", "restarted from files", "disk full"];
+        ["keys deleted", "range cut off", "command refused", "keys imported", "past revision read", "read compacted", "watch event", "watch progress", "election won", "increment written", "restarted from files", "disk full"];
     cluster_files_recovery "a cluster with snapshot files is recovered by force, restarts and gains a member"
         ["recovered", "restarted from files"];
 };
@@ -45,7 +51,6 @@ pub(crate) enum Op {
     Write,
     /// Reads linearizably, and from the node's copy at some revision.
     Read,
-    Compact,
     /// Resumes the watch on this node.
     Watch,
     /// Forces recovery with this node alone.
@@ -71,6 +76,12 @@ pub(crate) struct Ranges {
     /// The registry that each node has published.
     copies: [Option<Registry>; NODES],
     model: Model,
+    /// The number of ordinary keys.
+    keys: u64,
+    /// The commands by ticket, those not yet in the log, and the revision and result of the others.
+    commands: SortedMap<u64, kv::Command>,
+    unlogged: Vec<u64>,
+    logged: Vec<(u64, u64, Verdict)>,
     /// A forced recovery may lose writes, so the model ends with it.
     is_recovered: bool,
     /// The highest revision that any client has seen, and what that was when each request began.
@@ -98,8 +109,8 @@ impl Ranges {
         command(cx, Command::Ask(vec![ClientRequest { ticket, timeout_ms: 1_500, request }]));
     }
 
-    fn execute(&mut self, command: kv::Command, cx: &mut HostCx<'_, Self>) {
-        self.ask(Request::Change(registry::Command::Kv(Box::new(command))), cx);
+    fn client(&self) -> Client {
+        Client { keys: self.keys, seen: self.seen, last_key: 0 }
     }
 
     /// Returns the nodes that the operator wants in the cluster.
@@ -141,7 +152,13 @@ impl Ranges {
                 && let Ok(Proposal { act: Act::Command(registry::Command::Kv(command)), .. }) =
                     postcard::from_bytes(data)
             {
-                self.model.apply(&command)?;
+                let at = self.unlogged.iter().position(|it| self.commands[it] == *command);
+                let at = at.ok_or_else(|| {
+                    let actual = format!("entry {} repeats it", self.model.revision);
+                    violated("a request takes effect at most once", "one log entry", actual)
+                })?;
+                let verdict = self.model.apply(&command);
+                self.logged.push((self.unlogged.remove(at), self.model.revision, verdict));
             }
         }
         Ok(())
@@ -161,56 +178,83 @@ impl Ranges {
     fn check_write(
         &mut self,
         ticket: u64,
-        reply: kv::Reply,
+        result: Result<kv::Reply, kv::Error>,
         cx: &HostCx<'_, Self>,
     ) -> Result<(), String> {
-        self.finish(ticket, reply.revision - 1)?;
-        self.seen = self.seen.max(reply.revision);
-        let found = Some(reply.revision).zip(model::returned(reply));
-        if let Some((_, (held, _))) = found {
-            cx.mark(if held { "comparison held" } else { "range deleted" });
-        }
-        let expected = self.model.results.get(&ticket).cloned();
-        require("a transaction's result must be the sequential store's", &expected, &found)
+        // The log does not say which of two equal commands an entry is.
+        let command = &self.commands[&ticket];
+        let mut entries = self.logged.iter().filter(|it| self.commands[&it.0] == *command);
+        let promise = "a request's result is that of a sequential store";
+        let kv::Reply { revision, outcomes, .. } = match result {
+            Ok(reply) => reply,
+            Err(_) if entries.any(|it| it.2.is_err()) => {
+                cx.mark("command refused");
+                return Ok(());
+            }
+            Err(why) => return Err(violated(promise, "it succeeds", format!("refused: {why}"))),
+        };
+        let verdict = entries.find(|it| it.1 == revision).map(|it| it.2.as_ref());
+        let expected = verdict.unwrap_or(Err(&"it is not in the log")).map_err(|why| {
+            violated(promise, format!("it is refused, because {why}"), "it succeeded")
+        })?;
+        let actual: Vec<Part> = outcomes.into_iter().map(Part::from).collect();
+        require(promise, expected, &actual)?;
+        cx.mark(match actual.last() {
+            Some(Part::Deleted(1.., _)) => "keys deleted",
+            Some(Part::Read { more: true, .. }) => "range cut off",
+            _ if matches!(command, kv::Command::Import { .. }) => "keys imported",
+            _ => "command executed",
+        });
+        self.finish(ticket, revision - 1)?;
+        self.seen = self.seen.max(revision);
+        Ok(())
     }
 
     fn check_read(&self, cx: &mut HostCx<'_, Self>) -> Result<(), String> {
         let copy = self.copies[cx.node()].as_ref().filter(|it| it.level() >= Level::V3);
         let Some(copy) = copy.filter(|_| !self.is_recovered) else { return Ok(()) };
         self.check_election(copy, cx)?;
-        let (keys, limit) = (model::any_range(cx.rng(), 20), 1 + cx.rng().below(10));
-        let at = copy.revision().saturating_sub(cx.rng().below(60));
-        let select = Select { revision: Some(at), limit: Some(limit), ..Select::new(keys.clone()) };
-        let Ok(read) = copy.select(select) else {
+        let at = copy.revision().saturating_sub(cx.rng().below(60) >> cx.rng().below(3));
+        let select = Select { revision: Some(at), ..self.client().any(cx.rng()) };
+        let Ok(read) = copy.select(select.clone()) else {
             cx.mark("read compacted");
             return self.check_compacted(at);
         };
         cx.mark("past revision read");
-        let (selection, mut items) = (read.run(), self.model.items(&keys, at));
-        let (count, more) = (items.len() as u64, items.len() as u64 > limit);
-        items.truncate(limit as usize);
-        let found = (selection.count, selection.more, selection.collect());
-        require("a range must be the sequential store's", &(count, more, items), &found)
+        let actual = Part::from(kv::Outcome::Select(Box::new(read)));
+        require("a range is that of a sequential store", &self.model.read_at(&select, at), &actual)
     }
 
     /// Of the keys that existed a little earlier, only the oldest one that still exists may lead.
     fn check_election(&self, copy: &Registry, cx: &HostCx<'_, Self>) -> Result<(), String> {
-        let [earlier, now] = [20, 0]
-            .map(|age| self.model.items(&Keys::prefix(""), copy.revision().saturating_sub(age)));
+        let [earlier, now] = [20, 0].map(|age| {
+            self.model.items(&Keys::candidates(ELECTION), copy.revision().saturating_sub(age))
+        });
         let oldest = now.iter().min_by_key(|item| item.create_revision);
         earlier.iter().try_for_each(|Item { key, create_revision, .. }| {
-            let leads = copy.rank(model::ELECTION, key, *create_revision) == kv::Rank::First;
+            let leads = copy.rank(ELECTION, key, *create_revision) == kv::Rank::First;
             if leads {
                 cx.mark("election won");
             }
-            let is_oldest = oldest.is_some_and(|it| it.create_revision == *create_revision);
-            require("only the oldest candidate must lead", &is_oldest, &leads)
+            let exists =
+                now.iter().any(|it| it.key == *key && it.create_revision == *create_revision);
+            let is_oldest =
+                exists && oldest.is_some_and(|it| it.create_revision == *create_revision);
+            let [expected, actual] = [is_oldest, leads].map(|it| it.then_some(key));
+            require("only the oldest candidate leads an election", &expected, &actual)
         })
     }
 
     fn check_compacted(&self, revision: u64) -> Result<(), String> {
-        let is_gone = revision < self.model.compacted || self.model.is_before_writes(revision);
-        require("only a compacted revision may be refused", &true, &is_gone)
+        if revision < self.model.compacted {
+            return Ok(());
+        }
+        let expected = format!("revisions from {} can be read", self.model.compacted);
+        Err(violated(
+            "only a compacted revision is refused",
+            expected,
+            format!("{revision} cannot"),
+        ))
     }
 
     /// Reads the watch from its node's copy, which may be behind the watcher.
@@ -300,11 +344,7 @@ impl Ranges {
                 return Err(format!("a node must be able to load its snapshot: found {event:?}"));
             }
             _ if self.is_recovered => {}
-            Event::Executed { ticket, result } if self.model.writes.contains_key(&ticket) => {
-                let reply =
-                    result.map_err(|it| format!("a valid transaction was refused: {it}"))?;
-                self.check_write(ticket, reply, cx)?;
-            }
+            Event::Executed { ticket, result } => self.check_write(ticket, *result, cx)?,
             Event::Answer { ticket, result: Ok(Reply::Value { revision, .. }) } => {
                 self.finish(ticket, revision)?;
                 self.check_read(cx)?;
@@ -333,15 +373,15 @@ impl System for Ranges {
         match op {
             Op::Grow => self.grow(cx),
             Op::Write => {
-                let (ticket, write) = (self.floors.len() as u64, Write::any(cx.rng(), self.seen));
-                self.execute(kv::Command::Txn(write.txn(ticket)), cx);
-                self.model.writes.insert(ticket, write);
+                let (ticket, command) = (self.floors.len() as u64, self.client().command(cx.rng()));
+                self.commands.insert(ticket, command.clone());
+                self.unlogged.push(ticket);
+                self.ask(Request::Change(registry::Command::Kv(Box::new(command))), cx);
             }
             Op::Read => {
                 let query = Query::Get { key: Bytes::new() };
                 self.ask(Request::Query { query, read: Read::Linearizable }, cx);
             }
-            Op::Compact => self.execute(kv::Command::Compact(self.seen.saturating_sub(30)), cx),
             Op::Watch => {
                 self.watcher.node = node;
                 self.check_watch(cx).unwrap_or_else(|why| cx.fail(why));
@@ -373,6 +413,11 @@ impl System for Ranges {
 
     fn describe(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {
         view.machine(node).map_or(Vec::new(), |process| super::state::lines(&process.cluster))
+    }
+
+    fn durable_report(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {
+        let process = view.machine(node).filter(|_| self.wanted().any(|wanted| wanted == node));
+        process.map_or(Vec::new(), |process| durable_report(&process.cluster))
     }
 
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
@@ -413,8 +458,7 @@ fn with_workload(seed: u64, mut plan: Plan<Op>, late: SimTime) -> (Ranges, Plan<
     }
     for _ in 0..500 {
         let op = match rng.below(50) {
-            0 => Op::Compact,
-            1..4 => Op::Watch,
+            0..4 => Op::Watch,
             4..18 => Op::Read,
             _ => Op::Write,
         };
@@ -424,16 +468,22 @@ fn with_workload(seed: u64, mut plan: Plan<Op>, late: SimTime) -> (Ranges, Plan<
     let third = if seed.is_multiple_of(2) { Seat::Voter } else { Seat::Witness };
     let last = [Seat::Voter, Seat::Learner, Seat::Witness]
         [rng.below(2 + u64::from(third == Seat::Voter)) as usize];
+    let keys = 4 << rng.below(5);
+    let watched = Client { keys, seen: 0, last_key: 0 }.any(&mut rng);
     let ranges = Ranges {
         seats: [Seat::Voter, Seat::Voter, third, last],
         late,
         disks: Default::default(),
         copies: Default::default(),
         model: Model::default(),
+        keys,
+        commands: SortedMap::new(),
+        unlogged: Vec::new(),
+        logged: Vec::new(),
         is_recovered: false,
         seen: 0,
         floors: vec![0],
-        watcher: Watcher { node: 0, keys: model::any_range(&mut rng, 20), next: 1 },
+        watcher: Watcher { node: 0, keys: watched, next: 1 },
     };
     (ranges, plan)
 }

@@ -12,10 +12,9 @@ mod membership;
 mod requests;
 mod step;
 
-use quorate_core::cluster::CAUGHT_UP;
 use quorate_core::cluster::{
-    Body, ClientRequest, Cluster, ClusterId, Command, Config, Error, Event, Health, Message, Read,
-    Record, Request, Role, Seat,
+    Body, CAUGHT_UP, ClientRequest, Cluster, ClusterId, Command, Config, Error, Event, Health,
+    Message, Read, Record, Request, Role, Seat,
 };
 use quorate_core::log::{self, Ballot, Members};
 use quorate_core::machine::sorted::SortedMap;
@@ -439,7 +438,7 @@ impl ClusterChecker {
             let near =
                 log.matched(node).is_none_or(|at| at > 0 && at + CAUGHT_UP::get() + 1 >= since);
             self.holds(near, || format!("a learner must catch up before it is promoted: {node:?} becomes a voter at index \
-                 {since} while more than 64 entries behind"));
+                 {since} while too far behind"));
         }
     }
 

@@ -78,9 +78,8 @@ fn looks_like(key: &[u8], glob: &[u8]) -> bool {
     }
 }
 
-/// A client acknowledges `TAKEN` updates at a time, after `TAKES_US`. A large initial state
+/// A client acknowledges a quarter of the window at a time, after `TAKES_US`. A large initial state
 /// therefore takes a while, and changes during delivery.
-const TAKEN: usize = WINDOW / 4;
 const TAKES_US: u64 = ms(30);
 
 /// The value of a key, and whether it has a conflict.
@@ -189,9 +188,9 @@ impl Mesh {
             }
             Err(wrong) => return cx.fail(format!("a watch must deliver its keys in order, then `Live`, then changes: the watcher of {:?} {wrong}", watcher.keys)),
         }
-        if watcher.untaken == TAKEN {
+        if watcher.untaken == WINDOW::get().div_ceil(4) {
             watcher.untaken = 0;
-            let taken = Command::Taken { watch, count: TAKEN };
+            let taken = Command::Taken { watch, count: WINDOW::get().div_ceil(4) };
             cx.command_after(TAKES_US, ActorCommand::Node(taken));
         }
     }

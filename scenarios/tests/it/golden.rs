@@ -4,34 +4,14 @@
 //! golden`.
 
 use std::fmt::Write as _;
-use std::sync::Mutex;
-use std::thread;
 
-use quorate_scenarios::{Named, catalogue};
+use quorate_scenarios::Named;
 
-use crate::first::first;
+use crate::first::{first, for_each_scenario};
 
 #[test]
 fn the_traces_of_a_few_seeds_are_as_they_were() {
-    let scenarios = Mutex::new(catalogue().enumerate());
-    let next = || scenarios.lock().expect("no thread panics while holding the results").next();
-    let worker = || {
-        let mut lines = Vec::new();
-        while let Some((index, scenario)) = next() {
-            lines.push((index, line(scenario)));
-        }
-        lines
-    };
-    let cores = thread::available_parallelism().map_or(1, usize::from);
-    let mut lines = thread::scope(|scope| {
-        let workers: Vec<_> = (0..cores).map(|_| scope.spawn(worker)).collect();
-        let lines = workers.into_iter().flat_map(|worker| {
-            worker.join().expect("a search thread panicked; see its message above")
-        });
-        lines.collect::<Vec<_>>()
-    });
-    lines.sort_by_key(|(index, _)| *index);
-    let lines: Vec<String> = lines.into_iter().map(|(_, line)| line).collect();
+    let lines = for_each_scenario(line);
     insta::assert_snapshot!(lines.join("\n"));
 }
 

@@ -19,8 +19,8 @@ pub enum Command {
     Replay(replay::ReplayArgs),
     /// Minimize a failing run and save it as a capsule: a self-contained file for replay
     Shrink(shrink::ShrinkArgs),
-    /// Compare a coverage-guided search with plain seeds, or check every state of a small
-    /// configuration
+    /// Compare a coverage-guided search with plain seeds, select seeds by their coverage, or check
+    /// every state of a small configuration
     Explore(explore::ExploreArgs),
     /// Show which pairs of faults and operations have occurred in sequence in a scenario's runs
     Pairs(pairs::PairsArgs),

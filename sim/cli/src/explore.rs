@@ -1,5 +1,5 @@
 //! `explore`: compares plain seeds with a guided search, which forks runs where they first reach a
-//! coverage mark. With `--exhaustive`, checks every state of a small configuration.
+//! coverage mark or take a rare step. With `--corpus`, selects seeds by coverage. With `--exhaustive`, checks every state of a small configuration.
 
 use std::path::PathBuf;
 
@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 
 use crate::failure::{Code, Failure};
 use crate::shrink::spinner;
-use crate::{Program, continue_unless, exhaustive, interrupted, print, write};
+use crate::{Program, continue_unless, corpus, exhaustive, interrupted, print, write};
 
 /// Arguments of `explore`.
 #[derive(Args, Clone, Debug)]
 pub struct ExploreArgs {
     /// The scenario; with --exhaustive, the small configuration
-    #[arg(long, value_name = "NAME")]
-    scenario: String,
+    #[arg(long, value_name = "NAME", required_unless_present = "corpus")]
+    scenario: Option<String>,
     /// Budget of machine steps for each of the two searches (guided, and plain seeds)
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     steps: u64,
@@ -30,16 +30,30 @@ pub struct ExploreArgs {
     /// Check every state of a small configuration, breadth first
     #[arg(long, conflicts_with_all = ["steps", "from"])]
     exhaustive: bool,
+    /// Try N seeds of the scenario, or of each, and print those that add coverage to the seeds
+    /// below --from
+    #[arg(long, value_name = "N", conflicts_with_all = ["steps", "out", "exhaustive"])]
+    corpus: Option<u64>,
     #[command(flatten)]
     within: exhaustive::BoundsArgs,
 }
 
 pub(crate) fn run(program: &Program, args: &ExploreArgs, as_json: bool) -> Result<(), Failure> {
-    if args.exhaustive {
-        let ExploreArgs { scenario, within, out, .. } = args;
-        return exhaustive::run(program, scenario, within, out.as_deref(), as_json);
+    if let Some(count) = args.corpus {
+        let one = args.scenario.as_deref().map(|name| program.scenario(name)).transpose()?;
+        let scenarios = if one.is_some() { one.as_slice() } else { program.scenarios() };
+        return corpus::run(
+            program,
+            scenarios,
+            args.from..args.from.saturating_add(count),
+            as_json,
+        );
     }
-    let named = program.scenario(&args.scenario)?;
+    let name = args.scenario.as_deref().unwrap_or_default();
+    if args.exhaustive {
+        return exhaustive::run(program, name, &args.within, args.out.as_deref(), as_json);
+    }
+    let named = program.scenario(name)?;
     let options = Options { steps_max: args.steps, until_failure: true };
     let (bar, stop) = (spinner(), interrupted());
     let mut on_progress = |progress: &Progress| {

@@ -36,6 +36,7 @@
 
 mod allot;
 mod command;
+mod corpus;
 mod exhaustive;
 mod explore;
 mod failure;

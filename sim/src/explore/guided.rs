@@ -13,13 +13,19 @@
 //! fork, it picks a mark uniformly at random and then one of that mark's snapshots. A mark that was
 //! reached only once is therefore resumed as often as one that every run reaches.
 //!
-//! Guidance helps only if marks lie on the way to the failure. Otherwise plain seeds do as well.
+//! Marks cover only what a scenario's author thought of. Half of the forks therefore resume just
+//! after a node has taken a rare kind of step, which is a rare combination of records, messages and
+//! events. They strike that node with a fault at once, to interrupt what it has just begun.
+//!
+//! Guidance helps only if such moments lie on the way to the failure. Otherwise plain seeds do as well.
 //! [`compare`] spends the same number of machine steps on both searches and reports which got
 //! further.
 //!
 //! The search is deterministic for a given seed. A failure is identified by a [`Path`]: the run's
 //! seed and, for each fork, its step, its new seed and the added actions. [`Path::replay`]
 //! reproduces the run with the same trace hash, as does its capsule ([`Found::capsule`]).
+
+mod rare;
 
 use core::cell::Cell;
 use core::fmt;
@@ -35,8 +41,9 @@ use crate::prng::Rng;
 use crate::run::Sim;
 use crate::scenario::{DynScenario, Scenario, prepare};
 pub use crate::schedule::Fork;
-use crate::schedule::{Action, Run, Schedule, in_order};
+use crate::schedule::{Action, Fault, Run, Schedule, in_order};
 use crate::system::System;
+use rare::RareMoments;
 
 /// Maximum number of snapshots per mark. Beyond that, a new one replaces a random old one.
 const SNAPSHOTS_MAX: usize = 4;
@@ -307,14 +314,15 @@ struct GuidedSearch<'a, C: Scenario> {
     rng: Rng,
     /// For each mark, snapshots taken just after a run first reached it. Sorted by mark name.
     snapshots: Vec<(&'static str, Vec<Branch<C>>)>,
+    rare: RareMoments<Branch<C>>,
     searched: Searched<Op<C>>,
 }
 
 impl<'a, C: Scenario> GuidedSearch<'a, C> {
     fn new(scenario: &'a C, seed: u64, options: Options) -> GuidedSearch<'a, C> {
         let rng = Rng::stream(seed, "guided search", 0);
-        let (moments, searched) = (Vec::new(), Searched::default());
-        GuidedSearch { scenario, next_seed: seed, options, rng, snapshots: moments, searched }
+        let (moments, rare, searched) = (Vec::new(), RareMoments::new(), Searched::default());
+        GuidedSearch { scenario, next_seed: seed, options, rng, snapshots: moments, rare, searched }
     }
 
     fn run(
@@ -348,10 +356,14 @@ impl<'a, C: Scenario> GuidedSearch<'a, C> {
 
     /// Picks a random snapshot, reseeds it and adds faults.
     fn fork(&mut self) -> Option<Branch<C>> {
-        let (_, moments) = self.rng.pick(&self.snapshots)?;
-        let mut branch = self.rng.pick(moments)?.clone();
         let reseed = self.rng.next_u64();
-        let added = self.draw_faults(&branch, reseed);
+        let aims = self.searched.forks % 2 == 1 || self.snapshots.is_empty();
+        let (mut branch, added) = aims.then(|| self.aim(reseed)).flatten().or_else(|| {
+            let (_, moments) = self.rng.pick(&self.snapshots)?;
+            let branch = self.rng.pick(moments)?.clone();
+            let added = self.draw_faults(&branch, reseed);
+            Some((branch, added))
+        })?;
         branch.sim.reseed(reseed);
         added.iter().for_each(|(at, action)| branch.sim.add(*at, action.clone()));
         let step = branch.sim.view().steps();
@@ -359,23 +371,40 @@ impl<'a, C: Scenario> GuidedSearch<'a, C> {
         Some(branch)
     }
 
-    /// Picks faults that the plan generates for another seed, and schedules them soon after the
-    /// fork. This adds only kinds that the scenario enables, and excludes its scripted faults,
-    /// which the run already has.
-    fn draw_faults(&mut self, branch: &Branch<C>, seed: u64) -> Schedule<Op<C>> {
-        let now = branch.sim.view().now();
+    /// Picks a rare moment, and a fault that strikes the node that has just acted.
+    fn aim(&mut self, seed: u64) -> Option<(Branch<C>, Schedule<Op<C>>)> {
+        let (node, branch) = self.rare.pick(&mut self.rng).map(|(node, it)| (node, it.clone()))?;
+        let mut faults = branch.sim.system.faults_for(node, &branch.sim.view(), &mut self.rng);
+        if faults.is_empty() {
+            faults = self.random_faults(&branch, seed);
+            faults.retain(|fault| fault.nodes().contains(&node));
+        }
+        let fault = self.rng.pick(&faults)?.clone();
+        // Most delays are shorter than a round trip or an fsync.
+        let at = branch.sim.view().now().after_us(self.rng.below(SOON_US) >> self.rng.below(20));
+        Some((branch, vec![(at, Action::Fault(fault))]))
+    }
+
+    /// Returns the faults that the plan generates for another seed. These are only of kinds that
+    /// the scenario enables, and exclude its scripted faults, which the run already has.
+    fn random_faults(&self, branch: &Branch<C>, seed: u64) -> Vec<Fault> {
         let (system, mut plan) = self.scenario.build(branch.path.seed);
         plan.script.clear();
-        let drawn = plan.draw(&system, seed).schedule.into_iter();
-        let faults: Vec<_> =
-            drawn.filter(|(_, action)| matches!(action, Action::Fault(_))).collect();
+        let fault =
+            |(_, action)| if let Action::Fault(fault) = action { Some(fault) } else { None };
+        plan.draw(&system, seed).schedule.into_iter().filter_map(fault).collect()
+    }
+
+    /// Picks some random faults, and schedules them soon after the fork.
+    fn draw_faults(&mut self, branch: &Branch<C>, seed: u64) -> Schedule<Op<C>> {
+        let (now, faults) = (branch.sim.view().now(), self.random_faults(branch, seed));
         let count = self.rng.below(ADDED_MAX + 1);
         let mut added: Schedule<Op<C>> = Vec::new();
         for _ in 0..count {
-            let Some((_, fault)) = self.rng.pick(&faults) else { break };
+            let Some(fault) = self.rng.pick(&faults) else { break };
             let at = SimTime(now.0 + self.rng.below(SOON_US));
             if at < branch.sim.plan().active {
-                added.push((at, fault.clone()));
+                added.push((at, Action::Fault(fault.clone())));
             }
         }
         in_order(added)
@@ -388,14 +417,11 @@ impl<'a, C: Scenario> GuidedSearch<'a, C> {
         let spent = self.searched.steps;
         let last = first_step + (self.options.steps_max - spent);
         let mut seen: SortedSet<&'static str> = branch.sim.view().marks().into_iter().collect();
+        branch.sim.last_step = keep.then_some((0, 0));
         loop {
-            let reached = seen.len();
-            let stop = |view: &crate::View<'_, C::System>| {
-                view.marks_reached() > reached || view.steps() >= last
-            };
             // A mark reached before the first event also counts as new.
-            if branch.sim.view().marks_reached() == reached {
-                branch.sim.advance_until(stop);
+            if branch.sim.view().marks_reached() == seen.len() {
+                self.advance(&mut branch, last);
             }
             self.searched.steps = spent + (branch.sim.view().steps() - first_step);
             let marks = branch.sim.view().marks();
@@ -418,6 +444,22 @@ impl<'a, C: Scenario> GuidedSearch<'a, C> {
         let Branch { sim, path } = branch;
         if sim.failure().is_some() {
             self.failed(path, sim.stop());
+        }
+    }
+
+    /// Runs until a new mark, a rare step or step `last`. Takes a snapshot at a rare step.
+    fn advance(&mut self, branch: &mut Branch<C>, last: u64) {
+        let (marks, mut steps) = (branch.sim.view().marks_reached(), branch.sim.view().steps());
+        let mut rare = None;
+        branch.sim.run_while(SimTime(u64::MAX), &mut |sim| {
+            let has_stepped = core::mem::replace(&mut steps, sim.view().steps()) != steps;
+            let may_fail = sim.view().now() < sim.plan().active;
+            rare =
+                sim.last_step.filter(|(_, kind)| has_stepped && self.rare.count(*kind) && may_fail);
+            rare.is_none() && sim.view().marks_reached() == marks && steps < last
+        });
+        if let Some((node, kind)) = rare {
+            self.rare.add(kind, node, branch.fork());
         }
     }
 

@@ -92,7 +92,7 @@ fn guidance_reaches_what_plain_seeds_do_not() {
 }
 
 #[test]
-fn without_marks_guidance_is_plain_seeds() {
+fn without_marks_or_faults_guidance_is_plain_seeds() {
     let compared = compare(&stairs(false), 1, BUDGET, |_| CONTINUE);
     assert_eq!(compared.guided.forks, 0);
     assert_eq!((&compared.plain, compared.guided_won()), (&compared.guided, None));

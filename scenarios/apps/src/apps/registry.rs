@@ -113,17 +113,7 @@ impl SimRegistry {
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
-        let query = Query::List {
-            prefix: Default::default(),
-            after: None,
-            limit: u32::MAX,
-            keys_only: false,
-        };
-        let items = match self.registry.query(&query) {
-            Ok(Reply::Items { items, more: false, .. }) => items,
-            other => panic!("the registry must list all keys in one page: found {other:?}"),
-        };
-        items.into_iter().map(|Item { key, value, .. }| (key.to_vec(), value.to_vec()))
+        self.registry.items().map(|Item { key, value, .. }| (key.to_vec(), value.to_vec()))
     }
 
     /// Returns the revision of the latest change.

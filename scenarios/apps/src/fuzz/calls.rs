@@ -244,8 +244,8 @@ impl CatalogFuzzer {
                 );
                 check_equal(
                     "while one call probes a failing instance, no other call may be sent to it",
-                    matches!(next, Next::Ask(_)),
-                    false,
+                    matches!(next, Next::Ask(_)).then_some("a second call"),
+                    None,
                 )?;
             }
             self.now = self.now.after_ms(any(rng, &[0, 10, 60]));

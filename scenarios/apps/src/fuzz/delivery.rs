@@ -171,15 +171,15 @@ fn check_backfill(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
             }
             check_equal(
                 "a backfill must not report a gap",
-                following.take(message, false) == Some(FeedItem::Gap),
-                false,
+                following.take(message, false).filter(|item| *item == FeedItem::Gap),
+                None,
             )?;
         }
     }
     check_equal(
         "a response stream must be done exactly when all events are sent",
-        telling.is_done(&recent),
-        true,
+        if telling.is_done(&recent) { "done" } else { "still open" },
+        "done",
     )?;
     let skipped = from.map_or(0, |it| it.next as usize);
     for (number, (at, it)) in all.iter().enumerate() {
@@ -281,8 +281,8 @@ fn ages(rng: &mut Rng) -> Result<(), String> {
         speakers.want(&wanted, now);
         check_equal(
             "a poll must carry at most 128 subscription ages",
-            speakers.ages(now, 0, None).len() <= 2 * PATTERNS,
-            true,
+            speakers.ages(now, 0, None).len().max(2 * PATTERNS),
+            2 * PATTERNS,
         )?;
         let (ages, new) = (speakers.ages(now, 5, None), speakers.ages(now, 5, Some(now)));
         let meant: Vec<_> =

@@ -123,6 +123,14 @@ impl Effects<SimulatedDatabase> for DatabaseEffects<'_> {
 }
 
 impl Node {
+    pub(super) fn durable_report(&self) -> Vec<(&'static str, String)> {
+        let Some(supervisor) = &self.supervisor else { return Vec::new() };
+        let apps = supervisor.view().apps().map(|(name, it)| (name, it.build, it.stopped));
+        let mut report = crate::server::durable_report(self.cluster());
+        report.push(("the applications", format!("{:?}", apps.collect::<Vec<_>>())));
+        report
+    }
+
     pub(super) fn new(
         sites: Arc<Sites>,
         node: usize,

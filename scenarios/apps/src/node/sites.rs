@@ -29,6 +29,8 @@ pub(super) struct Sites {
     pub(super) copies: usize,
     pub(super) ttl: Span,
     pub(super) hooks: Option<Hooks>,
+    /// Whether nothing but a planned move ever stops the singleton.
+    pub(super) only_moves: bool,
     pub(super) zones: Option<ZoneSettings>,
     pub(super) stop_within: Span,
     /// A node that answers other zones without a trailer, as earlier versions do.

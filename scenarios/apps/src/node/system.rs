@@ -11,7 +11,7 @@ use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::registry::Change;
 use quorate_core::supervisor::Notice;
 use quorate_core::supervisor::protocol::VOID_TICKET;
-use quorate_sim::{HostCx, SimTime, System, View, ms, secs};
+use quorate_sim::{Fault, HostCx, Rng, SimTime, System, View, ms, secs};
 
 use super::disk::FileFault;
 use super::disk::pages::Pages;
@@ -49,6 +49,15 @@ pub(super) struct Assumptions {
     /// There are no faults, and each release ends before the next.
     pub(super) is_calm: bool,
 }
+
+impl Assumptions {
+    fn allow_crashes(self) -> bool {
+        !self.is_calm && !self.single_cuts
+    }
+}
+
+/// No fault is injected and no command is given before this time.
+pub(super) const SET_UP: SimTime = SimTime::secs(3);
 
 /// A zone as its most advanced node knows it.
 #[derive(Clone, Debug, Default)]
@@ -169,7 +178,10 @@ impl Deployment {
         }
         self.zones[zone].revision = registry.revision();
         let from = if known == 0 { registry.oldest() } else { known + 1 };
-        let revisions = registry.changes(from).expect("the first node to apply has a history");
+        let Ok(revisions) = registry.changes(from) else {
+            self.void = Some("void: one step applied more than a small history holds");
+            return Ok(());
+        };
         for change in revisions.flat_map(|(_, changes)| changes) {
             let (key, value) = match change {
                 Change::Put(item) => (&item.key, Some(&item.value[..])),
@@ -453,6 +465,26 @@ impl System for Deployment {
 
     fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
         self.void.map_or_else(|| self.check_converged(view), |_| Ok(()))
+    }
+
+    fn durable_report(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {
+        let may_crash = self.void.is_none() && self.assumptions.allow_crashes();
+        view.machine(node).filter(|_| may_crash).map_or(Vec::new(), Node::durable_report)
+    }
+
+    fn faults_for(&self, node: usize, view: &View<'_, Self>, rng: &mut Rng) -> Vec<Fault> {
+        let others: Vec<usize> = (0..self.nodes()).filter(|other| *other != node).collect();
+        let (crash, cut) = (Fault::crash(node), Fault::split(&[node], &others));
+        let faults = [crash, cut, Fault::Pause { node, lasts_us: 0 }].into_iter();
+        let allowed = match self.assumptions.allow_crashes() && view.now() >= SET_UP {
+            true if self.assumptions.reliable_links => 1,
+            true => faults.len(),
+            false => 0,
+        };
+        faults
+            .take(allowed)
+            .map(|it| it.lasting(1 + (rng.below(secs(10)) >> rng.below(8))))
+            .collect()
     }
 
     fn excuse(&self, view: &View<'_, Self>) -> Option<String> {

@@ -6,8 +6,9 @@
 //! - A watch receives changes in the step that applies them, up to its window. It ends when the
 //!   node no longer has data, and receives nothing afterwards.
 
-use quorate_core::cluster::WINDOW;
-use quorate_core::cluster::{Cluster, Command, Config, Event, Role, WatchEnd, WatchUpdate};
+use quorate_core::cluster::{
+    COMPACT_BYTES, Cluster, Command, Config, Event, KEEP_BYTES, Role, WINDOW, WatchEnd, WatchUpdate,
+};
 use quorate_core::log::{Entry, Payload};
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::Target;
@@ -15,9 +16,6 @@ use quorate_core::registry::Target;
 use super::ClusterChecker;
 use super::step::{Step, keeps_data};
 use super::unless;
-
-/// Total entry size from which a snapshot may be taken early because of size.
-const HEAVY_BYTES: usize = 16 << 20;
 
 /// A node's progress towards its next snapshot.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +66,7 @@ impl CompactionTracker {
         } else if let Some((at, bytes)) = step.snapshot.filter(|(at, _)| at.index > 0) {
             let ripe = step.before.base + most <= at.index && at.index + keep <= revision;
             unless(
-                ripe || self.bytes >= HEAVY_BYTES,
+                ripe || self.bytes as u64 >= KEEP_BYTES::get().min(COMPACT_BYTES::get()),
                 "compaction must wait for its threshold and retain the newest entries, but it dropped entries early",
             )?;
             unless(
@@ -148,7 +146,7 @@ impl ClusterChecker {
                     (watch.next, watch.untaken) = (revision + 1, watch.untaken + 1);
                     unless(
                         watch.untaken <= WINDOW::get(),
-                        "a watch may have at most 256 unacknowledged updates, but it has more",
+                        "a watch may have at most a window of unacknowledged updates, but it has more",
                     )?;
                 }
                 WatchUpdate::Compacted { .. } | WatchUpdate::Ended(_) => {

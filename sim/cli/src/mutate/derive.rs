@@ -18,6 +18,8 @@
 //! mutated. Some mutants do not compile, for example because a variable is left uninitialized.
 //! Those are identified from the compiler's errors and removed.
 
+pub(super) mod probes;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
 

@@ -63,8 +63,8 @@ pub struct MutateArgs {
     /// Number of seeds per scenario that first run unmutated, to find out which mutants they reach
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..))]
     listen: u64,
-    /// Test no mutants; only list, by file and line, the code that none of the --listen seeds
-    /// reaches
+    /// Test no mutants; only list, by file, the branches and the public functions that none of the
+    /// --listen seeds reaches
     #[arg(long, conflicts_with_all = ["sample", "again", "tests", "html"])]
     unreached: bool,
     /// With --unreached: continue until N seeds have run in total, giving each scenario equal time
@@ -89,7 +89,8 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
     let scenarios = scenario_indices(program, &args.scenarios)?;
     args.html.as_deref().map_or(Ok(()), check_parent_exists)?;
     let workspace = Workspace::find()?;
-    let sources = workspace.sources(&args.paths)?;
+    let mut sources = workspace.sources(&args.paths)?;
+    sources.iter_mut().for_each(|source| source.has_probes = args.unreached);
     let reasons = args.reasons.clone().or_else(|| workspace.reasons());
     let reasons = reasons.as_deref().map(Reasons::read).transpose()?.unwrap_or_default();
     let (bar, stop) = (spinner(), interrupted());

@@ -1,5 +1,5 @@
-//! `mutate --unreached`: lists the code that no run reaches, by file and line. Every mutant's
-//! switch records when it is reached, so no separate coverage build is needed.
+//! `mutate --unreached`: lists the branches and the public functions that no run reaches. The
+//! build has [probes](super::derive::probes) in place of mutants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
@@ -10,6 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use indicatif::ProgressBar;
 use serde_json::json;
 
+use super::derive::probes::PUBLIC_FUNCTION;
 use super::hunt::{BASELINE_TIMEOUT, Effort, in_parallel};
 use super::worker::{Detail, RunRequest, RunResponse, Worker};
 use super::workspace::Source;
@@ -68,21 +69,27 @@ impl Survey {
         sources: &[Source],
         as_json: bool,
     ) -> Result<(), Failure> {
-        let (mut all, mut unreached) = (0, 0);
+        let (mut all, mut unreached, mut functions) = (0, 0, 0);
         for source in sources {
             let mut lines: BTreeMap<usize, bool> = BTreeMap::new();
             for mutant in &source.mutants {
-                *lines.entry(mutant.line).or_default() |= self.reached.contains(&mutant.id);
+                *lines.entry(mutant.line).or_insert(true) &= self.reached.contains(&mutant.id);
             }
+            let probes = source.mutants.iter().filter(|it| !self.reached.contains(&it.id));
+            let uncalled = probes.clone().filter_map(|it| it.change.strip_suffix(PUBLIC_FUNCTION));
+            let uncalled: Vec<&str> = uncalled.map(|name| name.trim_matches(['`', ' '])).collect();
             let missed = lines.iter().filter(|(_, is_reached)| !**is_reached);
             let missed: Vec<usize> = missed.map(|(line, _)| *line).collect();
-            (all, unreached) = (all + lines.len(), unreached + missed.len());
+            (all, unreached) = (all + source.mutants.len(), unreached + probes.count());
+            functions += uncalled.len();
             if as_json {
-                let file =
-                    json!({ "file": source.path, "lines": lines.len(), "unreached": missed });
+                let file = json!({ "file": source.path, "lines": lines.len(), "unreached": missed, "uncalled": uncalled });
                 print(&file.to_string())?;
             } else if !missed.is_empty() {
                 print(&format!("{}: {}", source.path.display(), unreached_ranges(&lines)))?;
+                if !uncalled.is_empty() {
+                    print(&format!("    never called: {}", uncalled.join(", ")))?;
+                }
             }
         }
         for ((scenario, seed), failure) in &self.failed {
@@ -99,7 +106,9 @@ impl Survey {
             return Ok(());
         }
         let runs = self.begun;
-        print(&format!("{unreached} of {all} lines with mutants were not reached in {runs} runs"))
+        print(&format!(
+            "{unreached} of {all} branches were not reached in {runs} runs, and {functions} public functions were never called"
+        ))
     }
 
     /// Returns the next seed to run: from a scenario that has baseline seeds left, or else from the

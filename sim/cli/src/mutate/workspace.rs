@@ -68,6 +68,8 @@ pub(super) struct Source {
     pub(super) path: PathBuf,
     pub(super) text: String,
     pub(super) mutants: Vec<Mutant>,
+    /// Whether the file gets [probes](derive::probes) in place of mutants.
+    pub(super) has_probes: bool,
     switch: String,
     /// ID of the file's first mutant.
     first: u32,
@@ -86,9 +88,16 @@ pub(super) struct Built {
 }
 
 impl Source {
+    /// Identifies the text and the numbering of its switches.
+    fn hash(&self) -> u64 {
+        hashed(&self.text) ^ u64::from(self.has_probes)
+    }
+
     /// Instruments the file with mutants numbered from `first`. Returns the next unused ID.
     fn instrument(&mut self, first: u32, refused: &BTreeSet<u32>) -> Result<u32, Failure> {
-        let woven = derive::instrument(&self.text, &self.switch, first, refused);
+        let instrument =
+            if self.has_probes { derive::probes::instrument } else { derive::instrument };
+        let woven = instrument(&self.text, &self.switch, first, refused);
         self.instrumented = woven.map_err(|error| {
             let (path, line) = (self.path.display(), error.span().start().line);
             failed(format!("{path}:{line}: syntax error ({error}); run `cargo check` for details"))
@@ -188,7 +197,15 @@ impl Workspace {
             let Some(switch) = package.switch.clone() else { continue };
             let path = file.strip_prefix(&self.root).unwrap_or(&file).to_owned();
             let (mutants, woven) = (Vec::new(), Instrumented::default());
-            sources.push(Source { path, text, mutants, switch, first: 1, instrumented: woven });
+            sources.push(Source {
+                path,
+                text,
+                mutants,
+                has_probes: false,
+                switch,
+                first: 1,
+                instrumented: woven,
+            });
         }
         if sources.is_empty() {
             let text =
@@ -325,7 +342,7 @@ impl Workspace {
         let text = fs::read(self.folder().join(REFUSED)).unwrap_or_default();
         let before: Refused = serde_json::from_slice(&text).unwrap_or_default();
         let offsets = sources.iter().flat_map(|source| {
-            let cached = before.get(&source.path).filter(|(hash, _)| *hash == hashed(&source.text));
+            let cached = before.get(&source.path).filter(|(hash, _)| *hash == source.hash());
             cached.into_iter().flat_map(|(_, offsets)| offsets).map(|at| source.first + at)
         });
         offsets.collect()
@@ -335,7 +352,7 @@ impl Workspace {
         let of = |source: &Source| {
             let offsets = refused.range(source.first..source.instrumented.next);
             let offsets = offsets.map(|id| id - source.first).collect();
-            (source.path.clone(), (hashed(&source.text), offsets))
+            (source.path.clone(), (source.hash(), offsets))
         };
         let by_file: Refused = sources.iter().map(of).collect();
         write(&self.folder().join(REFUSED), &serde_json::to_string(&by_file).unwrap_or_default())

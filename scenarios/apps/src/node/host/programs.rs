@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use quorate_core::apps::activation::Step;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::hooks::{Hook, RETRY_MS};
+use quorate_core::apps::hooks::{Hook, Invocation, RETRY_MS};
 use quorate_core::apps::record::State;
 use quorate_core::apps::words::Name;
 use quorate_core::apps::{agent, service};
 use quorate_core::machine::{Time, earliest};
 use quorate_core::supervisor::Command;
+use quorate_sim::violated;
 
 use super::{Fx, Node, NodeEvent};
 use crate::node::replica::DatabaseCommand;
@@ -20,6 +21,8 @@ use crate::node::sites::CRASH_AFTER;
 const DELAY_US: u64 = 400_000;
 /// One process in this many ignores the request to stop.
 const HANGS_EVERY: u64 = 3;
+/// Maximum time that `before_move` takes, in microseconds.
+const HOOK_US: u64 = 2_000_000;
 
 #[derive(Clone, Debug)]
 pub(super) struct Process {
@@ -39,12 +42,17 @@ pub(super) struct Process {
     crashes: Option<Time>,
     /// When its failed `after_move` is due again.
     announces: Option<Time>,
+    /// Its runs of `before_move`, oldest first, with their ends and results.
+    consents: Vec<(Time, Invocation, Result<(), String>)>,
+    /// Why it may not be moved: the state of its latest `before_move`.
+    objection: Option<&'static str>,
 }
 
 impl Process {
     pub(super) fn deadline(&self) -> Option<Time> {
         let (ready, exit) = (self.starting.map(|(_, at)| at), self.stopping.and_then(|(_, at)| at));
-        earliest(earliest(ready, exit), earliest(self.until, self.crashes))
+        let hook = self.consents.first().map(|(at, ..)| *at);
+        [ready, exit, self.until, self.crashes, hook].into_iter().fold(None, earliest)
     }
 }
 
@@ -90,10 +98,16 @@ impl Node {
             }
             agent::Event::Hook { app, invocation } => {
                 let result = if self.rng.below(3) == 0 { Err("busy".to_owned()) } else { Ok(()) };
-                if let (Some(process), Hook::AfterMove) =
-                    (self.processes.get_mut(&app), invocation.hook)
-                {
-                    process.announces = result.is_err().then(|| self.cx.now.after_ms(RETRY_MS));
+                match (self.processes.get_mut(&app), invocation.hook) {
+                    (Some(process), Hook::AfterMove) => {
+                        process.announces = result.is_err().then(|| self.cx.now.after_ms(RETRY_MS));
+                    }
+                    (Some(process), Hook::BeforeMove) if self.sites.only_moves => {
+                        process.objection = Some("the hook was still running");
+                        let ends = at.after_us(self.rng.below(HOOK_US));
+                        return process.consents.push((ends, invocation, result));
+                    }
+                    _ => {}
                 }
                 self.tell(Command::Agent(agent::Command::HookEnded { app, invocation, result }));
             }
@@ -107,6 +121,14 @@ impl Node {
 
     fn begin_undo(&mut self, app: &Name) -> Option<&mut Process> {
         let process = self.processes.get_mut(app)?;
+        let is_moved = self.sites.only_moves && *app == self.sites.singleton;
+        if let Some(objection) =
+            process.objection.filter(|_| is_moved && process.starting.is_none())
+        {
+            let promise = "a planned move waits until `before_move` has succeeded";
+            let actual = format!("it was stopped although {objection}");
+            panic!("{}", violated(promise, "the program keeps running", actual));
+        }
         process.announces = None;
         Some(process)
     }
@@ -147,6 +169,8 @@ impl Node {
             definition,
             crashes,
             announces: None,
+            consents: Vec::new(),
+            objection: Some("the hook had not run"),
         };
         let earlier = self.processes.insert(app, process);
         assert!(earlier.is_none(), "a program must not be started twice on one node");
@@ -194,6 +218,16 @@ impl Node {
         }
         if let Some(app) = self.find(|it| it.crashes.is_some_and(|at| at <= now)) {
             self.exit(&app, "broken version crashed", fx);
+        }
+        if let Some(process) = self.processes.get_mut(&self.sites.singleton)
+            && process.consents.first().is_some_and(|(at, ..)| *at <= now)
+        {
+            let (_, invocation, result) = process.consents.remove(0);
+            if process.consents.is_empty() {
+                process.objection = result.is_err().then_some("the hook had failed");
+            }
+            let app = self.sites.singleton.clone();
+            self.tell(Command::Agent(agent::Command::HookEnded { app, invocation, result }));
         }
         let started = self.processes.iter_mut().find_map(|(app, process)| {
             Some((process.starting.take_if(|(_, at)| *at <= now)?.0, app.clone()))

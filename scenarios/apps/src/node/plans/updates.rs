@@ -19,11 +19,11 @@ const INCIDENTS: [Incident; 7] = [
     Incident::Command(Op::Move),
 ];
 
-pub(super) fn node_updates(seed: u64) -> (Deployment, Plan<Op>) {
-    let mut rng = Rng::stream(seed, "updates", 0);
+fn sites(only_moves: bool) -> Sites {
     let mut hooks = Hooks::default();
     (hooks.before_move, hooks.after_move) = (vec!["is-idle".into()], vec!["notify".into()]);
-    let sites = Sites {
+    Sites {
+        only_moves,
         zones: None,
         hooks: Some(hooks),
         sizes: vec![4],
@@ -36,7 +36,22 @@ pub(super) fn node_updates(seed: u64) -> (Deployment, Plan<Op>) {
         legacy: None,
         scrubs: false,
         keys: Vec::new(),
-    };
+    }
+}
+
+pub(super) fn node_moves(seed: u64) -> (Deployment, Plan<Op>) {
+    let mut rng = Rng::stream(seed, "moves", 0);
+    let mut plan = Plan { settle_us: secs(180), poll_us: ms(250), ..Plan::calm(SimTime::secs(30)) };
+    let mut at = SimTime::secs(6);
+    while at < plan.active {
+        plan = plan.op(at, rng.below(4) as usize, Op::Move);
+        at = at.after_us(rng.below(secs(12)) >> rng.below(6));
+    }
+    (Deployment::new(sites(true), Assumptions { is_calm: true, ..Assumptions::default() }), plan)
+}
+
+pub(super) fn node_updates(seed: u64) -> (Deployment, Plan<Op>) {
+    let (sites, mut rng) = (sites(false), Rng::stream(seed, "updates", 0));
     let (is_calm, mut swarm) = (rng.below(2) == 0, swarm(true));
     swarm.on = Ratio::NEVER;
     let active = SimTime::secs(if is_calm { 52 } else { 40 });

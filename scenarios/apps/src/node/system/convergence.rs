@@ -5,7 +5,7 @@ use quorate_core::apps::service::SERVICES;
 use quorate_core::apps::service::catalog::{Catalog, Filter};
 use quorate_core::apps::zone::Zone;
 use quorate_core::registry::{Query, Reply};
-use quorate_sim::View;
+use quorate_sim::{View, violated};
 
 use super::{Deployment, FINAL_COMMITS, rows};
 use crate::node::host::Node;
@@ -64,9 +64,9 @@ impl Deployment {
         {
             return Ok(());
         }
-        Err(format!(
-            "each zone but the witness must list the shared service's one instance: {items:?}"
-        ))
+        let promise = "each zone but the witness lists a shared service where it runs";
+        let actual = format!("zone {zone} has {} records, for the nodes {found:?}", items.len());
+        Err(violated(promise, format!("one instance, on node {primary}"), actual))
     }
 
     fn check_zone(&self, zone: usize, primary: usize, view: &View<'_, Self>) -> Result<(), String> {
