@@ -48,6 +48,7 @@ quorate_machine::bugs! {
     older_log_is_trusted in replication: "a replica does not notice that its log is an older copy"
     pages_are_never_scrubbed in replication: "a corrupt page stays until the replica is reopened"
     changes_are_queued_twice in replication: "a change that is not acknowledged in time is sent again, although it may still be on its way"
+    snapshot_drops_the_last_commit in replication: "a snapshot of the log supersedes the last commit, which a power failure then undoes in the file"
 }
 
 quorate_machine::retired_bugs! {

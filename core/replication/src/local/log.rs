@@ -3,6 +3,8 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use quorate_machine::bug;
+
 use crate::{Position, Record};
 
 /// Number of checksums retained in `ReplicaLog::known`.
@@ -17,6 +19,11 @@ pub struct ReplicaLog {
     logged: VecDeque<u64>,
     /// The position of the latest record that supersedes all earlier ones.
     snapshot_at: u64,
+    /// A snapshot that directly follows a commit. It supersedes nothing until the next change,
+    /// because a power failure may undo the commit in the file, and the log must then redo it.
+    pending_snapshot: Option<u64>,
+    /// Whether the last record is a commit.
+    follows_commit: bool,
     /// The position of the last change.
     last_change: Option<u64>,
     /// The position of the next record.
@@ -29,8 +36,16 @@ pub struct ReplicaLog {
 impl ReplicaLog {
     pub(super) fn new(applied: u64, start: Position) -> ReplicaLog {
         let (logged, known) = (VecDeque::new(), VecDeque::new());
-        let mut log =
-            ReplicaLog { applied, logged, snapshot_at: 0, last_change: None, next: 0, known };
+        let mut log = ReplicaLog {
+            applied,
+            logged,
+            snapshot_at: 0,
+            pending_snapshot: None,
+            follows_commit: false,
+            last_change: None,
+            next: 0,
+            known,
+        };
         log.record_checksum(start);
         log
     }
@@ -49,16 +64,24 @@ impl ReplicaLog {
     pub fn record(&mut self, position: u64, record: &Record) -> bool {
         self.logged.push_back(position);
         self.next = position + 1;
+        let follows_commit =
+            core::mem::replace(&mut self.follows_commit, matches!(record, Record::Change(_)));
         match record {
             Record::Kept(state) => {
-                self.record_checksum(state.history.stand().position);
-                self.snapshot_at = position;
+                let reached = state.history.stand().position;
+                self.record_checksum(reached);
+                self.pending_snapshot = (follows_commit && reached.txid > 0).then_some(position);
+                bug!(snapshot_drops_the_last_commit => self.pending_snapshot = None);
+                if self.pending_snapshot.is_none() {
+                    self.snapshot_at = position;
+                }
                 false
             }
             Record::Promised(_) | Record::Lost => false,
             Record::Change(change) | Record::Replaced { change, .. } => {
                 self.record_checksum(change.stand.position);
                 self.last_change = Some(position);
+                self.snapshot_at = self.pending_snapshot.take().unwrap_or(self.snapshot_at);
                 position >= self.applied
             }
         }
