@@ -47,8 +47,8 @@ const SMALL_LIMITS: &str = "swarm prune prune_sealed long_absence equivocation m
     cluster_far_behind cluster_several cluster_lost cluster_restore cluster_upgrade cluster_ranges \
     cluster_files_recovery cluster_damage fleet mirrors mirror_deletions crowd providers content \
     content_reads streams_thin apps ring ring_data services databases database_operators \
-    database_restores directory_captures node_cluster node_zones node_witness node_federation \
-    node_stores node_storage node_updates zone_switchover events events_many etcd_backend";
+    directory_captures node_cluster node_zones node_witness node_federation \
+    node_stores node_storage node_updates zone_switchover events etcd_backend";
 
 /// Returns all scenarios.
 pub fn catalogue() -> impl Iterator<Item = &'static Named> {

@@ -104,7 +104,7 @@ pub const MAX_READERS: usize = 64;
 quorate_machine::limit!(pub MAX_READERS: usize, 2..=8);
 /// Maximum number of concurrent disk reads for one peer. A correct peer never requests more.
 pub const MAX_SERVED: usize = 4 * WINDOW[1];
-quorate_machine::limit!(pub MAX_SERVED: usize, 4..=16);
+quorate_machine::limit!(pub MAX_SERVED: usize, 16..=32);
 
 /// A message of the blob transfer protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
