@@ -15,7 +15,7 @@ use crate::hunt::{Found, SEEDS_MAX, SOON, hunt, hunt_in};
 mod hunt;
 
 /// Minimum number of seeds that each scenario's own test runs.
-const RUN_ANYWAY: u64 = 6;
+const RUN_ANYWAY: u64 = 3;
 
 /// Most bugs need one seed, which uses one core, so the bugs are searched for in parallel.
 #[test]

@@ -12,13 +12,16 @@ use crate::first::{FIRST, first, for_each_scenario};
 /// The seeds that add the most coverage. `docs/simulator.md` says how to select them again.
 const CORPUS: &str = include_str!("../../corpus.txt");
 const REGRESSIONS: &str = include_str!("../../regressions.txt");
+/// Number of seeds of a scenario that has no corpus.
+const SEEDS: u64 = 6;
 /// If marks are still unreached, further seeds are tried up to this one.
 const SEEDS_MAX: u64 = 150;
 
 #[allow(clippy::disallowed_methods, reason = "selects the number of seeds, not what a seed does")]
-fn wanted_seeds() -> u64 {
+fn wanted_seeds(name: &str) -> u64 {
     let wanted = std::env::var("QUORATE_SEEDS").ok();
-    wanted.map_or(FIRST, |wanted| wanted.parse().expect("QUORATE_SEEDS must be a number"))
+    let usual = if listed(CORPUS).any(|it| it.0 == name) { FIRST } else { SEEDS };
+    wanted.map_or(usual, |wanted| wanted.parse().expect("QUORATE_SEEDS must be a number"))
 }
 
 /// Parses lines that each have a scenario and its seeds.
@@ -39,10 +42,10 @@ fn run(scenario: &Named) -> u64 {
         unreached.retain(|mark| !outcome.marks.contains_key(mark));
     }
     let kept = listed(CORPUS).chain(listed(REGRESSIONS)).filter(|it| it.0 == name);
-    let mut seeds = kept.map(|(_, seed)| seed).chain(FIRST..wanted_seeds());
-    let mut further = FIRST..SEEDS_MAX;
+    let mut seeds = (FIRST..wanted_seeds(name)).chain(kept.map(|(_, seed)| seed));
+    let mut further = wanted_seeds(name).max(FIRST)..SEEDS_MAX;
     loop {
-        let is_due = count == FIRST || !unreached.is_empty();
+        let is_due = !unreached.is_empty();
         let Some(seed) = seeds.next().or_else(|| further.next().filter(|_| is_due)) else { break };
         // One seed is run twice, to check determinism.
         let options =
