@@ -213,9 +213,15 @@ impl System for Voters {
     type Machine = Voter;
     type Op = Act;
 
-    /// The step checker knows when a leader has room to send.
-    const FIXED_LIMITS: &[&str] =
-        &["FIRST_BYTES", "MIN_BYTES", "MAX_APPENDS", "MAX_AWAITED_LAG", "MAX_UNCOMMITTED"];
+    /// The step checker knows when a leader has room to send, and to accept a request.
+    const FIXED_LIMITS: &[&str] = &[
+        "FIRST_BYTES",
+        "MIN_BYTES",
+        "MAX_APPENDS",
+        "MAX_AWAITED_LAG",
+        "MAX_UNCOMMITTED",
+        "MAX_READS",
+    ];
 
     fn nodes(&self) -> usize {
         self.nodes

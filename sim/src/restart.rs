@@ -4,19 +4,12 @@
 //! run must converge a second time, with the same report from that node.
 
 use crate::disk::Loses;
-use crate::run::Sim;
+use crate::run::{FinalRestart, Sim};
 use crate::system::{System, View};
 use crate::violation::compare;
 
 /// Time for which the node is down, in microseconds.
 const DOWN_US: u64 = 10_000;
-
-/// The restart that follows the first convergence.
-#[derive(Clone, Debug)]
-pub(crate) struct FinalRestart {
-    node: usize,
-    before: Vec<(&'static str, String)>,
-}
 
 impl<S: System> Sim<S> {
     fn durable_report(&self, node: usize) -> Vec<(&'static str, String)> {

@@ -33,8 +33,6 @@ use crate::network::Arrival;
 use crate::panics::quiet;
 use crate::queue::Due;
 use crate::recording::About;
-use crate::restart::FinalRestart;
-use crate::scenario::Scenario;
 use crate::schedule::{Action, Fork, Run};
 use crate::shared::Shared;
 use crate::step_kinds::kind_of_step;
@@ -58,6 +56,13 @@ pub(crate) fn stuck_timer(node: usize, deadline: Time, now: Time) -> String {
     )
 }
 
+/// The restart that follows the first convergence.
+#[derive(Clone, Debug)]
+pub(crate) struct FinalRestart {
+    pub(crate) node: usize,
+    pub(crate) before: Vec<(&'static str, String)>,
+}
+
 /// A running cluster. A clone continues identically unless it is given different inputs.
 /// [`fork`](Sim::fork) is a cheaper way to clone.
 #[derive(Clone)]
@@ -75,7 +80,7 @@ pub struct Sim<S: System> {
     /// Number of the run's forks applied so far. `next_fork` is the step of the next one.
     forks_taken: usize,
     next_fork: u64,
-    limits: Option<SmallLimits>,
+    pub(crate) limits: Option<SmallLimits>,
     /// The node and the kind of the last step. Computed only once a search has set it.
     pub(crate) last_step: Option<(usize, u64)>,
     pub(crate) final_restart: Option<FinalRestart>,
@@ -134,15 +139,6 @@ impl<S: System> Sim<S> {
             last_step: None,
             final_restart: None,
         }
-    }
-
-    /// Gives the run the small limits of its seed, if `scenario` has them. Call it before the first
-    /// event.
-    #[must_use]
-    pub fn with_limits_of(mut self, scenario: &dyn Scenario<System = S>) -> Sim<S> {
-        self.limits =
-            scenario.has_small_limits().then(|| SmallLimits::new(self.run.seed, S::FIXED_LIMITS));
-        self
     }
 
     /// Returns a clone that shares its machines with this run. A machine is copied when either run

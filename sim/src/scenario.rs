@@ -1,5 +1,7 @@
 //! The [`Scenario`] trait, and functions that run one seed of a scenario.
 
+use quorate_machine::limits::SmallLimits;
+
 use crate::outcome::Outcome;
 use crate::run::Sim;
 use crate::swarm::Plan;
@@ -54,6 +56,17 @@ impl<S: System> Scenario for DynScenario<'_, S> {
 
     fn has_small_limits(&self) -> bool {
         self.has_small_limits
+    }
+}
+
+impl<S: System> Sim<S> {
+    /// Gives the run the small limits of its seed, if `scenario` has them. Call it before the first
+    /// event.
+    #[must_use]
+    pub fn with_limits_of(mut self, scenario: &dyn Scenario<System = S>) -> Sim<S> {
+        self.limits =
+            scenario.has_small_limits().then(|| SmallLimits::new(self.run.seed, S::FIXED_LIMITS));
+        self
     }
 }
 

@@ -83,7 +83,9 @@ def main() -> int:
             by_name.setdefault(constant.name, []).append(constant)
     fixed = {str(it) for named in by_name.values() for it in named if it.is_limit and not it.varies}
     listed = exemptions()
-    found = [f"{it}: declare it with limit!, or list it under a reason in {EXEMPTIONS}" for it in sorted(fixed - listed)]
+    found = [
+        f"{it}: declare it with limit!, or list it under a reason in {EXEMPTIONS}" for it in sorted(fixed - listed)
+    ]
     found += [f"{it}: remove it from {EXEMPTIONS}, as it is not a fixed limit" for it in sorted(listed - fixed)]
     found += [problem for file, source in files.items() for problem in fixed_reads(file, source, by_name)]
     print(*found, sep="\n", end="\n" if found else "")

@@ -595,7 +595,7 @@ pub(super) fn batches<T>(all: Vec<T>, weight: impl Fn(&T) -> usize) -> Vec<Vec<T
         bytes += weight(&one);
         match batches.last_mut() {
             Some(batch) if batch.len() < MAX_BATCH::get() && bytes <= MAX_BATCH_BYTES::get() => {
-                batch.push(one)
+                batch.push(one);
             }
             _ => {
                 bytes = weight(&one);
