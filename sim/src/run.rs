@@ -22,6 +22,7 @@ use core::hash::Hash;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use quorate_machine::limits::SmallLimits;
 use quorate_machine::{Cx, Input, Machine, NodeId, Time};
 
 use crate::SimTime;
@@ -34,9 +35,10 @@ use crate::queue::Due;
 use crate::recording::About;
 use crate::schedule::{Action, Fork, Run};
 use crate::shared::Shared;
+use crate::step_kinds::kind_of_step;
 use crate::system::{Event, HostCx, Message, System, View};
 use crate::trace::{Participants, What};
-use crate::violation::report;
+use crate::violation::{LIMITS, report};
 use crate::world::{FIRST_START_US, PendingEffect, World};
 
 pub use crate::outcome::{Failure, FailureKind, Outcome};
@@ -52,6 +54,13 @@ pub(crate) fn stuck_timer(node: usize, deadline: Time, now: Time) -> String {
         &format!("no deadline, or one after the current time, {now:?}"),
         &format!("the deadline of node {node} is {deadline:?}"),
     )
+}
+
+/// The restart that follows the first convergence.
+#[derive(Clone, Debug)]
+pub(crate) struct FinalRestart {
+    pub(crate) node: usize,
+    pub(crate) before: Vec<(&'static str, String)>,
 }
 
 /// A running cluster. A clone continues identically unless it is given different inputs.
@@ -71,6 +80,10 @@ pub struct Sim<S: System> {
     /// Number of the run's forks applied so far. `next_fork` is the step of the next one.
     forks_taken: usize,
     next_fork: u64,
+    pub(crate) limits: Option<SmallLimits>,
+    /// The node and the kind of the last step. Computed only once a search has set it.
+    pub(crate) last_step: Option<(usize, u64)>,
+    pub(crate) final_restart: Option<FinalRestart>,
 }
 
 impl<S: System> fmt::Debug for Sim<S> {
@@ -122,6 +135,9 @@ impl<S: System> Sim<S> {
             effective_actions: struck,
             forks_taken,
             next_fork,
+            limits: None,
+            last_step: None,
+            final_restart: None,
         }
     }
 
@@ -233,6 +249,18 @@ impl<S: System> Sim<S> {
     /// A panic becomes the run's failure. All callers share this loop, so that it is compiled once
     /// per system.
     pub(crate) fn run_while(&mut self, until: SimTime, wanted: &mut dyn FnMut(&Self) -> bool) {
+        if self.done() {
+            return;
+        }
+        let Some(mut limits) = self.limits.take() else { return self.run_events(until, wanted) };
+        limits.apply(&mut || self.run_events(until, wanted));
+        if let Some(failure) = &mut self.world.failure {
+            failure.reason += &format!("{LIMITS}{limits}");
+        }
+        self.limits = Some(limits);
+    }
+
+    fn run_events(&mut self, until: SimTime, wanted: &mut dyn FnMut(&Self) -> bool) {
         let body = AssertUnwindSafe(|| while !self.done() && wanted(self) && self.next(until.0) {});
         if let Err(message) = quiet(|| catch_unwind(body)) {
             self.world.sink.0.clear();
@@ -505,6 +533,9 @@ impl<S: System> Sim<S> {
         let ticked = matches!(input, Input::Tick);
         machine.handle(cx, input, &mut world.sink);
         machine.check();
+        if let Some(last_step) = &mut self.last_step {
+            *last_step = (node, kind_of_step(&world.sink.0));
+        }
         if ticked
             && let Some(deadline) = machine.deadline()
             && deadline <= cx.now

@@ -9,9 +9,11 @@ mod named;
 mod replay;
 mod walk;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::{ControlFlow, Range};
 
+use quorate_machine::limits::CAN_VARY;
 use serde::de::IgnoredAny;
 
 use crate::capsule::{NO_FAILURE, ParseError, Unfit};
@@ -129,6 +131,12 @@ pub trait Trial: Sync {
     /// run starts.
     fn many(&self, seeds: Range<u64>, options: Options, before: &(dyn Fn() + Sync)) -> Report;
 
+    /// Returns this scenario with [small limits](Scenario::has_small_limits), or `None` if this
+    /// build cannot vary limits.
+    fn with_small_limits(&self) -> Option<Box<dyn Trial + '_>> {
+        None
+    }
+
     /// Replays a run to its end. `origin` identifies the current code, for comparison with a
     /// capsule's.
     ///
@@ -138,6 +146,13 @@ pub trait Trial: Sync {
 
     /// Runs a seed, and returns its outcome and the pairs of faults and operations that occurred.
     fn pairs(&self, seed: u64) -> (Outcome, Table);
+
+    /// Runs a seed, and returns its outcome and the kinds of its steps: a hash for each combination
+    /// of records, messages and events that a step has produced. `None` if that is not supported.
+    fn kinds_of_steps(&self, seed: u64) -> Option<(Outcome, BTreeSet<u64>)> {
+        let _ = seed;
+        None
+    }
 
     /// Returns a cursor positioned before the run's first event.
     ///
@@ -182,7 +197,14 @@ impl<C: Scenario<System: System<Op: Send + Sync> + 'static>> Trial for C {
             before();
             self.build(seed)
         };
-        many(&build, seeds, options)
+        match self.has_small_limits() {
+            true => many(&DynScenario::with_small_limits(&build), seeds, options),
+            false => many(&DynScenario::new(&build), seeds, options),
+        }
+    }
+
+    fn with_small_limits(&self) -> Option<Box<dyn Trial + '_>> {
+        CAN_VARY.then(|| Box::new(DynScenario::with_small_limits(self)) as _)
     }
 
     fn replay(&self, origin: &Origin, start: &Start, keep: Keep) -> Result<Replay, Refused> {
@@ -209,6 +231,16 @@ impl<C: Scenario<System: System<Op: Send + Sync> + 'static>> Trial for C {
             named.push((at, name));
         }
         (sim.finish(), Table::of(&named))
+    }
+
+    fn kinds_of_steps(&self, seed: u64) -> Option<(Outcome, BTreeSet<u64>)> {
+        let (mut sim, mut kinds) = (prepare(self, seed, false), BTreeSet::new());
+        sim.last_step = Some((0, 0));
+        sim.run_while(SimTime(u64::MAX), &mut |sim| {
+            kinds.extend(sim.last_step.map(|(_, kind)| kind));
+            true
+        });
+        Some((sim.finish(), kinds))
     }
 
     fn walk(&self, start: &Start) -> Result<Box<dyn Walk>, Refused> {
@@ -258,7 +290,7 @@ impl<C: Scenario<System: System<Op: Send + Sync> + 'static>> Trial for C {
         options: guided::Options,
         on_progress: &mut dyn FnMut(&guided::Progress) -> ControlFlow<()>,
     ) -> Compared {
-        let drawn: DynScenario<'_, C::System> = &|seed| self.build(seed);
+        let drawn = DynScenario::new(self);
         let compared = guided::compare(&drawn, seed, options, on_progress);
         let capsule = |searched: &guided::Searched<<C::System as System>::Op>| {
             let found = searched.failures.first()?;
@@ -282,7 +314,7 @@ fn begin<C: Scenario>(
         Start::Capsule(text) => {
             let capsule: Capsule<<C::System as System>::Op> = text.parse()?;
             let (system, _) = scenario.build(capsule.run.seed);
-            Ok((capsule.prepare(system, record)?, Some(capsule)))
+            Ok((capsule.prepare(system, record)?.with_limits_of(scenario), Some(capsule)))
         }
     }
 }

@@ -6,6 +6,8 @@ use core::fmt::{Debug, Display};
 const EXPECTED: &str = "expected: ";
 /// Label of the line with the actual outcome, padded to the width of [`EXPECTED`].
 const ACTUAL: &str = "actual:   ";
+/// Starts the last line of a report, if the run had small limits.
+pub(crate) const LIMITS: &str = "\nlimits:   ";
 /// Maximum number of characters shown of each value.
 const WIDTH_MAX: usize = 100;
 /// Number of characters shown before the first difference when the values are truncated.
@@ -41,6 +43,18 @@ pub fn mismatch(
     actual: &(impl Debug + ?Sized),
 ) -> String {
     compare(&property, &format!("{expected:?}"), &format!("{actual:?}"))
+}
+
+/// Returns a failure report from the violated `property`, and descriptions of what was `expected`
+/// and what happened.
+///
+/// ```
+/// let report = quorate_sim::violated("a lock has one holder", "node 1 waits", "it holds the lock");
+/// assert_eq!(report, "a lock has one holder\nexpected: node 1 waits\nactual:   it holds the lock");
+/// ```
+#[must_use]
+pub fn violated(property: impl Display, expected: impl Display, actual: impl Display) -> String {
+    report(&property, &expected.to_string(), &actual.to_string())
 }
 
 /// The non-generic part of [`mismatch`], which takes the `Debug` text of both values.

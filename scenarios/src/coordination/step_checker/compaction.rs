@@ -6,7 +6,9 @@
 //! - A watch receives changes in the step that applies them, up to its window. It ends when the
 //!   node no longer has data, and receives nothing afterwards.
 
-use quorate_core::cluster::{Cluster, Command, Config, Event, Role, WatchEnd, WatchUpdate};
+use quorate_core::cluster::{
+    COMPACT_BYTES, Cluster, Command, Config, Event, KEEP_BYTES, Role, WINDOW, WatchEnd, WatchUpdate,
+};
 use quorate_core::log::{Entry, Payload};
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::Target;
@@ -14,11 +16,6 @@ use quorate_core::registry::Target;
 use super::ClusterChecker;
 use super::step::{Step, keeps_data};
 use super::unless;
-
-/// Maximum number of unacknowledged updates of a watch.
-const WINDOW: usize = 256;
-/// Total entry size from which a snapshot may be taken early because of size.
-const HEAVY_BYTES: usize = 16 << 20;
 
 /// A node's progress towards its next snapshot.
 #[derive(Clone, Debug, Default)]
@@ -69,7 +66,7 @@ impl CompactionTracker {
         } else if let Some((at, bytes)) = step.snapshot.filter(|(at, _)| at.index > 0) {
             let ripe = step.before.base + most <= at.index && at.index + keep <= revision;
             unless(
-                ripe || self.bytes >= HEAVY_BYTES,
+                ripe || self.bytes as u64 >= KEEP_BYTES::get().min(COMPACT_BYTES::get()),
                 "compaction must wait for its threshold and retain the newest entries, but it dropped entries early",
             )?;
             unless(
@@ -148,8 +145,8 @@ impl ClusterChecker {
                 WatchUpdate::Changed { revision, .. } => {
                     (watch.next, watch.untaken) = (revision + 1, watch.untaken + 1);
                     unless(
-                        watch.untaken <= WINDOW,
-                        "a watch may have at most 256 unacknowledged updates, but it has more",
+                        watch.untaken <= WINDOW::get(),
+                        "a watch may have at most a window of unacknowledged updates, but it has more",
                     )?;
                 }
                 WatchUpdate::Compacted { .. } | WatchUpdate::Ended(_) => {
@@ -163,7 +160,7 @@ impl ClusterChecker {
             "a node without data must end its watches, but some are still open",
         )?;
         let registry = cluster.registry();
-        let behind = |it: &&mut Watch| it.untaken < WINDOW && it.next <= registry.revision();
+        let behind = |it: &&mut Watch| it.untaken < WINDOW::get() && it.next <= registry.revision();
         for watch in self.watches.values_mut().filter(behind) {
             let since = registry.changes(watch.next.max(registry.oldest())).into_iter().flatten();
             let missed = since.flat_map(|(_, all)| all).any(|it| watch.target.matches(it));
