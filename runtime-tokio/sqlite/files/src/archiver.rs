@@ -53,7 +53,7 @@ pub struct Archiver {
     tracker: Tracker,
     unsettled: Option<(Path, Instant)>,
     /// Keeps a standby's extraction away from the program's directories.
-    _lock: fs::File,
+    _lock: standby::Lock,
     /// When the writers were last searched, and whether a file has changed since.
     search: (Option<Instant>, bool),
 }

@@ -16,12 +16,24 @@ use crate::quarantine::Quarantine;
 use crate::root::Root;
 use crate::source::Local;
 
-/// Takes the right to change the directories, unless someone has it.
-pub(crate) fn try_lock(config: &Config) -> Result<Option<File>, String> {
+/// The right to change the directories.
+#[derive(Debug)]
+pub(crate) struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // A child that another thread is starting shares the lock until it executes its program, so
+        // closing the file is not enough. If this fails, the lock ends then.
+        let _ = self.0.unlock();
+    }
+}
+
+/// Takes the lock, unless someone has it.
+pub(crate) fn try_lock(config: &Config) -> Result<Option<Lock>, String> {
     let failed = |error| format!("cannot lock {}: {error}", config.state.display());
     let directory = File::open(&config.state).map_err(failed)?;
     match directory.try_lock() {
-        Ok(()) => Ok(Some(directory)),
+        Ok(()) => Ok(Some(Lock(directory))),
         Err(TryLockError::WouldBlock) => Ok(None),
         Err(TryLockError::Error(error)) => Err(failed(error)),
     }
