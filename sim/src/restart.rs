@@ -19,7 +19,7 @@ impl<S: System> Sim<S> {
         }
     }
 
-    /// Restarts a node, unless one has been. Returns whether the run goes on.
+    /// Restarts a node, unless one was already restarted. Returns whether the run continues.
     pub(crate) fn begin_final_restart(&mut self) -> bool {
         if self.final_restart.is_some() {
             return false;

@@ -145,7 +145,7 @@ impl<'de> de::Deserializer<'de> for Generator<'_, '_> {
         deserialize_ignored_any => deserialize_unit;
     }
 
-    /// A type that does not say what it expects is offered a string, a number or a list.
+    /// A self-describing type is given a string, a number or a list.
     fn deserialize_any<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, Error> {
         match self.rng().next_u64() % 3 {
             0 => self.deserialize_string(visitor),

@@ -184,8 +184,8 @@ impl Backend {
         })
     }
 
-    /// Returns whether the instance's node may have stopped waiting for its responses. That node began to
-    /// count before this one heard of it.
+    /// Returns whether the instance's node may have stopped waiting for its responses. That node's timer
+    /// started before the ingress was notified, so a quarter of `drain` is allowed for the delay.
     pub(crate) fn has_drained_for(&self, drain: Duration) -> bool {
         self.withdrawn_at.get().is_some_and(|at| at.elapsed() >= drain - drain / 4)
     }
