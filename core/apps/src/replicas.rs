@@ -68,8 +68,7 @@ impl<'a> Replicas<'a> {
     /// lost replica could copy it from there.
     #[must_use]
     pub fn has_source(&self, me: NodeId) -> bool {
-        let has_it = |report: &CopyReport| !(report.lost || report.failed || report.reading);
-        self.in_sync().any(|node| node != me && self.report(node).is_some_and(has_it))
+        self.in_sync().any(|node| node != me && self.is_complete_on(node))
     }
 
     /// Returns whether every in-sync node has reported that it lost the database. A node that is
@@ -78,6 +77,12 @@ impl<'a> Replicas<'a> {
     pub fn are_all_lost(&self) -> bool {
         let is_lost = |node| self.report(node).is_some_and(|report| report.lost);
         self.synced.is_some() && self.in_sync().all(is_lost)
+    }
+
+    /// Returns whether the file on `node` is known to have every acknowledged commit.
+    fn is_complete_on(&self, node: NodeId) -> bool {
+        let has_it = |report: &CopyReport| !(report.lost || report.failed || report.reading);
+        self.is_in_sync(node) && self.report(node).is_some_and(has_it)
     }
 
     /// Returns whether `node` is up and could start the program with the current database: it is in
@@ -93,6 +98,15 @@ impl<'a> Replicas<'a> {
 fn started<'a>(view: &'a View, app: &'a Name) -> impl Iterator<Item = Replicas<'a>> {
     let names = view.app(app).into_iter().flat_map(|it| it.definition.database.keys());
     names.map(move |name| Replicas::of(view, app, name)).filter(|it| it.synced.is_some())
+}
+
+/// Returns whether the standby `me` may update its directories from its replica of the file archive.
+/// An outdated replica would delete newer files, which may be the last copies.
+#[doc(hidden)]
+#[must_use]
+pub fn may_extract(view: &View, app: &Name, me: NodeId) -> bool {
+    let archive = view.app(app).and_then(|it| it.definition.archive());
+    archive.is_some_and(|archive| Replicas::of(view, app, archive).is_complete_on(me))
 }
 
 /// Returns the eligible node that has the most of `databases`.
@@ -241,6 +255,34 @@ mod tests {
         assert!(
             [(&a, NODES[0], NODES[1]), (&b, NODES[1], NODES[0])].contains(&(database, from, to))
         );
+    }
+
+    #[test]
+    fn a_standby_extracts_only_an_archive_that_has_every_commit() {
+        let app: Name = "shop".parse().unwrap();
+        let mut definition = Definition::new(app.clone(), ["/opt/shop".into()].into());
+        definition.files.push("uploads".into());
+        definition.add_archive();
+        let archive = definition.archive().unwrap().clone();
+        let record = App { definition, build: 1, stopped: false, moved: None, zone: None };
+        let mut view = View::default();
+        let mut put = |key: Key, value: &[u8]| {
+            view.take(key.text().as_bytes(), Some(value));
+            may_extract(&view, &app, NODES[1])
+        };
+        let set = || Key::Database(app.clone(), archive.clone());
+        let report = || Key::Copy(app.clone(), archive.clone(), NODES[1]);
+        let of = |nodes: &[NodeId]| {
+            let members = nodes.iter().copied().map(Id).collect();
+            encode(&Synced { token: 1, primary: Id(NODES[0]), members })
+        };
+        assert!(!put(Key::App(app.clone()), &encode(&record)));
+        assert!(!put(set(), &of(&NODES)), "it has not reported yet");
+        assert!(!put(report(), br#"{"reading":true}"#));
+        assert!(!put(report(), br#"{"lost":true}"#));
+        assert!(!put(report(), br#"{"failed":true}"#));
+        assert!(put(report(), b"{}"));
+        assert!(!put(set(), &of(&NODES[..1])), "it has left the in-sync set");
     }
 
     #[test]

@@ -10,17 +10,15 @@ use quorate_core::apps::agent::Command;
 use quorate_core::apps::definition::Definition;
 use quorate_core::machine::NodeId;
 use quorate_platform::fs;
-use quorate_runtime_tokio::task;
 use quorate_units::format_size;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::backend::{self, find_user, images};
 use crate::databases::{directories, path_of};
 use crate::provision::Provisions;
-use crate::standby_files::{free_bytes, keep_extracted};
+use crate::standby_files::free_bytes;
 use crate::support::check_platform;
 
 /// The interval between inspections, and the timeout of systemd and the container engine.
@@ -43,8 +41,6 @@ pub(crate) struct Inspector {
 impl Inspector {
     /// Reports each result to the agent, until it is dropped.
     pub(crate) async fn repeat(self, agent: mpsc::Sender<Command>) {
-        let files = directories(&self.folder, self.me, &self.definition);
-        let _extraction = files.map(|it| AbortOnDropHandle::new(task::spawn(keep_extracted(it))));
         let mut pull_at = Instant::now();
         let mut pull_failure = None;
         loop {

@@ -8,6 +8,7 @@ use quorate_core::apps::activation::Step;
 use quorate_core::apps::agent;
 use quorate_core::apps::record::{Report, State};
 use quorate_core::apps::ring::Order;
+use quorate_core::apps::replicas::may_extract;
 use quorate_core::apps::words::Name;
 use quorate_core::client::Response;
 use quorate_core::machine::sorted::SortedMap;
@@ -253,7 +254,10 @@ impl Runner {
             let reports = self.local.reports.borrow();
             let standbys = reports.iter().filter(|(_, it)| it.state == State::StandingBy);
             let standbys = standbys.filter_map(|(name, _)| Some(&view.app(name)?.definition));
-            self.steps.inspect(&standbys.collect::<Vec<_>>());
+            let mut standbys: Vec<_> = standbys.collect();
+            self.steps.inspect(&standbys);
+            standbys.retain(|it| may_extract(view, &it.name, self.me));
+            self.steps.extract(&standbys);
         }
     }
 

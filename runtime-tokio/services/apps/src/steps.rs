@@ -39,6 +39,7 @@ use crate::provision::Provisions;
 use crate::ring::{RingSocket, address};
 use crate::services::offers::Offers;
 use crate::serving::Serving;
+use crate::standby_files::keep_extracted;
 use crate::support::check_platform;
 use crate::tokens::Tokens;
 use crate::{backend, command, environment, jobs, quoted};
@@ -87,6 +88,8 @@ pub(crate) struct Steps {
     hooks: SortedMap<(Name, Hook), AbortOnDropHandle<()>>,
     /// The applications for which this node is a standby, with the definition that is being inspected.
     inspections: SortedMap<Name, (Definition, AbortOnDropHandle<()>)>,
+    /// Those of them whose file archive is being extracted.
+    extractions: SortedMap<Name, (Definition, AbortOnDropHandle<()>)>,
 }
 
 impl Steps {
@@ -119,6 +122,7 @@ impl Steps {
             url: None,
             hooks: SortedMap::new(),
             inspections: SortedMap::new(),
+            extractions: SortedMap::new(),
         }
     }
 
@@ -158,6 +162,19 @@ impl Steps {
                 let task = task::spawn(inspector.repeat(self.tell.clone()));
                 (definition.clone(), AbortOnDropHandle::new(task))
             });
+        }
+    }
+
+    /// Keeps the directories of these programs, and no others, close to their archives.
+    pub(crate) fn extract(&mut self, due: &[&Definition]) {
+        self.extractions.retain(|_, (definition, _)| due.contains(&&*definition));
+        for &definition in due.iter().filter(|_| !cfg!(madsim)) {
+            if !self.extractions.contains_key(&definition.name)
+                && let Some(config) = directories(&self.folder, self.node.id(), definition)
+            {
+                let task = AbortOnDropHandle::new(task::spawn(keep_extracted(config)));
+                self.extractions.insert(definition.name.clone(), (definition.clone(), task));
+            }
         }
     }
 
