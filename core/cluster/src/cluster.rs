@@ -267,6 +267,8 @@ pub struct Cluster {
     counters: Counters,
     /// See [`Cluster::duplicate_requests`].
     duplicate_requests: u64,
+    /// See [`Cluster::deduplication_lookups`].
+    deduplication_lookups: u64,
 }
 
 /// Context and buffers for handling one input.
@@ -341,6 +343,7 @@ impl Cluster {
             last_request_id: 0,
             counters: Counters::default(),
             duplicate_requests: 0,
+            deduplication_lookups: 0,
         }
     }
 

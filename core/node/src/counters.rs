@@ -21,8 +21,12 @@ pub struct Counters {
     pub providers: providers::Counters,
     /// Forwarded cluster requests that arrived again, and were not executed again.
     pub duplicate_cluster_requests: u64,
+    /// Forwarded cluster requests that were checked for duplicates.
+    pub checked_cluster_requests: u64,
     /// Requests for a part of a blob that were served by another reader's fetch.
     pub shared_blob_parts: u64,
+    /// Requests for a part of a blob that were served by any fetch from a peer.
+    pub requested_blob_parts: u64,
     /// Parts of blobs that did not match their hashes.
     pub invalid_blob_parts: u64,
     /// Snapshots that did not match their checkpoints.
@@ -64,6 +68,7 @@ pub(super) struct OwnCounters {
     pub(super) gossip_sent: GossipCounters,
     pub(super) gossip_received: GossipCounters,
     pub(super) shared_blob_parts: u64,
+    pub(super) requested_blob_parts: u64,
     pub(super) invalid_blob_parts: u64,
     pub(super) invalid_snapshots: u64,
     pub(super) invalid_checkpoints: u64,
@@ -80,7 +85,9 @@ impl Node {
             heartbeats: self.children.detector.counters(),
             providers: self.children.providers.counters(),
             duplicate_cluster_requests: self.children.cluster.duplicate_requests(),
+            checked_cluster_requests: self.children.cluster.deduplication_lookups(),
             shared_blob_parts: own.shared_blob_parts,
+            requested_blob_parts: own.requested_blob_parts,
             invalid_blob_parts: own.invalid_blob_parts,
             invalid_snapshots: own.invalid_snapshots,
             invalid_checkpoints: own.invalid_checkpoints,

@@ -101,6 +101,7 @@ impl Node {
     pub(super) fn on_content_event(&mut self, step: &mut Step<'_>, event: content::Event) {
         match &event {
             content::Event::Got { readers, .. } => {
+                self.counters.requested_blob_parts += readers.len() as u64;
                 self.counters.shared_blob_parts += readers.len().saturating_sub(1) as u64;
             }
             content::Event::Wrong { .. } => self.counters.invalid_blob_parts += 1,

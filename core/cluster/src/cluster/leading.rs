@@ -349,6 +349,7 @@ impl Cluster {
                 () if answers => self.served.accept(node, life, serial),
                 () => PriorOutcome::TakenUp,
             };
+            self.deduplication_lookups += u64::from(answers && !request.is_idempotent());
             self.duplicate_requests += u64::from(answers && before != PriorOutcome::New);
             match before {
                 PriorOutcome::New if serves => {

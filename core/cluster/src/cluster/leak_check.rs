@@ -46,6 +46,7 @@ impl Cluster {
             last_request_id: _,
             counters: _,
             duplicate_requests: _,
+            deduplication_lookups: _,
             // At most one snapshot is in progress, and it is as large as the state.
             compacting: _,
             // Bounded by the number of expelled nodes and of connections.

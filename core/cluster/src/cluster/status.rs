@@ -55,6 +55,12 @@ impl Cluster {
         self.duplicate_requests
     }
 
+    /// Returns how many forwarded requests this node has checked for duplicates since it started.
+    #[must_use]
+    pub fn deduplication_lookups(&self) -> u64 {
+        self.deduplication_lookups
+    }
+
     /// Returns whether a member appears to be reachable. A connection can stay up long after the
     /// peer has gone silent, so silence counts as unreachable wherever replies are expected. A
     /// leader gets replies from all members several times per election timeout, and a voter without

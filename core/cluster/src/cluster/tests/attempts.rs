@@ -109,6 +109,8 @@ fn a_request_that_arrives_again_is_counted() {
     let body = sent(&net, follower, leader, requests).expect("the request should be forwarded");
     net.run_ms(1_000);
     let before = net.hosts[leader].cluster.duplicate_requests();
+    let lookups = net.hosts[leader].cluster.deduplication_lookups();
     net.step(leader, Input::Message { from: id(follower), message: Message { cluster, body } });
     assert_eq!((before, net.hosts[leader].cluster.duplicate_requests()), (0, 1));
+    assert!(lookups > 0 && net.hosts[leader].cluster.deduplication_lookups() == lookups + 1);
 }
