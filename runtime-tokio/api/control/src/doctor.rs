@@ -164,7 +164,11 @@ async fn node_checks(
     checks.extend(key_problem(hosted).map(|finding| CheckDoc::fail("key", finding)));
     let condition = hosted.node.cluster().condition().await;
     let returns = condition.is_ok_and(|condition| condition.returns_unattended);
-    let (ok, finding) = journal(hosted, status, returns);
+    let halt = hosted.node.cluster().halted().await.ok().flatten();
+    let (ok, finding) = match halt.filter(|halt| halt.is_damage()) {
+        Some(halt) => (false, halt.to_string()),
+        None => journal(hosted, status, returns),
+    };
     checks.push(check("journal", ok, finding));
     if let Some(external) = hosted.node.cluster().external() {
         checks.push(crate::cluster::external::check(external));

@@ -77,11 +77,18 @@ impl State {
         Some(entry)
     }
 
-    /// Records that `file` has turned out to be intact. Returns its entry if it was unrepaired.
-    pub(crate) fn close(&mut self, file: &str, now_ms: u64) -> Option<DamageDoc> {
+    /// Records that `file` is intact, or that its application is gone. Returns its entry if it was
+    /// unrepaired.
+    pub(crate) fn close(
+        &mut self,
+        file: &str,
+        is_abandoned: bool,
+        now_ms: u64,
+    ) -> Option<DamageDoc> {
         self.open.retain(|(open, _)| open != file);
         let known = self.status.unrepaired().find(|it| it.file == file)?;
         let remedy = match known.state {
+            _ if is_abandoned => "no longer needed, because its application was removed",
             DamageState::Repairing => &known.remedy,
             _ => "it is intact again, or no longer needed",
         };
@@ -175,7 +182,10 @@ mod tests {
         assert_eq!(record(&mut state, "a", Repair::Pending), Some(DamageState::Repairing));
         (0..100).for_each(|_| assert!(record(&mut state, "b", Repair::Done).is_some()));
         assert_eq!((state.status.damage.len(), state.status.unrepaired().count()), (MAX_DAMAGE, 1));
-        assert_eq!(state.close("a", 2).map(|entry| entry.problem).as_deref(), Some("flipped"));
+        assert_eq!(
+            state.close("a", false, 2).map(|entry| entry.problem).as_deref(),
+            Some("flipped")
+        );
         assert_eq!((state.status.found, state.status.repaired, state.open.len()), (101, 101, 0));
     }
 }

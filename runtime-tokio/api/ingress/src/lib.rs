@@ -170,6 +170,7 @@ impl Ingress {
                 () = own.instances.follow(&view) => {}
                 () = routes::maintain(&own, view.subscribe()) => {}
                 () = tcp::maintain(&own, ip, record) => {}
+                () = tcp::forget_removed(&own, view.subscribe()) => {}
                 () = orders => {}
             }
         });

@@ -7,13 +7,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_core::apps::record::deployment::{IngressNode, ingress_key};
-use quorate_core::apps::record::encode;
+use quorate_core::apps::record::{View, encode};
+use quorate_core::machine::NodeId;
+use quorate_core::membership::State;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Read, WriteOptions};
 use quorate_runtime_tokio::task;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
@@ -23,6 +25,8 @@ use crate::listener::{Accepted, accept};
 
 /// Interval at which a port that is taken is tried again, and the record is checked.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the records of removed nodes are looked for.
+const FORGET_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) async fn maintain(shared: &Arc<Shared>, ip: IpAddr, record: IngressNode) {
     let (record, mut changes) = watch::channel(record);
@@ -71,6 +75,23 @@ async fn write(shared: &Shared, value: Vec<u8>) -> Result<(), ClusterError> {
         cluster.put(key, value, WriteOptions::default()).await?;
     }
     Ok(())
+}
+
+/// Deletes the records of removed nodes, which cannot do that themselves. They would keep their
+/// warnings, and their ACME directory.
+pub(crate) async fn forget_removed(shared: &Shared, view: watch::Receiver<View>) {
+    loop {
+        let nodes: Vec<NodeId> = view.borrow().deployments().ingress.keys().copied().collect();
+        for node in nodes {
+            if matches!(shared.node.standing(node).await, Ok(Some(State::Removed)))
+                && let Err(error) =
+                    shared.node.cluster().delete(ingress_key(node), WriteOptions::default()).await
+            {
+                debug!(%error, "cannot delete the record of a removed ingress yet");
+            }
+        }
+        sleep(FORGET_INTERVAL).await;
+    }
 }
 
 async fn serve(shared: Arc<Shared>, socket: TcpListener, port: u16) {

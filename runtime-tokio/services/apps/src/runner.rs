@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_core::apps::activation::Step;
 use quorate_core::apps::agent;
 use quorate_core::apps::record::{Report, State};
-use quorate_core::apps::ring::Order;
 use quorate_core::apps::replicas::may_extract;
+use quorate_core::apps::ring::Order;
 use quorate_core::apps::words::Name;
 use quorate_core::client::Response;
 use quorate_core::machine::sorted::SortedMap;
@@ -251,6 +251,7 @@ impl Runner {
             self.steps.offers.reconcile(view);
             self.steps.serving.reconcile(view, &self.node_context.node, &self.steps.provisions);
             self.steps.tokens.retain_users(|app| view.app(app).is_some());
+            self.node_context.damage.abandon(|app| view.app(app).is_some());
             let reports = self.local.reports.borrow();
             let standbys = reports.iter().filter(|(_, it)| it.state == State::StandingBy);
             let standbys = standbys.filter_map(|(name, _)| Some(&view.app(name)?.definition));

@@ -137,7 +137,8 @@ impl Task {
             let Ok(step) = self.units.step(&place, MAX_STEP_BYTES).await else { continue };
             let is_damaged = step.findings.iter().any(|finding| self.name(&finding.file) == file);
             if !is_damaged && !step.is_recovering {
-                let closed = self.scrubber.state().close(&file, now_ms());
+                let is_abandoned = self.units.is_abandoned(&file);
+                let closed = self.scrubber.state().close(&file, is_abandoned, now_ms());
                 self.announce(closed).await;
             }
             self.record_all(&step.findings, step.needs_restart, &place).await;

@@ -112,11 +112,18 @@ impl Units {
             REPAIRS => {
                 let mut findings = Vec::from_iter(journal::unrepaired(&self.hosted).await);
                 let damage = self.app_damage();
-                findings.extend(damage.iter().filter(|it| !it.is_repaired).map(app_finding));
+                let open = damage.iter().filter(|it| !it.is_repaired && !it.is_abandoned);
+                findings.extend(open.map(app_finding));
                 Ok(Step { findings, ..Step::default() })
             }
             _ => self.files.step(unit, cursor, budget).await,
         }
+    }
+
+    /// Returns whether `file` was last found damaged in an application that has been removed.
+    pub(super) fn is_abandoned(&self, file: &str) -> bool {
+        let path = self.hosted.data.join(file);
+        self.app_damage().iter().rfind(|it| it.file == path).is_some_and(|it| it.is_abandoned)
     }
 
     fn app_damage(&self) -> Vec<Damage> {

@@ -27,6 +27,8 @@ pub struct Damage {
     pub what: String,
     /// Whether it has been repaired since.
     pub is_repaired: bool,
+    /// Whether the application was removed before that.
+    pub is_abandoned: bool,
 }
 
 /// The latest findings, each with the directory of its [`DamageReporter`]. Clones share them.
@@ -36,6 +38,15 @@ pub(crate) struct DamageLog(watch::Sender<VecDeque<(PathBuf, Damage)>>);
 impl DamageLog {
     pub(crate) fn all(&self) -> Vec<Damage> {
         self.0.borrow().iter().map(|(_, damage)| damage.clone()).collect()
+    }
+
+    /// Ends the repairs of the applications that no longer exist.
+    pub(crate) fn abandon(&self, exists: impl Fn(&Name) -> bool) {
+        self.0.send_modify(|all| {
+            for (_, damage) in all.iter_mut().filter(|(_, it)| !it.is_repaired) {
+                damage.is_abandoned |= !exists(&damage.app);
+            }
+        });
     }
 
     /// Returns the reporter for the replica or history in `folder`.
@@ -70,7 +81,8 @@ impl DamageReporter {
         self.log.0.send_modify(|all| {
             let id = all.back().map_or(0, |(_, last)| last.id) + 1;
             let (app, file) = (self.app.clone(), file.to_owned());
-            let damage = Damage { id, app, file, what: what.to_owned(), is_repaired };
+            let what = what.to_owned();
+            let damage = Damage { id, app, file, what, is_repaired, is_abandoned: false };
             all.push_back((self.folder.clone(), damage));
             if all.len() > MAX_FINDINGS {
                 all.pop_front();
@@ -87,6 +99,7 @@ impl DamageReporter {
     pub(crate) fn since(&self, id: u64) -> Vec<Damage> {
         let all = self.log.0.borrow();
         let own = all.iter().filter(|(folder, _)| *folder == self.folder).map(|(_, it)| it);
+        let own = own.filter(|damage| !damage.is_abandoned);
         own.filter(|damage| !damage.is_repaired || damage.id > id).cloned().collect()
     }
 
