@@ -10,7 +10,7 @@ const MAX_LINKS: usize = 40;
 /// A directory that contains one of these files is a data directory.
 const MARKERS: [&str; 2] = ["identity.key", "log.redb"];
 /// The files and folders that Quorate keeps in a data directory. Users may keep others there.
-const NAMES: [&str; 32] = [
+const NAMES: [&str; 33] = [
     "address",
     "apps",
     "audit",
@@ -43,6 +43,7 @@ const NAMES: [&str; 32] = [
     "sources.new",
     "spare",
     "stores",
+    "unnamed",
 ];
 /// The prefixes of the record log's files and of quarantined journals.
 const PREFIXES: [&str; 2] = ["log.", "journal."];

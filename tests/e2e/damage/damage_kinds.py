@@ -72,7 +72,7 @@ OTHERS = [
     f"({SECONDARY}|{MIRRORED})" + r"log\.image",
     SECONDARY + rf"(content/{HASH}\.groups|closed|old-journal)",
     r"damaged/[^/]+|journal\.damaged-\d+/.+|backup-tmp-.+",
-    r"old-journal|journal\.started|restored|enrolling|founded",
+    r"old-journal|journal\.started|restored|enrolling|founded|unnamed",
     APP
     + r"(lock|(jobs/[^/]+/)?output(\.1)?|artifacts/.+|secrets/.+|group|quarantine/.+|.+\.aside-.+|.+\.log-of-before|.+-shm)",
     REPLICA + r"(staged|log\.image|[^/]+\.ltx)",

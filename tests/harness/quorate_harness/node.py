@@ -1,6 +1,7 @@
 """Quorate nodes, and meshes and clusters of them."""
 
 import json
+import os
 import re
 import signal
 import subprocess
@@ -16,6 +17,8 @@ from .waiting import TIMEOUT_S, Failure, retry, until
 ANY_PORT = "127.0.0.1:0"
 # What `up --json` prints once the node serves.
 BANNER = re.compile(rb'^\{.*"listens".*\}$', re.MULTILINE)
+# Tests count entries and compare digests, which a write in the background would disturb.
+os.environ.setdefault("QUORATE_NO_AUTO_NAME", "true")
 
 
 @cache

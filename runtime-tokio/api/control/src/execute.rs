@@ -97,11 +97,7 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         Request::Invite { node: invited, mirror } => {
             send(replies, invite(hosted, &invited, mirror).await?).await
         }
-        Request::Join { ticket } => {
-            let ticket: Ticket = ticket.parse().map_err(|error| usage(&error))?;
-            let store = node.join(ticket).await.map_err(node_failure)?;
-            send(replies, Reply::Joined { store: store.to_string() }).await
-        }
+        Request::Join { ticket } => send(replies, join(hosted, &ticket).await?).await,
         Request::Remove { node: removed, leave } => {
             let already = remove(hosted, &removed, leave).await?;
             send(replies, already).await
@@ -321,13 +317,30 @@ async fn invite(hosted: &Hosted, text: &str, mirror: bool) -> Result<Reply, Fail
     if let (Some(main), false) = (&hosted.first, mirror) {
         check_not_removed(main, invited).await?;
     }
+    let is_first = !mirror && joining::own_name::is_first_invitation(hosted).await?;
     let ticket = match mirror {
         false => hosted.node.invite(invited).await,
         true => hosted.node.invite_mirror(invited).await,
     };
     let ticket = ticket.map_err(|error| write_failure(hosted, error))?;
+    if is_first {
+        joining::own_name::request(hosted);
+    }
     let local = ticket.contacts.iter().all(|contact| is_loopback(&contact.address));
     Ok(Reply::Ticket { ticket: ticket.to_string(), node: invited.to_string(), local })
+}
+
+async fn join(hosted: &Hosted, ticket: &str) -> Result<Reply, Failure> {
+    let node = &hosted.node;
+    let ticket: Ticket = ticket.parse().map_err(|error| usage(&error))?;
+    // A member may join again for new addresses, and a founder to recover its store from a mirror.
+    let founding = node.quick_status().await.map_err(node_failure)?.founding;
+    let is_new = founding != Some(ticket.founding) && ticket.founding.founder != node.id();
+    let store = node.join(ticket).await.map_err(node_failure)?;
+    if is_new {
+        joining::own_name::request(hosted);
+    }
+    Ok(Reply::Joined { store: store.to_string() })
 }
 
 /// Removes the member identified by `text` from the mesh. Removing this node itself requires

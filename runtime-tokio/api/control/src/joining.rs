@@ -1,9 +1,10 @@
 //! Unattended joining (`quorate up --join`): carries out what [`quorate_core::bootstrap`] decides.
 //!
 //! `client` sends this node's requests to the seeds, `seeds` checks them afterwards, `server` admits
-//! other nodes, and `tokens` manages join tokens.
+//! other nodes, and `tokens` manages join tokens. `own_name` names a node that joins with a ticket.
 
 mod client;
+pub(crate) mod own_name;
 mod seeds;
 mod server;
 mod state;
@@ -30,5 +31,6 @@ pub async fn run(hosted: Hosted, joining: Joining) -> Failure {
     tokio::select! {
         Err(failure) = join => failure,
         never = server::run(&hosted, &joining) => match never {},
+        never = own_name::run(&hosted, &joining) => match never {},
     }
 }

@@ -54,6 +54,8 @@ fn asked<S: AsRef<OsStr>>(mut command: Command, data: &Path, args: &[S]) -> Comm
     command.env_remove("RUST_LOG").env_remove("QUORATE_DATA").env("NO_COLOR", "1");
     // HTTP is off by default; the tests that need it enable it on a free port.
     command.env("QUORATE_HTTP", "off").env("QUORATE_APPS", "true");
+    // Tests count entries and compare digests, which a write in the background would disturb.
+    command.env("QUORATE_NO_AUTO_NAME", "true");
     command.arg("--data").arg(data).args(args).stdin(Stdio::null());
     command
 }

@@ -16,6 +16,8 @@ use crate::protocol::{Code, Failure};
 const MARKER: &str = "enrolling";
 /// Takes the place of a cluster of its own for a founder whose registry is in etcd.
 const FOUNDED: &str = "founded";
+/// Exists from `invite` or `join` until the node has taken its name.
+const UNNAMED: &str = "unnamed";
 
 /// Reads how far the node on `data` has come.
 pub async fn open(
@@ -53,6 +55,14 @@ pub(super) fn set_enrolling(data: &Path, enrolling: bool) -> Result<(), Failure>
 
 pub(super) fn set_founded(data: &Path) -> Result<(), Failure> {
     set_marker(data, FOUNDED, true)
+}
+
+pub(super) fn is_unnamed(data: &Path) -> bool {
+    data.join(UNNAMED).exists()
+}
+
+pub(super) fn set_unnamed(data: &Path, is_unnamed: bool) -> Result<(), Failure> {
+    set_marker(data, UNNAMED, is_unnamed)
 }
 
 /// Creates or removes a marker, durably.

@@ -1,4 +1,4 @@
-//! The settings of unattended joining.
+//! The settings of joining.
 
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
@@ -22,6 +22,7 @@ pub(super) fn config(found: &mut Resolver<'_>, listen: &str) -> Result<JoinConfi
     let bootstrap = found.optional(&table::BOOTSTRAP)?;
     let path = found.path(&table::SECRET_FILE);
     let name = found.optional(&table::NODE_NAME)?;
+    let no_auto_name = found.one(&table::NO_AUTO_NAME)?;
     let port = listen.rsplit(':').next().filter(|port| *port != "0").unwrap_or("4470");
     let seeds: BTreeSet<String> =
         lists.iter().flat_map(|list| hosts(list)).map(|host| with_port(host, port)).collect();
@@ -33,12 +34,13 @@ pub(super) fn config(found: &mut Resolver<'_>, listen: &str) -> Result<JoinConfi
         let invalid = |why| usage(format!("--secret-file {}: {why}", path.display()));
         Secret::parse(&input::read_secret(&path, MAX_SECRET_BYTES)?).map_err(invalid)
     });
+    let takes_name = !no_auto_name || !seeds.is_empty();
     let config = JoinConfig {
         seeds: seeds.into_iter().collect(),
         bootstrap: bootstrap.is_some(),
         secret: secret.transpose()?,
         missing_secret,
-        name: name.clone().or_else(quorate_platform::host_name),
+        name: name.or_else(quorate_platform::host_name).filter(|_| takes_name),
         policy: None,
     };
     let count = config.seeds.len();
@@ -58,9 +60,6 @@ pub(super) fn config(found: &mut Resolver<'_>, listen: &str) -> Result<JoinConfi
                 .into(),
         )),
         _ if count > MAX_SEEDS => Err(usage(format!("--join takes at most {MAX_SEEDS} hosts"))),
-        _ if count == 0 && name.is_some() => {
-            Err(usage("--node-name needs --join: use `quorate name` for other nodes".into()))
-        }
         _ => Ok(config),
     }
 }

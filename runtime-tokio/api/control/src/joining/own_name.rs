@@ -1,0 +1,89 @@
+//! Names a node after `quorate join`, and the founder after its first `quorate invite`.
+//!
+//! The inviter knows only the new node's id, so each node writes its own name. Both commands also
+//! work on a stopped node: they leave a marker, on which the running node acts.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use quorate_core::membership::State;
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::{server, state};
+use crate::failures::node_failure;
+use crate::hosted::Hosted;
+use crate::joining_state::Joining;
+use crate::protocol::Failure;
+use crate::stores::{Store, Writability};
+
+/// Interval between attempts while the node cannot write its name.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum duration of the sync that precedes the write.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns whether an invitation would be the mesh's first, which names the founder.
+pub(crate) async fn is_first_invitation(hosted: &Hosted) -> Result<bool, Failure> {
+    let members = hosted.node.quick_status().await.map_err(node_failure)?.members;
+    Ok(members.iter().all(|it| it.node == hosted.node.id() || it.state == State::Mirror))
+}
+
+/// Makes the node take its name as soon as it can. A failure does not undo the invitation, so it is
+/// only logged.
+pub(crate) fn request(hosted: &Hosted) {
+    // Only the main store has names.
+    if hosted.first.is_some() {
+        return;
+    }
+    if let Err(failure) = state::set_unnamed(&hosted.data, true) {
+        warn!(%failure, "cannot name this node: use `quorate name`");
+    }
+    if let Some(joining) = &hosted.joining {
+        joining.update(|_, _| ());
+    }
+}
+
+/// Carries out each [`request`].
+pub(super) async fn run(hosted: &Hosted, joining: &Joining) -> Infallible {
+    let mut changes = joining.changes();
+    loop {
+        if state::is_unnamed(&hosted.data)
+            && let Err(failure) = take(hosted, joining.config().name.as_deref()).await
+        {
+            warn!(%failure, "cannot name this node: use `quorate name`");
+        }
+        // `joining` owns the sender, so this cannot fail.
+        let _ = changes.changed().await;
+    }
+}
+
+async fn take(hosted: &Hosted, name: Option<&str>) -> Result<(), Failure> {
+    let node = &hosted.node;
+    while name.is_some() {
+        let is_ready = match Store::addressed(hosted).writability().await? {
+            Writability::Writable => is_founder(hosted).await? || has_synced(hosted).await?,
+            Writability::ReadOnly(_) => break,
+            Writability::Pending(_) | Writability::Refused(..) => false,
+        };
+        if is_ready {
+            let changes = server::naming(node, node.id(), name).await?;
+            if !changes.is_empty() {
+                node.write(changes).await.map_err(node_failure)?;
+            }
+            break;
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    state::set_unnamed(&hosted.data, false)
+}
+
+async fn is_founder(hosted: &Hosted) -> Result<bool, Failure> {
+    let status = hosted.node.quick_status().await.map_err(node_failure)?;
+    Ok(status.founding.is_some_and(|founding| founding.founder == hosted.node.id()))
+}
+
+/// Syncs with the peers, so that the node knows the names in use, and any that it was given.
+async fn has_synced(hosted: &Hosted) -> Result<bool, Failure> {
+    let peers = hosted.node.sync(None, SYNC_TIMEOUT).await.map_err(node_failure)?;
+    Ok(peers.iter().any(|peer| peer.in_sync))
+}
