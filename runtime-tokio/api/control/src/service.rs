@@ -119,11 +119,17 @@ impl ServiceHandler<'_> {
             catalog.borrow().as_ref().map(|all| all.find(wanted).map(document).collect());
         let found = found.unwrap_or_default();
         if found.is_empty() {
-            let what = wanted.service.as_ref().map_or("anything", Name::as_str);
-            let message = format!(
-                "no matching instance of `{what}` was found: `quorate service list` shows all services, \
-                 and `quorate service find {what} --all` includes unhealthy instances"
-            );
+            let message = match &wanted.service {
+                Some(service) => format!(
+                    "no matching instance of `{service}` was found: `quorate service list` shows all services, \
+                     and `quorate service find {service} --all` includes unhealthy instances"
+                ),
+                None => {
+                    "no service has a matching instance: `quorate service find --all` shows all \
+                         instances, also unhealthy ones"
+                        .to_owned()
+                }
+            };
             return Err(Failure::new(Code::NotFound, message));
         }
         for instance in found {

@@ -4,6 +4,7 @@
 //! **Access** requires permission to read everything over HTTP. Consul clients send their token as
 //! `X-Consul-Token`.
 
+mod filter;
 mod query;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,6 +115,9 @@ async fn peers(State(state): State<Front>) -> Result<Json<Vec<String>>, Problem>
 
 /// Returns the members of the cluster.
 async fn nodes(query: Query) -> Result<Response, Problem> {
+    if query.parameters.filter != Filter::default() {
+        return Err(Problem::usage("`filter` selects services, not nodes: filter the result"));
+    }
     let members = names::members(&query.front.hosted.node).await?;
     let visible = || members.iter().filter(|_| !query.parameters.by_node_meta);
     query.respond(None, |_| visible().map(member_document).collect()).await
@@ -125,8 +129,9 @@ async fn one_node(query: Query, LastSegment(wanted): LastSegment) -> Result<Resp
     let is_it = |member: &&Member| is_named(&member.id, member.name.as_ref(), &wanted);
     let render = |catalog: &Catalog| {
         let Some(member) = members.iter().find(is_it) else { return Document::Null };
-        let all = Filter::default();
-        let here = catalog.find(&all).filter(|found| found.instance.node.to_string() == member.id);
+        let here = catalog
+            .find(&query.parameters.filter)
+            .filter(|found| found.instance.node.to_string() == member.id);
         // Ids are unique only within a service.
         let entry = |found: Found<'_>| {
             (format!("{}:{}", found.service, found.id), service_document(&found))
@@ -139,8 +144,10 @@ async fn one_node(query: Query, LastSegment(wanted): LastSegment) -> Result<Resp
 /// Returns all services, each with the union of its instances' tags.
 async fn services(query: Query) -> Result<Response, Problem> {
     let render = |catalog: &Catalog| {
-        let (all, mut tags) = (Filter::default(), BTreeMap::<String, BTreeSet<String>>::new());
-        for found in catalog.find(&all).filter(|_| !query.parameters.by_node_meta) {
+        let mut tags = BTreeMap::<String, BTreeSet<String>>::new();
+        for found in
+            catalog.find(&query.parameters.filter).filter(|_| !query.parameters.by_node_meta)
+        {
             let of_service = tags.entry(found.service.to_string()).or_default();
             of_service.extend(found.instance.service.tags.iter().cloned());
         }

@@ -41,8 +41,19 @@ pub(super) async fn find(
     QueryParams(query): QueryParams<Pairs>,
 ) -> Result<Json<Document>, Problem> {
     let (service, _) = parse_path(uri.path())?;
-    let wanted = Filter { service: Some(service), ..filter(query)? };
-    let found = match ask(&state, ServiceAsk::Find { wanted }).await {
+    instances(&state, Filter { service: Some(service), ..filter(query)? }).await
+}
+
+/// Like [`find`], across all services.
+pub(super) async fn search(
+    State(state): State<Front>,
+    QueryParams(query): QueryParams<Pairs>,
+) -> Result<Json<Document>, Problem> {
+    instances(&state, filter(query)?).await
+}
+
+async fn instances(state: &Front, wanted: Filter) -> Result<Json<Document>, Problem> {
+    let found = match ask(state, ServiceAsk::Find { wanted }).await {
         Err(Failure { code: Code::NotFound, .. }) => Vec::new(),
         found => found?,
     };

@@ -68,6 +68,8 @@ pub(super) enum OutputKind {
     Rows,
     Stream,
     Heads,
+    /// Instances of any service, so each row names its service.
+    AllServices,
     /// Rows, or this message if there are none.
     Perhaps(&'static str),
 }
@@ -170,6 +172,11 @@ impl Output {
             Request::Zone { ask: ZoneAsk::Status { name: None } } => OutputKind::Perhaps(
                 "no application is replicated to another zone: `quorate zone invite APP` invites a standby zone",
             ),
+            Request::Service { ask: ServiceAsk::Find { wanted }, .. }
+                if wanted.service.is_none() =>
+            {
+                OutputKind::AllServices
+            }
             Request::Service { ask: ServiceAsk::List, .. } => OutputKind::Perhaps(
                 "there are no services: declare one in an application's definition, or use `quorate service register`",
             ),

@@ -156,15 +156,16 @@ export class Services {
 
   /**
    * Returns the healthy instances that have all these tags and metadata.
-   * @param {string} service
+   * @param {string | null} service `null` searches all services.
    * @param {Filter & { includeUnhealthy?: boolean }} [options]
    * @returns {Promise<Instance[]>}
    */
   async find(service, { includeUnhealthy = false, signal, ...wanted } = {}) {
-    const request = { method: 'GET', path: `/v1/services/${segment(service)}/instances`, expects: 'instances' };
+    const path = service === null ? '/v1/services/instances' : `/v1/services/${segment(service)}/instances`;
+    const request = { method: 'GET', path, expects: 'instances' };
     /** @type {Query} */
     const query = [...filter(wanted), ['all', String(includeUnhealthy)]];
-    const action = `find service "${service}"`;
+    const action = service === null ? 'search the services' : `find service "${service}"`;
     const { document } = await this.#transport.call({ ...request, action, query, cluster: true, signal });
     return document.instances.map(instance);
   }

@@ -134,15 +134,16 @@ class Services:
 
     async def find(
         self,
-        service: str,
+        service: str | None = None,
         *,
         tags: Iterable[str] = (),
         meta: Mapping[str, str] | None = None,
         include_unhealthy: bool = False,
     ) -> Sequence[Instance]:
-        """Returns the healthy instances that have all these tags and metadata."""
+        """Returns the healthy instances that have all these tags and metadata; without `service`, of any service."""
         query = [*_filter(tags, meta), ("all", "true" if include_unhealthy else "false")]
-        path, action = f"/v1/services/{segment(service)}/instances", f"find service {service!r}"
+        path = "/v1/services/instances" if service is None else f"/v1/services/{segment(service)}/instances"
+        action = "search the services" if service is None else f"find service {service!r}"
         answer = await self._transport.call(Request("GET", path, action, query, expects="instances", cluster=True))
         return [*map(_instance, answer.document["instances"])]
 

@@ -15,7 +15,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use quorate_core::apps::service::catalog::{Catalog, Found};
+use quorate_core::apps::service::catalog::{Catalog, Filter, Found};
 use quorate_core::apps::service::{SERVICES, State as Health};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::node::cluster::{Cluster, List};
@@ -24,6 +24,7 @@ use serde_json::Value as Document;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use super::filter;
 use crate::Front;
 use crate::extract::QueryParams;
 use crate::hangup::Waiting;
@@ -82,6 +83,8 @@ pub(super) struct Parameters {
     wait: Duration,
     consistent: bool,
     tags: Vec<String>,
+    /// The conditions of the parameter `filter`.
+    pub(super) filter: Filter,
     /// Whether to return only instances whose health check passes.
     passing: bool,
     /// Whether the request filters by node metadata. Nodes have none here, so nothing matches.
@@ -115,12 +118,7 @@ impl Parameters {
                     let status = StatusCode::INTERNAL_SERVER_ERROR;
                     return Err(Problem::new(status, Code::NotFound, message));
                 }
-                // Reject `filter`: ignoring it would return more than the client requested.
-                "filter" => {
-                    let message =
-                        "`filter` is not supported: use `tag` or `passing`, and filter the result";
-                    return Err(Problem::usage(message));
-                }
+                "filter" => filter::add(&mut read.filter, &value)?,
                 _ => {}
             }
         }
@@ -139,6 +137,7 @@ impl Parameters {
         };
         !self.by_node_meta
             && self.tags.iter().all(has)
+            && self.filter.takes(found.instance)
             && (!self.passing || found.instance.state == Health::Passing)
     }
 }

@@ -51,6 +51,21 @@ pub(super) const ROUTES: &[Route] = &[
             .cli(&["service list"])],
     },
     Route {
+        path: "/v1/services/instances",
+        handlers: || get(services::search),
+        operations: &[Operation {
+            query: ALL,
+            ..on(
+                "GET",
+                "searchInstances",
+                Permission::ReadAll,
+                "Search the instances of all services by tag or metadata",
+            )
+            .returns(|it| object([("instances", list(it.of::<InstanceDoc>()))]))
+            .cli(&["service find"])
+        }],
+    },
+    Route {
         path: "/v1/services/{service}/instances",
         handlers: || get(services::find),
         operations: &[Operation {

@@ -17,10 +17,10 @@ const TIMEOUT_MS: u64 = 5_000;
 pub(super) enum ServiceCommand {
     /// List all services and how many of their instances are healthy
     List,
-    /// List the healthy instances of a service, with their addresses
+    /// List the healthy instances of a service, or search all services by tag or metadata
     Find {
-        /// The service's name
-        service: Name,
+        /// The service's name [default: all services]
+        service: Option<Name>,
         #[command(flatten)]
         with: InstanceLabels,
         /// Include unhealthy instances
@@ -98,7 +98,7 @@ pub(super) fn request(command: ServiceCommand) -> Request {
     let request = match command {
         ServiceCommand::List => ServiceAsk::List,
         ServiceCommand::Find { service, with, all } => {
-            ServiceAsk::Find { wanted: wanted(Some(service), with, !all) }
+            ServiceAsk::Find { wanted: wanted(service, with, !all) }
         }
         ServiceCommand::Watch { service, with, .. } => {
             ServiceAsk::Watch { wanted: wanted(service, with, false) }

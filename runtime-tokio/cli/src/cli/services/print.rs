@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use quorate_app_host::services::prometheus::host_and_port;
 
-use crate::cli::output::{Output, Show};
+use crate::cli::output::{Output, OutputKind, Show};
 use crate::cli::text::{column, line};
 use quorate_control::protocol::Blob;
 use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer, ServiceChange};
@@ -16,6 +16,9 @@ impl Show for ServiceAnswer {
                 write!(out, "{service:<20} {well} of {instances} healthy")?;
                 tags.iter().try_for_each(|tag| write!(out, "  {}", plain(tag)))?;
                 writeln!(out)
+            }
+            ServiceAnswer::Instance(it) if out.shows() == OutputKind::AllServices => {
+                writeln!(out, "{:<20} {}", it.service, instance_row(it))
             }
             ServiceAnswer::Instance(instance) => writeln!(out, "{}", instance_row(instance)),
             ServiceAnswer::Change(change) => match change {

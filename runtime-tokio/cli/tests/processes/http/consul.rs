@@ -52,6 +52,66 @@ fn a_watch_on_all_checks_sees_an_instance_move() {
     assert_ne!(after.json(), before.json(), "Consul's watches skip equal results");
 }
 
+#[test]
+fn all_services_are_searched_by_tag_and_metadata() {
+    let node = cluster();
+    for (service, tag, version) in
+        [("db", "inside", "7"), ("shop", "public", "7"), ("web", "public", "a and b")]
+    {
+        let body =
+            json!({ "port": 80, "ttl": "10m", "tags": [tag], "meta": { "version": version } });
+        let path = format!("/v1/services/{service}/instances/one");
+        assert_eq!(request(&node.http(), "PUT", &path, &[], &body.to_string()).status, 200);
+    }
+    let found = node.run(&["service", "find", "--tag", "public"]).ok();
+    let services: Vec<&str> = found.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(services, ["shop", "web"]);
+    assert!(node.run(&["service", "find", "--meta", "version=8"]).refused(3).contains("--all"));
+
+    let search = |query: &str| {
+        let path = format!("/v1/services/instances?{query}");
+        let found = request(&node.http(), "GET", &path, &[], "").json();
+        found["instances"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| it["service"].clone())
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(search("meta=version=7"), ["db", "shop"]);
+    assert_eq!(search("meta=version=7&tag=public"), ["shop"]);
+    assert!(search("tag=none").is_empty());
+
+    let filtered = |path: &str, filter: &str| {
+        let encoded = filter.bytes().map(|byte| format!("%{byte:02x}")).collect::<Vec<_>>();
+        get(&node, &format!("{path}?filter={}", encoded.concat()))
+    };
+    for (filter, expected) in [
+        (r#""public" in ServiceTags and ServiceMeta.version==7"#, json!({ "shop": ["public"] })),
+        ("ServiceTags contains `inside`", json!({ "db": ["inside"] })),
+        (r#"ServiceMeta["version"] == "a and b""#, json!({ "web": ["public"] })),
+    ] {
+        assert_eq!(filtered("catalog/services", filter).json(), expected, "{filter}");
+    }
+    assert_eq!(filtered("health/service/db", "public in Service.Tags").json(), json!([]));
+    assert_eq!(
+        filtered("health/state/any", "inside in ServiceTags").json()[0]["ServiceName"],
+        "db"
+    );
+    for filter in [
+        "a in ServiceTags or b in ServiceTags",
+        "a not in ServiceTags",
+        "a in ServiceTags and",
+        "ServiceMeta.version != 7",
+        "ServiceMeta.version = 7",
+        "ServiceMeta.version == \"7",
+        "ServicePort == 80",
+    ] {
+        assert_eq!(filtered("catalog/services", filter).status, 400, "{filter}");
+    }
+    assert_eq!(filtered("catalog/nodes", "a in ServiceTags").status, 400);
+}
+
 #[tokio::test]
 #[allow(clippy::disallowed_methods, reason = "it polls a real process from a scoped thread")]
 async fn a_node_without_a_majority_admits_it() {

@@ -17,10 +17,14 @@ function list({ services }) {
   if (services.length === 0) return empty('No service is registered.', 'quorate service register postgres --port 5432');
   const state = (/** @type {Service} */ it) =>
     it.well === it.instances ? 'passing' : it.well > 0 ? 'warning' : 'critical';
+  /** @type {ServiceInstance[]} */
+  const instances = watch('/v1/services/instances?all=true').data?.instances ?? [];
+  const metadata = (/** @type {Service} */ { service }) =>
+    instances.filter((it) => it.service === service).flatMap((it) => Object.entries(it.meta));
   return pagedTable({
-    label: 'Filter by name or tag',
+    label: 'Filter by name, tag or metadata',
     rows: services.toSorted((a, b) => Number(a.well === a.instances) - Number(b.well === b.instances)),
-    text: (it) => [it.service, state(it), ...it.tags].join(' '),
+    text: (it) => [it.service, state(it), ...it.tags, ...metadata(it).map((pair) => pair.join('='))].join(' '),
     columns: [
       ['Service', (it) => html`<a href=${href(['services', it.service])}>${it.service}</a>`],
       ['State', (it) => badge(state(it))],
