@@ -3,6 +3,7 @@
 //! ```toml
 //! health.web = { probe = "http://127.0.0.1:8080/health" }
 //! health.queue = { run = ["/opt/shop/check-queue"], every = "1m", after = ["web"] }
+//! health.admin = { probe = "tcp:9090", services = ["admin"] }
 //! ```
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -40,11 +41,16 @@ pub struct HealthCheck {
     pub every: Span,
     /// The timeout of each run.
     pub within: Span,
-    /// The number of consecutive failures that restart the program. With zero, none does.
+    /// The number of consecutive failures that restart the program, or withdraw its `services`.
+    /// With zero, the check only warns.
     pub failures: u32,
     /// While one of these checks fails, this one's failures do not count.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<Name>,
+    /// The services that this check withdraws from discovery while it fails. It then never restarts
+    /// the program.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<Name>,
 }
 
 impl Default for HealthCheck {
@@ -58,7 +64,17 @@ impl Default for HealthCheck {
             within,
             failures: 3,
             after: Vec::new(),
+            services: Vec::new(),
         }
+    }
+}
+
+impl HealthCheck {
+    /// Returns whether the program must pass this check to be ready, and is restarted if it fails.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_vital(&self) -> bool {
+        self.failures > 0 && self.services.is_empty()
     }
 }
 
@@ -132,7 +148,8 @@ impl Monitor {
         name: &Name,
         result: Result<(), String>,
     ) -> Option<String> {
-        let limit = checks.get(name)?.failures;
+        let check = checks.get(name)?;
+        let limit = check.failures;
         let fails = |other: &Name| self.statuses.get(other).is_some_and(|it| !it.why.is_empty());
         let is_excused = dependencies(checks, name).into_iter().any(fails);
         let status = self.statuses.entry(name.clone()).or_default();
@@ -151,13 +168,13 @@ impl Monitor {
             status.why.clone_from(&why);
         }
         *failures = if is_excused { 0 } else { failures.saturating_add(1) };
-        (limit > 0 && *failures >= limit)
+        (check.is_vital() && *failures >= limit)
             .then(|| format!("the health check `{name}` failed {limit} times in a row: {why}"))
     }
 
     /// Describes a failing check that will restart the program unless it recovers.
     pub(crate) fn problem(&self, checks: &Checks) -> Option<String> {
-        let counts = |name: &Name| checks.get(name).is_some_and(|it| it.failures > 0);
+        let counts = |name: &Name| checks.get(name).is_some_and(HealthCheck::is_vital);
         let (name, _) = self.failures.iter().find(|(name, count)| **count > 0 && counts(name))?;
         Some(format!("`{name}`: {}", self.statuses[name].why))
     }

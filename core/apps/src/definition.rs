@@ -619,6 +619,19 @@ impl Definition {
         if self.service.len() > MAX_SERVICES {
             return wrong(format!("an application can have at most {MAX_SERVICES} services"));
         }
+        for (name, check) in &self.health {
+            if check.services.len() > MAX_SERVICES {
+                return wrong(format!(
+                    "`health.{name}` can have at most {MAX_SERVICES} `services`"
+                ));
+            }
+            if let Some(other) = check.services.iter().find(|it| !self.service.contains_key(*it)) {
+                return wrong(format!(
+                    "`health.{name}`: there is no service `{other}`: add `service.{other}`, or \
+                     remove it from `services`"
+                ));
+            }
+        }
         self.service.iter().try_for_each(|(name, service)| {
             service.check().map_err(|Wrong(why)| Wrong(format!("`service.{name}`: {why}")))
         })

@@ -64,6 +64,9 @@ pub const SETTINGS: &str = "settings";
 /// The feature of a node that can decode `exclude`.
 #[doc(hidden)]
 pub const EXCLUSIONS: &str = "exclude";
+/// The feature of a node that can decode the `services` of a health check.
+#[doc(hidden)]
+pub const SERVICE_CHECKS: &str = "service-checks";
 /// The feature of a node that supports artifacts, secrets, jobs and the ingress.
 #[doc(hidden)]
 pub const DEPLOYS: &str = "deploys";

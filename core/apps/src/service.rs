@@ -15,9 +15,12 @@
 //! catalogue alone. A partitioned node keeps answering from its last known state, because a stale
 //! address is more useful than none.
 
+pub mod backoff;
 pub mod breaker;
 pub mod call;
 pub mod catalog;
+#[doc(hidden)]
+pub mod health;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;

@@ -12,7 +12,7 @@ use quorate_machine::NodeId;
 
 use crate::backend::Backend;
 use crate::definition::{Definition, is_path};
-use crate::record::{DEPLOYS, EXCLUSIONS, SETTINGS, View};
+use crate::record::{DEPLOYS, EXCLUSIONS, SERVICE_CHECKS, SETTINGS, View};
 use crate::words::{Mode, Span, Wrong};
 
 /// Maximum `max_lag`, in milliseconds.
@@ -120,8 +120,15 @@ impl Definition {
     /// Names the setting, and the nodes that may not support it.
     pub fn check_supported(&self, view: &View, unreachable: &[NodeId]) -> Result<(), Wrong> {
         let excludes = |it: &Definition| (!it.exclude.is_empty()).then_some("exclude");
+        let checks_services = |it: &Definition| {
+            it.health
+                .values()
+                .any(|check| !check.services.is_empty())
+                .then_some("health.*.services")
+        };
         self.check_feature(view, unreachable, SETTINGS, Definition::new_setting)?;
         self.check_feature(view, unreachable, DEPLOYS, Definition::deploy_setting)?;
+        self.check_feature(view, unreachable, SERVICE_CHECKS, checks_services)?;
         self.check_feature(view, unreachable, EXCLUSIONS, excludes)
     }
 
@@ -205,6 +212,21 @@ mod tests {
             view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, EXCLUSIONS])));
             assert_eq!(definition.check_supported(&view, &[]), Ok(()));
         }
+    }
+
+    #[test]
+    fn a_check_of_a_service_needs_that_service_and_a_feature_of_its_own() {
+        let health = r#""health":{"a":{"probe":"tcp:80","services":["web"]}}"#;
+        assert!(read(PROCESS, health).unwrap_err().contains("add `service.web`"));
+        let service = r#""service":{"web":{"port":80}}"#;
+        let definition = read(PROCESS, &format!("{health},{service}")).unwrap();
+        let node = NodeId([1; 32]);
+        let mut view = View::default();
+        view.take(Key::Up(node).text().as_bytes(), Some(b"{}"));
+        view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS])));
+        assert!(definition.check_supported(&view, &[]).unwrap_err().0.contains("older version"));
+        view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, SERVICE_CHECKS])));
+        assert_eq!(definition.check_supported(&view, &[]), Ok(()));
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //! - **Deadline.** Each call has a deadline. Until then it also waits for an instance to appear,
 //!   for example while a singleton moves.
 //! - **Retries.** A call is retried on another instance only when that is safe: nothing was sent,
-//!   or the call is idempotent.
+//!   or the call is idempotent. Once every instance has failed, the call pauses ([`Backoff`]).
 //! - **Circuit breaking.** An instance that fails repeatedly is skipped ([`Breaker`]).
 //!
 //! This module only makes the decisions. The host supplies the service catalogue, sends the
@@ -20,6 +20,7 @@ use alloc::vec::Vec;
 use quorate_machine::sorted::{SortedMap, SortedSet};
 use quorate_machine::{NodeId, Time};
 
+use super::backoff::{self, Backoff};
 use super::breaker::Breaker;
 use super::catalog::{Catalog, Filter, Found};
 use super::{Instance, State};
@@ -27,7 +28,7 @@ use crate::words::Name;
 use crate::zone::ZoneId;
 
 /// Delay before trying again when no instance is available, in milliseconds.
-pub const AGAIN_MS: u64 = 50;
+pub const AGAIN_MS: u64 = backoff::DEFAULT_MS;
 /// Maximum number of circuit breakers. When it is exceeded, all are reset.
 pub const MAX_KNOWN: usize = 4_096;
 quorate_machine::limit!(pub MAX_KNOWN: usize, 1..=4);
@@ -54,6 +55,8 @@ pub struct Call {
     tried: SortedSet<String>,
     /// The error from the last failed attempt.
     last_error: String,
+    backoff: Backoff,
+    pause_ms: u64,
 }
 
 /// An instance to call.
@@ -72,7 +75,7 @@ pub struct Target {
 pub enum Next {
     /// Call this instance and report the outcome.
     Ask(Target),
-    /// No instance is available. Try again after [`AGAIN_MS`].
+    /// No instance is available. Try again after [`Call::pause_ms`].
     Wait,
     /// The call has timed out. Contains the error from the last attempt.
     Late(String),
@@ -115,7 +118,27 @@ impl Call {
     #[must_use]
     pub fn new(service: Name, until: Time, may_repeat: bool) -> Call {
         let why = "no instance is healthy".to_string();
-        Call { service, until, may_repeat, tried: SortedSet::new(), last_error: why }
+        Call {
+            service,
+            until,
+            may_repeat,
+            tried: SortedSet::new(),
+            last_error: why,
+            backoff: Backoff::default(),
+            pause_ms: AGAIN_MS,
+        }
+    }
+
+    /// Sets the pauses between retries.
+    #[must_use]
+    pub fn with_backoff(self, backoff: Backoff) -> Call {
+        Call { backoff, ..self }
+    }
+
+    /// Returns how long to wait after [`Next::Wait`], in milliseconds.
+    #[must_use]
+    pub fn pause_ms(&self) -> u64 {
+        self.pause_ms
     }
 }
 
@@ -128,8 +151,10 @@ impl Caller {
         if let Some(target) = self.choose(now, call, catalog, selector) {
             return Next::Ask(target);
         }
+        // Waiting for an instance to appear burdens nobody, so only failures back off.
+        call.pause_ms = if call.tried.is_empty() { AGAIN_MS } else { call.backoff.advance() };
         call.tried.clear();
-        match now.after_ms(AGAIN_MS) < call.until {
+        match now.after_ms(call.pause_ms) < call.until {
             true => Next::Wait,
             false => Next::Late(call.last_error.clone()),
         }

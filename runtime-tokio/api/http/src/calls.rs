@@ -25,8 +25,9 @@ use quorate_app_host::services::{Known, Services};
 use quorate_core::apps::record::APPS;
 use quorate_core::apps::ring::{Partition, partition};
 use quorate_core::apps::service::Instance;
+use quorate_core::apps::service::backoff::Backoff;
 use quorate_core::apps::service::call::{
-    AGAIN_MS, AttemptOutcome, Call as Open, Caller, Next, Target, Then, Whom,
+    AttemptOutcome, Call as Open, Caller, Next, Target, Then, Whom,
 };
 use quorate_core::apps::service::catalog::{Catalog, Filter};
 use quorate_core::apps::words::{Mode, Name};
@@ -67,7 +68,8 @@ pub struct Call {
     pub leader: Option<String>,
     /// Maximum time until the response begins.
     pub within: Duration,
-    /// The request to send. Its URI is a path.
+    /// The request to send. Its URI is a path. A [`Backoff`] among its extensions sets the pauses
+    /// between retries.
     pub request: Request<Bytes>,
 }
 
@@ -202,7 +204,9 @@ impl Calls {
         }
         let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
         let ends = self.clock.now().after_ms(within_ms);
-        let mut open = Open::new(service.clone(), ends, is_idempotent(request.method()));
+        let backoff = request.extensions().get::<Backoff>().copied().unwrap_or_default();
+        let mut open =
+            Open::new(service.clone(), ends, is_idempotent(request.method())).with_backoff(backoff);
         let mut attempted = false;
         loop {
             let recipient = match (&ring_partition, &leader) {
@@ -216,7 +220,7 @@ impl Calls {
             let target = match self.next(&mut open, recipient) {
                 Next::Ask(target) => target,
                 Next::Wait => {
-                    sleep(Duration::from_millis(AGAIN_MS)).await;
+                    sleep(Duration::from_millis(open.pause_ms())).await;
                     continue;
                 }
                 Next::Late(why) if attempted => return Err(CallError::Late(service, why)),

@@ -1,6 +1,6 @@
 //! The HTTP gateway: a request to `/v1/call/SERVICE/…` is proxied to a program that offers the
 //! service, and the response is returned unchanged. Headers that begin with `quorate-` select the
-//! target instance and the timeout.
+//! target instance, the timeout and the backoff.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::extract::{OriginalUri, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::Response;
+use quorate_core::apps::service::backoff::Backoff;
 use quorate_core::apps::words::{Name, Span};
 
 use super::Front;
@@ -27,6 +28,8 @@ const KEY: HeaderName = HeaderName::from_static("quorate-key");
 const ZONE: HeaderName = HeaderName::from_static("quorate-zone");
 /// The header that sets the call's timeout, such as `5s`.
 const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("quorate-timeout");
+/// The header that sets the pauses between retries, such as `100ms..2s`.
+const BACKOFF: HeaderName = HeaderName::from_static("quorate-backoff");
 /// The default and maximum timeout of a call, in seconds.
 const TIMEOUT_S: [u64; 2] = [10, 600];
 /// The Content Security Policy of proxied responses. Without it, a program's page would run in the
@@ -71,10 +74,12 @@ pub(super) async fn call(
         }
         None => Duration::from_secs(TIMEOUT_S[0]),
     };
+    let backoff = take_backoff(&mut headers)?;
     // Fail early with a clear error if the node is not in a cluster.
     drop(known(&state.hosted).await?);
     let mut request = Request::new(read_body(body, MAX_BODY_BYTES).await?);
     (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, path, headers);
+    request.extensions_mut().insert(backoff);
     let within = within.min(Duration::from_secs(TIMEOUT_S[1]));
     let Some(calls) = &state.calls else {
         return Err(Problem::usage("this node does not proxy calls"));
@@ -108,6 +113,12 @@ pub(super) async fn call(
         let problem = Problem::new(status, code, error.to_string());
         if is_change && delivered { problem.outcome_unknown() } else { problem }
     })
+}
+
+fn take_backoff(headers: &mut HeaderMap) -> Result<Backoff, Problem> {
+    let Some(value) = headers.remove(BACKOFF) else { return Ok(Backoff::default()) };
+    let backoff = String::from_utf8_lossy(value.as_bytes()).parse();
+    backoff.map_err(|wrong| Problem::usage(format!("`quorate-backoff`: {wrong}")))
 }
 
 /// Splits a call's URI into the service name and the path to request from the service.

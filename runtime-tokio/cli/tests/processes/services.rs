@@ -251,6 +251,13 @@ async fn a_call_reaches_a_program_and_is_made_again_only_where_that_is_safe() {
     assert!(head.starts_with("get /a%2fb?c=d ") && head.contains("x-kept: 2"), "{head}");
     assert!(head.contains("via: ") && !head.contains("quorate-timeout"), "{head}");
 
+    // The retry waits for the backoff.
+    let started = Instant::now();
+    assert_eq!(call("GET", &["Quorate-Timeout: 60s", "Quorate-Backoff: 400ms..1s"]).status, 418);
+    assert!(started.elapsed() >= Duration::from_millis(400));
+    assert!([received(), received()].iter().all(|(_, head)| !head.contains("quorate-backoff")));
+    assert!(call("GET", &["Quorate-Backoff: 2s..1s"]).body.contains("100ms..2s"));
+
     // A non-idempotent request is not retried.
     assert_eq!(call("POST", &["Quorate-Timeout: 60s"]).status, 502);
     assert_eq!(received().0, "POST");
@@ -273,6 +280,40 @@ async fn a_call_reaches_a_program_and_is_made_again_only_where_that_is_safe() {
         request(&node.http(), "GET", "/v1/call/pots/", &["Quorate-Key: user-1", within], "")
     };
     assert_eq!(keyed("Quorate-Timeout: 60s").status, 418);
+}
+
+#[tokio::test]
+async fn a_failing_check_withdraws_only_its_service_and_restarts_nothing() {
+    let node = TestNode::up();
+    node.run(&["cluster", "init"]).ok();
+    let flag = node.data.join("healthy");
+    let run = json!(["test", "-e", flag]);
+    let file = node.data.join("shop.toml");
+    let text = format!(
+        "name = \"shop\"\nrun = [\"sleep\", \"1000\"]\n\
+         service.web = {{ port = 8080 }}\nservice.admin = {{ port = 9090 }}\n\
+         health.flag = {{ run = {run}, every = \"100ms\", failures = 2, services = [\"admin\"] }}\n"
+    );
+    fs::write(&file, text).unwrap();
+    node.run(&["app", "apply", file.to_str().unwrap()]).ok();
+    let is_found = |service| node.run(&["service", "find", service]).code == 0;
+    let instance = || node.shop()["instances"][0].clone();
+
+    // The program is ready although the check has never passed.
+    until("it is ready", || instance()["state"] == "ready" && is_found("web")).await;
+    let since = instance()["since_ms"].clone();
+    assert!(!is_found("admin"));
+    fs::write(&flag, "").unwrap();
+    until("the service is found", || is_found("admin")).await;
+    fs::remove_file(&flag).unwrap();
+    until("it is withdrawn", || !is_found("admin")).await;
+    let all = node.run(&["service", "find", "admin", "--all"]).ok();
+    assert!(all.contains("critical") && all.contains("`flag` fails"), "{all}");
+    assert!(is_found("web"));
+    fs::write(&flag, "").unwrap();
+    until("it returns", || is_found("admin")).await;
+    let after = instance();
+    assert_eq!((&after["since_ms"], &after["failures"]), (&since, &json!(0)), "{after}");
 }
 
 #[test]

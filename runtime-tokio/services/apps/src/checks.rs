@@ -7,8 +7,9 @@ use std::time::Duration;
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::checks::dependencies;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::service::health::ServiceChecks;
 use quorate_core::apps::words::Name;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::probe::Probe;
@@ -57,10 +58,10 @@ impl Checker {
         command::run(command, check.within).await.map_err(|failure| failure.message)
     }
 
-    /// Waits until the check passes, unless it is only informational.
+    /// Waits until the check passes, unless the program is ready without it.
     pub(crate) async fn until_passing(&mut self, run: u64, agent: &mpsc::Sender<Command>) {
         let check = self.definition.health[&self.name].clone();
-        while check.failures > 0
+        while check.is_vital()
             && let Err(why) = self.check().await
         {
             let answer = Err(format!("the health check `{}` fails: {why}", self.name));
@@ -70,12 +71,22 @@ impl Checker {
         }
     }
 
-    /// Reports each result to the agent, until it is dropped.
-    pub(crate) async fn repeat(mut self, run: u64, agent: mpsc::Sender<Command>) {
+    /// Reports each result to the program's `services` and to the agent, until it is dropped.
+    pub(crate) async fn repeat(
+        mut self,
+        run: u64,
+        agent: mpsc::Sender<Command>,
+        services: Option<watch::Sender<ServiceChecks>>,
+    ) {
         loop {
-            let (app, check) = (self.definition.name.clone(), self.name.clone());
-            let _ =
-                agent.send(Command::Checked { app, run, check, result: self.check().await }).await;
+            let app = self.definition.name.clone();
+            let check = self.name.clone();
+            let result = self.check().await;
+            // This comes first, because the runner publishes the services after each command.
+            if let Some(services) = &services {
+                services.send_modify(|all| all.record(&check, result.as_ref().err()));
+            }
+            let _ = agent.send(Command::Checked { app, run, check, result }).await;
             sleep(Duration::from_millis(self.definition.health[&self.name].every.0)).await;
         }
     }

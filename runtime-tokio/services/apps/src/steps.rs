@@ -443,6 +443,7 @@ impl Steps {
             ..self.provisions.locate(&definition)
         };
         let mut checkers = Checker::all(complete, &self.guard, self.node.address());
+        let services = self.offers.checks(app);
         let care = async move {
             let checked =
                 |answer| command_tx.send(Command::Asked { app: name.clone(), run: start, answer });
@@ -479,7 +480,8 @@ impl Steps {
             let _ =
                 command_tx.send(Command::Ended { app: name.clone(), run, result: Ok(()) }).await;
             let repeat = |it: Checker| {
-                AbortOnDropHandle::new(task::spawn(it.repeat(start, command_tx.clone())))
+                let checking = it.repeat(start, command_tx.clone(), services.clone());
+                AbortOnDropHandle::new(task::spawn(checking))
             };
             let _checks: Vec<_> = checkers.into_iter().map(repeat).collect();
             if matches!(readiness, Ready::Started | Ready::Notify) {

@@ -2,14 +2,16 @@
 
 use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::record::{DEPLOYS, EXCLUSIONS, SETTINGS, encode, features_key};
+use quorate_core::apps::record::{
+    DEPLOYS, EXCLUSIONS, SERVICE_CHECKS, SETTINGS, encode, features_key,
+};
 use quorate_core::machine::NodeId;
 
 use crate::presence::EphemeralKeys;
 
 /// Advertises this version's features for as long as the node is up.
 pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
-    keys.set(features_key(me), Some(encode(&[SETTINGS, EXCLUSIONS, DEPLOYS])));
+    keys.set(features_key(me), Some(encode(&[SETTINGS, EXCLUSIONS, DEPLOYS, SERVICE_CHECKS])));
 }
 
 /// Checks that this node's platform has everything that an application needs.

@@ -127,6 +127,32 @@ fn a_call_is_retried_only_if_that_is_safe() {
 }
 
 #[test]
+fn the_backoff_doubles_after_each_failed_round_until_the_deadline() {
+    let all = catalog(&[(1, false, State::Passing)]);
+    let mut call = call(true).with_backoff("100ms..300ms".parse().unwrap());
+    assert_eq!(Caller::default().next(at(0), &mut call, &catalog(&[]), Whom::Anybody), Next::Wait);
+    assert_eq!(call.pause_ms(), AGAIN_MS, "nothing has failed yet");
+    let mut now = 0;
+    let mut pauses = Vec::new();
+    loop {
+        // A new caller has no open circuit breaker.
+        let mut caller = Caller::default();
+        let id = target_id(caller.next(at(now), &mut call, &all, Whom::Anybody));
+        caller.heard(at(now), &mut call, &id, AttemptOutcome::Unreached(String::new()));
+        if caller.next(at(now), &mut call, &all, Whom::Anybody) != Next::Wait {
+            break;
+        }
+        pauses.push(call.pause_ms());
+        now += call.pause_ms();
+    }
+    assert_eq!(pauses, [100, 200, 300, 300]);
+    assert_eq!("50ms".parse(), Ok(Backoff::default()));
+    for wrong in ["", "0s", "2s..1s", "1s..", "1s..11m", "soon"] {
+        assert!(wrong.parse::<Backoff>().is_err(), "{wrong}");
+    }
+}
+
+#[test]
 fn no_call_waits_beyond_its_deadline() {
     let (mut caller, mut call) = (Caller::default(), call(true));
     let (none, all) = (catalog(&[]), catalog(&[(1, false, State::Passing)]));

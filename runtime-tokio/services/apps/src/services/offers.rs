@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{View, encode};
+use quorate_core::apps::service::health::ServiceChecks;
 use quorate_core::apps::service::{Answers, Instance, State, id_of, key};
 use quorate_core::apps::update::is_withheld;
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::Node;
+use tokio::sync::watch;
 
 use super::address;
 use crate::presence::EphemeralKeys;
@@ -34,6 +36,8 @@ struct PublishedProgram {
     state: State,
     /// The cause of the last health check's failure, or empty if it passed.
     why: String,
+    /// Written by this run's checkers, and published by the next [`Offers::reconcile`].
+    checks: watch::Sender<ServiceChecks>,
     /// The registry keys and values under which the program's services are published.
     keys: SortedMap<String, Vec<u8>>,
 }
@@ -52,6 +56,7 @@ impl Offers {
             answers: Answers::new(definition.check.failures),
             state: State::Passing,
             why: String::new(),
+            checks: watch::Sender::new(ServiceChecks::new(&definition.health)),
             keys: SortedMap::new(),
         };
         self.programs.insert(app.clone(), program);
@@ -77,6 +82,11 @@ impl Offers {
             program.state = program.answers.heard(cause.is_none());
             program.why = cause.cloned().unwrap_or_default();
         });
+    }
+
+    /// Returns where a program's named checks record their results.
+    pub(crate) fn checks(&self, app: &Name) -> Option<watch::Sender<ServiceChecks>> {
+        self.programs.get(app).map(|program| program.checks.clone())
     }
 
     /// Applies changes to the services in each definition, provided that it still describes the
@@ -109,13 +119,14 @@ impl Offers {
         let mut keys = SortedMap::new();
         let is_listed = program.is_up && !program.is_withheld;
         for (name, service) in program.definition.service.iter().filter(|_| is_listed) {
+            let (state, why) = program.checks.borrow().state(name, program.state, &program.why);
             let instance = Instance {
                 node,
                 app: Some(app.clone()),
                 address: address(&self.node, service.address.as_ref().or(moves.as_ref())),
                 service: service.clone(),
-                state: program.state,
-                why: program.why.clone(),
+                state,
+                why,
                 ttl: None,
                 origin: None,
             };
