@@ -58,8 +58,8 @@ use scrub::ScrubReportDoc;
 use service::{ServiceAnswer, ServiceAsk};
 use snapshot::{SnapshotAnswer, SnapshotAsk};
 pub use status::{
-    CarriedDoc, ClassDoc, ForkDoc, LongValuesDoc, MemberDoc, OrphansDoc, PeerDoc, ReplacedDoc,
-    StatusDoc, StoreStatusDoc, TracesDoc,
+    CarriedDoc, ClassDoc, DeduplicationDoc, ForkDoc, HitsDoc, LongValuesDoc, MemberDoc, OrphansDoc,
+    PeerDoc, ReplacedDoc, StatusDoc, StoreStatusDoc, TracesDoc,
 };
 use store::{StoreAnswer, StoreAsk};
 use tagged::tagged;

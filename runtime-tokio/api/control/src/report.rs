@@ -8,7 +8,7 @@ use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_core::mux::Class;
-use quorate_core::node::{Disconnect, PeerStatus};
+use quorate_core::node::{Counters, Disconnect, PeerStatus};
 use quorate_core::sigchain::Fork;
 use quorate_core::sync::Outcome;
 use quorate_runtime_tokio::Node;
@@ -20,8 +20,8 @@ use super::backup_state::Backups;
 use super::hosted::Hosted;
 use super::joining_state::Joining;
 use super::protocol::{
-    CarriedDoc, ClassDoc, ForkDoc, LongValuesDoc, MemberDoc, OrphansDoc, PeerDoc, ReplacedDoc,
-    StatusDoc,
+    CarriedDoc, ClassDoc, DeduplicationDoc, ForkDoc, HitsDoc, LongValuesDoc, MemberDoc, OrphansDoc,
+    PeerDoc, ReplacedDoc, StatusDoc,
 };
 use super::scrub_state::Scrubber;
 
@@ -97,12 +97,26 @@ pub fn status(hosted: &Hosted, status: Status) -> StatusDoc {
         disconnected: by_name(&node.disconnected),
         closed: by_name(&host.closed),
         transfers_stalled: node.transfers_stalled,
+        deduplication: None,
         watches: node.watches as u64,
         log_records: node.next_position,
         commits: host.commits,
         corrupted,
         bytes_in,
         bytes_out,
+    }
+}
+
+pub(super) fn deduplication(counters: &Counters) -> DeduplicationDoc {
+    DeduplicationDoc {
+        blob_parts: HitsDoc {
+            hits: counters.shared_blob_parts,
+            lookups: counters.requested_blob_parts,
+        },
+        cluster_requests: HitsDoc {
+            hits: counters.duplicate_cluster_requests,
+            lookups: counters.checked_cluster_requests,
+        },
     }
 }
 

@@ -197,6 +197,10 @@ pub(super) async fn status(hosted: &Hosted, quick: bool) -> Result<StatusDoc, Fa
     count_links(hosted, &mut doc).await?;
     doc.write_refusal = Store::addressed(hosted).writability().await?.refusal();
     doc.writable &= doc.write_refusal.is_none();
+    if hosted.running {
+        let counters = hosted.node.counters().await.map_err(node_failure)?;
+        doc.deduplication = Some(report::deduplication(&counters));
+    }
     if quick && !hosted.running {
         // Skip the summaries: on a stopped node they would require opening every store.
         return Ok(doc);

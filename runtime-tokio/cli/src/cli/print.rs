@@ -12,8 +12,8 @@ use super::text::{KEY_COLUMN, column, line, short, size, utc};
 use quorate_control::protocol::health::NodeState;
 use quorate_control::protocol::proof::ProofTreeDoc;
 use quorate_control::protocol::{
-    CheckDoc, ImportedDoc, ItemDoc, LongValuesDoc, PeerDoc, ReplacedDoc, Reply, StatusDoc,
-    StoreStatusDoc, UpdateDoc, ValueDoc, VersionDoc,
+    CheckDoc, DeduplicationDoc, ImportedDoc, ItemDoc, LongValuesDoc, PeerDoc, ReplacedDoc, Reply,
+    StatusDoc, StoreStatusDoc, UpdateDoc, ValueDoc, VersionDoc,
 };
 
 impl Show for Reply {
@@ -292,8 +292,19 @@ impl Show for StatusDoc {
         self.traces.iter().for_each(|it| row("traces", quorate_control::traces::describe(it)));
         anomalies(self, &mut row);
         row("traffic", format!("{} in, {} out", size(self.bytes_in), size(self.bytes_out)));
+        self.deduplication.iter().filter_map(hit_rates).for_each(|text| row("duplicates", text));
         rows.iter().try_for_each(|(name, text)| writeln!(output, "{name:<13}{text}"))
     }
+}
+
+/// Describes the hit rate of each kind of request that the node has had.
+fn hit_rates(doc: &DeduplicationDoc) -> Option<String> {
+    let kinds = [(doc.blob_parts, "blob parts"), (doc.cluster_requests, "forwarded requests")];
+    let rates = kinds.into_iter().filter_map(|(counts, what)| {
+        let percent = counts.hits.saturating_mul(100).checked_div(counts.lookups)?;
+        Some(format!("{} of {} {what} ({percent} %)", counts.hits, counts.lookups))
+    });
+    Some(rates.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
 }
 
 fn membership(status: &StatusDoc) -> String {

@@ -42,6 +42,10 @@ async fn a_blob_is_readable_on_every_node_and_by_range() {
     assert!(
         value(&ben, &["film", "--range", "16777000-16778000"]) == film[16_777_000..=16_778_000]
     );
+    // The reader and the prefetch may have shared some parts.
+    let parts = &ben.status()["deduplication"]["blob_parts"];
+    assert!(parts["hits"].as_u64() < parts["lookups"].as_u64(), "{parts}");
+    assert!(ben.run(&["status"]).ok().contains(" blob parts ("));
     assert_eq!(value(&ben, &["short", "--range", "3-"]), b"ever");
     for (key, range) in [("short", "7-9"), ("film", "999000000-")] {
         let stderr = ben.run(&["get", key, "--range", range]).refused(2);

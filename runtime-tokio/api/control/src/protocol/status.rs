@@ -98,6 +98,9 @@ pub struct StatusDoc {
     pub disconnected: BTreeMap<String, u64>,
     pub closed: BTreeMap<String, u64>,
     pub transfers_stalled: u64,
+    /// How many requests were answered by an identical one since the node started, if it is running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deduplication: Option<DeduplicationDoc>,
     pub watches: u64,
     pub log_records: u64,
     pub commits: u64,
@@ -105,6 +108,24 @@ pub struct StatusDoc {
     pub corrupted: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
+}
+
+/// The deduplication of identical requests.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct DeduplicationDoc {
+    /// Requests for parts of blobs on other nodes. A hit shares another reader's fetch.
+    pub blob_parts: HitsDoc,
+    /// Requests that were forwarded to this node as the leader. A hit is not executed again.
+    pub cluster_requests: HitsDoc,
+}
+
+/// The hit rate is `hits` divided by `lookups`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct HitsDoc {
+    pub hits: u64,
+    pub lookups: u64,
 }
 
 /// The state of a node's trace exporter.

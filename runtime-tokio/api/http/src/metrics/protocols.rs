@@ -55,6 +55,9 @@ pub(super) async fn export(out: &mut Exposition, state: &Front, stores: &[StoreS
     let help = "Forwarded cluster requests that arrived again, and were not executed again";
     out.counter("quorate_cluster_deduplicated_total", help)
         .sample(&[], main.duplicate_cluster_requests);
+    let help = "Forwarded cluster requests that were checked for duplicates";
+    out.counter("quorate_cluster_deduplication_lookups_total", help)
+        .sample(&[], main.checked_cluster_requests);
     throttling(out, state);
     let help = "Blob parts that may be requested from the peer at once";
     out.gauge("quorate_peer_blob_window", help);
@@ -87,6 +90,11 @@ fn of_stores(out: &mut Exposition, stores: &[StoreState]) {
     out.counter("quorate_blob_requests_deduplicated_total", help);
     for (store, _, counters) in stores {
         out.sample(&[("store", store)], counters.shared_blob_parts);
+    }
+    let help = "Requests for a part of a blob that were served from a peer, by their own fetch or a shared one";
+    out.counter("quorate_blob_deduplication_lookups_total", help);
+    for (store, _, counters) in stores {
+        out.sample(&[("store", store)], counters.requested_blob_parts);
     }
     let help = "Signatures, hashes and checksums that did not match, by what was verified";
     out.counter("quorate_verification_failures_total", help);
