@@ -201,7 +201,10 @@ impl Replication {
         });
         step.fx.persist(record);
         self.records += 1;
-        if self.records >= SNAPSHOT_EVERY::get() {
+        // A power failure may cut a snapshot off from its `Lost` record. It would then pass for that
+        // of an intact replica, unless its history is empty.
+        let is_ambiguous = self.lost && self.state.history != History::default();
+        if self.records >= SNAPSHOT_EVERY::get() && !is_ambiguous {
             self.persist_snapshot(step);
         }
     }
@@ -540,6 +543,18 @@ mod tests {
             log.records.iter().filter(|record| matches!(record, Record::Kept(_))).count(),
             2
         );
+    }
+
+    #[test]
+    fn a_lost_replica_that_adopts_a_file_stays_lost_after_any_partial_write() {
+        let mut copy = restored(&[Record::Lost]);
+        let mut written = Recorded::<Replication>::default();
+        (0..SNAPSHOT_EVERY).for_each(|_| write_without_token(&mut copy, &mut written));
+        let mut again = restored(&[Record::Lost]);
+        for record in written.records {
+            again.restore(record);
+            assert!(again.is_lost());
+        }
     }
 
     #[test]
