@@ -114,7 +114,9 @@ impl Replication {
         bug!(compares_for_ever => let compares = compares || peer.compares);
         peer.compares = compares;
         let has_backlog = !in_history || peer.sent < last;
-        peer.note_trailing(!has_backlog && txid < last && !members.contains(&from), step.cx.now);
+        // A late report says nothing about a replica that has since acknowledged everything.
+        let is_behind = peer.acked.max(Some(txid)) < Some(last);
+        peer.note_trailing(!has_backlog && is_behind && !members.contains(&from), step.cx.now);
         if !in_history {
             (peer.acked, peer.hold_down_until, peer.timed) = (None, None, None);
             return peer.order_fetch(step, from, *token, txid);

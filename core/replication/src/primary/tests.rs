@@ -169,6 +169,20 @@ fn a_replica_joins_under_continuous_commits_only_if_it_keeps_up() {
 }
 
 #[test]
+fn a_late_report_does_not_make_a_complete_replica_trail() {
+    let mut pair = Pair::new(1_000, 100_000);
+    pair.primary.config.copies = 1;
+    pair.primary.role = Role::Primary(Primary::new(1, BTreeSet::from([ME]), 0));
+    pair.commit(6);
+    let late = Message::Stands { token: 1, stand: pair.primary.stand() };
+    pair.commit(6);
+    pair.wait(10);
+    pair.step(Input::Message { from: OTHER, message: late });
+    let peer = pair.primary.peers.get(&OTHER).unwrap();
+    assert_eq!((peer.acked, peer.trails_since), (Some(2), None));
+}
+
+#[test]
 fn a_replica_is_not_ready_while_it_fetches_a_full_state() {
     let (mut primary, cx) = (primary(), cx(Time::ZERO));
     assert_eq!(primary.ready_copies(), 2);
