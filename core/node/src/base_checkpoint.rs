@@ -161,6 +161,12 @@ impl Node {
         self.checkpoints.peers.remove(&peer);
         self.checkpoints.base_sent.remove(&peer);
         self.checkpoints.asked.remove(&peer);
+        // On a new link, the peer would take such a page for the answer to another request.
+        for (_, reading) in self.reads.in_progress.values_mut() {
+            if matches!(reading, ReadPurpose::Snapshot { peer: to, .. } if *to == peer) {
+                *reading = ReadPurpose::Abandoned;
+            }
+        }
         if self.checkpoints.snapshot.as_ref().is_some_and(|snapshot| snapshot.from == peer) {
             self.retry_snapshot_with_next_peer(step);
         }
@@ -214,7 +220,8 @@ impl Node {
                 ReadPurpose::Page { .. }
                 | ReadPurpose::News { .. }
                 | ReadPurpose::Story { .. }
-                | ReadPurpose::Proof { .. } => {}
+                | ReadPurpose::Proof { .. }
+                | ReadPurpose::Abandoned => {}
             }
         }
         self.checkpoints.needs_evaluation = true;

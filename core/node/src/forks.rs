@@ -71,7 +71,8 @@ impl Node {
             | ReadPurpose::News { .. }
             | ReadPurpose::Proof { .. }
             | ReadPurpose::Snapshot { .. }
-            | ReadPurpose::Sealed => None,
+            | ReadPurpose::Sealed
+            | ReadPurpose::Abandoned => None,
         });
         let mut reading_for = stories.collect::<Vec<NodeId>>().into_iter();
         reading_for.len() < MAX_STORIES && reading_for.all(|peer| peer != to)

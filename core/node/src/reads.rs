@@ -26,6 +26,8 @@ pub(super) enum ReadPurpose {
     Snapshot { peer: NodeId, root: Hash, lasting: Vec<Vec<u16>> },
     /// Encrypted entries whose key arrived after them.
     Sealed,
+    /// A snapshot page for a link that has closed. It still counts towards the limit of reads.
+    Abandoned,
 }
 
 /// The reads that the node has requested from the host.
@@ -85,6 +87,7 @@ impl Node {
                 self.send_page(step, peer, root, lasting, &entries);
             }
             ReadPurpose::Sealed => self.decrypt_entries(step, &entries),
+            ReadPurpose::Abandoned => {}
         }
     }
 

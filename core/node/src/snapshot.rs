@@ -195,10 +195,13 @@ impl Node {
 
     /// Handles a received snapshot page.
     pub(super) fn on_snapshot_page(&mut self, step: &mut Step<'_>, from: NodeId, page: Page) {
+        let is_expected = self.expects(from, &page.root);
+        // A request or a page may arrive twice. The latest request is then still unanswered.
+        if is_expected && self.is_stale_page(&page) {
+            return;
+        }
         self.checkpoints.asked.remove(&from);
-        if !self.expects(from, &page.root)
-            || self.checkpoints.replies_ambiguous && self.is_stale_page(&page)
-        {
+        if !is_expected {
             return;
         }
         if page.entries.is_empty() {

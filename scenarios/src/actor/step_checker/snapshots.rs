@@ -5,17 +5,20 @@
 //! - After 20 s without a page, or if the peer disconnects, it tries another peer. It gives up
 //!   after trying each peer twice.
 //! - A peer is not blamed for a mismatched page that may be the response to an earlier request.
+//! - A page that repeats received entries is ignored.
 //! - Each part of a snapshot file is answered, and refused for the first reason that applies.
 //! - An installed snapshot matches the signed checkpoint.
 //! - A peer that requests the base checkpoint's snapshot gets one page at a time, within the page
-//!   limits.
+//!   limits, and only on the link on which it asked.
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use quorate_core::checkpoint::{
     Certificate, Checkpoint, LoadError, Message as Said, Page, Part, RETRY_MS, SNAPSHOT_ROUNDS,
     SnapshotError, covers, root,
 };
+use quorate_core::entry::Entry;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{NodeId, Time};
 use quorate_core::node::{Command, Event, Message, Notice};
@@ -49,6 +52,8 @@ struct SnapshotFetch {
     silent: usize,
     /// Whether a request went to a peer that had not answered the previous one.
     is_mixed: bool,
+    /// The author and sequence number of the last entry received from a peer.
+    last: Option<(NodeId, u64)>,
 }
 
 impl Snapshots {
@@ -68,7 +73,10 @@ impl Snapshots {
             _ => {}
         }
         self.judge_silence(seen)?;
-        seen.gone().for_each(|peer| _ = self.asked.remove(&peer));
+        for peer in seen.gone() {
+            self.asked.remove(&peer);
+            self.served.retain(|_, (to, _)| *to != peer);
+        }
         for (peer, message) in seen.step.of_checkpoints() {
             if let (Said::Want { .. }, Some(coming)) = (message, &mut self.coming) {
                 coming.is_mixed |= !self.asked.insert(peer);
@@ -101,15 +109,22 @@ impl Snapshots {
         page: &Page,
         asks: bool,
     ) -> Verdict {
-        self.asked.remove(&from);
         let coming = self.coming.as_mut().filter(|it| (it.from, it.of.root) == (from, page.root));
+        let is_repeated = coming.as_ref().is_some_and(|it| it.is_repeated(page));
+        if !is_repeated {
+            self.asked.remove(&from);
+        }
+        let coming = coming.filter(|_| !is_repeated);
         let (goes_on, blames) = (asks || is_taken(seen), !seen.stays(&from));
         let is_right = match &coming {
             None => !goes_on && !blames && seen.step.records == 0,
             Some(coming) if coming.is_mixed => goes_on || !blames,
             Some(_) => goes_on || blames,
         };
-        coming.into_iter().filter(|_| goes_on).for_each(|coming| coming.restart_timeout(seen));
+        if let Some(coming) = coming.filter(|_| goes_on) {
+            coming.restart_timeout(seen);
+            coming.last = page.entries.last().and_then(|(entry, _)| chain_position(entry));
+        }
         if !is_right {
             return Err(format!(
                 "a node must accept or blame a requested snapshot page and ignore any other: for \
@@ -149,8 +164,14 @@ impl Snapshots {
 
     fn begin(&mut self, seen: &StepContext<'_>, of: &Checkpoint, from: NodeId) {
         let until = seen.cx.now.after_ms(RETRY_MS);
-        self.coming =
-            Some(SnapshotFetch { of: of.clone(), from, until, silent: 0, is_mixed: false });
+        self.coming = Some(SnapshotFetch {
+            of: of.clone(),
+            from,
+            until,
+            silent: 0,
+            is_mixed: false,
+            last: None,
+        });
     }
 
     /// Checks the reaction when the snapshot's source times out or disconnects.
@@ -247,9 +268,11 @@ impl Snapshots {
     }
 
     fn judge_serving(&mut self, seen: &StepContext<'_>, store: &Store) -> Verdict {
-        if let Cause::Asked(Command::Bodies { ticket, .. }) = seen.cause
-            && let Some((peer, true)) = self.served.remove(ticket)
-        {
+        let read = match seen.cause {
+            Cause::Asked(Command::Bodies { ticket, .. }) => self.served.remove(ticket),
+            _ => None,
+        };
+        if let Some((peer, true)) = read {
             let is_damaged = seen.step.notices().any(|it| matches!(it, Notice::Damaged(_)));
             let sends = seen.sent_to(peer).any(Message::is_page);
             if seen.stays(&peer) && sends == is_damaged {
@@ -259,8 +282,13 @@ impl Snapshots {
                 ));
             }
         }
-        for (_, message) in seen.step.of_checkpoints() {
+        for (to, message) in seen.step.of_checkpoints() {
             let Said::Page(Page { entries, .. }) = message else { continue };
+            if read.is_none_or(|(peer, _)| peer != to) {
+                return Err(format!(
+                    "a snapshot page must answer a request on the same link: {to:?} made none"
+                ));
+            }
             let but_one: usize = entries.iter().rev().skip(1).map(|(entry, _)| entry.len()).sum();
             if entries.len() > PAGE_ENTRIES::get() || but_one >= PAGE_BYTES::get() {
                 return Err("a snapshot page must stay within the limits on entries and bytes: the node sent a larger one".to_owned());
@@ -290,7 +318,20 @@ impl Snapshots {
     }
 }
 
+/// Returns the author and sequence number of an entry, by which a snapshot is sorted.
+fn chain_position(entry: &Bytes) -> Option<(NodeId, u64)> {
+    let link = Entry::decode(entry.clone()).ok()?.link();
+    Some((link.author, link.seq))
+}
+
 impl SnapshotFetch {
+    /// Returns whether `page` starts within the part of the snapshot that has been received.
+    fn is_repeated(&self, page: &Page) -> bool {
+        let first = page.entries.first().and_then(|(entry, _)| chain_position(entry));
+        let is_listed = |author| self.of.marks.iter().any(|mark| mark.author == author);
+        first.is_some_and(|(author, _)| is_listed(author)) && first <= self.last
+    }
+
     fn restart_timeout(&mut self, seen: &StepContext<'_>) {
         (self.until, self.silent) = (seen.cx.now.after_ms(RETRY_MS), 0);
     }
