@@ -15,10 +15,12 @@ use crate::words::{Mode, Name, Wrong};
 ///
 /// # Errors
 ///
-/// Fails if a lock, a ring's key or a host name could get two owners, or if dependencies would form a cycle.
+/// Fails if a lock, a ring's key, a host name or a path could get two owners, or if dependencies would
+/// form a cycle.
 pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
     definition.check_variables()?;
     crate::routing::check_unique(view, definition)?;
+    crate::data_paths::check(view, definition)?;
     if definition.artifact.is_some()
         && view.app(&definition.name).is_some_and(|it| it.zone.is_some())
     {

@@ -41,6 +41,7 @@ pub mod change;
 pub mod checks;
 mod commands;
 pub mod confinement;
+mod data_paths;
 pub mod definition;
 pub mod duty;
 pub mod event;

@@ -17,7 +17,7 @@ use crate::net::dial::Target;
 use crate::net::link::{Connected, DialFailure};
 use crate::net::reach::Dialler;
 use crate::net::rooms::{Rooms, greeting};
-use crate::net::tls::Identity;
+use crate::net::tls::{Identity, TlsError};
 use crate::net::{HANDSHAKE_TIMEOUT, IDLE_TIMEOUT, KEEPALIVE};
 use crate::net::{Liveness, TokioNet};
 
@@ -95,6 +95,19 @@ impl Streams {
     #[must_use]
     pub fn listen(&self, room: &str) -> Incoming {
         Incoming(self.rooms.doors.open(room))
+    }
+}
+
+/// Returns the node that answers at `address`, without opening a connection to it. The caller applies
+/// the timeout.
+#[doc(hidden)]
+pub async fn identify(address: &str) -> Option<NodeId> {
+    let anonymous = Identity::from_seed(&[0; 32]).ok()?;
+    let stream = TcpStream::connect(address).await.ok()?;
+    // No node has the expected key, so the handshake ends once the peer has named itself.
+    match anonymous.dial(stream, Some(anonymous.id())).await {
+        Err(TlsError::WrongPeer { found, .. }) => Some(found),
+        _ => None,
     }
 }
 

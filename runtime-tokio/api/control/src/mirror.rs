@@ -424,7 +424,8 @@ async fn await_receipts(hosted: &Hosted, mirror: &Mirror, id: NodeId) -> Result<
         }
         None => {
             let message = format!(
-                "{} did not respond; the request is sent as soon as it is reachable",
+                "{} did not respond; the request is sent as soon as it is reachable. A mirror also \
+                 ignores a key that has been rotated since it was saved: use the latest `identity.key`",
                 id.short()
             );
             Err(Failure::new(Code::Unreachable, message))

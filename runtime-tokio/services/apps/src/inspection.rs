@@ -1,10 +1,12 @@
 //! Checks on a standby whether the program could start there, while there is time to fix it.
 
 use std::env;
+use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::geteuid;
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::definition::Definition;
@@ -17,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::backend::{self, find_user, images};
 use crate::databases::{directories, path_of};
+use crate::executable::{self, Defect};
 use crate::provision::Provisions;
 use crate::standby_files::free_bytes;
 use crate::support::check_platform;
@@ -27,6 +30,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const FAST_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval between attempts to pull an image. Registries limit their rate.
 const PULL_INTERVAL: Duration = Duration::from_secs(60);
+/// A command's first argument with one of these extensions is taken for a script that it runs.
+const SCRIPT_EXTENSIONS: [&str; 9] = ["cjs", "jar", "js", "mjs", "php", "pl", "py", "rb", "sh"];
 
 /// One application on this node.
 #[derive(Clone, Debug)]
@@ -78,13 +83,13 @@ impl Inspector {
         let checks = checks.filter(|_| definition.image.is_none());
         let commands = [&definition.run].into_iter().chain(hooks).chain(backend).chain(checks);
         let commands = commands.chain(definition.job.values().map(|job| &job.run));
-        let programs = commands.filter_map(|words| words.first());
         let results = [check_platform(definition), self.check_user(), self.check_space()];
-        let results = results.into_iter().chain(programs.map(|it| self.check_program(it)));
+        let results = results.into_iter().chain(commands.map(|it| self.check_command(it)));
         let mut obstacles: Vec<String> = results.filter_map(Result::err).collect();
         let zones = definition.job.values().map(crate::jobs::check_zone);
         obstacles.extend(zones.filter_map(Result::err).map(|error| error.to_string()));
         obstacles.extend(self.missing_paths());
+        obstacles.extend(self.read_only_paths());
         obstacles.extend(self.missing_interfaces());
         obstacles.dedup();
         obstacles
@@ -106,21 +111,52 @@ impl Inspector {
         Ok(())
     }
 
+    /// Resolves a path as the program would.
+    fn locate(&self, path: &str) -> PathBuf {
+        Path::new(self.definition.dir.as_deref().unwrap_or("/")).join(path)
+    }
+
+    fn check_command(&self, words: &[String]) -> Result<(), String> {
+        let Some((program, arguments)) = words.split_first() else { return Ok(()) };
+        self.check_program(program)?;
+        // Without `dir`, a relative path depends on the backend.
+        let is_script = |it: &&String| {
+            !it.contains(['$', ' '])
+                && (it.starts_with('/') || self.definition.dir.is_some())
+                && it.rsplit_once('.').is_some_and(|(_, end)| SCRIPT_EXTENSIONS.contains(&end))
+        };
+        let is_missing = |it: &&String| {
+            let path = self.locate(it);
+            let is_absent = fs::metadata(&path).is_err_and(|it| it.kind() == ErrorKind::NotFound);
+            is_absent && !self.is_replicated(&path)
+        };
+        let first = arguments.iter().find(|it| !it.starts_with('-'));
+        match first.filter(is_script).filter(is_missing) {
+            Some(script) => Err(format!("`{script}` is missing: install it")),
+            None => Ok(()),
+        }
+    }
+
     fn check_program(&self, program: &str) -> Result<(), String> {
         let search =
             self.definition.env.get("PATH").map(Into::into).or_else(|| env::var_os("PATH"));
         let search = search.unwrap_or_else(|| "/bin:/usr/bin".into());
         let candidates: Vec<PathBuf> = match program.contains('/') {
-            true => vec![Path::new(self.definition.dir.as_deref().unwrap_or("/")).join(program)],
+            true => vec![self.locate(program)],
             false => env::split_paths(&search).map(|it| it.join(program)).collect(),
         };
         let is_program = |it: fs::Metadata| it.is_file() && it.permissions().mode() & 0o111 != 0;
-        match candidates
-            .iter()
-            .any(|it| self.is_replicated(it) || fs::metadata(it).is_ok_and(is_program))
-        {
-            true => Ok(()),
-            false => Err(format!("`{program}` is missing or not executable: install it")),
+        if candidates.iter().any(|it| self.is_replicated(it)) {
+            return Ok(());
+        }
+        let found = candidates.iter().find(|it| fs::metadata(it).is_ok_and(is_program));
+        match found.map(|it| executable::check(it)) {
+            None => Err(format!("`{program}` is missing or not executable: install it")),
+            Some(Err(defect @ (Defect::NoInterpreter(_) | Defect::CarriageReturn))) => {
+                Err(format!("`{program}` {defect}"))
+            }
+            // The kernel may know other formats.
+            Some(_) => Ok(()),
         }
     }
 
@@ -128,7 +164,8 @@ impl Inspector {
         let definition = &self.definition;
         let directory = definition.dir.as_deref().filter(|_| definition.image.is_none());
         let sources = definition.mounts.iter().filter_map(|it| it.split(':').next());
-        let paths = directory.into_iter().chain(sources).map(Path::new);
+        let passphrase = definition.snapshots.as_ref().and_then(|it| it.passphrase_file.as_deref());
+        let paths = directory.into_iter().chain(sources).chain(passphrase).map(Path::new);
         let holds_files =
             |path: &Path| definition.files.iter().any(|it| Path::new(it).starts_with(path));
         paths
@@ -136,6 +173,16 @@ impl Inspector {
                 it.is_absolute() && !it.exists() && !self.is_replicated(it) && !holds_files(it)
             })
             .map(|it| format!("{} does not exist: create it", it.display()))
+    }
+
+    fn read_only_paths(&self) -> impl Iterator<Item = String> {
+        let paths = self.definition.files.iter();
+        let paths = paths.map(|it| path_of(&self.folder, &self.definition.name, it));
+        let is_read_only = |path: &PathBuf| {
+            let disk = path.ancestors().find_map(|it| statvfs(it).ok());
+            disk.is_some_and(|it| it.flags().contains(FsFlags::ST_RDONLY))
+        };
+        paths.filter(is_read_only).map(|it| format!("{} is mounted read-only", it.display()))
     }
 
     fn missing_interfaces(&self) -> impl Iterator<Item = String> {

@@ -61,6 +61,17 @@ pub fn used_bytes(path: &Path) -> u64 {
     read.map_or(0, |()| u64::from(page_bytes) * u64::from(pages.saturating_sub(free_pages)))
 }
 
+/// Returns whether the database at `path` is a file archive. The caller must not have it open in SQLite.
+///
+/// # Errors
+///
+/// Fails if its header cannot be read.
+pub fn is_archive(path: &Path) -> std::io::Result<bool> {
+    let mut id = [0; 4];
+    quorate_platform::fs::open(path)?.read_exact_at(&mut id, 68)?;
+    Ok(i32::from_be_bytes(id) == APPLICATION_ID)
+}
+
 impl Archive {
     fn connect(path: &Path, is_replica: bool) -> Result<Archive, String> {
         let failed =

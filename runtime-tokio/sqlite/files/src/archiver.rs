@@ -154,6 +154,14 @@ impl Archiver {
         self.tracker.flush(id, path);
     }
 
+    /// Warns that the program takes a write to `path` for durable before the replicas have it.
+    #[doc(hidden)]
+    pub fn warn_of_synchronous_write(&mut self, path: &std::path::Path) {
+        if let Some(path) = self.local.path_of(path).filter(|_| !self.local.config.excludes(path)) {
+            self.local.warn(&path, WRITE_THROUGH);
+        }
+    }
+
     /// Warns about writes that the program takes for durable, although they pass no gate.
     fn find_synchronous_writers(&mut self) {
         let (searched, has_changed) = self.search;

@@ -12,12 +12,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use nix::unistd::geteuid;
 use quorate_replication::files::capture::{Directories, Scope, Tracker};
 use quorate_replication::files::startup::{Disposal, dispose, is_damaged};
-use quorate_replication::files::{Contents, Entry, Path, Tree, below, split};
+use quorate_replication::files::{Contents, Entry, Path, Tree, below, join, split};
 
 use crate::archive::{Archive, CHUNK_BYTES};
 use crate::config::Progress;
 use crate::quarantine::Quarantine;
-use crate::root::{Location, stamp};
+use crate::root::{Location, path_of, stamp};
 use crate::source::{Local, Source};
 
 static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
@@ -138,10 +138,9 @@ impl Extraction<'_> {
                 continue;
             }
             self.at(&path, |this, at| match disposal {
-                // It may contain a database or a socket.
-                _ if entry.is_directory() => {
-                    fs::remove_dir(&at.path).or_else(|it| archived.map_or(Ok(()), |_| Err(it)))
-                }
+                _ if entry.is_directory() && archived.is_some() => this.clear(at, &path),
+                // It stays if it has an excluded file, a database or a socket.
+                _ if entry.is_directory() => fs::remove_dir(&at.path).or(Ok(())),
                 Disposal::Keep | Disposal::Delete => fs::remove_file(&at.path),
                 Disposal::Quarantine => {
                     this.quarantine.add(at, &this.local.real(&path), !remembered.contains_key(key))
@@ -149,6 +148,29 @@ impl Extraction<'_> {
             })?;
         }
         Ok(kept)
+    }
+
+    /// Removes a directory that is in the way of a file, and quarantines the excluded files in it.
+    fn clear(&mut self, at: &Location, path: &[u8]) -> io::Result<()> {
+        let real = self.local.real(path);
+        if let Some(kept) = self.local.config.excluded.iter().find(|it| it.starts_with(&real)) {
+            let why = format!("it is a directory here, and has {}", kept.display());
+            return Err(io::Error::other(why));
+        }
+        let directory = at.open()?;
+        for name in fs::read_dir(path_of(&directory))? {
+            let child = join(path, name?.file_name().as_bytes());
+            let at = self.local.root(path).locate(&child)?;
+            let kind = at.path.symlink_metadata()?.file_type();
+            if kind.is_dir() {
+                self.clear(&at, &child)?;
+            } else if kind.is_file() || kind.is_symlink() {
+                self.quarantine.add(&at, &self.local.real(&child), false)?;
+            } else {
+                fs::remove_file(&at.path)?;
+            }
+        }
+        fs::remove_dir(&at.path)
     }
 
     fn create(&mut self, at: &Location, contents: &Contents) -> io::Result<()> {

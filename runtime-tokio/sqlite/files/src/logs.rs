@@ -11,6 +11,7 @@ use std::path;
 use std::sync::Arc;
 
 use nix::libc::O_APPEND;
+use nix::unistd::{Whence, lseek};
 use quorate_replication::files::{Chunk, Entry, Path};
 
 use crate::archive::CHUNK_BYTES;
@@ -63,6 +64,11 @@ impl Logs {
         if stamp(&log.file.metadata()?).file != id
             || !*log.is_appended.get_or_insert_with(|| is_appended(&at.path, id))
         {
+            return Ok(None);
+        }
+        // Even an appending writer can punch a hole.
+        let first_hole = lseek(&*log.file, 0, Whence::SeekHole).map_or(0, i64::unsigned_abs);
+        if first_hole < archived.stamp.length {
             return Ok(None);
         }
         let whole = archived.stamp.length as usize / CHUNK_BYTES;

@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 
 use quorate_replication::files::startup::Situation;
-use quorate_replication::files::{self, Contents, Entry, Stamp, Tree};
+use quorate_replication::files::{self, Contents, Entry, Stamp, Tree, below};
 
 use crate::config::Config;
-use crate::root::Root;
+use crate::root::{Root, stamp};
 
 const FILE: &str = "files.memo";
 
@@ -54,12 +54,32 @@ impl Memo {
         awaits_other_node: bool,
     ) -> Situation {
         let is_same = self.tree.get(&root.key).is_some_and(|it| it.stamp.file == root.id);
+        let is_current = is_same && self.generation == Some(generation);
         Situation {
             is_archived: archived.contains_key(&root.key),
             awaits_other_node,
-            continues_archive: is_same && self.generation == Some(generation),
+            continues_archive: is_current && !self.misses_volume(config, root),
             is_empty: !config.has_files_in(&root.path),
         }
+    }
+
+    /// Returns whether a subdirectory with entries has given way to one without files, or was a mount
+    /// point and is gone. Its volume may not be mounted, so its files must not pass for deleted.
+    fn misses_volume(&self, config: &Config, root: &Root) -> bool {
+        let is_missing = |(path, entry): (&files::Path, &Entry)| match root
+            .locate(path)
+            .and_then(|at| at.path.symlink_metadata())
+        {
+            Ok(now) if now.is_dir() && stamp(&now).file != entry.stamp.file => {
+                !config.has_files_in(&root.real(path))
+            }
+            Ok(_) => false,
+            Err(_) => entry.stamp.file.0 != root.id.0,
+        };
+        let has_entries = |(path, entry): &(&files::Path, &Entry)| {
+            entry.is_directory() && self.tree.range(below(path)).next().is_some()
+        };
+        self.tree.range(below(&root.key)).filter(has_entries).any(is_missing)
     }
 
     pub(crate) fn write(state: &Path, generation: Option<i64>, tree: &Tree) -> Result<(), String> {

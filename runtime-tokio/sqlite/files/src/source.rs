@@ -32,8 +32,8 @@ const UNDECLARED: &str = "is an SQLite database that is not declared, so a failo
     commits: declare it as a `database`, or `exclude` it";
 pub(crate) const NO_OWNER: &str = "belongs to a user or group that this machine lacks, and has the node's \
     instead: create the account, and restart the application";
-pub(crate) const WRITE_THROUGH: &str = "is written with O_SYNC or O_DSYNC, which does not wait for the \
-    replicas: configure the program to use fsync or fdatasync";
+pub(crate) const WRITE_THROUGH: &str = "is written with O_SYNC, O_DSYNC or RWF_DSYNC, which does not wait \
+    for the replicas: configure the program to use fsync or fdatasync";
 const SQLITE_MAGIC: [u8; 16] = *b"SQLite format 3\0";
 
 /// The replicated directories on this node.

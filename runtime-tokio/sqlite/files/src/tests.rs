@@ -5,6 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::process::Command;
 
+use nix::fcntl::{FallocateFlags, fallocate};
 use nix::libc::O_DSYNC;
 use quorate_replication::files::capture::Scope;
 
@@ -318,4 +319,51 @@ fn a_standby_leaves_manual_changes_and_shared_directories_alone() {
     let shared = Config { directories: pair.config("a").directories, ..pair.config("b") };
     extract_on_standby(&shared, None, &mut |_, _| Ok(())).unwrap();
     assert_eq!(pair.sh("a", "cat manual"), "edited");
+}
+
+#[test]
+fn the_files_of_a_subdirectory_that_is_not_mounted_are_restored() {
+    let pair = Pair::new();
+    pair.run("a", "mkdir media cache; echo 1 > media/photo; touch settings cache/old");
+    pair.start("a").stop(&mut |_, _| Ok(())).unwrap();
+    pair.sh("a", "rm cache/old");
+    pair.start("a").stop(&mut |_, _| Ok(())).unwrap();
+    // An unmount leaves another directory at the same path.
+    pair.sh("a", "mv media ../volume; mkdir media");
+    pair.run("a", "");
+    pair.run("b", "");
+    assert_eq!(pair.sh("b", "cat media/photo; ls cache"), "1");
+}
+
+#[test]
+fn an_excluded_file_does_not_keep_its_directory_from_being_replaced() {
+    let pair = Pair::new();
+    pair.run("a", "mkdir -p plugin/inner; touch plugin/code");
+    pair.run("b", "mv plugin other; ln -s other plugin");
+    pair.sh("a", "echo 1 > plugin/inner/code.pyc");
+    let mut config = pair.config("a");
+    config.excluded.push("*.pyc".into());
+    Archiver::start(&config, &mut |_, _| Ok(())).unwrap();
+    assert_eq!(pair.sh("a", "readlink plugin"), "other");
+    assert_eq!(pair.sh("a", "find ../quarantine -name code.pyc -exec cat {} +"), "1");
+}
+
+#[test]
+fn a_hole_in_a_file_that_is_open_for_appending_is_replicated() {
+    let pair = Pair::new();
+    pair.sh("a", "head -c 3000000 /dev/urandom > log");
+    let mut archiver = pair.start("a");
+    let path = pair.config("a").state.join("data/log");
+    let mut log = File::options().append(true).open(path).unwrap();
+    for round in 0..3 {
+        if round == 2 {
+            let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+            fallocate(&log, punch, 1 << 20, 1 << 19).unwrap();
+        }
+        log.write_all(b"x").unwrap();
+        archiver.capture(Scope::All, &mut |_, _| Ok(())).unwrap();
+    }
+    drop(archiver);
+    pair.run("b", "");
+    assert_eq!(pair.sh("b", "cksum log"), pair.sh("a", "cksum log"));
 }

@@ -255,7 +255,12 @@ impl CommitGate {
                 }
                 return Ok(verdict);
             }
-            Call::Msync | Call::Sync if self.barrier.is_none() => Ok(Verdict::Pass),
+            Call::Msync | Call::Sync | Call::DurableWrite if self.barrier.is_none() => {
+                Ok(Verdict::Pass)
+            }
+            Call::DurableWrite => Ok(held
+                .path()
+                .map_or(Verdict::Pass, |path| Verdict::HoldFsync(0..0, Some(Flush::Write(path))))),
             Call::Msync => Ok(Verdict::HoldFsync(0..0, held.mapped_flush())),
             Call::Sync => Ok(Verdict::HoldFsync(0..0, Some(Flush::Everything))),
             Call::Truncate => Ok(self.on_truncate(held)),

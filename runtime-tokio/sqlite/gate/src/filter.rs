@@ -43,6 +43,8 @@ const KIND: u32 = 4;
 const LENGTH: u32 = 32;
 const OFFSET_LOW: u32 = 40;
 const OFFSET_HIGH: u32 = 44;
+/// The last argument of `pwritev2`.
+const FLAGS: u32 = 56;
 
 const ALLOW: sock_filter = line(RETURN, libc::SECCOMP_RET_ALLOW);
 const NOTIFY: sock_filter = line(RETURN, libc::SECCOMP_RET_USER_NOTIF);
@@ -65,6 +67,9 @@ pub(crate) fn program(page_sizes: &[u32]) -> Code {
     let on = |call: c_long, body: &[sock_filter]| when(call as u32, body);
     let mut native = vec![line(LOAD, NUMBER), line(AND, !X32)];
     native.extend(FLUSHES.iter().flat_map(|it| on(*it, &[NOTIFY])));
+    let is_durable = [line(LOAD, FLAGS), line(AND, (libc::RWF_DSYNC | libc::RWF_SYNC) as u32)];
+    let if_durable = [is_durable.to_vec(), when(0, &[ALLOW]), vec![NOTIFY]].concat();
+    native.extend(on(libc::SYS_pwritev2, &if_durable));
     if !page_sizes.is_empty() {
         native.extend(on(libc::SYS_ftruncate, &[NOTIFY]));
         native.extend(on(libc::SYS_pwrite64, &by_length(page_sizes, at_a_frame)));

@@ -72,6 +72,8 @@ pub enum Flush {
         /// The name under which the program has opened it, if it is a regular file.
         path: Option<std::path::PathBuf>,
     },
+    /// A write to this file that asks for its own durability. It is blocked before it happens.
+    Write(std::path::PathBuf),
     /// All files, or one that cannot be identified.
     Everything,
 }

@@ -33,6 +33,8 @@ const SYNC_WAKE_UP: c_ulong = 1;
 pub(crate) enum Call {
     Fsync,
     Msync,
+    /// `pwritev2` with `RWF_DSYNC` or `RWF_SYNC`.
+    DurableWrite,
     /// `sync` or `syncfs`.
     Sync,
     Truncate,
@@ -183,6 +185,7 @@ impl Held {
                 Call::Write { length: self.arguments[2] as usize }
             }
             Some(libc::SYS_ftruncate) => Call::Truncate,
+            Some(libc::SYS_pwritev2) => Call::DurableWrite,
             Some(libc::SYS_msync) => Call::Msync,
             Some(libc::SYS_sync | libc::SYS_syncfs) => Call::Sync,
             _ => Call::Fsync,
@@ -201,9 +204,14 @@ impl Held {
         }
     }
 
+    /// Returns the name under which the program has opened the call's file.
+    pub(crate) fn path(&self) -> Option<std::path::PathBuf> {
+        fs::read_link(self.descriptor_in("fd")).ok()
+    }
+
     /// Describes an fsync of `file`.
     pub(crate) fn flush_of(&self, file: &Metadata) -> Flush {
-        let path = fs::read_link(self.descriptor_in("fd")).ok().filter(|_| file.is_file());
+        let path = self.path().filter(|_| file.is_file());
         Flush::File { id: (file.dev(), file.ino()), path }
     }
 

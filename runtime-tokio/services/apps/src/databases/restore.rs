@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_core::apps::files::ARCHIVE;
 use quorate_core::apps::record::{Key, Synced, encode};
 use quorate_core::apps::replicas::better_node_for_restore;
 use quorate_core::apps::words::{Id, Name};
@@ -265,7 +266,16 @@ fn prepare(spec: &DatabaseSpec, source: &Source) -> Result<PathBuf, String> {
                 .restore(To::Txid(state), &file)
                 .map_err(error_text)?;
         }
-        Source::File(from) => copy_backup(from, &file).map_err(error_text)?,
+        Source::File(from) => {
+            copy_backup(from, &file).map_err(error_text)?;
+            // An empty database has no header.
+            let is_archive = quorate_files::is_archive(&file).unwrap_or(false);
+            if is_archive != (spec.name.as_str() == ARCHIVE) {
+                remove(&file);
+                let kind = if is_archive { "a file archive" } else { "not a file archive" };
+                return Err(format!("{} is {kind}: check `--database`", from.display()));
+            }
+        }
     }
     Ok(file)
 }

@@ -206,6 +206,7 @@ fn serve(
             Request::Flush(fsync) => {
                 match fsync.flush() {
                     Some(Flush::File { id, path }) => archiver.flush(*id, path.as_deref()),
+                    Some(Flush::Write(path)) => archiver.warn_of_synchronous_write(path),
                     _ => scope = Scope::All,
                 }
                 fsyncs.push(fsync);
