@@ -145,7 +145,7 @@ def edit_a_registry_key(site: Site, console: Console) -> None:
     expect(console.main.locator("pre")).to_have_text("theirs")
     console.press("Edit")
     console.dialog.get_by_label("Value").fill("mine")
-    console.confirm("Save", "quorate reg put config/mode mine --prev-revision")
+    console.confirm("Save", "quorate reg put --prev-revision")
     assert site.ada.text("reg", "get", "config/mode") == "mine"
 
 

@@ -59,6 +59,8 @@ impl Backups {
             true => BackupStatusDoc { every_ms, failures: 0, ..saved },
             false => BackupStatusDoc { location, every_ms, last: saved.last, ..Default::default() },
         };
+        let encrypted = schedule.as_ref().is_some_and(|schedule| schedule.passphrase.is_some());
+        let status = BackupStatusDoc { encrypted, ..status };
         let (status, busy) = (Mutex::new(status), tokio::sync::Mutex::new(()));
         Backups(Arc::new(Shared { file, schedule, streams, status, busy }))
     }

@@ -1,6 +1,7 @@
 //! `quorate doctor`, for both operators and monitoring. Every problem fails a check, and a check
 //! that is waiting for a node or maintainer names it.
 
+pub(crate) mod peers;
 mod stores;
 
 use std::collections::BTreeMap;
@@ -91,6 +92,7 @@ pub(super) async fn checks(hosted: &Hosted, trust_disk: bool) -> Result<Vec<Chec
             checks.extend(crate::cluster::examine(hosted).await);
             checks.extend(crate::cluster::condition::examine(hosted).await);
             checks.push(crate::cluster::split::examine(hosted).await);
+            checks.extend(peers::examine(hosted, &names).await);
         }
         checks.extend(crate::cluster::capacity::examine(hosted).await);
         checks.extend(app::examine(hosted).await);
@@ -533,14 +535,20 @@ fn connected(
 /// Checks the cluster's quorum: fails if no majority is reachable or no leader answers, and warns
 /// if any voter is unreachable.
 async fn quorum(hosted: &Hosted, status: &Status, names: &BTreeMap<String, String>) -> CheckDoc {
+    let has_majority = |status: &Status| status.voters.1 > status.voters.0 / 2;
+    let has_leader =
+        has_majority(status) && crate::cluster::has_leader(hosted, LEADER_TIMEOUT).await;
+    // The wait for a leader may have shown that voters are unreachable.
+    let later = if has_leader { None } else { hosted.node.quick_status().await.ok() };
+    let status = later.as_ref().unwrap_or(status);
     let (voters, reached) = status.voters;
     let finding = format!(
         "{reached} of {voters} voters are reachable{}",
         unreachable_suffix(&status.voters_away, names)
     );
-    if reached <= voters / 2 {
+    if !has_majority(status) {
         CheckDoc::fail("quorum", format!("{finding}; there is no quorum: quorate cluster status"))
-    } else if !crate::cluster::has_leader(hosted, LEADER_TIMEOUT).await {
+    } else if !has_leader {
         let advice = "a reachable voter may be unable to vote: run `quorate doctor` on each";
         CheckDoc::fail("quorum", format!("{finding}, but no leader answers; {advice}"))
     } else if reached < voters {

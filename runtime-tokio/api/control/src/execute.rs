@@ -142,6 +142,7 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         }
         Request::Capture => recorder::capture(hosted, replies).await,
         Request::Isolate { isolated } => isolate(hosted, isolated).await,
+        Request::Dev { ask } => crate::dev::answer(hosted, ask, replies).await,
         Request::Event { ask } => event::answer(hosted, ask, replies).await,
     }
 }

@@ -21,6 +21,8 @@ pub mod cluster;
 #[doc(hidden)]
 pub mod concealment;
 pub mod date;
+#[doc(hidden)]
+pub mod dev;
 mod doctor;
 pub mod event;
 pub mod execute;
@@ -65,3 +67,6 @@ pub mod token;
 pub mod traces;
 pub mod writing;
 mod zone;
+
+#[doc(hidden)]
+pub use doctor::peers::serve as serve_health;

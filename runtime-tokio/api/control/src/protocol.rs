@@ -13,6 +13,7 @@ mod batch;
 mod blob;
 pub mod cluster;
 pub mod deploy;
+pub mod dev;
 pub mod event;
 mod failure;
 pub mod health;
@@ -283,6 +284,10 @@ tagged! { "request"
         Isolate {
             isolated: bool,
         },
+        /// Passes a request on to the `quorate dev` that runs the node.
+        Dev {
+            ask: dev::DevAsk,
+        },
     }
 }
 
@@ -356,6 +361,7 @@ tagged! { "reply", JsonSchema
         Peer(Box<PeerDoc>),
         Check(CheckDoc),
         Scrub(Box<ScrubReportDoc>),
+        DevNode(dev::DevNodeDoc),
         Name {
             who: String,
             name: String,

@@ -3,25 +3,20 @@
 //! The foreground process supervises the nodes. The other commands reach it over a Unix socket in
 //! the cluster's directory.
 
+mod sample;
 mod supervisor;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_control::lines;
+use quorate_control::dev::request;
+use quorate_control::protocol::dev::DevAsk;
 use quorate_control::protocol::{Code, Failure};
-use quorate_control::socket;
-use tokio::io::BufReader;
-use tokio::time::{Instant, sleep};
 
 use super::output::Output;
-use supervisor::{NAMES, NodeDoc, Operation};
-
-/// How long a command waits for a cluster that was started just before it.
-const STARTUP_GRACE: Duration = Duration::from_secs(3);
+use supervisor::NAMES;
 
 #[derive(Args, Clone, Debug)]
 #[command(after_long_help = "`quorate dev NODE COMMAND` runs any quorate command on n1, n2 or n3.")]
@@ -32,6 +27,9 @@ pub(super) struct Dev {
     /// Delete the data of the previous run first
     #[arg(long)]
     fresh: bool,
+    /// Also run a sample application with a database, at 127.0.0.1:8080. It needs python3
+    #[arg(long)]
+    sample: bool,
     /// Node N listens on PORT + N, and serves HTTP on PORT + 10 + N
     #[arg(long, default_value_t = 4470, value_parser = clap::value_parser!(u16).range(1..65_500))]
     port: u16,
@@ -72,39 +70,21 @@ pub(super) async fn run(data: &Path, dev: Dev, output: &mut Output) -> Result<()
     default.push("-dev");
     let dir = std::path::absolute(dev.dir.unwrap_or_else(|| default.into())).map_err(failed)?;
     let operation = match dev.command {
-        None => return supervisor::run(&dir, dev.fresh, dev.port, output).await,
+        None => return supervisor::run(&dir, dev.fresh, dev.sample, dev.port, output).await,
         Some(DevCommand::On(args)) => return run_on_node(&dir, &args, output.is_json()).await,
-        Some(DevCommand::Status) => Operation::Status,
-        Some(DevCommand::Kill(target)) => Operation::Kill(target.node),
-        Some(DevCommand::Start(target)) => Operation::Start(target.node),
-        Some(DevCommand::Pause(target)) => Operation::Pause(target.node),
-        Some(DevCommand::Resume(target)) => Operation::Resume(target.node),
-        Some(DevCommand::Partition(target)) => Operation::Partition(target.node),
-        Some(DevCommand::Heal) => Operation::Heal,
+        Some(DevCommand::Status) => DevAsk::Status,
+        Some(DevCommand::Kill(target)) => DevAsk::Kill(target.node),
+        Some(DevCommand::Start(target)) => DevAsk::Start(target.node),
+        Some(DevCommand::Pause(target)) => DevAsk::Pause(target.node),
+        Some(DevCommand::Resume(target)) => DevAsk::Resume(target.node),
+        Some(DevCommand::Partition(target)) => DevAsk::Partition(target.node),
+        Some(DevCommand::Heal) => DevAsk::Heal,
     };
     supervisor::show(&request(&dir, &operation).await?, output)
 }
 
 fn failed(error: std::io::Error) -> Failure {
     Failure::new(Code::Failed, error.to_string())
-}
-
-/// The supervisor answers once the cluster has formed.
-async fn request(dir: &Path, operation: &Operation) -> Result<Vec<NodeDoc>, Failure> {
-    let until = Instant::now() + STARTUP_GRACE;
-    let stopped = || {
-        let message = format!("no cluster is running in {}: run `quorate dev`", dir.display());
-        Failure::new(Code::Unreachable, message)
-    };
-    let mut stream = loop {
-        match socket::connect(dir).map_err(failed)? {
-            Some(stream) => break BufReader::new(stream),
-            None if Instant::now() < until => sleep(Duration::from_millis(20)).await,
-            None => return Err(stopped()),
-        }
-    };
-    lines::write(&mut stream, operation).await.map_err(|_| stopped())?;
-    lines::read(&mut stream).await.ok().flatten().ok_or_else(stopped)?
 }
 
 /// Replaces this process with `quorate --data DIR/NODE ARGS`.
@@ -118,7 +98,7 @@ async fn run_on_node(dir: &Path, args: &[OsString], json: bool) -> Result<(), Fa
         );
         return Err(Failure::new(Code::Usage, message));
     };
-    request(dir, &Operation::Status).await?;
+    request(dir, &DevAsk::Status).await?;
     let mut command = std::process::Command::new(std::env::current_exe().map_err(failed)?);
     command.env("QUORATE_DATA", dir.join(node)).args(json.then_some("--json"));
     Err(failed(command.args(args).exec()))

@@ -62,6 +62,7 @@ impl Show for Reply {
             Reply::Status(status) => status.show(output),
             Reply::Peer(peer) => peer.show(output),
             Reply::Check(check) => check.show(output),
+            Reply::DevNode(node) => writeln!(output, "{}  {}", node.name, node.state),
             Reply::Scrub(report) => report.show(output),
             Reply::Cluster(answer) => answer.show(output),
             Reply::Rollout(answer) => answer.show(output),
@@ -228,6 +229,10 @@ impl Show for StatusDoc {
         let mut rows: Vec<(&str, String)> = Vec::new();
         if let Some(health) = &self.health {
             super::health::overview(output, health, backup.as_deref())?;
+            // The details would scroll the problems off the screen.
+            if output.is_terminal() && !health.problems.is_empty() {
+                return writeln!(output, "For this node's details: quorate status | more");
+            }
         }
         let mut row = |name, text: String| rows.push((name, text));
         row("node", self.node.clone());

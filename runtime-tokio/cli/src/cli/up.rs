@@ -97,6 +97,7 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     scrub::prepare(data);
     let me = node_id(data).map_err(|error| data_dir_failure(&error))?;
     log::set_node_id(me);
+    address::check_original_is_gone(data, me).await?;
     let flush_traces = traces::start(me);
     settings.iter().try_for_each(|of| of.fit(me)).map_err(|error| rollout_failure(&error))?;
     let progress = Progress::default();
@@ -341,6 +342,8 @@ impl Daemon {
         let backing_up = AbortOnDropHandle::new(task::spawn(backup::serve(self.hosted(data))));
         let auditing = audit::serve(self.hosted(data), audit_keep);
         let auditing = AbortOnDropHandle::new(task::spawn(auditing));
+        let reporting = quorate_control::serve_health(self.hosted(data));
+        let reporting = AbortOnDropHandle::new(task::spawn(reporting));
         let _tracing_moves = self.apps.as_ref().map(|apps| {
             let moves = self.logs.moves().clone();
             AbortOnDropHandle::new(task::spawn(apps.handle().trace_moves(moves)))
@@ -365,7 +368,7 @@ impl Daemon {
         if !result.as_ref().err().or(fatal.as_ref()).is_some_and(restart::is_wanted) {
             service::stopping();
         }
-        drop((backing_up, scrubbing));
+        drop((backing_up, scrubbing, reporting));
         // Stop applications first, so that they fail over to other nodes without delay.
         if let Some(apps) = apps {
             apps.stop().await;

@@ -294,7 +294,9 @@ async fn status_explains_why_an_application_is_not_running() {
     let nodes = shop.file(WORK, &format!("place = {{ nodes = [\"{lost}\"] }}"));
     node.run(&["app", "apply", &nodes]).ok();
     let away = |shop: &Json| {
-        shop["why"].as_str().is_some_and(|why| why.contains("are down") && why.contains("abababab"))
+        shop["why"]
+            .as_str()
+            .is_some_and(|why| why.contains("are unreachable") && why.contains("abababab"))
     };
     node.until_shop("who may run it is named", away).await;
 

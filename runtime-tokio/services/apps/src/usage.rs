@@ -25,7 +25,7 @@ pub struct Sample {
     pub at_ms: u64,
     /// The processor time since the previous sample, in thousandths of a core.
     pub millicores: u64,
-    /// The resident memory. Pages that several processes share count for each.
+    /// The resident memory. Pages that its processes share count once.
     pub memory_bytes: u64,
 }
 
@@ -55,16 +55,28 @@ pub(crate) async fn record(main: i32, history: watch::Sender<History>) {
 /// `None` if it has ended or the system has no `/proc`.
 fn measure(main: i32) -> Option<(u64, u64)> {
     let setting = |name| u64::try_from(sysconf(name).ok()??).ok();
-    let (mut ticks, mut pages) = counters(main)?;
-    let mut left = children(main);
+    let page_bytes = setting(SysconfVar::PAGE_SIZE)?;
+    counters(main)?;
+    let has_children = !children(main).is_empty();
+    let mut ticks = 0;
+    let mut bytes = 0;
+    let mut left = vec![main];
     for _ in 0..MAX_PROCESSES {
         let Some(process) = left.pop() else { break };
-        let (own_ticks, own_pages) = counters(process).unwrap_or_default();
+        let (own_ticks, pages) = counters(process).unwrap_or_default();
         ticks += own_ticks;
-        pages += own_pages;
+        // That figure costs a walk of the page tables, so a single process does without it.
+        bytes += has_children.then(|| share(process)).flatten().unwrap_or(pages * page_bytes);
         left.extend(children(process));
     }
-    Some((ticks * 1_000 / setting(SysconfVar::CLK_TCK)?, pages * setting(SysconfVar::PAGE_SIZE)?))
+    Some((ticks * 1_000 / setting(SysconfVar::CLK_TCK)?, bytes))
+}
+
+/// Returns a process's resident memory, with each page divided among the processes that share it.
+fn share(process: i32) -> Option<u64> {
+    let totals = fs::read_to_string(format!("/proc/{process}/smaps_rollup")).ok()?;
+    let line = totals.lines().find_map(|line| line.strip_prefix("Pss:"))?;
+    Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
 }
 
 /// Returns the clock ticks of a process, with those of its exited children, and its resident pages.

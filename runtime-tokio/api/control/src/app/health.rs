@@ -95,7 +95,9 @@ pub(super) fn assess(
         let is_failure = report.state == State::Ready || report.failures > 0;
         let is_told = |why: &&str| doc.why.as_ref().is_some_and(|reason| reason.contains(*why));
         if let Some(why) = report.problem().filter(|why| is_failure && !is_told(why)) {
-            warnings.push(format!("on {}: {why}", names.node(node)));
+            let is_past = !report.is_at_work() && doc.state == "ready";
+            let when = if is_past { " (in its last attempt there)" } else { "" };
+            warnings.push(format!("on {}: {why}{when}", names.node(node)));
         }
         warnings.extend(details(report).map(|why| format!("on {}: {why}", names.node(node))));
     }
@@ -112,10 +114,12 @@ pub(super) fn assess(
             warnings.push(format!("database {database} on {node}: {why}"));
         }
     }
-    warnings.extend(down.iter().map(|node| format!("node {} is down", names.node(*node))));
+    warnings.extend(down.iter().map(|node| format!("node {} is unreachable", names.node(*node))));
     if let Some(request) = app.moved.filter(|request| down.contains(&request.to.0)) {
         let target = names.node(request.to.0);
-        warnings.push(format!("the move to {target} is not in effect, because that node is down"));
+        warnings.push(format!(
+            "the move to {target} is not in effect, because that node is unreachable"
+        ));
     }
     warnings.extend(deployment::warnings(view, names, &app.definition, &doc.deployment));
     doc.warnings = warnings;
@@ -167,7 +171,7 @@ fn outage(
                 "commits to database {database} are blocked: each needs {wanted} replicas, and \
                  {in_sync} are up and in sync"
             );
-            return Some((why, "`quorate node list` shows which nodes are down".to_owned()));
+            return Some((why, "`quorate node list` shows which nodes are unreachable".to_owned()));
         }
     }
     let stranded = view.ring(name).into_iter().flat_map(|ring| ring.locations().values());
@@ -176,7 +180,7 @@ fn outage(
         .filter(|it| !view.is_up(*it) && view.report(name, *it).is_none());
     if let Some(node) = stranded.next().filter(|_| app.definition.partition_data.is_some()) {
         let (count, node) = (1 + stranded.count(), names.node(node));
-        let why = format!("the data of {count} of its partitions is on a node that is down");
+        let why = format!("the data of {count} of its partitions is on an unreachable node");
         return Some((
             why,
             format!("start {node}, or give the data up with `partition_data.discard_after`"),
@@ -253,7 +257,7 @@ fn update(view: &View, (name, app): (&Name, &App)) -> Option<String> {
 /// Runs the `apps` and `services` checks against this node's local replica of the registry. A check
 /// is omitted if there is nothing to check.
 pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
-    applications(hosted).await.into_iter().chain(services(hosted)).collect()
+    applications(hosted).await.into_iter().chain(services(hosted).await).collect()
 }
 
 async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
@@ -307,18 +311,24 @@ fn verdict(all: &[AppDoc], has_leader: bool) -> CheckDoc {
 
 /// Runs the `services` check. A failing service is not the node's fault, so the result is at most a
 /// warning.
-fn services(hosted: &Hosted) -> Option<CheckDoc> {
+async fn services(hosted: &Hosted) -> Option<CheckDoc> {
+    let has_leader = hosted.node.cluster().status().await.is_ok_and(|status| status.has_leader());
+    let names = node_names(hosted).await.unwrap_or_default();
     let catalog = hosted.services.as_ref()?.known();
     let (catalog, everything) = (catalog.borrow(), Filter::default());
     let all: Vec<Found<'_>> = catalog.as_ref()?.find(&everything).collect();
     let describe = |Found { service, instance, .. }: &Found<'_>| {
-        let (node, state) = (instance.node.0.short(), instance.state.as_str());
+        let (node, state) = (names.node(instance.node.0), instance.state.as_str());
         format!("{service} on {node} is {state}: {}", instance.why)
     };
     let failing = all.iter().filter(|found| found.instance.state != ServiceState::Passing);
     let failing: Vec<String> = failing.map(describe).collect();
     match (all.len(), &failing[..]) {
         (0, _) => None,
+        _ if !has_leader => {
+            let finding = "the cluster has no leader, so the catalogue may list dead instances";
+            Some(CheckDoc::warn("services", finding))
+        }
         (count, []) => {
             Some(CheckDoc::pass("services", format!("{count} of {count} instances are passing")))
         }
@@ -414,7 +424,7 @@ mod tests {
         assert_is(&one(&[ready, (Failed, 2, 5, "exit code 7")]), "warn", "exit code 7");
         assert_is(&one(&[(Starting, 2, 0, "not ready yet: status 404")]), "warn", "status 404");
         assert_is(&one(&[(Starting, 2, 1, "took longer")]), "fail", "took longer");
-        assert_is(&doctor(|_| {}, &[ready], true), "warn", "is down");
+        assert_is(&doctor(|_| {}, &[ready], true), "warn", "is unreachable");
         assert!(verdict(&[], false).warning);
 
         let pool = |it: &mut Definition| it.mode = Mode::Pool;

@@ -35,7 +35,7 @@ pub(super) fn database(
         why: match reports.get(&node) {
             Some(report) => report.why.clone(),
             None if view.is_up(node) => String::new(),
-            None => "the node is down or does not run applications".to_owned(),
+            None => "the node is unreachable or does not run applications".to_owned(),
         },
         aside: reports.get(&node).map_or_else(String::new, |report| report.aside.clone()),
     };
@@ -191,7 +191,7 @@ impl Diagnosis<'_> {
         if !silent.is_empty() {
             let nodes = self.names(&silent);
             let why = format!(
-                "all up-to-date replicas of its database `{database}` are on nodes that are down: {nodes}"
+                "all up-to-date replicas of its database `{database}` are on nodes that are unreachable: {nodes}"
             );
             return Some((
                 why,

@@ -319,7 +319,8 @@ impl StatusContext<'_> {
         let help = Some(format!("quorate app explain {}", self.name));
         let away = self.called.nodes(self.eligible_nodes_down().into_iter());
         if !away.is_empty() && !judged.iter().any(|node| node.score.is_some()) {
-            let why = format!("its eligible nodes are down or do not run applications: {away}");
+            let why =
+                format!("its eligible nodes are unreachable or do not run applications: {away}");
             let help = "run `quorate up --apps` on those nodes; `quorate app explain` shows why the others are not eligible";
             return ("unplaced", Some(why), Some(help.to_owned()));
         }

@@ -204,4 +204,6 @@ pub struct BackupStatusDoc {
     pub error: Option<String>,
     /// Scheduled backups that have failed since the node started.
     pub failures: u64,
+    /// Whether scheduled backups are encrypted.
+    pub encrypted: bool,
 }

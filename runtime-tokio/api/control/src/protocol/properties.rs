@@ -6,6 +6,7 @@
 use super::app::{AppAsk, NodeChange};
 use super::backup::{BackupAsk, RestoreScope};
 use super::cluster::{Ask, OpDoc};
+use super::dev::DevAsk;
 use super::event::EventAsk;
 use super::joining::JoinTokenAsk;
 use super::key::KeyAsk;
@@ -188,6 +189,7 @@ impl Request {
             Request::Key { ask } => of_key(ask),
             // A capture changes nothing, but is audited because it discloses data and store keys.
             Request::Capture => read().online().audited("capture capsule", ""),
+            Request::Dev { ask } => of_dev(ask).online(),
             Request::Isolate { isolated } => {
                 change().online().audited("isolate node", &isolated.to_string())
             }
@@ -204,6 +206,19 @@ impl Request {
     pub fn changes(&self) -> bool {
         self.properties().effect != Effect::Read
     }
+}
+
+fn of_dev<'a>(ask: &DevAsk) -> Properties<'a> {
+    let action = match ask {
+        DevAsk::Status => return read(),
+        DevAsk::Kill(_) => "kill node",
+        DevAsk::Start(_) => "start node",
+        DevAsk::Pause(_) => "pause node",
+        DevAsk::Resume(_) => "resume node",
+        DevAsk::Partition(_) => "partition node",
+        DevAsk::Heal => "heal nodes",
+    };
+    change().audited(action, ask.node().unwrap_or_default())
 }
 
 impl Ask {

@@ -50,6 +50,7 @@ pub(super) const FILES: &[(&str, &str)] = embedded![
     "views/apps.js",
     "views/audit.js",
     "views/backups.js",
+    "views/faults.js",
     "views/keys/browser.js",
     "views/keys/lock.js",
     "views/keys/registry-key.js",

@@ -16,6 +16,7 @@ mod files;
 use std::sync::LazyLock;
 
 use axum::Json;
+use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
 use quorate_control::protocol::{Code, Failure};
@@ -23,6 +24,7 @@ use quorate_core::hash::Hash;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::Front;
 use super::access::Caller;
 use super::operation::Permission;
 use super::page::{CACHE_FOREVER, typed};
@@ -48,6 +50,8 @@ pub(super) struct ConsoleSession {
     writes: bool,
     /// The name of the caller's token, if it has one.
     token: Option<String>,
+    /// Whether the caller may inject faults, because `quorate dev` runs the node.
+    dev: bool,
 }
 
 /// Responds with the empty page that loads the console. Its links are relative, so a proxy may
@@ -71,10 +75,11 @@ pub(super) async fn file(uri: Uri) -> Result<Response, Problem> {
     Ok(typed(*text, kind, CACHE_FOREVER))
 }
 
-pub(super) async fn session(caller: Caller) -> Json<ConsoleSession> {
+pub(super) async fn session(State(front): State<Front>, caller: Caller) -> Json<ConsoleSession> {
     Json(ConsoleSession {
         owner: caller.is_owner(),
         writes: caller.authorize(Permission::WriteAll, &[]).is_ok(),
         token: caller.token().map(|token| token.name.clone()),
+        dev: caller.is_owner() && quorate_control::dev::directory_of(&front.hosted.data).is_some(),
     })
 }

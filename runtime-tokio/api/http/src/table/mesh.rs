@@ -1,6 +1,7 @@
 //! The routes that inspect a node, and administer its mesh and its stores.
 
 use quorate_control::protocol::audit::{AuditQuery, AuditRecord};
+use quorate_control::protocol::dev::{DevAsk, DevNodeDoc};
 use quorate_control::protocol::scrub::ScrubReportDoc;
 use quorate_control::protocol::store::{PlanDoc, StoreAnswer, StoreAsk};
 use quorate_control::protocol::token::{TokenAnswer, TokenAsk, TokenDoc};
@@ -95,6 +96,23 @@ pub(super) const ROUTES: &[Route] = &[
         })
         .returns(of::<ScrubReportDoc>)
         .cli(&["scrub"])],
+    ),
+    commands(
+        "/v1/dev/nodes",
+        &[
+            listing(read("listDevNodes", Owner, "List the nodes of `quorate dev`", |_| {
+                Ok(Request::Dev { ask: DevAsk::Status })
+            }))
+            .returns(of::<DevNodeDoc>),
+            listing(change(
+                "POST",
+                "injectFault",
+                "Inject or undo a fault in `quorate dev`",
+                |it| Ok(Request::Dev { ask: it.body()? }),
+            ))
+            .accepts(of::<DevAsk>)
+            .returns(of::<DevNodeDoc>),
+        ],
     ),
     commands(
         "/v1/debug/capsule",

@@ -9,24 +9,24 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use quorate_control::dev::LOCK;
+use quorate_control::protocol::dev::{DevAsk, DevNodeDoc};
 use quorate_control::protocol::{Code, Failure, Reply, Request};
 use quorate_control::session::Session;
 use quorate_control::{lines, socket};
 use quorate_core::hash::Hash;
 use quorate_platform::PORTABLE;
 use quorate_runtime_tokio::host::secret;
-use serde::{Deserialize, Serialize};
 use tokio::io::BufReader;
 use tokio::net::UnixListener;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::sample;
 use crate::cli::output::Output;
 use crate::cli::signals::{listen, listen_unless_ignored, next};
 
 pub(super) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
-/// Marks a directory as created by `quorate dev`, and is locked while it runs.
-const LOCK: &str = "dev.lock";
 /// Time limit for a node to start and join, and to stop.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for a client to send its request.
@@ -38,30 +38,6 @@ Inject faults:               quorate dev kill|pause|partition n1
 Undo them:                   quorate dev heal
 Stop with Ctrl-C. The data is kept; `quorate dev --fresh` starts empty.
 ";
-
-/// A request to the supervisor.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Operation {
-    Status,
-    Kill(String),
-    Start(String),
-    Pause(String),
-    Resume(String),
-    Partition(String),
-    Heal,
-}
-
-/// One node, as `quorate dev status` shows it.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct NodeDoc {
-    name: String,
-    /// `running`, `paused`, `partitioned` or `stopped`.
-    state: String,
-    pid: Option<u32>,
-    listens: String,
-    http: String,
-    data: PathBuf,
-}
 
 struct DevNode {
     name: &'static str,
@@ -78,6 +54,7 @@ struct DevNode {
 pub(super) async fn run(
     dir: &Path,
     fresh: bool,
+    has_sample: bool,
     port: u16,
     output: &mut Output,
 ) -> Result<(), Failure> {
@@ -99,7 +76,7 @@ pub(super) async fn run(
     };
     let mut nodes: Vec<DevNode> = NAMES.into_iter().zip(1..).map(node).collect();
     let result = tokio::select! {
-        result = serve(&mut nodes, &listener, output) => result,
+        result = serve(&mut nodes, &listener, has_sample, output) => result,
         _ = interrupt.recv() => Ok(()),
         _ = terminate.recv() => Ok(()),
         () = next(&mut hang_up) => Ok(()),
@@ -150,10 +127,15 @@ fn prepare(dir: &Path, fresh: bool) -> Result<File, Failure> {
 async fn serve(
     nodes: &mut [DevNode],
     listener: &UnixListener,
+    has_sample: bool,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    show(&apply(nodes, Operation::Heal).await?, output)?;
+    show(&apply(nodes, DevAsk::Heal).await?, output)?;
+    if has_sample {
+        sample::apply(&nodes[0].data).await?;
+    }
     if !output.is_json() {
+        output.raw(if has_sample { sample::USAGE } else { "" }.as_bytes())?;
         output.raw(USAGE.as_bytes())?;
     }
     loop {
@@ -166,17 +148,20 @@ async fn serve(
     }
 }
 
-async fn apply(nodes: &mut [DevNode], operation: Operation) -> Result<Vec<NodeDoc>, Failure> {
+async fn apply(nodes: &mut [DevNode], operation: DevAsk) -> Result<Vec<DevNodeDoc>, Failure> {
+    if operation.node().is_some_and(|name| !NAMES.contains(&name)) {
+        return Err(Failure::new(Code::NotFound, "the nodes are n1, n2 and n3"));
+    }
     nodes.iter_mut().for_each(DevNode::reap);
     let mut started = Vec::new();
     for node in nodes.iter_mut() {
         match &operation {
-            Operation::Kill(name) if name == node.name => node.kill().await,
-            Operation::Start(name) if name == node.name => started.extend(node.start()?),
-            Operation::Pause(name) if name == node.name => node.pause(true)?,
-            Operation::Resume(name) if name == node.name => node.pause(false)?,
-            Operation::Partition(name) if name == node.name => node.partition(true).await?,
-            Operation::Heal => {
+            DevAsk::Kill(name) if name == node.name => node.kill().await,
+            DevAsk::Start(name) if name == node.name => started.extend(node.start()?),
+            DevAsk::Pause(name) if name == node.name => node.pause(true)?,
+            DevAsk::Resume(name) if name == node.name => node.pause(false)?,
+            DevAsk::Partition(name) if name == node.name => node.partition(true).await?,
+            DevAsk::Heal => {
                 started.extend(node.start()?);
                 node.pause(false)?;
                 if node.partitioned {
@@ -188,7 +173,7 @@ async fn apply(nodes: &mut [DevNode], operation: Operation) -> Result<Vec<NodeDo
     }
     let until = Instant::now() + NODE_TIMEOUT;
     // After `heal`, every node must also be connected to both others.
-    let links = if matches!(operation, Operation::Heal) { 2 } else { 0 };
+    let links = if matches!(operation, DevAsk::Heal) { 2 } else { 0 };
     if links > 0 {
         started = NAMES.into();
     }
@@ -203,9 +188,9 @@ async fn apply(nodes: &mut [DevNode], operation: Operation) -> Result<Vec<NodeDo
     Ok(nodes.iter().map(DevNode::document).collect())
 }
 
-pub(super) fn show(nodes: &[NodeDoc], output: &mut Output) -> Result<(), Failure> {
+pub(super) fn show(nodes: &[DevNodeDoc], output: &mut Output) -> Result<(), Failure> {
     for node in nodes {
-        let NodeDoc { name, state, http, data, .. } = node;
+        let DevNodeDoc { name, state, http, data, .. } = node;
         let line = match output.is_json() {
             true => serde_json::to_string(node).unwrap_or_default(),
             false => format!("{name}  {state:<11}  {http}  --data {}", data.display()),
@@ -315,20 +300,20 @@ impl DevNode {
         Ok(())
     }
 
-    fn document(&self) -> NodeDoc {
+    fn document(&self) -> DevNodeDoc {
         let state = match &self.child {
             None => "stopped",
             Some(_) if self.paused => "paused",
             Some(_) if self.partitioned => "partitioned",
             Some(_) => "running",
         };
-        NodeDoc {
-            name: self.name.to_owned(),
-            state: state.to_owned(),
-            pid: self.child.as_ref().and_then(Child::id),
-            listens: self.listen.clone(),
-            http: format!("http://{}", self.http),
-            data: self.data.clone(),
-        }
+        let mut doc = DevNodeDoc::default();
+        self.name.clone_into(&mut doc.name);
+        state.clone_into(&mut doc.state);
+        doc.pid = self.child.as_ref().and_then(Child::id);
+        doc.listens.clone_from(&self.listen);
+        doc.http = format!("http://{}", self.http);
+        doc.data.clone_from(&self.data);
+        doc
     }
 }

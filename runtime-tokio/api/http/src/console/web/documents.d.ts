@@ -10,6 +10,7 @@ interface Session {
   owner: boolean;
   writes: boolean;
   token: string | null;
+  dev: boolean;
 }
 
 /** What every view is given. */
@@ -34,7 +35,7 @@ interface Status {
 }
 
 interface Health {
-  verdict: 'healthy' | 'degraded' | 'failing';
+  verdict: 'healthy' | 'degraded' | 'failing' | 'unknown';
   problems: Check[];
   nodes: NodeHealth[];
   quorum: { voters: number; up: number; leader: string | null } | null;
@@ -156,6 +157,7 @@ interface Cluster {
   cluster: string | null;
   revision: number;
   oldest_revision: number;
+  feature_level: number;
   keys: number;
   bytes: number;
   leases: number;
@@ -166,6 +168,7 @@ interface Cluster {
 interface BackupStatus {
   location: string | null;
   every_ms: number | null;
+  encrypted: boolean;
   failures: number;
   error: string | null;
   last: { id: string; created_ms: number; bytes: number; location: string } | null;

@@ -16,7 +16,12 @@ export function drain({ node, apps }) {
     verb: 'Drain',
     isDestructive: true,
     command: () => quorate('node', 'drain', name),
-    run: () => send('POST', url`/v1/nodes/${node}/drain`).then(() => `${name} is drained.`),
+    run: async () => {
+      const { apps = [] } = await send('POST', url`/v1/nodes/${node}/drain`);
+      if (apps.length === 0) return `${name} is drained.`;
+      const text = `These applications can run nowhere else, and would stop with it: ${apps.join(', ')}.`;
+      return { title: `${name} is not empty`, text };
+    },
   });
 }
 

@@ -85,6 +85,14 @@ export function quorate(...parts) {
   return ['quorate', ...parts].map(quoted).join(' ');
 }
 
+/**
+ * Returns the operands that end a command, after `--` if one would be taken for an option.
+ * @param {Bytes[]} words
+ */
+export function operands(words) {
+  return words.some((it) => typeof it === 'string' && /^-./s.test(it)) ? ['--', ...words] : words;
+}
+
 /** @param {Bytes | number} word */
 function quoted(word) {
   if (typeof word === 'object') return `$'${word.hex.replace(/../g, '\\x$&')}'`;

@@ -1,18 +1,26 @@
 // The node's status with its verdict, which all views share.
 
-import { get } from './api.js';
+import { get, hasStatus, request } from './api.js';
 import { short } from './format.js';
 import { POLL_MS, poll } from './live.js';
 
 /** A status includes a digest of every key, so that of a larger store is read less often. */
 const KEYS_PER_POLL = 20_000;
 const MAX_STATUS_AGE_MS = 60_000;
+const PULSE_MS = 1500;
+const PULSE_TIMEOUT_MS = 3500;
 
 /** @type {{ status: Status, dueMs: number, names: Map<string, string | null> } | undefined} */
 let latest;
 
+/** @returns {import('./live.js').Live<Status>} */
 export function watchStatus() {
-  return poll('status', loadStatus);
+  const status = poll('status', loadStatus);
+  // A status may take long without a leader, so it cannot show quickly that the node is frozen.
+  const pulse = poll('pulse', () => request('GET', '/livez', { signal: AbortSignal.timeout(PULSE_TIMEOUT_MS) }), PULSE_MS);
+  const error = status.error ?? (hasStatus(pulse.error, 0) ? pulse.error : undefined);
+  if (!error || !status.data) return status;
+  return { data: { ...status.data, health: { ...status.data.health, verdict: 'unknown' } }, error };
 }
 
 /**

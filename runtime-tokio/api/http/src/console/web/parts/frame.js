@@ -33,7 +33,7 @@ export function frame({ links, session, status, view }) {
     <header class="side ${isMenuOpen ? 'open' : ''}">
       <div class="top">
         <a class="brand" href="#/">${LOGO}Quorate</a>
-        ${status.data ? html`<a class="verdict" href="#/">${badge(lost ? 'unknown' : status.data.health.verdict)}</a>` : nothing}
+        ${status.data ? html`<a class="verdict" href="#/">${badge(status.data.health.verdict)}</a>` : nothing}
         <button class="menu" aria-label="Menu" aria-expanded=${isMenuOpen} @click=${() => setMenu(!isMenuOpen)}>
           ${icon('menu')}
         </button>

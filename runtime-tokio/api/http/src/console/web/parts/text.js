@@ -12,8 +12,8 @@ const TONES = [
   ['good', ['success']],
   ['warn', ['degraded', 'partly', 'starting', 'waiting', 'stopping', 'pausing', 'behind', 'warning', 'disconnected']],
   ['warn', ['cordoned', 'draining', 'drained', 'gives', 'wants', 'elected', 'conflict', 'paused', 'trial']],
-  ['warn', ['interrupted']],
-  ['bad', ['failing', 'failed', 'unplaced', 'unreachable', 'down', 'critical', 'forked', 'revoked', 'refused']],
+  ['warn', ['interrupted', 'partitioned']],
+  ['bad', ['failing', 'failed', 'unplaced', 'unreachable', 'critical', 'forked', 'revoked', 'refused']],
   ['bad', ['rolled_back', 'halted', 'not_fetched', 'wrong_hash', 'not_started', 'timed_out', 'quarantined']],
 ];
 /** The words that the command line prints for these states. */

@@ -12,6 +12,7 @@ import { empty, loaded, notice, panel, tiles } from '../parts/layout.js';
 import { appLink, badge, joined, nodeLink, sentence, time, toneOf } from '../parts/text.js';
 import { html, nothing } from '../vendor/lit-html/lit-html.js';
 import { auditSubject } from './audit.js';
+import { faults } from './faults.js';
 
 const MAX_NODES = 12;
 const MAX_APPS_PER_NODE = 8;
@@ -19,12 +20,12 @@ const MAX_NAMED_APPS = 5;
 const RECENT_RECORDS = 5;
 
 /** @param {Context} context */
-export function overviewView({ status, query }) {
+export function overviewView({ session, status, query }) {
   const conflicts = watchMetrics().data?.get('conflicts');
   const listed = html`<a href="${ROOT}/#conflicts">The status page lists them</a>`;
   return html`${verdict(status.health, query.has('checks'))}
     ${conflicts ? notice('idle', html`Keys with conflicting values: ${number(conflicts)}. ${listed}.`) : nothing}
-    ${summary(status)} ${map(status)}
+    ${summary(status)} ${map(status)} ${session.dev ? faults(status) : nothing}
     <div class="columns">
       ${panel('Recent changes', recentChanges(), html`<a href=${href(['audit'])}>Audit log</a>`)}
       ${panel(`Load on ${nodeName(status.node)}`, load(status), nodeDetails(status))}
@@ -46,12 +47,13 @@ function verdict({ verdict, problems, apps }, showsAll) {
     failed > 0 && counted(failed, 'failed check'),
     problems.length > failed && counted(problems.length - failed, 'warning'),
   ];
+  const otherwise = verdict === 'unknown' ? 'This is the last state that the node reported' : 'All checks pass';
   const broken = apps.filter((it) => toneOf(it.state) === 'bad').map((it) => it.name);
   return html`<section class="hero ${toneOf(verdict)}">
     <header>
       ${icon(toneOf(verdict))}
       <div aria-live="polite">
-        <h1>${capitalized(verdict)}</h1><p>${counts.filter(Boolean).join(', ') || 'All checks pass'}</p>
+        <h1>${capitalized(verdict)}</h1><p>${counts.filter(Boolean).join(', ') || otherwise}</p>
       </div>
       <a href=${href(['overview'], { checks: showsAll ? '' : 'all' })}>${showsAll ? 'Only problems' : 'All checks'}</a>
     </header>

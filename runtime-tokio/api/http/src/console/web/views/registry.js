@@ -2,7 +2,7 @@
 
 import { createCluster } from '../actions/nodes.js';
 import { href } from '../lib/address.js';
-import { number, option, quorate, size } from '../lib/format.js';
+import { number, operands, option, quorate, size } from '../lib/format.js';
 import { watch } from '../lib/live.js';
 import { button, empty, heading, loaded, needsLeader, tabs, tiles } from '../parts/layout.js';
 import { NONE } from '../parts/text.js';
@@ -16,9 +16,9 @@ const REGISTRY = {
   address: ['registry'],
   path: '/v1/registry',
   guarantee: 'The value is saved only if nobody has changed the key since you opened it.',
-  command: (verb, operands, version) => {
+  command: (verb, words, version) => {
     const lease = verb === 'put' ? option('--lease', String(version?.lease ?? '')) : [];
-    return quorate('reg', verb, ...operands, '--prev-revision', version?.tag ?? 0, ...lease);
+    return quorate('reg', verb, '--prev-revision', version?.tag ?? 0, ...lease, ...operands(words));
   },
 };
 
@@ -53,7 +53,7 @@ function contents(cluster, context) {
   const warning = hasLeader
     ? nothing
     : needsLeader("This is the node's own replica, which may be outdated and cannot be changed.");
-  if (key) return [warning, registryKey(REGISTRY, key, mayWrite)];
+  if (key) return [warning, registryKey(REGISTRY, key, mayWrite, cluster.feature_level)];
   const showsLocks = query.has('locks');
   return html`${warning}
     ${tiles([

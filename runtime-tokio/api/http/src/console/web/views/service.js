@@ -6,10 +6,11 @@ import { quorate } from '../lib/format.js';
 import { watch } from '../lib/live.js';
 import { nodeName } from '../lib/status.js';
 import { ask } from '../parts/dialog.js';
-import { button, empty, heading, loaded } from '../parts/layout.js';
+import { button, empty, heading, loaded, needsLeader } from '../parts/layout.js';
 import { pagedTable } from '../parts/table.js';
 import { appLink, badge, NONE, nodeLink, sentence, tags } from '../parts/text.js';
-import { html } from '../vendor/lit-html/lit-html.js';
+import { html, nothing } from '../vendor/lit-html/lit-html.js';
+import { OUTDATED } from './services.js';
 
 /** @param {Context} context */
 export function serviceView({ session, hasLeader, path }) {
@@ -38,6 +39,7 @@ export function serviceView({ session, hasLeader, path }) {
     });
   };
   return html`${heading({ title: name, parent: ['Services', href(['services'])] })}
+    ${hasLeader ? nothing : needsLeader(OUTDATED)}
     ${loaded(watch(url`/v1/services/${name}/instances?all=true`), list)}`;
 }
 

@@ -2,13 +2,17 @@
 
 import { href } from '../lib/address.js';
 import { watch } from '../lib/live.js';
-import { empty, heading, loaded } from '../parts/layout.js';
+import { empty, heading, loaded, needsLeader } from '../parts/layout.js';
 import { pagedTable } from '../parts/table.js';
 import { badge, tags } from '../parts/text.js';
-import { html } from '../vendor/lit-html/lit-html.js';
+import { html, nothing } from '../vendor/lit-html/lit-html.js';
 
-export function servicesView() {
+export const OUTDATED = 'This is the last known state, so a passing instance may be dead.';
+
+/** @param {Context} context */
+export function servicesView({ hasLeader }) {
   return html`${heading({ title: 'Services', summary: 'What programs can find through DNS and the API.' })}
+    ${hasLeader ? nothing : needsLeader(OUTDATED)}
     ${loaded(watch('/v1/services'), list)}`;
 }
 

@@ -2,7 +2,7 @@
 
 import { href } from '../lib/address.js';
 import { url } from '../lib/api.js';
-import { quorate } from '../lib/format.js';
+import { operands, quorate } from '../lib/format.js';
 import { heading } from '../parts/layout.js';
 import { badge, valueText } from '../parts/text.js';
 import { html, nothing } from '../vendor/lit-html/lit-html.js';
@@ -28,7 +28,7 @@ export function storeView({ session, path, query }) {
     path: url`/v1/stores/${name}`,
     guarantee:
       'The value is saved only if this node has seen no other change since you opened the key. A concurrent write on another node becomes a conflict.',
-    command: (verb, operands) => quorate(...(name === 'main' ? [] : ['--store', name]), verb, ...operands),
+    command: (verb, words) => quorate(...(name === 'main' ? [] : ['--store', name]), verb, ...operands(words)),
   };
   const key = hexParameter(query, 'key');
   const mayWrite = session.writes;

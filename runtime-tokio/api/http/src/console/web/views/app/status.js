@@ -48,7 +48,7 @@ function instances({ instances, down = [] }) {
   /** @type {Instance[]} */
   const rows = [
     ...instances,
-    ...lost.map((node) => ({ node, state: 'down', current: true, failures: 0, since_ms: 0 })),
+    ...lost.map((node) => ({ node, state: 'unreachable', current: true, failures: 0, since_ms: 0 })),
   ];
   if (rows.length === 0) return panel('Instances', empty('No node has an instance.'));
   return panel(
@@ -57,7 +57,7 @@ function instances({ instances, down = [] }) {
       ['Node', (it) => nodeLink(it.node)],
       ['State', (it) => badge(it.state)],
       ['Since', (it) => (it.since_ms ? time(it.since_ms) : NONE)],
-      ['Definition', (it) => (it.state === 'down' ? NONE : it.current ? 'latest' : 'previous')],
+      ['Definition', (it) => (it.state === 'unreachable' ? NONE : it.current ? 'latest' : 'previous')],
       ['Failures', (it) => number(it.failures)],
       rows.some((it) => it.checks) && ['Checks', checks],
       rows.some((it) => it.why) && ['Cause', (it) => sentence(it.why ?? '')],

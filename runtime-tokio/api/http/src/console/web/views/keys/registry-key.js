@@ -10,6 +10,7 @@ import { trail } from './browser.js';
 import { MAX_CELL_CHARS, valuePanel } from './value.js';
 
 const MAX_VERSIONS = 10;
+const HISTORY_LEVEL = 3;
 /** Earlier values never change. They only expire. */
 const HISTORY_POLL_MS = 300_000;
 
@@ -17,8 +18,11 @@ const HISTORY_POLL_MS = 300_000;
  * @param {import('../../actions/keys.js').KeySpace} space
  * @param {string} hex
  * @param {boolean} mayWrite
+ * @param {number} level The cluster's feature level.
  */
-export function registryKey(space, hex, mayWrite) {
+export function registryKey(space, hex, mayWrite, level) {
+  // A request for them would raise the level, which cannot be undone.
+  const needsUpgrade = empty(`They are kept from feature level ${HISTORY_LEVEL}.`, 'quorate cluster upgrade');
   const show = (/** @type {RegistryKey} */ item) => [
     valuePanel(space, { hex, tag: String(item.mod_revision), lease: item.lease }, item, mayWrite),
     panel(
@@ -30,7 +34,7 @@ export function registryKey(space, hex, mayWrite) {
         ['Lease', item.lease ?? 'none'],
       ]),
     ),
-    panel('Earlier values', history(hex, item)),
+    panel('Earlier values', level < HISTORY_LEVEL ? needsUpgrade : history(hex, item)),
   ];
   return html`${trail(space, hex)}${loaded(watch(`${space.path}/key?read=local&key_hex=${hex}`), show)}`;
 }
@@ -61,9 +65,9 @@ async function earlierValues(hex, latest) {
   const keys = { start: { hex }, end: { hex: `${hex}00` } };
   for (let item = latest; item.version > 1 && items.length < MAX_VERSIONS; items.push(item)) {
     const query = { read: 'local', select: { keys, revision: item.mod_revision - 1 } };
-    // 412: the revision was compacted. 409: the feature level is too low for ranges.
+    // 412: the revision was compacted.
     const [found] = await send('POST', '/v1/registry/range', query).catch((error) =>
-      hasStatus(error, 409, 412) ? [] : Promise.reject(error),
+      hasStatus(error, 412) ? [] : Promise.reject(error),
     );
     if (found?.key === undefined) break;
     item = found;

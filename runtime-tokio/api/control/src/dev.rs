@@ -1,0 +1,50 @@
+//! The client of the supervisor of `quorate dev`, for its commands and its nodes' consoles.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::io::BufReader;
+use tokio::time::{Instant, sleep};
+
+use crate::hosted::{Hosted, Replies, send};
+use crate::protocol::dev::{DevAsk, DevNodeDoc};
+use crate::protocol::{Code, Failure, Reply};
+use crate::{lines, socket};
+
+/// Marks a directory as created by `quorate dev`, and is locked while it runs.
+pub const LOCK: &str = "dev.lock";
+/// How long a command waits for a cluster that was started just before it.
+const STARTUP_GRACE: Duration = Duration::from_secs(3);
+
+/// Returns the directory of the `quorate dev` to which the node in `data` belongs.
+#[must_use]
+pub fn directory_of(data: &Path) -> Option<&Path> {
+    data.parent().filter(|parent| parent.join(LOCK).exists())
+}
+
+/// The supervisor answers once the cluster has formed.
+pub async fn request(dir: &Path, ask: &DevAsk) -> Result<Vec<DevNodeDoc>, Failure> {
+    let until = Instant::now() + STARTUP_GRACE;
+    let stopped = || {
+        let message = format!("no cluster is running in {}: run `quorate dev`", dir.display());
+        Failure::new(Code::Unreachable, message)
+    };
+    let failed = |error: std::io::Error| Failure::new(Code::Failed, error.to_string());
+    let mut stream = loop {
+        match socket::connect(dir).map_err(failed)? {
+            Some(stream) => break BufReader::new(stream),
+            None if Instant::now() < until => sleep(Duration::from_millis(20)).await,
+            None => return Err(stopped()),
+        }
+    };
+    lines::write(&mut stream, ask).await.map_err(|_| stopped())?;
+    lines::read(&mut stream).await.ok().flatten().ok_or_else(stopped)?
+}
+
+pub(crate) async fn answer(hosted: &Hosted, ask: DevAsk, replies: &Replies) -> Result<(), Failure> {
+    let other = || Failure::new(Code::NotFound, "this node was not started by `quorate dev`");
+    for node in request(directory_of(&hosted.data).ok_or_else(other)?, &ask).await? {
+        send(replies, Reply::DevNode(node)).await?;
+    }
+    Ok(())
+}

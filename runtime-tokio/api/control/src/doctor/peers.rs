@@ -1,0 +1,94 @@
+//! The failures that only the affected node can see, such as a full disk, in the other nodes' verdicts.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use quorate_core::machine::NodeId;
+use quorate_core::membership::State;
+use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::time::timeout;
+use tracing::debug;
+
+use crate::hosted::Hosted;
+use crate::lines;
+use crate::protocol::CheckDoc;
+use crate::stores::{Store, Writability};
+
+const ROOM: &str = "health";
+/// Maximum number of members that are asked, and of requests that are answered at once.
+const MAX_NODES: usize = 16;
+const MAX_ANSWER_BYTES: u64 = 16 << 10;
+/// The time after which an answer says that the disk hangs.
+const DISK_TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_millis(2_500);
+
+fn streams(hosted: &Hosted) -> Option<&Streams> {
+    hosted.joining.as_ref().map(|it| it.streams())
+}
+
+/// Answers the other members, until it is dropped.
+#[doc(hidden)]
+pub async fn serve(hosted: Hosted) {
+    let Some(mut incoming) = streams(&hosted).map(|it| it.listen(ROOM)) else { return };
+    let requests = futures_util::stream::unfold(&mut incoming, |incoming| async {
+        incoming.next().await.map(|request| (request, incoming))
+    });
+    let hosted = &hosted;
+    let answer = |(peer, stream)| async move {
+        if let Ok(Err(error)) = timeout(TIMEOUT, answer(hosted, peer, stream)).await {
+            debug!(%error, "cannot report this node's health to another");
+        }
+    };
+    requests.for_each_concurrent(MAX_NODES, answer).await;
+}
+
+async fn answer(hosted: &Hosted, peer: NodeId, mut stream: Stream) -> io::Result<()> {
+    if !hosted.node.is_disk_responsive(DISK_TIMEOUT).await {
+        // The node cannot look up the peer, so it discloses no more than its silence would.
+        lines::write(&mut stream, &[CheckDoc::fail("disk", "it hangs or is overloaded")]).await?;
+    } else if hosted.node.standing(peer).await.map_err(io::Error::other)? == Some(State::Active) {
+        lines::write(&mut stream, &own_failures(hosted).await).await?;
+    }
+    stream.shutdown().await
+}
+
+async fn own_failures(hosted: &Hosted) -> Vec<CheckDoc> {
+    let mut checks = Vec::new();
+    if let Ok(Writability::Refused(_, why)) = Store::addressed(hosted).writability().await {
+        checks.push(CheckDoc::fail("writes", why));
+    }
+    checks.extend(crate::scrub::examine(hosted));
+    checks.extend(crate::backup::examine(hosted));
+    checks.retain(|check| !check.ok);
+    checks
+}
+
+/// Asks the reachable members of the cluster. One that does not answer is left to the other checks.
+pub(super) async fn examine(hosted: &Hosted, names: &BTreeMap<String, String>) -> Option<CheckDoc> {
+    // The simulated operator judges each node by its own checks.
+    let streams = streams(hosted).filter(|_| !cfg!(madsim))?;
+    let members = hosted.node.cluster().status().await.ok()?.members;
+    let mut contacts = hosted.node.contacts().await.ok()?;
+    contacts.retain(|contact| {
+        contact.node != hosted.node.id()
+            && members.iter().any(|it| it.node == contact.node && it.reachable)
+    });
+    let asked = contacts.iter().take(MAX_NODES).map(|contact| async move {
+        let ask = async {
+            let room = format!("{}/{ROOM}", contact.address);
+            let stream = streams.open(&room, contact.node).await?;
+            lines::read::<Vec<CheckDoc>>(&mut BufReader::new(stream.take(MAX_ANSWER_BYTES))).await
+        };
+        let first = timeout(TIMEOUT, ask).await.ok()?.ok()??.into_iter().next()?;
+        let name = names.get(&contact.node.to_string()).cloned();
+        let name = name.unwrap_or_else(|| contact.node.short().to_string());
+        Some(format!("{name} reports `{}: {}`", first.check, first.finding.replace('`', "")))
+    });
+    let findings: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
+    let finding = format!("{}; run `quorate doctor` there", super::listed(findings.iter()));
+    (!findings.is_empty()).then(|| CheckDoc::warn("other nodes", finding))
+}

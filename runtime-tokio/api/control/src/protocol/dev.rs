@@ -1,0 +1,48 @@
+//! The faults of `quorate dev`.
+
+use std::path::PathBuf;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A request to the supervisor of `quorate dev`. Most name one of its nodes.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "action", content = "node", rename_all = "snake_case", deny_unknown_fields)]
+#[non_exhaustive]
+pub enum DevAsk {
+    Status,
+    Kill(String),
+    Start(String),
+    Pause(String),
+    Resume(String),
+    Partition(String),
+    Heal,
+}
+
+impl DevAsk {
+    /// Returns the node that the request names.
+    #[must_use]
+    pub fn node(&self) -> Option<&str> {
+        match self {
+            DevAsk::Status | DevAsk::Heal => None,
+            DevAsk::Kill(node)
+            | DevAsk::Start(node)
+            | DevAsk::Pause(node)
+            | DevAsk::Resume(node)
+            | DevAsk::Partition(node) => Some(node),
+        }
+    }
+}
+
+/// One node, as `quorate dev status` shows it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct DevNodeDoc {
+    pub name: String,
+    /// `running`, `paused`, `partitioned` or `stopped`.
+    pub state: String,
+    pub pid: Option<u32>,
+    pub listens: String,
+    pub http: String,
+    pub data: PathBuf,
+}

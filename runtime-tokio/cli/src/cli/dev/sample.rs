@@ -1,0 +1,39 @@
+//! The sample application of `quorate dev --sample`.
+
+use std::path::Path;
+
+use quorate_control::protocol::app::AppAsk;
+use quorate_control::protocol::{Code, Failure, Request};
+use quorate_control::session::Session;
+use serde_json::json;
+
+const PROGRAM: &str = include_str!("../../../../../docs/examples/shop.py");
+const TIMEOUT_MS: u64 = 30_000;
+
+pub(super) const USAGE: &str = "
+The application `shop` is starting. It stores each order in SQLite.
+Place an order:              curl -X POST http://127.0.0.1:8080/order
+Count them:                  curl http://127.0.0.1:8080/
+";
+
+/// Installs the program in the cluster's directory, and defines it through the node in `data`.
+pub(super) async fn apply(data: &Path) -> Result<(), Failure> {
+    let program = data.with_file_name("shop.py");
+    let failed = |error: &dyn std::error::Error| {
+        Failure::new(Code::Failed, format!("cannot install {}: {error}", program.display()))
+    };
+    std::fs::write(&program, PROGRAM).map_err(|error| failed(&error))?;
+    let definition = json!({
+        "name": "shop",
+        "run": ["python3", program.to_string_lossy()],
+        "ready": "tcp:8080",
+        "ttl": "3s",
+        "database": { "main": { "path": "main.db" } },
+    });
+    let definition = serde_json::from_value(definition).map_err(|error| failed(&error))?;
+    let ask = Box::new(AppAsk::Apply { definition });
+    let mut session = Session::open(data, true).await?;
+    session.ask(Request::App { timeout_ms: TIMEOUT_MS, ask }).await?;
+    while session.next().await?.is_some() {}
+    Ok(())
+}
