@@ -28,6 +28,8 @@ const SETTLE_MS: u64 = 5_000;
 /// Maximum backoff after the first failure. `PAUSE_MOST_MS` is the overall maximum.
 const PAUSE_MS: u64 = 1_000;
 const PAUSE_MOST_MS: u64 = 3_600_000;
+/// Number of earlier failures that still count once a mirror has started or reconnected.
+const FAILURES_KEPT: u32 = 3;
 /// Number of positions in an audit.
 const PLACES: usize = 8;
 
@@ -188,6 +190,9 @@ impl OwnerChecker {
         _ = if up { self.linked.insert(peer) } else { self.linked.remove(&peer) };
         let Some(used) = self.mirrors.get_mut(&peer) else { return Vec::new() };
         (used.asked, used.next, used.audited) = (None, None, used.audited.map(|_| self.now));
+        if up {
+            used.failures = used.failures.min(FAILURES_KEPT);
+        }
         self.asks(peer).into_iter().collect()
     }
 
@@ -282,7 +287,7 @@ impl OwnerChecker {
             _ => return Ok(Vec::new()),
         };
         if reason == Refusal::Starting {
-            used.failures = used.failures.min(3);
+            used.failures = used.failures.min(FAILURES_KEPT);
         }
         used.fails(now);
         unless(

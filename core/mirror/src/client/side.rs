@@ -23,7 +23,8 @@ const CHANGE_DELAY_MS: u64 = 5_000;
 const BACKOFF_MS: u64 = 1_000;
 /// Maximum backoff after a failed request, in milliseconds.
 const MAX_BACKOFF_MS: u64 = 3_600_000;
-/// Cap on the failure count that determines the backoff for a mirror that has just started.
+/// Cap on the failure count that determines the backoff for a mirror that has just started or
+/// reconnected.
 const STARTING_FAILURES: u32 = 3;
 
 /// One of this node's own stores.
@@ -374,6 +375,9 @@ impl Side {
         if !up {
             return self.on_disconnect(step);
         }
+        // The mirror may have restarted, and the answer that says so may be lost. Each connection
+        // also adds a request, so a flapping link would soon reach the longest backoff.
+        self.failures = self.failures.min(STARTING_FAILURES);
         let Some(own) = own else { return };
         self.send_request(step, own);
         match &mut self.open {

@@ -84,6 +84,19 @@ fn a_mirror_is_asked_at_a_third_of_its_lease_and_sooner_while_it_is_behind() {
 }
 
 #[test]
+fn a_request_that_is_lost_on_a_new_connection_is_repeated_soon() {
+    let mut owner = Owner::new();
+    owner.renew();
+    for _ in 0..14 {
+        owner.advance_to_next_request();
+    }
+    for up in [false, true] {
+        owner.step(Input::Link { peer: mirror_identity().id(), up });
+    }
+    assert!((14_000..=18_000).contains(&owner.advance_to_next_request()));
+}
+
+#[test]
 fn a_mirror_that_does_not_answer_is_asked_ever_more_rarely() {
     let mut owner = Owner::new();
     owner.renew();
