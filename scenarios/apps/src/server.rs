@@ -559,6 +559,9 @@ impl Effects<Node> for NodeEffects<'_> {
     }
 }
 
+/// The label of the cluster's health in a [`durable_report`].
+pub(crate) const HEALTH: &str = "the cluster's health";
+
 /// Returns what a member reports about its cluster, and a restart must not change.
 #[must_use]
 pub fn durable_report(cluster: &quorate_core::cluster::Cluster) -> Vec<(&'static str, String)> {
@@ -567,7 +570,7 @@ pub fn durable_report(cluster: &quorate_core::cluster::Cluster) -> Vec<(&'static
     vec![
         ("its cluster", format!("{:?}", status.cluster)),
         ("the members", format!("{seats:?}")),
-        ("the cluster's health", format!("{:?}", status.health)),
+        (HEALTH, format!("{:?}", status.health)),
         ("the feature level", format!("{:?}", registry.level())),
         ("the quota", format!("{:?}", registry.quota())),
     ]

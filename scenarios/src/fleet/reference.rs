@@ -16,7 +16,7 @@ use bytes::Bytes;
 use quorate_core::identity::Identity;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{Cx, Input, NodeId, Time};
-use quorate_core::quorum::nostr::{self, PublicKey};
+use quorate_core::quorum::nostr::{self, EventId, PublicKey};
 use quorate_core::quorum::report::{self, Report, SignedReport, Status};
 use quorate_core::quorum::signal::{self, Artifact, Proposal, ProposalId, Signal};
 use quorate_core::quorum::tally::TallyResult;
@@ -41,6 +41,8 @@ pub(crate) struct RolloutChecker {
     signals: Vec<Signal>,
     /// Each maintainer's newest delivered vote, with its arrival time.
     brought: SortedMap<PublicKey, (Time, Signal)>,
+    /// The votes that were not dated too far ahead when they arrived, alone or with a report.
+    timely: SortedSet<EventId>,
     /// Delivered texts that need not be parsed again.
     read: SortedSet<Bytes>,
     /// The proposals that have had a quorum on this node.
@@ -116,6 +118,7 @@ impl RolloutChecker {
             maintainers: config.maintainers.clone(),
             signals: Vec::new(),
             brought: SortedMap::new(),
+            timely: SortedSet::new(),
             read: SortedSet::new(),
             releases: SortedMap::new(),
             reports: SortedMap::new(),
@@ -216,9 +219,20 @@ impl RolloutChecker {
         match event.kind {
             signal::KIND => self.signalled(&event),
             report::KIND => {
+                self.note_attached_votes(&event);
                 SignedReport::parse(&event).map_or(true, |signed| self.reported(&signed))
             }
             _ => true,
+        }
+    }
+
+    fn note_attached_votes(&mut self, report: &nostr::Event) {
+        for tag in report.tags.iter().filter(|tag| tag.first().is_some_and(|it| it == "signal")) {
+            let event = tag.get(1).and_then(|text| nostr::Event::from_json(text.as_bytes()).ok());
+            let signal = event.and_then(|event| Signal::parse(&event).ok());
+            if let Some(signal) = signal.filter(|signal| !self.is_early(signal)) {
+                self.timely.insert(signal.event);
+            }
         }
     }
 
@@ -231,6 +245,7 @@ impl RolloutChecker {
         if !followed || self.is_early(&signal) || self.is_outlived(&signal) {
             return false;
         }
+        self.timely.insert(signal.event);
         let previous = self.brought.get(&signal.author).map(|(_, previous)| previous);
         if previous.is_none_or(|previous| rules::rank(&signal) > rules::rank(previous)) {
             self.brought.insert(signal.author, (self.now, signal));

@@ -46,8 +46,8 @@ pub(super) enum WriteOutcome {
 pub(super) struct VisibleEntries {
     seen: Vec<u64>,
     unread: Arc<SortedSet<(usize, u64)>>,
-    /// Entries with changes that may have been replaced by entries that the node cannot decrypt.
-    in_part: Arc<SortedSet<(usize, u64)>>,
+    /// The marks of the node's base checkpoint, if it cannot decrypt every entry.
+    pruned: Arc<[u64]>,
 }
 
 impl Ledger {
@@ -63,14 +63,14 @@ impl Mesh {
             return;
         };
         let Some(store) = actor.node.store() else { return };
-        let VisibleEntries { mut seen, unread, in_part } = self.sight(store);
+        let VisibleEntries { mut seen, unread, pruned } = self.sight(store);
         // All writes of one step see the same entries of other authors.
         let first = actor.answers.iter().find_map(|(_, result)| result.as_ref().ok());
         seen[node] = first.map_or(seen[node], |link| link.seq - 1);
         for (ticket, result) in &actor.answers {
             let Some(changes) = self.ledger.asked.remove(ticket) else { continue };
             let (seen_now, unread) = (seen.clone(), Arc::clone(&unread));
-            let in_part = Arc::clone(&in_part);
+            let pruned = Arc::clone(&pruned);
             if let (Ok(link), [_]) = (result, &actor.answers[..]) {
                 self.owe((node, *ticket), &changes, link, store);
             }
@@ -97,13 +97,13 @@ impl Mesh {
                         hash: link.hash,
                         seen: seen_now.into(),
                         unread,
-                        in_part,
+                        pruned,
                         cites: cites.into(),
                         changes,
                     })
                 }
                 Err(error) => {
-                    let sight = VisibleEntries { seen: seen_now, unread, in_part };
+                    let sight = VisibleEntries { seen: seen_now, unread, pruned };
                     WriteOutcome::Refused { by: node, sight, changes, error: error.clone() }
                 }
             };
@@ -115,7 +115,8 @@ impl Mesh {
     fn sight(&self, store: &Store) -> VisibleEntries {
         let chains = || (0..self.nodes).map(|node| store.chains().of(&self.id(node)));
         let seen = chains().map(|chain| chain.map_or(0, |chain| chain.height())).collect();
-        let (mut unread, mut in_part) = (SortedSet::new(), SortedSet::new());
+        let mut unread = SortedSet::new();
+        let mut pruned = vec![0; self.nodes];
         if !store.is_all_read() {
             for (author, chain) in chains().enumerate() {
                 let stored = chain.into_iter().flat_map(|chain| chain.held_from(1));
@@ -123,17 +124,14 @@ impl Mesh {
                 unread.extend(sealed.map(|(seq, _)| (author, seq)));
                 // A pruned change was replaced, possibly by an entry that this node cannot decrypt.
                 if let Some(chain) = chain {
-                    for seq in 1..=chain.mark() {
-                        match chain.lasting(seq) {
-                            Some([]) => drop(unread.insert((author, seq))),
-                            Some(_) => drop(in_part.insert((author, seq))),
-                            None => {}
-                        }
-                    }
+                    pruned[author] = chain.mark();
+                    let gone =
+                        (1..=chain.mark()).filter(|seq| matches!(chain.lasting(*seq), Some([])));
+                    unread.extend(gone.map(|seq| (author, seq)));
                 }
             }
         }
-        VisibleEntries { seen, unread: Arc::new(unread), in_part: Arc::new(in_part) }
+        VisibleEntries { seen, unread: Arc::new(unread), pruned: pruned.into() }
     }
 
     /// Records that `node` has restarted without the entries that it had not yet sent to any peer.
@@ -240,7 +238,8 @@ impl Mesh {
                 WriteOutcome::Written(written) => model.write(written)?,
                 WriteOutcome::Lost { by, from } => model.lose(*by, *from),
                 WriteOutcome::Refused { by, sight, changes, error } => {
-                    if !model.refuses(*by, (&sight.seen, &sight.unread), changes, error) {
+                    let VisibleEntries { seen, unread, pruned } = sight;
+                    if !model.refuses(*by, (seen, unread, pruned), changes, error) {
                         return Err(format!(
                             "a write may be refused only for a reason that the model confirms: \
                              node {by} refused {changes:?}: {error}"

@@ -42,8 +42,8 @@ pub(crate) struct Written {
     pub(crate) seen: Arc<[u64]>,
     /// The seen entries that the author could not decrypt, as author and sequence number.
     pub(crate) unread: Arc<SortedSet<(usize, u64)>>,
-    /// The seen entries with changes that may have been replaced by undecryptable ones.
-    pub(crate) in_part: Arc<SortedSet<(usize, u64)>>,
+    /// For each author, the sequence number up to which this write's author had pruned.
+    pub(crate) pruned: Arc<[u64]>,
     /// For each author, the sequence number up to which this write claims to replace earlier
     /// writes.
     pub(crate) cites: Arc<[u64]>,
@@ -69,6 +69,9 @@ pub(crate) struct Reading {
 
 /// The target of a change: the value at a key, or one member of the set at that key.
 type Thing = (Bytes, Option<Bytes>);
+
+/// What a node knows when it writes: the `seen`, `unread` and `pruned` of [`Written`].
+type Sight<'a> = (&'a [u64], &'a SortedSet<(usize, u64)>, &'a [u64]);
 
 /// The effect of a write on one target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,16 +138,15 @@ impl Model {
     ///
     /// If the write should have been refused, or does not replace a write that its author had seen.
     pub(crate) fn write(&mut self, written: &Written) -> Result<(), String> {
-        let draft = self.draft(written.author, &written.seen, &written.unread, &written.changes);
+        let sight = (&*written.seen, &*written.unread, &*written.pruned);
+        let draft = self.draft(written.author, sight, &written.changes);
         if let Some(why) = draft.refused.first() {
             return Err(format!(
                 "an invalid write must be refused: {:?} was accepted, expected the error {why:?}",
                 written.changes
             ));
         }
-        let mut replaced =
-            draft.replaced.iter().filter(|(by, seq)| !written.in_part.contains(&(**by, **seq)));
-        let unseen = replaced.find(|(author, seq)| written.cites[**author] < **seq);
+        let unseen = draft.replaced.iter().find(|(author, seq)| written.cites[**author] < **seq);
         if let Some((author, seq)) = unseen {
             let Written { author: by, seq: at, .. } = written;
             return Err(format!(
@@ -170,26 +172,20 @@ impl Model {
     pub(crate) fn refuses(
         &self,
         author: usize,
-        (seen, unread): (&[u64], &SortedSet<(usize, u64)>),
+        sight: Sight<'_>,
         changes: &[Change],
         error: &WriteError,
     ) -> bool {
-        let draft = self.draft(author, seen, unread, changes);
+        let draft = self.draft(author, sight, changes);
         let is_known =
             |change: &Change| key_of(change).is_none_or(|key| !self.unknown.contains(key));
         let why = Why::of(error).filter(|_| changes.iter().all(is_known));
         why.is_none_or(|why| draft.refused.contains(&why) || draft.doubtful.contains(&why))
     }
 
-    fn draft(
-        &self,
-        author: usize,
-        seen: &[u64],
-        unread: &SortedSet<(usize, u64)>,
-        changes: &[Change],
-    ) -> Draft {
+    fn draft(&self, author: usize, (seen, unread, pruned): Sight<'_>, changes: &[Change]) -> Draft {
         let sees = |by: usize, seq: u64| seq <= seen[by] && !unread.contains(&(by, seq));
-        let before = Seen { model: self, counts: &sees };
+        let before = Seen { model: self, counts: &sees, pruned };
         let is_known =
             |change: &&Change| key_of(change).is_none_or(|key| !self.unknown.contains(key));
         let changes: Vec<Change> = changes.iter().filter(is_known).cloned().collect();
@@ -230,7 +226,7 @@ impl Model {
 
     /// Returns a view of the writes for which `counts` is true.
     pub(crate) fn seen<'a>(&'a self, counts: &'a dyn Fn(usize, u64) -> bool) -> Seen<'a> {
-        Seen { model: self, counts }
+        Seen { model: self, counts, pruned: &[] }
     }
 }
 
@@ -239,13 +235,21 @@ impl Model {
 pub(crate) struct Seen<'a> {
     model: &'a Model,
     counts: &'a dyn Fn(usize, u64) -> bool,
+    /// For each author, the sequence number up to which replaced changes are deleted.
+    pruned: &'a [u64],
 }
 
 impl<'a> Seen<'a> {
     /// Returns the heads of a target, the winning one first.
     fn standing(&self, thing: &Thing) -> Vec<&'a Done> {
-        let all = self.model.things.get(thing).into_iter().flatten();
-        let all: Vec<&Done> = all.filter(|done| (self.counts)(done.author, done.seq)).collect();
+        let written = self.model.things.get(thing).map_or(&[][..], Vec::as_slice);
+        let is_covered = |done: &Done| self.pruned.get(done.author) >= Some(&done.seq);
+        // Pruning deletes a replaced change even where the entry that replaced it is not visible.
+        let is_pruned = |old: &Done| {
+            is_covered(old) && written.iter().any(|new| is_covered(new) && new.replaces(old))
+        };
+        let is_visible = |done: &&Done| (self.counts)(done.author, done.seq) && !is_pruned(done);
+        let all: Vec<&Done> = written.iter().filter(is_visible).collect();
         let replaced = |old: &Done| all.iter().any(|new| new.replaces(old));
         let mut heads: Vec<&Done> = all.iter().copied().filter(|old| !replaced(old)).collect();
         let name = |done: &Done| self.model.names[done.author];

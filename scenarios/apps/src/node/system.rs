@@ -469,7 +469,15 @@ impl System for Deployment {
 
     fn durable_report(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {
         let may_crash = self.void.is_none() && self.assumptions.allow_crashes();
-        view.machine(node).filter(|_| may_crash).map_or(Vec::new(), Node::durable_report)
+        let Some(machine) = view.machine(node).filter(|_| may_crash) else { return Vec::new() };
+        let mut report = machine.durable_report();
+        // The run may converge while a link is being replaced, which degrades the health for a moment.
+        let members = machine.cluster().status().members;
+        let mut unreachable = members.iter().filter(|member| !member.reachable);
+        if unreachable.any(|member| view.running(self.sites.index(member.node))) {
+            report.retain(|(label, _)| *label != crate::server::HEALTH);
+        }
+        report
     }
 
     fn faults_for(&self, node: usize, view: &View<'_, Self>, rng: &mut Rng) -> Vec<Fault> {

@@ -77,16 +77,17 @@ impl Proposals {
             )?;
         }
         // Older proposals are skipped: they are resent until signed, and to each peer that
-        // connects.
-        if let Some(new) = own(seen).find(|it| it.at > self.last) {
-            self.last = new.at;
+        // connects. One that answers a request is new even if the clock has gone back.
+        let is_requested = may_propose && !seen.is_tick();
+        if let Some(new) = own(seen).find(|it| is_requested || it.at > self.last) {
+            self.last = new.at.max(self.last);
             let is_new = may_propose && new.at >= cx.wall;
             self.marks = (is_new && !seen.is_tick()).then(|| new.marks.clone());
             if is_new {
                 self.judge_proposal(seen, store, new)?;
             }
         }
-        self.marks.take_if(|_| seen.open.is_empty());
+        self.marks.take_if(|marks| seen.open.is_empty() || own(seen).any(|it| it.marks != *marks));
         match self.marks.as_ref().filter(|_| seen.step.prunes() || may_propose) {
             Some(marks)
                 if covers(&seen.now.held.marks, marks)

@@ -120,12 +120,14 @@ impl RolloutChecker {
         let signal = Signal::parse(event).map_err(|why| {
             format!("a recorded vote must be well-formed, but parsing failed: {why}")
         })?;
+        // A vote is dated on arrival. The clock may go back while it waits for verification.
+        let arrived_in_time = self.timely.contains(&signal.event);
         if !is_signed(event) {
             Err("a recorded vote must have a valid signature, but this one does not".to_owned())
         } else if !self.maintainers.keys().contains(&signal.author) {
             Err("a recorded vote must be by a maintainer, but this one is not".to_owned())
-        } else if !self.is_for_us(&signal) || self.is_early(&signal) {
-            Err("a recorded vote must be for this network and at most 15 minutes ahead, but this one is not".to_owned())
+        } else if !self.is_for_us(&signal) || self.is_early(&signal) && !arrived_in_time {
+            Err("a recorded vote must be for this network and at most 15 minutes ahead on arrival, but this one is not".to_owned())
         } else if self.signals.iter().any(|existing| existing.event == signal.event) {
             Err("a vote must be recorded only once, but this is a duplicate".to_owned())
         } else {

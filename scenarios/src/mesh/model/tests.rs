@@ -19,7 +19,7 @@ impl Wrote {
         let (seq, clock) = (self.heights[author], Hlc(self.heights.iter().sum()));
         let seen: Arc<[u64]> = seen.into();
         let cites = Arc::clone(&seen);
-        let (hash, unread, in_part) = (Hash([seq as u8; 32]), Arc::default(), Arc::default());
+        let (hash, unread, pruned) = (Hash([seq as u8; 32]), Arc::default(), Arc::default());
         let changes = changes.to_vec();
         self.model.write(&Written {
             author,
@@ -28,7 +28,7 @@ impl Wrote {
             hash,
             seen,
             unread,
-            in_part,
+            pruned,
             cites,
             changes,
         })
