@@ -7,7 +7,10 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
+
+use crate::words::Id;
 
 /// The time allowed for a release command, in milliseconds.
 pub const RELEASE_TIMEOUT_MS: u64 = 3_600_000;
@@ -30,6 +33,12 @@ struct Release {
     /// The application's build when the command last failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     failed_build: Option<u64>,
+    /// Whether the next build comes from a restore, which is no request to try again.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    is_restored: bool,
+    /// The node that has the exact state from before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    node: Option<Id>,
 }
 
 impl Releases {
@@ -40,7 +49,7 @@ impl Releases {
     }
 
     /// Records that the release of `version` begins. Returns false if it has succeeded before.
-    pub fn begin(&mut self, version: &str, now_ms: u64) -> bool {
+    pub fn begin(&mut self, version: &str, node: NodeId, now_ms: u64) -> bool {
         if self.is_done(version) {
             return false;
         }
@@ -53,6 +62,8 @@ impl Releases {
                 started_ms: now_ms,
                 is_done: false,
                 failed_build: None,
+                is_restored: false,
+                node: Some(Id(node)),
             });
         }
         true
@@ -71,9 +82,13 @@ impl Releases {
     }
 
     /// Returns whether the release of `version` has failed, and no operator has restarted or changed the
-    /// application since.
-    #[must_use]
-    pub fn has_failed(&self, version: &str, build: u64) -> bool {
+    /// application since. A restore passes the failure on to this `build`.
+    pub fn has_failed(&mut self, version: &str, build: u64) -> bool {
+        for release in self.releases.iter_mut().filter(|it| it.failed_build != Some(build)) {
+            if core::mem::take(&mut release.is_restored) && release.version == version {
+                release.failed_build = Some(build);
+            }
+        }
         self.releases.iter().any(|it| it.version == version && it.failed_build == Some(build))
     }
 
@@ -83,9 +98,19 @@ impl Releases {
         self.releases.last().map(|it| it.started_ms)
     }
 
-    /// Makes the releases run again whose changes a restore to `at_ms` undoes.
-    pub fn undo_since(&mut self, at_ms: u64) {
-        self.releases.iter_mut().for_each(|it| it.is_done &= it.started_ms < at_ms);
+    /// Returns the node that has the exact state at `at_ms`, if the latest release began then.
+    #[must_use]
+    pub fn node_at(&self, at_ms: u64) -> Option<NodeId> {
+        Some(self.releases.last().filter(|it| it.started_ms == at_ms)?.node?.0)
+    }
+
+    /// Makes the releases run again whose changes a restore to `at_ms` undoes, except one that has
+    /// failed in the current `build`: it would damage the restored data again.
+    pub fn undo_since(&mut self, at_ms: u64, build: u64) {
+        for release in &mut self.releases {
+            release.is_restored |= !release.is_done && release.failed_build == Some(build);
+            release.is_done &= release.started_ms < at_ms;
+        }
     }
 }
 
@@ -93,10 +118,24 @@ impl Releases {
 mod tests {
     use super::*;
 
+    const NODE: NodeId = NodeId([1; 32]);
+
+    #[test]
+    fn a_restore_does_not_repeat_a_failed_release() {
+        let mut releases = Releases::default();
+        releases.begin("1", NODE, 10);
+        releases.fail("1", 7, 1);
+        assert_eq!([10, 11].map(|at_ms| releases.node_at(at_ms)), [Some(NODE), None]);
+        releases.undo_since(10, 7);
+        assert!(releases.has_failed("1", 7), "a start before the restore has ended");
+        assert!(releases.has_failed("1", 8) && releases.has_failed("1", 8));
+        assert!(!releases.has_failed("1", 9), "a restart");
+    }
+
     #[test]
     fn a_failed_release_waits_for_a_restart_but_an_interrupted_one_does_not() {
         let mut releases = Releases::default();
-        releases.begin("1", 10);
+        releases.begin("1", NODE, 10);
         releases.fail("1", 7, 143);
         assert!(!releases.has_failed("1", 7));
         releases.fail("1", 7, 1);
@@ -106,13 +145,13 @@ mod tests {
     #[test]
     fn a_release_runs_until_it_has_succeeded_and_again_after_a_restore() {
         let mut releases = Releases::default();
-        assert!(releases.begin("1", 10));
+        assert!(releases.begin("1", NODE, 10));
         releases.finish("1");
-        assert!(releases.begin("2", 20) && releases.begin("2", 30));
+        assert!(releases.begin("2", NODE, 20) && releases.begin("2", NODE, 30));
         assert_eq!(releases.latest_ms(), Some(20));
         releases.finish("2");
-        assert!(!releases.begin("2", 40) && !releases.begin("1", 40));
-        releases.undo_since(20);
-        assert!(releases.begin("2", 50) && !releases.begin("1", 50));
+        assert!(!releases.begin("2", NODE, 40) && !releases.begin("1", NODE, 40));
+        releases.undo_since(20, 1);
+        assert!(releases.begin("2", NODE, 50) && !releases.begin("1", NODE, 50));
     }
 }

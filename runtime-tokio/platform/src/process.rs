@@ -140,7 +140,26 @@ pub fn children() -> Vec<Pid> {
     if is_portable() {
         return Vec::new();
     }
-    let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+    children_of(Pid::this())
+}
+
+/// Returns a process's descendants, or as many as `MAX_DESCENDANTS`. Needs Linux.
+#[doc(hidden)]
+#[must_use]
+pub fn descendants(process: Pid) -> Vec<Pid> {
+    const MAX_DESCENDANTS: usize = 4_096;
+    let mut all = children_of(process);
+    for next in 0..MAX_DESCENDANTS {
+        let Some(&parent) = all.get(next) else { break };
+        all.extend(children_of(parent));
+    }
+    all.truncate(MAX_DESCENDANTS);
+    all
+}
+
+fn children_of(process: Pid) -> Vec<Pid> {
+    let name = if process == Pid::this() { "self".to_owned() } else { process.to_string() };
+    let tasks = fs::read_dir(format!("/proc/{name}/task")).into_iter().flatten().flatten();
     let lists = tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
     let ids = |list: String| {
         list.split_whitespace().filter_map(|id| id.parse().ok()).collect::<Vec<i32>>()

@@ -1,14 +1,19 @@
 //! The state of a host name's certificate, and when it is ordered.
 //!
 //! A node claims an order by writing this record with a compare-and-swap, so the cluster orders once.
-//! The claim expires by the clock: a node that dies only delays the order.
+//! The claim ends when its node is gone, or else expires by the clock.
 
 use alloc::string::String;
 
+use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
+
+use crate::words::Id;
 
 /// The time for which a node has an order to itself, in milliseconds.
 pub const CLAIM_MS: u64 = 120_000;
+/// The time that is left of a claim whose node is gone, in milliseconds.
+const ORPHANED_CLAIM_MS: u64 = 15_000;
 /// The pause after the first failed order, in milliseconds. It doubles with each further one, which
 /// keeps within the five failures an hour that Let's Encrypt allows.
 const FIRST_PAUSE_MS: u64 = 120_000;
@@ -30,6 +35,8 @@ pub struct Certificate {
     pub next_order_ms: u64,
     /// Whether that is because a node is placing one.
     is_claimed: bool,
+    /// That node.
+    claimant: Option<Id>,
     /// The ACME directory that has issued it, until another one is required.
     pub directory: Option<String>,
     /// Whether it must be replaced because the nodes now use another directory.
@@ -65,10 +72,25 @@ impl Certificate {
     }
 
     /// Reserves the next order for the writer.
-    pub fn claim(&mut self, now_ms: u64) {
+    pub fn claim(&mut self, me: NodeId, now_ms: u64) {
+        self.claimant = Some(Id(me));
         self.next_order_ms = now_ms + CLAIM_MS;
         self.is_claimed = true;
         self.challenge = None;
+    }
+
+    /// Shortens the claim of a node that `is_gone`. Some time remains, so that nodes that cannot reach
+    /// each other do not take turns at ordering.
+    pub fn expire_claim(&mut self, is_gone: impl Fn(NodeId) -> bool, now_ms: u64) {
+        if self.is_claimed && self.claimant.take_if(|node| is_gone(node.0)).is_some() {
+            self.next_order_ms = self.next_order_ms.min(now_ms + ORPHANED_CLAIM_MS);
+        }
+    }
+
+    /// Returns whether a node is placing an order.
+    #[must_use]
+    pub fn is_claimed(&self) -> bool {
+        self.is_claimed
     }
 
     /// Records a certificate that was issued.
@@ -124,10 +146,20 @@ mod tests {
     fn a_certificate_is_renewed_with_a_third_of_its_life_left() {
         let mut record = Certificate::default();
         assert!(record.is_due(DAY_MS));
-        record.claim(DAY_MS);
+        record.claim(NodeId([1; 32]), DAY_MS);
         assert!(!record.is_due(DAY_MS + 1) && record.is_due(DAY_MS + CLAIM_MS));
         record.on_issued((DAY_MS, 91 * DAY_MS), DAY_MS);
         assert!(!record.is_due(60 * DAY_MS) && record.is_due(61 * DAY_MS));
+    }
+
+    #[test]
+    fn another_node_takes_over_the_order_of_one_that_is_gone() {
+        let mut record = Certificate::default();
+        record.claim(NodeId([1; 32]), DAY_MS);
+        record.expire_claim(|_| false, DAY_MS);
+        assert!(!record.is_due(DAY_MS + CLAIM_MS / 2));
+        record.expire_claim(|_| true, DAY_MS);
+        assert!(!record.is_due(DAY_MS + 1) && record.is_due(DAY_MS + CLAIM_MS / 2));
     }
 
     #[test]

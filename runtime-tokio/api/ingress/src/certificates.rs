@@ -240,9 +240,16 @@ async fn reconcile(
             record.require_directory(&acme.directory);
         }
     }
+    let me = shared.node.id();
+    if record.is_claimed() {
+        let members = shared.node.cluster().status().await?.members;
+        let is_away = |node| members.iter().any(|it| it.node == node && !it.reachable);
+        // This node does not get here during an order, so a claim of its own is from an earlier run.
+        record.expire_claim(|node| node == me || is_away(node), now_ms);
+    }
     let is_due = !wanted.is_own && record.is_due(now_ms);
     if is_due {
-        record.claim(now_ms);
+        record.claim(me, now_ms);
     }
     // If the stored record differs, this node's findings are older than it.
     let replace =

@@ -189,7 +189,7 @@ pub(crate) async fn release(
         database.record_restore_point().await.map_err(ReleaseError::History)?;
     }
     let now_ms = wall().0;
-    registry.update(&key, |all: &mut Releases| all.begin(version, now_ms)).await?;
+    registry.update(&key, |all: &mut Releases| all.begin(version, node.id(), now_ms)).await?;
     let command = SideCommand { run, streams: Streams::Recorded(OUTPUT_NAME.to_owned()) };
     match program.run(command).await?.ended().await? {
         Exit::Code(0) => {

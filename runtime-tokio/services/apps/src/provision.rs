@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use nix::unistd::geteuid;
 use quorate_core::apps::artifact::key_prefix;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::secrets::SecretName;
@@ -336,10 +337,28 @@ fn create_open_directory(path: &Path) -> io::Result<()> {
 }
 
 fn remove(path: &Path) -> io::Result<()> {
-    match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+    let removed = match fs::symlink_metadata(path) {
+        // Root needs no permission, and must not follow the program's links.
+        Ok(found) if found.is_dir() && geteuid().is_root() => fs::remove_dir_all(path),
+        Ok(found) if found.is_dir() => make_writable(path).and_then(|()| fs::remove_dir_all(path)),
         Ok(_) => fs::remove_file(path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
+    };
+    let failed = |error: io::Error| {
+        io::Error::new(error.kind(), format!("cannot delete {}: {error}", path.display()))
+    };
+    removed.map_err(failed)
+}
+
+/// A program may leave read-only directories, as Go's module cache is.
+fn make_writable(directory: &Path) -> io::Result<()> {
+    fs::set_permissions(directory, Permissions::from_mode(0o700))?;
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            make_writable(&entry.path())?;
+        }
     }
+    Ok(())
 }

@@ -233,7 +233,9 @@ impl Secrets {
         let mut removed = Vec::new();
         for node in nodes {
             let standing = self.node.standing(node).await;
-            removed.extend(matches!(standing, Ok(Some(State::Removed))).then_some(node));
+            // A revoked key leaves its member forked until a new one is approved.
+            let has_no_key = matches!(standing, Ok(Some(State::Removed | State::Forked)));
+            removed.extend(has_no_key.then_some(node));
         }
         removed
     }

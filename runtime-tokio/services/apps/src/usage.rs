@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::fs;
 use std::time::Duration;
 
-use nix::unistd::{SysconfVar, sysconf};
+use nix::unistd::{Pid, SysconfVar, sysconf};
+use quorate_platform::process::descendants;
 use quorate_runtime_tokio::host::wall;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -14,8 +15,6 @@ use tokio::time::{Instant, sleep};
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Number of samples that are kept, which covers ten minutes.
 const MAX_SAMPLES: usize = 120;
-/// Maximum number of a program's processes that are counted.
-const MAX_PROCESSES: usize = 4_096;
 
 /// What a program and its descendants use.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -57,17 +56,15 @@ fn measure(main: i32) -> Option<(u64, u64)> {
     let setting = |name| u64::try_from(sysconf(name).ok()??).ok();
     let page_bytes = setting(SysconfVar::PAGE_SIZE)?;
     counters(main)?;
-    let has_children = !children(main).is_empty();
+    let others = descendants(Pid::from_raw(main));
     let mut ticks = 0;
     let mut bytes = 0;
-    let mut left = vec![main];
-    for _ in 0..MAX_PROCESSES {
-        let Some(process) = left.pop() else { break };
+    for process in others.iter().map(|it| it.as_raw()).chain([main]) {
         let (own_ticks, pages) = counters(process).unwrap_or_default();
         ticks += own_ticks;
         // That figure costs a walk of the page tables, so a single process does without it.
-        bytes += has_children.then(|| share(process)).flatten().unwrap_or(pages * page_bytes);
-        left.extend(children(process));
+        let shared = (!others.is_empty()).then(|| share(process));
+        bytes += shared.flatten().unwrap_or(pages * page_bytes);
     }
     Some((ticks * 1_000 / setting(SysconfVar::CLK_TCK)?, bytes))
 }
@@ -88,10 +85,4 @@ fn counters(process: i32) -> Option<(u64, u64)> {
     // The numbers are those of proc_pid_stat(5).
     let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
     Some(((14..=17).map(field).sum::<Option<u64>>()?, field(24)?))
-}
-
-fn children(process: i32) -> Vec<i32> {
-    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
-    let lists = threads.filter_map(|it| fs::read_to_string(it.path().join("children")).ok());
-    lists.collect::<String>().split_whitespace().filter_map(|it| it.parse().ok()).collect()
 }

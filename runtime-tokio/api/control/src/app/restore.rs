@@ -63,6 +63,7 @@ impl Apps<'_> {
         let app = view.app(name).ok_or_else(|| missing(name))?;
         let databases = select_databases(app, database, &source)?;
         let names = node_names(self.hosted).await?;
+        self.check_has_exact_state(&view, &names, name, requested_ms)?;
         let is_running = self.runs_here(&view, &names, name, app)?;
         let (me, mut plan, mut docs) = (self.hosted.node.id(), Vec::new(), Vec::new());
         for database in databases {
@@ -98,7 +99,7 @@ impl Apps<'_> {
         }
         if view.deployments().releases.contains_key(name) {
             // This comes first, because a release that runs twice does less harm than one that is skipped.
-            let undo = |all: &mut Releases| all.undo_since(requested_ms);
+            let undo = |all: &mut Releases| all.undo_since(requested_ms, app.build);
             let undone = self.registry.update(&release_key(name), undo).await;
             undone.map_err(|error| self.failed(name.as_str(), &error))?;
         }
@@ -206,6 +207,24 @@ impl Apps<'_> {
              A failover may undo the restore: check `quorate app status {name}` and the data"
         );
         Err(Failure::new(code, message))
+    }
+
+    /// Refuses to lose the last writes before a release while another node has them.
+    fn check_has_exact_state(
+        &self,
+        view: &View,
+        names: &NodeNames,
+        name: &Name,
+        at_ms: u64,
+    ) -> Result<(), Failure> {
+        let node = view.deployments().releases.get(name).and_then(|it| it.node_at(at_ms));
+        let node = node.filter(|node| *node != self.hosted.node.id() && view.is_up(*node));
+        let Some(node) = node.map(|node| names.node(node)) else { return Ok(()) };
+        Err(refused(format!(
+            "only {node} has the exact state from before the release, and this node may lack its last \
+             ten seconds: run `quorate app stop {name}`, the restore there, and `quorate app start \
+             {name}`. To restore here anyway, give an earlier time with `--at`"
+        )))
     }
 
     /// Returns `true` if the application runs on this node and `false` if it runs nowhere. Fails if

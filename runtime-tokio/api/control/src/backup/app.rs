@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quorate_app_host::apply_ownership;
 use quorate_app_host::registry::Registry;
 use quorate_backup::{Contents, FileOwner, Part};
+use quorate_core::apps::artifact::key_prefix;
 use quorate_core::apps::record::{self, App, View};
 use quorate_core::apps::restore::consent::{Afterwards, Refusal, admit_app};
 use quorate_core::apps::words::Name;
@@ -152,6 +153,8 @@ pub(super) async fn restore(
         _ => refused(format!("`{name}` was defined in the meantime: run the restore again")),
     })?;
     check_paths(&registry.view().await.map_err(failed)?, &saved)?;
+    let is_serving = before.as_ref().is_some_and(App::runs) && !options.stopped;
+    todo.extend(check_artifact(hosted, &saved, is_serving).await?);
     todo.extend(unpin(hosted, &mut saved, before.as_ref()).await?);
     let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&hosted.data);
     let directory = directory.map_err(at(&hosted.data))?;
@@ -207,6 +210,30 @@ pub(super) async fn restore(
         }
     }
     Ok(todo)
+}
+
+/// Returns advice if the store lacks the artifact of `saved`, or fails if that would take down an
+/// application that `is_serving`.
+async fn check_artifact(
+    hosted: &Hosted,
+    saved: &App,
+    is_serving: bool,
+) -> Result<Option<String>, Failure> {
+    let Some(digest) = saved.definition.artifact_digest() else { return Ok(None) };
+    let name = &saved.definition.name;
+    let key = format!("{}{digest}", key_prefix(name));
+    let snapshot = hosted.node.snapshot().await.map_err(node_failure)?;
+    if snapshot.get(key.as_bytes()).await.map_err(node_failure)?.is_some() {
+        return Ok(None);
+    }
+    let why = format!("the cluster no longer has the artifact that `{name}` had in this backup");
+    match is_serving {
+        true => Err(refused(format!(
+            "{why}, so it could not start: restore it with `--stopped`, `quorate app apply` a version \
+             that fits the data, and start it. Nothing was changed"
+        ))),
+        false => Ok(Some(format!("{why}: `quorate app apply` its file"))),
+    }
 }
 
 /// Replaces placement on nodes that this mesh does not have by the `current` placement. Returns advice if there is none.

@@ -14,7 +14,7 @@ use nix::sys::wait::WaitStatus;
 use nix::unistd::{Pid, getpgid};
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_platform::is_portable;
-use quorate_platform::process::{children, is_group_running};
+use quorate_platform::process::{children, descendants, is_group_running};
 use tokio::time::sleep;
 
 use super::Exit;
@@ -87,8 +87,13 @@ impl Processes {
     }
 
     pub(super) fn signal_command(&self, number: u64, signal: Signal) {
-        let leaders = self.commands.iter().filter(|(_, it)| **it == number);
-        leaders.for_each(|(leader, _)| _ = killpg(*leader, signal));
+        for (&leader, _) in self.commands.iter().filter(|(_, it)| **it == number) {
+            // Tools such as `timeout` start a group of their own. Any of these may have exited.
+            let mut others = descendants(leader);
+            others.retain(|it| getpgid(Some(*it)).is_ok_and(|group| group != leader));
+            let _ = killpg(leader, signal);
+            others.into_iter().for_each(|process| _ = kill(process, signal));
+        }
     }
 
     fn on_command_exit(&mut self, leader: Pid, exit: Exit) {
