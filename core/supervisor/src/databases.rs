@@ -26,6 +26,9 @@ const FULL: &str = "its disk is full, so commits fail there: free some space";
 /// Interval between attempts to replace a leftover in-sync set, in milliseconds.
 const START_OVER_MS: u64 = 500;
 
+/// Time that the last primary of a stopped application with `files` gets to start it, in milliseconds.
+const HEAD_START_MS: u64 = 5_000;
+
 /// Converts the registry's item for an in-sync set.
 pub(crate) fn registered(item: Option<&Item>) -> Registered {
     let synced = item.and_then(|item| serde_json::from_slice(&item.value).ok());
@@ -57,6 +60,8 @@ pub(crate) struct Databases {
     replicas: SortedMap<Name, Replica>,
     /// Whether any node has run the application since the replicas were opened.
     has_run: bool,
+    /// Until when this node leaves the start to the last primary.
+    head_start_ends: Time,
     /// The version of the view from which `has_run` and the contexts were computed.
     view_version: Option<u64>,
 }
@@ -109,7 +114,13 @@ impl Databases {
         let definition = Arc::new(definition.clone());
         io.events.push(Event::Open(Arc::clone(&definition)));
         let replicas = definition.database.keys().map(|it| (it.clone(), Replica::default()));
-        Databases { replicas: replicas.collect(), definition, has_run: false, view_version: None }
+        Databases {
+            replicas: replicas.collect(),
+            definition,
+            has_run: false,
+            head_start_ends: io.after_ms(HEAD_START_MS),
+            view_version: None,
+        }
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
@@ -184,6 +195,9 @@ impl Databases {
         let is_new = self.view_version.replace(shared.view_version) != Some(shared.view_version);
         self.has_run |= is_new && view.reports(app).any(|(_, report)| report.token.is_some());
         let lowest_token = self.lowest_token();
+        let waits = !self.has_run
+            && is_left_to_last_primary(view, &self.definition, me)
+            && !io.reached(self.head_start_ends);
         for (name, replica) in &mut self.replicas {
             let others = Replicas::of(view, app, name);
             let set = sets.and_then(|sets| sets.get(name));
@@ -199,7 +213,7 @@ impl Databases {
             }
             replica.poll_probe(io, shared, name);
             replica.is_promotable = (replica.status.as_ref())
-                .filter(|_| !replica.probe.is_stalled())
+                .filter(|_| !waits && !replica.probe.is_stalled())
                 // Otherwise nodes whose disks are all full would keep yielding to each other.
                 .filter(|_| !(replica.probe.is_full() && runs_elsewhere(view, app, name, me)))
                 .is_some_and(|status| is_promotable(status, &others, me, self.has_run));
@@ -234,6 +248,14 @@ fn is_promotable(status: &Status, replicas: &Replicas<'_>, me: NodeId, has_run: 
     // A lost replica with no source to copy from would only fail repeatedly.
     let can_start = status.is_trusted || !has_set || replicas.has_source(me);
     status.may_lead && can_start && !waits
+}
+
+/// Returns whether another node last ran the application, and is to run it again. Files that were changed
+/// there by hand would be quarantined if `me` were quicker.
+fn is_left_to_last_primary(view: &View, definition: &Definition, me: NodeId) -> bool {
+    let app = &definition.name;
+    let last = definition.archive().and_then(|it| Replicas::of(view, app, it).primary());
+    last.is_some_and(|it| it != me && view.is_up(it) && view.table(app).first() == Some(&Id(it)))
 }
 
 fn runs_elsewhere(view: &View, app: &Name, database: &Name, me: NodeId) -> bool {

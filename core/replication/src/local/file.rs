@@ -21,6 +21,8 @@ mod program;
 mod scrub;
 mod transfer;
 
+pub use scrub::MAX_BLOCKING_VERIFY_BYTES;
+
 /// Interval at which a program's WAL is polled between its fsyncs, so that SQLite can restart the
 /// WAL, in microseconds.
 const WAL_POLL_INTERVAL_US: u64 = 10_000;

@@ -28,7 +28,7 @@ pub use disk::{
     AppliedMark, Closed, Disk, FileError, FileErrorKind, Fingerprint, OfflineChange, Reach, State,
     StateFile,
 };
-pub use file::{FileMode, Host, Notice, ReplicaFile};
+pub use file::{FileMode, Host, MAX_BLOCKING_VERIFY_BYTES, Notice, ReplicaFile};
 pub use lag::Lag;
 pub use log::ReplicaLog;
 pub use machine::{MachineStatus, ReplicaCommand, ReplicaEvent, ReplicaMachine};

@@ -11,6 +11,7 @@ use quorate_core::cluster::SuspensionState;
 use quorate_core::machine::{NodeId, WallTime, bug};
 use quorate_core::membership::State;
 use quorate_core::node::PeerStatus;
+use quorate_runtime_tokio::node::cluster::Seat;
 use quorate_runtime_tokio::node::content::shelf::MIN_FREE_BYTES;
 use quorate_runtime_tokio::node::data_dir::{DataDirError, IDENTITY_FILE, disk, node_id};
 use quorate_runtime_tokio::node::status::Status;
@@ -535,21 +536,22 @@ fn connected(
 /// Checks the cluster's quorum: fails if no majority is reachable or no leader answers, and warns
 /// if any voter is unreachable.
 async fn quorum(hosted: &Hosted, status: &Status, names: &BTreeMap<String, String>) -> CheckDoc {
-    let has_majority = |status: &Status| status.voters.1 > status.voters.0 / 2;
-    let has_leader =
-        has_majority(status) && crate::cluster::has_leader(hosted, LEADER_TIMEOUT).await;
-    // The wait for a leader may have shown that voters are unreachable.
-    let later = if has_leader { None } else { hosted.node.quick_status().await.ok() };
-    let status = later.as_ref().unwrap_or(status);
-    let (voters, reached) = status.voters;
-    let finding = format!(
-        "{reached} of {voters} voters are reachable{}",
-        unreachable_suffix(&status.voters_away, names)
-    );
-    if !has_majority(status) {
+    let has_majority = status.voters.1 > status.voters.0 / 2;
+    let has_leader = has_majority && crate::cluster::has_leader(hosted, LEADER_TIMEOUT).await;
+    let mut away = status.voters_away.clone();
+    // The wait may have shown that voters are unreachable, which the cluster notices first.
+    if !has_leader && let Ok(cluster) = hosted.node.cluster().status().await {
+        let silent = cluster.members.iter().filter(|it| it.seat != Seat::Learner && !it.reachable);
+        away.extend(silent.map(|it| it.node).filter(|it| !status.voters_away.contains(it)));
+    }
+    let voters = status.voters.0;
+    let reached = voters.saturating_sub(away.len());
+    let finding =
+        format!("{reached} of {voters} voters are reachable{}", unreachable_suffix(&away, names));
+    if reached <= voters / 2 {
         CheckDoc::fail("quorum", format!("{finding}; there is no quorum: quorate cluster status"))
     } else if !has_leader {
-        let advice = "a reachable voter may be unable to vote: run `quorate doctor` on each";
+        let advice = "unless the network has just failed, a voter may be unable to vote: run `quorate doctor` on each";
         CheckDoc::fail("quorum", format!("{finding}, but no leader answers; {advice}"))
     } else if reached < voters {
         let advice = "start each unreachable voter, or replace it (`quorate cluster remove`, `quorate cluster add`)";

@@ -327,7 +327,10 @@ impl Runner {
                     })
                 }
                 Task::Probe(name) => match self.databases.get(&app, &name) {
-                    Some(database) => Box::pin(database.probe()),
+                    Some(database) => {
+                        let defined = self.supervisor.view().app(&app);
+                        Box::pin(database.probe(defined.map(|it| &it.definition)))
+                    }
                     None => Box::pin(async { Ok(Output::Done) }),
                 },
                 Task::Positions => {

@@ -41,9 +41,11 @@ impl History {
         self.closed.insert(path.clone());
     }
 
-    /// Returns whether everyone who has written to `path` since its last capture still has it open.
-    pub(crate) fn is_open(&self, path: &[u8]) -> bool {
-        !self.is_incomplete && !self.has_moved_directory && !self.closed.contains(path)
+    /// Returns whether everyone who has written to `path` since its last capture still has it open, or
+    /// is known to have appended.
+    pub(crate) fn knows_writers(&self, path: &[u8]) -> bool {
+        let are_known = !self.closed.contains(path) || self.logs.has_only_appenders(path);
+        !self.is_incomplete && !self.has_moved_directory && are_known
     }
 
     pub(crate) fn note_metadata(&mut self, path: &Path) {
@@ -76,9 +78,9 @@ impl History {
 
     /// Looks up the touched paths in the archive.
     pub(crate) fn prepare(&mut self, archive: &Tree) {
-        let mut logs = std::mem::take(&mut self.logs);
-        logs.retain(|path| self.is_open(path));
-        self.logs = logs;
+        let unknown: Vec<Path> =
+            self.logs.paths().filter(|path| !self.knows_writers(path)).cloned().collect();
+        self.logs.close(&unknown);
         let at_and_below =
             |path: &Path| archive.get_key_value(path).into_iter().chain(archive.range(below(path)));
         // A file with several names may have been written through another one.
@@ -104,7 +106,8 @@ impl History {
     /// Drops the records of changes that `tracker` no longer has pending.
     pub(crate) fn keep_pending(&mut self, tracker: &Tracker) {
         self.written.retain(|path| tracker.is_pending(path));
-        self.closed.retain(|path| tracker.is_pending(path));
+        let captured = self.closed.extract_if(.., |path| !tracker.is_pending(path));
+        self.logs.close(&captured.collect::<Vec<_>>());
         self.touched.retain(|path| tracker.is_pending(path));
         self.is_incomplete &= tracker.has_pending();
         self.has_moved_directory &= tracker.has_pending();

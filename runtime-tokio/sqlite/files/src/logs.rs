@@ -1,7 +1,8 @@
 //! Recognizes large files that are only appended to, so that an fsync reads only their end.
 //!
 //! Whoever has written to a file since it was last read has either closed it, which is notified, or
-//! still has it open. If all of those have it open with `O_APPEND`, its earlier part is unchanged.
+//! still has it open. If all of those had it open with `O_APPEND`, its earlier part is unchanged. Not
+//! reading that part also keeps damage in it away from the replicas.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,8 +19,8 @@ use crate::archive::CHUNK_BYTES;
 use crate::root::{Location, stamp};
 use crate::writers;
 
-/// Size from which finding a file's writers is cheaper than reading it, in bytes.
-pub(crate) const MIN_BYTES: u64 = 1 << 20;
+/// Size from which a file has whole chunks that need not be read again, in bytes.
+pub(crate) const MIN_BYTES: u64 = 2 * CHUNK_BYTES as u64;
 /// Maximum number of files that are kept open. Others are read in full.
 const MAX_LOGS: usize = 64;
 
@@ -43,13 +44,21 @@ impl Logs {
         }
     }
 
-    /// Closes the files that `is_open` no longer vouches for.
-    pub(crate) fn retain(&mut self, is_open: impl Fn(&[u8]) -> bool) {
-        self.0.retain(|path, _| is_open(path));
+    /// Returns whether the file's writers all append, and nobody has opened it since they were found.
+    pub(crate) fn has_only_appenders(&self, path: &[u8]) -> bool {
+        self.0.get(path).is_some_and(|log| log.is_appended == Some(true))
     }
 
-    /// Returns the file, and those of the `archived` chunks that it still begins with. Nobody may have
-    /// closed it since it was archived, and each `open` must be notified.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.0.keys()
+    }
+
+    pub(crate) fn close(&mut self, paths: &[Path]) {
+        paths.iter().for_each(|path| drop(self.0.remove(path)));
+    }
+
+    /// Returns the file, and those of the `archived` chunks that it still begins with. Its writers must
+    /// be known, and each `open` must be notified.
     pub(crate) fn unchanged<'a>(
         &mut self,
         at: &Location,

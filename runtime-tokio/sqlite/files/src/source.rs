@@ -231,9 +231,11 @@ impl Source<'_> {
         let id = stamp(metadata).file;
         let earlier = known.filter(|it| self.local.is_live && it.stamp.file == id);
         let log = earlier.filter(|it| {
-            (logs::MIN_BYTES..metadata.len()).contains(&it.stamp.length)
+            let may_have_closed = self.local.history.logs.has_only_appenders(path);
+            (logs::MIN_BYTES..metadata.len() + u64::from(may_have_closed))
+                .contains(&it.stamp.length)
                 && metadata.nlink() == 1
-                && self.local.history.is_open(path)
+                && self.local.history.knows_writers(path)
         });
         if let Some(watcher) = self.local.watcher.as_mut().filter(|_| self.local.is_live) {
             watcher.follow(at, id, path, log.is_some())?;

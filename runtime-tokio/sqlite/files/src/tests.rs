@@ -5,7 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::process::Command;
 
-use nix::fcntl::{FallocateFlags, fallocate};
+use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl};
 use nix::libc::O_DSYNC;
 use quorate_replication::files::capture::Scope;
 
@@ -366,4 +366,41 @@ fn a_hole_in_a_file_that_is_open_for_appending_is_replicated() {
     drop(archiver);
     pair.run("b", "");
     assert_eq!(pair.sh("b", "cksum log"), pair.sh("a", "cksum log"));
+}
+
+#[test]
+fn damage_in_the_old_part_of_a_file_that_is_appended_to_is_not_replicated() {
+    let pair = Pair::new();
+    pair.sh("a", "head -c 500000 /dev/zero | tr '\\0' a > log");
+    let mut archiver = pair.start("a");
+    let path = pair.config("a").state.join("data/log");
+    let mut log = File::options().append(true).open(path).unwrap();
+    for round in 0..4 {
+        if round == 3 {
+            // Nothing shows this write, as nothing shows damage.
+            fcntl(&log, FcntlArg::F_SETFL(OFlag::empty())).unwrap();
+            log.write_all_at(b"b", 200_000).unwrap();
+            fcntl(&log, FcntlArg::F_SETFL(OFlag::O_APPEND)).unwrap();
+        }
+        log.write_all(b"x").unwrap();
+        archiver.capture(Scope::All, &mut |_, _| Ok(())).unwrap();
+    }
+    drop(log);
+    archiver.stop(&mut |_, _| Ok(())).unwrap();
+    pair.run("b", "");
+    assert_eq!(pair.sh("b", "tr -d a < log"), "xxxx");
+    // Another writer may change any part.
+    let mut archiver = pair.start("b");
+    let path = pair.config("b").state.join("data/log");
+    let mut log = File::options().append(true).open(&path).unwrap();
+    for round in 0..4 {
+        if round == 3 {
+            File::options().write(true).open(&path).unwrap().write_all_at(b"c", 200_000).unwrap();
+        }
+        log.write_all(b"y").unwrap();
+        archiver.capture(Scope::All, &mut |_, _| Ok(())).unwrap();
+    }
+    drop(archiver);
+    pair.run("c", "");
+    assert_eq!(pair.sh("c", "tr -d a < log"), "cxxxxyyyy");
 }

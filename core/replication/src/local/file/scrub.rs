@@ -7,7 +7,8 @@ use crate::local::disk::{Disk, check_untouched};
 
 /// Maximum size of a database that is verified before its program starts, in bytes. Reading a larger
 /// one would make a switchover's duration depend on its size.
-const MAX_BLOCKING_VERIFY_BYTES: u64 = 64 << 20;
+#[doc(hidden)]
+pub const MAX_BLOCKING_VERIFY_BYTES: u64 = 64 << 20;
 
 impl ReplicaFile {
     /// Starts verifying a large file in the background, and returns whether it did. The in-sync set

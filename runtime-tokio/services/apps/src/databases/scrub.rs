@@ -3,11 +3,13 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::apps::definition::Definition;
-use quorate_core::replication::local::expected_checksum;
+use quorate_core::replication::local::{MAX_BLOCKING_VERIFY_BYTES, expected_checksum};
 use quorate_database::{Error, Folder, FolderCheck, PartialChecksum};
 use quorate_files::Verified;
+use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::FILE_NAME;
 use tokio::sync::{mpsc, oneshot};
+use tracing::warn;
 
 use super::damage::{DamageReporter, is_damage};
 use super::job::Job;
@@ -91,6 +93,26 @@ impl DatabasePart {
                 Ok((verified.bytes, verified.next))
             }
         }
+    }
+}
+
+/// Verifies a file whose check at the program's exit was deferred, and has ended with its replica. An
+/// offline migration would make its damage part of every replica.
+pub(super) async fn verify_stopped(node_context: NodeContext, spec: Arc<DatabaseSpec>) {
+    let pass = Arc::new(Mutex::default());
+    let damage = spec.damage(&node_context);
+    drop(node_context);
+    let mut next = Some(0);
+    while let Some(index) = next {
+        let (spec, pass, damage) = (Arc::clone(&spec), Arc::clone(&pass), damage.clone());
+        let step = blocking(move || {
+            match fs::metadata(&spec.path).is_ok_and(|it| it.len() > MAX_BLOCKING_VERIFY_BYTES) {
+                true => scrub_closed(&spec, &pass, index, &damage),
+                false => Ok((0, None)),
+            }
+        });
+        let step = step.await.inspect_err(|why| warn!(why, "cannot verify a stopped database"));
+        next = step.unwrap_or_default().1;
     }
 }
 

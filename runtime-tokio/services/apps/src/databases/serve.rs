@@ -20,6 +20,7 @@ use quorate_platform::sys::{channel, spawn_thread};
 use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage, StorageError};
 use quorate_runtime_tokio::host::{Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
+use quorate_runtime_tokio::task;
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -31,6 +32,7 @@ use super::file::{FileReport, FileThread};
 use super::host::{ReplicaCodec, ReplicaEdge};
 use super::job::Job;
 use super::probe::has_less_space;
+use super::scrub::verify_stopped;
 use super::{DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, log_check};
 use crate::RETRY;
 use crate::presence::EphemeralKeys;
@@ -125,6 +127,9 @@ impl ReplicaTask {
             self.open.send_replace(result.clone().err().map(Err));
             let Err(why) = result else {
                 self.report(None);
+                if self.is_dropped() && self.context.borrow().stopped {
+                    task::spawn(verify_stopped(self.node_context.clone(), Arc::clone(&self.spec)));
+                }
                 continue;
             };
             if why != last {
