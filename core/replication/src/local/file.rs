@@ -140,17 +140,30 @@ fn report_quarantined<H: Host>(host: &mut H, name: <H::Disk as Disk>::Name) {
 
 /// Applies one record, and returns the checksum that the database must have afterwards.
 fn apply(host: &mut impl Host, record: &Record, intact: bool) -> FileResult<u64> {
-    let disk = host.disk();
+    if intact && let Some(name) = quarantine_if_diverged(host.disk(), record)? {
+        report_quarantined(host, name);
+    }
+    write_pages(host.disk(), record)
+}
+
+/// Quarantines a copy of the file if the record overwrites changes that no other replica has.
+pub(super) fn quarantine_if_diverged<D: Disk>(
+    disk: &mut D,
+    record: &Record,
+) -> FileResult<Option<D::Name>> {
+    let Record::Replaced { change, aside: true, .. } = record else { return Ok(None) };
+    let differs = disk.checksum() != change.stand.position.checksum && disk.page_size() > 0;
+    differs.then(|| disk.quarantine_copy()).transpose()
+}
+
+/// Writes a record's pages, and returns the checksum that the database must have afterwards.
+pub(super) fn write_pages(disk: &mut impl Disk, record: &Record) -> FileResult<u64> {
     match record {
         Record::Change(change) if is_stamp(record) => Ok(change.stand.position.checksum),
         Record::Change(change) => disk.apply(&change.body).map(|()| change.stand.position.checksum),
-        Record::Replaced { change, aside, .. } => {
+        Record::Replaced { change, .. } => {
             let checksum = change.stand.position.checksum;
-            if *aside && intact && disk.checksum() != checksum && disk.page_size() > 0 {
-                let name = disk.quarantine_copy()?;
-                report_quarantined(host, name);
-            }
-            host.disk().apply_fetched(checksum).map(|_| checksum)
+            disk.apply_fetched(checksum).map(|_| checksum)
         }
         Record::Promised(_) | Record::Kept(_) | Record::Lost => Ok(disk.checksum()),
     }

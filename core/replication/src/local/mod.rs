@@ -35,6 +35,6 @@ pub use machine::{MachineStatus, ReplicaCommand, ReplicaEvent, ReplicaMachine};
 pub use offline::{expected_checksum, inspect, note_still_in_use, record_closed};
 pub use operation::{FileJob, Operation, Query, Step, Wait};
 pub use progress::{LeadOutcome, ReplicaProgress};
-pub use standby::{StandbyDisk, StandbyFile};
+pub use standby::{StandbyDisk, StandbyFile, replay_log};
 pub use state::{Loaded, discard_damaged_log, distrust_if_new, install, load};
 pub use status::{FileStatus, ReportFlags, Status};

@@ -4,8 +4,9 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::disk::{AppliedMark, Disk, FileErrorKind, State, check_untouched};
-use crate::Position;
+use super::disk::{AppliedMark, Disk, FileErrorKind, State, StateFile, check_untouched};
+use super::file::{quarantine_if_diverged, write_pages};
+use crate::{Position, Record};
 
 /// A [`Disk`] whose state directory is that of a standby replica. While that directory exists, no
 /// program may open the file.
@@ -17,6 +18,11 @@ pub trait StandbyDisk: Disk {
     fn mark_standby(&mut self) -> Result<(), String>;
     /// Durably removes the standby replica's directory.
     fn unmark_standby(&mut self) -> Result<(), String>;
+    /// Calls `replay_log` with the disk and the log of this zone's own replica, which must be
+    /// closed. Does nothing if that log is missing or damaged.
+    fn replay_own_replica(&mut self) -> Result<(), String> {
+        Ok(())
+    }
     /// Durably removes the directory of this zone's own replica, which must be closed.
     fn discard_own_replica(&mut self) -> Result<(), String>;
 }
@@ -38,6 +44,10 @@ impl StandbyFile {
     ///
     /// Fails if the file is in use, or cannot be read or written.
     pub fn open(disk: &mut impl StandbyDisk) -> Result<StandbyFile, String> {
+        // A marked file's log was replayed before, and may be partly removed.
+        if !disk.is_standby() {
+            disk.replay_own_replica()?;
+        }
         // Mark first, so that a partly removed directory is never opened as a replica.
         disk.mark_standby()?;
         // Its log will no longer describe the file.
@@ -169,6 +179,55 @@ impl StandbyFile {
         disk.write(State::Applied(AppliedMark { applied, page_size, checksum }))?;
         disk.remove_fetched(checksum)
     }
+}
+
+/// Writes the changes that only a closed replica's log has to its file. A replica acknowledges a
+/// change once it is in the log, so after a crash the file alone may be torn or lack commits.
+///
+/// # Errors
+///
+/// Fails if the file is in use, or if it or the log cannot be read or written.
+#[doc(hidden)]
+pub fn replay_log(
+    disk: &mut impl Disk,
+    log: impl Iterator<Item = Result<(u64, Record), String>>,
+) -> Result<(), String> {
+    // Without the mark, a program wrote last, and its file has every acknowledged commit.
+    let Some(mark) = AppliedMark::read(disk)? else { return Ok(()) };
+    let is_missing = mark.page_size > 0 && !disk.exists();
+    // The log does not describe a lost file, or one to which SQLite has written since.
+    if is_missing || disk.has(StateFile::Reset) || disk.has(StateFile::Closed) || disk.has_wal() {
+        return Ok(());
+    }
+    let is_pending = |(position, record): &(u64, Record)| {
+        *position >= mark.applied && matches!(record, Record::Change(_) | Record::Replaced { .. })
+    };
+    let mut pending = log.filter(|read| read.as_ref().map_or(true, is_pending)).peekable();
+    if pending.peek().is_none() {
+        return Ok(());
+    }
+    let replayed = redo(disk, mark, pending);
+    disk.release();
+    // A retry would fail too, and the primary zone's database replaces this one.
+    if disk.has_found_damage() { Ok(()) } else { replayed }
+}
+
+fn redo(
+    disk: &mut impl Disk,
+    mark: AppliedMark,
+    pending: impl Iterator<Item = Result<(u64, Record), String>>,
+) -> Result<(), String> {
+    disk.open(mark.page_size)?;
+    let mut expected = mark.checksum;
+    for read in pending {
+        let (_, record) = read?;
+        // A file that differs from its expected state was quarantined before the crash.
+        if expected == disk.checksum() && quarantine_if_diverged(disk, &record)?.is_some() {
+            disk.prune_quarantined();
+        }
+        expected = write_pages(disk, &record)?;
+    }
+    disk.fsync()
 }
 
 /// Opens a replica. Returns `false` if it was unreadable, and is quarantined.

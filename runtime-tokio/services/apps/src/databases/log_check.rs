@@ -12,7 +12,7 @@ use super::damage::is_damage;
 
 /// Reads the whole log in `folder`, and describes its damage, if it has any. The error is a failure
 /// that a new log would not cure.
-pub(super) fn find_damage(folder: &Path) -> Result<Option<String>, StorageError> {
+pub(crate) fn find_damage(folder: &Path) -> Result<Option<String>, StorageError> {
     let read = || -> Result<Option<String>, StorageError> {
         let storage = Storage::open(folder)?;
         for record in storage.records()? {

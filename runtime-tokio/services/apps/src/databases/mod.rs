@@ -34,7 +34,7 @@ mod file;
 pub(crate) mod history;
 mod host;
 mod job;
-mod log_check;
+pub(crate) mod log_check;
 mod mark;
 pub(crate) mod ownership;
 pub(crate) mod pages;
@@ -201,7 +201,7 @@ impl PartialEq for Database {
 /// Sends a job to the thread that owns the database file, and waits for the reply.
 async fn run_job<T>(jobs: &Sender<Job>, job: impl FnOnce(Reply<T>) -> Job) -> Result<T, String> {
     let (sender, receiver) = oneshot::channel();
-    let message = "the database replica has failed: `quorate app status` shows the cause";
+    let message = "the database replica has failed: the node's log has the cause";
     jobs.send(job(sender)).map_err(|_| message.to_owned())?;
     receiver.await.unwrap_or_else(|_| Err(message.to_owned()))
 }

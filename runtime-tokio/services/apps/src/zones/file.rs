@@ -13,11 +13,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_core::apps::zone::standby::LocalFile;
-use quorate_core::replication::local::{Disk, StandbyDisk, StandbyFile};
+use quorate_core::replication::local::{Disk, StandbyDisk, StandbyFile, replay_log};
 use quorate_platform::fs;
+use quorate_runtime_tokio::disk::storage::Storage;
+use quorate_runtime_tokio::net::frame::decode;
 
 use crate::databases::disk::DatabaseDisk;
 use crate::databases::error_text;
+use crate::databases::log_check::find_damage;
 
 /// An open standby replica of one database. See the [module documentation](self).
 #[derive(Debug)]
@@ -70,7 +73,78 @@ impl StandbyDisk for DatabaseDisk {
         remove_folder(&self.folder)
     }
 
+    fn replay_own_replica(&mut self) -> Result<(), String> {
+        let mut own = DatabaseDisk::new(&own_folder(self), &self.path);
+        if !own.has_log() || find_damage(&own.folder).map_err(error_text)?.is_some() {
+            return Ok(());
+        }
+        let storage = Storage::open(&own.folder).map_err(error_text)?;
+        let log = storage.records().map_err(error_text)?.map(|read| {
+            let (position, bytes) = read.map_err(error_text)?;
+            let record = bytes.ok().and_then(|bytes| decode(&bytes).ok());
+            Ok((position, record.ok_or_else(|| format!("record {position} is corrupt"))?))
+        });
+        replay_log(&mut own, log)
+    }
+
     fn discard_own_replica(&mut self) -> Result<(), String> {
         remove_folder(&own_folder(self))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::replication::local::{AppliedMark, State};
+    use quorate_core::replication::{Change, ChangeId, Record};
+    use quorate_database::{Replica, create_empty, ltx};
+    use quorate_runtime_tokio::net::frame::encode;
+
+    use super::*;
+
+    /// Returns the first page of an empty database with this user version.
+    fn page(empty: &[u8], version: u8) -> Vec<u8> {
+        let mut page = empty.to_vec();
+        page[63] = version;
+        page
+    }
+
+    fn record(page: &[u8]) -> bytes::Bytes {
+        let page_size = page.len() as u32;
+        let header = ltx::Header { page_size, pages: 1, first: 2, last: 2, at_ms: 0, checksum: 0 };
+        let mut body = ltx::Encoder::new(Vec::new(), header).unwrap();
+        body.page(1, page).unwrap();
+        let change = Change { stand: ChangeId::default(), body: body.finish().unwrap().into() };
+        let mut bytes = Vec::new();
+        encode(&Record::Change(change), &mut bytes);
+        bytes.into()
+    }
+
+    /// Returns the user version of a standby whose own replica had logged version 7 when it crashed.
+    fn version_after(meddle: impl Fn(&mut DatabaseDisk)) -> u8 {
+        let app = tempfile::tempdir().unwrap();
+        let path = app.path().join("main.db");
+        let mut standby = DatabaseDisk::new(&app.path().join("zone/main"), &path);
+        let mut own = DatabaseDisk::new(&own_folder(&standby), &path);
+        create_empty(&path).unwrap();
+        let checksum = Replica::take(&path).unwrap().unwrap().checksum();
+        let empty = fs::read(&path).unwrap();
+        let mark = AppliedMark { applied: 0, page_size: empty.len() as u32, checksum };
+        fs::create_dir_all(&own.folder).unwrap();
+        own.write(State::Applied(mark)).unwrap();
+        Storage::open(&own.folder).unwrap().append(&[(0, record(&page(&empty, 7)))]).unwrap();
+        meddle(&mut own);
+        let file = StandbyFile::open(&mut standby).unwrap();
+        assert!(file.changes().is_none() && !own.folder.exists());
+        fs::read(&path).unwrap()[63]
+    }
+
+    #[test]
+    fn a_standby_keeps_the_commits_that_only_its_own_replicas_log_had() {
+        assert_eq!(version_after(|_| {}), 7);
+        assert_eq!(version_after(|own| own.write(State::Reset(0)).unwrap()), 0);
+        let damage = |own: &mut DatabaseDisk| {
+            Storage::open(&own.folder).unwrap().append(&[(1, vec![0xff].into())]).unwrap();
+        };
+        assert_eq!(version_after(damage), 0);
     }
 }

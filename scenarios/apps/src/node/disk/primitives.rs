@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::{
-    Disk, FileError, FileErrorKind, Fingerprint, Reach, StandbyDisk, State, StateFile,
+    Disk, FileError, FileErrorKind, Fingerprint, Reach, StandbyDisk, State, StateFile, replay_log,
 };
 
 use super::pages::{PAGES, Pages, decode, encode, page_sum, total};
@@ -320,6 +320,15 @@ impl StandbyDisk for SimulatedDisk {
     fn unmark_standby(&mut self) -> Result<(), String> {
         self.sync(DiskRecord::RemoveDirectory(Owner::Standby));
         Ok(())
+    }
+
+    fn replay_own_replica(&mut self) -> Result<(), String> {
+        self.owner = Owner::Replica;
+        let is_intact = self.has_log() && !self.is_log_damaged();
+        let log = if is_intact { self.open_log() } else { Vec::new() };
+        let replayed = replay_log(self, log.into_iter().map(Ok));
+        self.owner = Owner::Standby;
+        replayed
     }
 
     fn discard_own_replica(&mut self) -> Result<(), String> {
