@@ -6,6 +6,7 @@ use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::{Query, Registry, Reply};
 use quorate_sim::View;
 
+use super::committed_log::replayed_onto;
 use super::contender::Contender;
 use super::{ClusterNode, Coordination};
 
@@ -32,6 +33,11 @@ impl Coordination {
         }
         self.seen[node] = revision;
         let named = |reason| format!("node {node}: {reason}");
+        // One step may commit more than the history retains.
+        for upto in self.truth.upto..registry.oldest().saturating_sub(1) {
+            let next = replayed_onto(self.truth.latest.clone(), &member.cluster, upto + 1);
+            self.truth.learn(&next, upto).map_err(named)?;
+        }
         self.truth.learn(registry, seen).map_err(named)?;
         self.agreed.learn(&member.cluster, &self.truth).map_err(named)?;
         if self.clocks_within_bound {

@@ -324,7 +324,11 @@ fn is_clients(command: &Command) -> bool {
 
 /// Returns the registry that results from applying the node's log up to `commit`.
 pub(super) fn replayed(cluster: &Cluster, commit: u64) -> Registry {
-    let mut registry = cluster.registry().clone();
+    replayed_onto(cluster.registry().clone(), cluster, commit)
+}
+
+/// Like [`replayed`], from another registry than the node's own.
+pub(super) fn replayed_onto(mut registry: Registry, cluster: &Cluster, commit: u64) -> Registry {
     for index in registry.revision() + 1..=commit {
         match cluster.log().get(index).map(|entry| &entry.payload) {
             Some(Payload::Members(members)) => registry.members(index, members),

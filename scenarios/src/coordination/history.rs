@@ -17,6 +17,8 @@ pub(crate) struct CommittedHistory {
     changes: CowMap<u64, Vec<Change>>,
     /// The revision up to which all changes are known.
     pub(super) upto: u64,
+    /// The registry at that revision.
+    pub(super) latest: Registry,
     registries: CowMap<u64, Registry>,
     /// Each key's item, by the revision at which it changed.
     keys: SortedMap<Bytes, SortedMap<u64, Option<Item>>>,
@@ -65,7 +67,9 @@ impl CommittedHistory {
             self.changes.insert(revision, changes);
         }
         let revision = registry.revision();
-        self.upto = self.upto.max(revision);
+        if revision > self.upto {
+            (self.upto, self.latest) = (revision, registry.clone());
+        }
         if revision.is_multiple_of(COMPARE_EVERY) {
             match self.registries.get(&revision) {
                 Some(expected) if expected != registry => {

@@ -1,7 +1,7 @@
 //! Entry points for the mesh's checks after each step and after the faults end. The individual
 //! checks are in `checks`, `promises` and sibling modules.
 
-use quorate_core::node::Disconnect;
+use quorate_core::node::{Disconnect, Record};
 use quorate_sim::{System, View};
 
 use super::Mesh;
@@ -92,6 +92,12 @@ impl Mesh {
             view.mark("two checkpoints");
         }
         for node in self.honest(view) {
+            // A snapshot replaces the log's base only once its entries are durable.
+            let log = view.log(node);
+            let mut unsynced = (view.durable(node)..log.len()).filter_map(|at| log.get(at));
+            if unsynced.any(|record| matches!(record, Record::Store(_))) {
+                return Err(format!("every record must become durable: node {node} still waits"));
+            }
             let store = view.machine(node).and_then(|actor| actor.node.store());
             store.map_or(Ok(()), |store| self.check_watchers(node, store))?;
             if let Some((actor, store)) = view.machine(node).zip(store) {

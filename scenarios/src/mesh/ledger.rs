@@ -22,6 +22,8 @@ use super::{Mesh, marks};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
     asked: SortedMap<u64, Vec<Change>>,
+    /// For each node with a queued removal, its log's length and its sight after its last step.
+    before_removal: SortedMap<usize, (u64, VisibleEntries)>,
     pub(super) happened: CowVec<Arc<WriteOutcome>>,
 }
 
@@ -54,23 +56,38 @@ impl Ledger {
     pub(super) fn ask(&mut self, ticket: u64, changes: Vec<Change>) {
         self.asked.insert(ticket, changes);
     }
+
+    fn is_removal(&self, ticket: u64) -> bool {
+        let mut changes = self.asked.get(&ticket).into_iter().flatten();
+        changes.any(|change| matches!(change, Change::Remove { .. }))
+    }
 }
 
 impl Mesh {
     /// Records the write results of the step that `node` has just made.
     pub(super) fn record_writes(&mut self, node: usize, view: &View<'_, Self>) {
-        let Some(actor) = view.machine(node).filter(|actor| !actor.answers.is_empty()) else {
-            return;
-        };
+        let before = self.ledger.before_removal.remove(&node);
+        let Some(actor) = view.machine(node) else { return };
         let Some(store) = actor.node.store() else { return };
-        let VisibleEntries { mut seen, unread, pruned } = self.sight(store);
-        // All writes of one step see the same entries of other authors.
+        let log = view.log(node);
+        if actor.unanswered.iter().any(|ticket| self.ledger.is_removal(*ticket)) {
+            self.ledger.before_removal.insert(node, (log.len(), self.sight(store)));
+        }
+        if actor.answers.is_empty() {
+            return;
+        }
+        let after = self.sight(store);
         let first = actor.answers.iter().find_map(|(_, result)| result.as_ref().ok());
-        seen[node] = first.map_or(seen[node], |link| link.seq - 1);
+        let mut height = first.map_or(after.seen[node], |link| link.seq - 1);
+        // A removal truncates a chain, and releases the entries that waited for it. The writes ahead
+        // of it saw what the last step left, unless this step stored something else first.
+        let stored = |at| Some(Entry::decode(log.get(at)?.entry()?).ok()?.link());
+        let mut before = before.filter(|(at, _)| first.is_some() && stored(*at).as_ref() == first);
         for (ticket, result) in &actor.answers {
+            before.take_if(|_| result.is_ok() && self.ledger.is_removal(*ticket));
             let Some(changes) = self.ledger.asked.remove(ticket) else { continue };
-            let (seen_now, unread) = (seen.clone(), Arc::clone(&unread));
-            let pruned = Arc::clone(&pruned);
+            let mut sight = before.as_ref().map_or(&after, |(_, sight)| sight).clone();
+            sight.seen[node] = height;
             if let (Ok(link), [_]) = (result, &actor.answers[..]) {
                 self.owe((node, *ticket), &changes, link, store);
             }
@@ -79,7 +96,7 @@ impl Mesh {
             }
             let happened = match result {
                 Ok(link) => {
-                    seen[node] = link.seq;
+                    height = link.seq;
                     let chain = store.chains().of(&link.author);
                     let meta = chain.and_then(|chain| chain.get(link.seq));
                     let meta = meta.expect("an entry that was just written is stored");
@@ -95,15 +112,14 @@ impl Mesh {
                         seq: link.seq,
                         clock: meta.hlc,
                         hash: link.hash,
-                        seen: seen_now.into(),
-                        unread,
-                        pruned,
+                        seen: sight.seen.into(),
+                        unread: sight.unread,
+                        pruned: sight.pruned,
                         cites: cites.into(),
                         changes,
                     })
                 }
                 Err(error) => {
-                    let sight = VisibleEntries { seen: seen_now, unread, pruned };
                     WriteOutcome::Refused { by: node, sight, changes, error: error.clone() }
                 }
             };
