@@ -42,7 +42,7 @@ fn paths(definition: &Definition) -> impl Iterator<Item = &String> {
 /// Refuses what only a shell would expand. The program would then use another path.
 fn check_literal(path: &str) -> Result<(), Wrong> {
     let remedy = if path.contains('*') {
-        "`*` is not expanded: list each database and directory"
+        "`*` is not expanded: put the directory in `files`, which also replicates the databases in it"
     } else if path.contains("${") || path.split('/').any(|name| name.starts_with('$')) {
         "variables are not expanded: write the path in full"
     } else {

@@ -154,6 +154,16 @@ impl Archiver {
         self.tracker.flush(id, path);
     }
 
+    /// Notes that the commits to `wal` wait for a capture. Returns false if that file is excluded.
+    #[doc(hidden)]
+    pub fn note_commit(&mut self, wal: &std::path::Path) -> bool {
+        if let Some(path) = self.local.path_of(wal) {
+            self.local.note_gated(path);
+        }
+        // A path that seems to be outside may lead into the directories in a container.
+        !self.local.config.excludes(wal)
+    }
+
     /// Warns that the program takes a write to `path` for durable before the replicas have it.
     #[doc(hidden)]
     pub fn warn_of_synchronous_write(&mut self, path: &std::path::Path) {

@@ -1,6 +1,6 @@
 //! Reads the replicated directories for a capture.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStringExt;
@@ -24,12 +24,14 @@ use crate::watch::{Watcher, await_notifications};
 
 /// Maximum number of entries with a warning.
 const MAX_WARNINGS: usize = 1_000;
+/// Maximum number of undeclared databases that are remembered as protected. The next commit adds one again.
+const MAX_GATED: usize = 100_000;
 /// The resolution of the coarsest timestamps, in nanoseconds.
 const TIMESTAMP_NS: i64 = 2_000_000_000;
 const UNREADABLE: &str = "is not replicated, because the node's user may not read it";
 const LEAVES: &str = "is a symbolic link that leaves the directory: its target is not replicated";
-const UNDECLARED: &str = "is an SQLite database that is not declared, so a failover can lose its last \
-    commits: declare it as a `database`, or `exclude` it";
+const UNDECLARED: &str = "is an SQLite database that is not declared, and whose last commits a \
+    failover can lose: declare it as a `database`, use WAL mode with pages of 4096 bytes, or `exclude` it";
 pub(crate) const NO_OWNER: &str = "belongs to a user or group that this machine lacks, and has the node's \
     instead: create the account, and restart the application";
 pub(crate) const WRITE_THROUGH: &str = "is written with O_SYNC, O_DSYNC or RWF_DSYNC, which does not wait \
@@ -48,6 +50,8 @@ pub(crate) struct Local {
     /// Whether files are read even if their stamps are unchanged.
     pub(crate) rereads: bool,
     pub(crate) history: History,
+    /// The WALs of undeclared databases whose commits wait for a capture.
+    gated: BTreeSet<Path>,
     /// The program's databases, with their device and inode numbers. Empty until it may run.
     databases: Vec<(PathBuf, (u64, u64))>,
     /// Whether the program may be running.
@@ -71,6 +75,7 @@ impl Local {
             warnings,
             rereads: false,
             history: History::default(),
+            gated: BTreeSet::new(),
             databases: Vec::new(),
             is_live: false,
             polled_ns: [i64::MAX; 2],
@@ -124,6 +129,19 @@ impl Local {
         self.roots.iter().find_map(inside)
     }
 
+    pub(crate) fn note_gated(&mut self, wal: Path) {
+        // A new database is created with a rollback journal.
+        for path in [&wal[..], wal.strip_suffix(b"-wal").unwrap_or_default()] {
+            if self.warnings.get(path) == Some(&UNDECLARED) {
+                self.warnings.remove(path);
+            }
+        }
+        if self.gated.len() >= MAX_GATED {
+            self.gated.clear();
+        }
+        self.gated.insert(wal);
+    }
+
     pub(crate) fn warn(&mut self, path: &[u8], warning: &'static str) {
         if self.warnings.len() < MAX_WARNINGS {
             self.warnings.insert(path.to_vec(), warning);
@@ -147,12 +165,15 @@ fn modified_ns(file: &fs::Metadata) -> i64 {
     nanoseconds(file.mtime(), file.mtime_nsec())
 }
 
-/// Returns whether `file` is an SQLite database or its WAL.
-fn is_database(file: &File, path: &[u8]) -> bool {
-    let mut start = [0; SQLITE_MAGIC.len()];
+/// Returns whether SQLite commits to `file`: it is a WAL with frames, or a database that has no WAL.
+fn takes_commits(file: &File, path: &[u8]) -> bool {
+    /// The offset of a database's write version, which is 2 in WAL mode.
+    const WRITE_VERSION: usize = 18;
+    // One byte more than a WAL's header.
+    let mut start = [0; 33];
     let is_read = file.read_exact_at(&mut start, 0).is_ok();
     is_read
-        && (start == SQLITE_MAGIC
+        && ((start.starts_with(&SQLITE_MAGIC) && start[WRITE_VERSION] != 2)
             || (path.ends_with(b"-wal") && start.starts_with(b"\x37\x7f\x06")))
 }
 
@@ -265,7 +286,8 @@ impl Source<'_> {
             }
             chunks => chunks?,
         };
-        if earlier.is_some_and(|it| it.chunks() != chunks) && is_database(&file, path) {
+        let has_changed = earlier.is_some_and(|it| it.chunks() != chunks);
+        if has_changed && !self.local.gated.contains(path) && takes_commits(&file, path) {
             self.local.warn(path, UNDECLARED);
         }
         Ok(Some(Contents::File(chunks)))

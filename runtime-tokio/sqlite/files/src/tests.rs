@@ -265,9 +265,10 @@ fn files_stay_with_a_database_that_the_program_has_replaced() {
 
 #[test]
 fn files_that_cannot_be_protected_are_reported() {
-    for (contents, flags, warning) in
-        [(&b"SQLite format 3\0"[..], 0, "not declared"), (b"x", O_DSYNC, "O_DSYNC")]
-    {
+    for (contents, flags, warning) in [
+        (&b"SQLite format 3\0 and the rest of its header"[..], 0, "not declared"),
+        (b"x", O_DSYNC, "O_DSYNC"),
+    ] {
         let pair = Pair::new();
         pair.sh("a", "touch file");
         let mut archiver = pair.start("a");

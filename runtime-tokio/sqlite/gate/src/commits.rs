@@ -27,10 +27,10 @@ use std::sync::Arc;
 use nix::libc;
 use quorate_platform::fs::{self, File, Metadata};
 
-use crate::Flush;
 use crate::commit::{Approval, Commit, Syncer};
 use crate::system::{Call, Gate, Held};
 use crate::wal::{self, FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES};
+use crate::{Flush, undeclared};
 
 /// A file's device and inode numbers.
 type FileId = (u64, u64);
@@ -331,7 +331,7 @@ impl CommitGate {
             if file.nlink() == 0 && self.databases.iter().any(is_deleted_wal) {
                 return Err(io::Error::other("the WAL was deleted"));
             }
-            return Ok(Verdict::Pass);
+            return self.on_other_file(held, &file, FRAME_HEADER_BYTES);
         };
         let (database, offset) = (&self.databases[at], held.offset()?);
         match FrameHeader::read(&wal, database.page_size, offset)? {
@@ -342,7 +342,9 @@ impl CommitGate {
 
     fn on_page(&mut self, held: &Held, length: usize) -> io::Result<Verdict> {
         let Some(file) = held.open_file()? else { return Ok(Verdict::Pass) };
-        let Some((at, wal)) = self.find_wal(&file)? else { return Ok(Verdict::Pass) };
+        let Some((at, wal)) = self.find_wal(&file)? else {
+            return self.on_other_file(held, &file, length);
+        };
         let (page_size, offset) = (self.databases[at].page_size, held.offset()?);
         if offset == (HEADER_BYTES + FRAME_HEADER_BYTES) as u64 {
             wal.sync_data()?;
@@ -355,6 +357,15 @@ impl CommitGate {
         let mut page = vec![0; length];
         held.read_data(&mut page)?;
         self.hold(held, (at, wal), &page, offset)
+    }
+
+    /// Only a program with replicated directories has a barrier.
+    fn on_other_file(&self, held: &Held, file: &Metadata, length: usize) -> io::Result<Verdict> {
+        if self.barrier.is_none() || !file.is_file() {
+            return Ok(Verdict::Pass);
+        }
+        let wal = undeclared::complete_commit(held, length)?;
+        Ok(wal.map_or(Verdict::Pass, |it| Verdict::HoldFsync(0..0, Some(Flush::Commit(it)))))
     }
 
     /// Performs the write that completes a commit.

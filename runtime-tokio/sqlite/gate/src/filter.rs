@@ -26,6 +26,9 @@ pub(crate) const X32: u32 = 0x4000_0000;
 pub(crate) const FLUSHES: [c_long; 5] =
     [libc::SYS_fsync, libc::SYS_fdatasync, libc::SYS_msync, libc::SYS_sync, libc::SYS_syncfs];
 
+/// The page size for which the commits of undeclared databases are recognized: SQLite's default.
+const DEFAULT_PAGE_BYTES: u32 = 4_096;
+
 /// BPF instructions. They work on an accumulator, and `SAVE` copies it to a second register.
 pub(crate) const LOAD: u16 = 0x20;
 pub(crate) const JUMP_IF_EQUAL: u16 = 0x15;
@@ -63,16 +66,20 @@ fn when(value: u32, body: &[sock_filter]) -> Code {
 
 /// Returns a filter that selects every fsync and its relatives. With `page_sizes` it also selects `ftruncate`, and
 /// the writes that could be part of a WAL frame with one of these page sizes.
-pub(crate) fn program(page_sizes: &[u32]) -> Code {
+pub(crate) fn program(page_sizes: Option<&[u32]>) -> Code {
     let on = |call: c_long, body: &[sock_filter]| when(call as u32, body);
     let mut native = vec![line(LOAD, NUMBER), line(AND, !X32)];
     native.extend(FLUSHES.iter().flat_map(|it| on(*it, &[NOTIFY])));
     let is_durable = [line(LOAD, FLAGS), line(AND, (libc::RWF_DSYNC | libc::RWF_SYNC) as u32)];
     let if_durable = [is_durable.to_vec(), when(0, &[ALLOW]), vec![NOTIFY]].concat();
     native.extend(on(libc::SYS_pwritev2, &if_durable));
-    if !page_sizes.is_empty() {
+    if let Some(page_sizes) = page_sizes {
+        let default = Some(DEFAULT_PAGE_BYTES).filter(|it| !page_sizes.contains(it));
+        let all: Vec<u32> = page_sizes.iter().copied().chain(default).collect();
+        native.extend(on(libc::SYS_pwrite64, &by_length(&all, at_a_frame)));
+    }
+    if let Some(page_sizes) = page_sizes.filter(|it| !it.is_empty()) {
         native.extend(on(libc::SYS_ftruncate, &[NOTIFY]));
-        native.extend(on(libc::SYS_pwrite64, &by_length(page_sizes, at_a_frame)));
         // Some builds of SQLite seek and then write.
         native.extend(on(libc::SYS_write, &by_length(page_sizes, |_| vec![NOTIFY])));
     }

@@ -36,6 +36,8 @@ mod filter;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod handover;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod undeclared;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod wal;
 
 #[cfg(target_os = "linux")]
@@ -74,6 +76,8 @@ pub enum Flush {
     },
     /// A write to this file that asks for its own durability. It is blocked before it happens.
     Write(std::path::PathBuf),
+    /// A commit to this WAL, whose database is not declared.
+    Commit(std::path::PathBuf),
     /// All files, or one that cannot be identified.
     Everything,
 }

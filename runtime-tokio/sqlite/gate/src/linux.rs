@@ -88,13 +88,13 @@ impl Gate {
     ///
     /// Fails if the kernel does not allow the filter.
     pub fn before_this_thread() -> io::Result<Gate> {
-        Gate::for_pages(&[])
+        listen(None).map(Gate::from_listener)
     }
 
     /// Like `before_this_thread`, and also blocks the calls that could write a WAL frame with one
     /// of these page sizes.
     pub(crate) fn for_pages(page_sizes: &[u32]) -> io::Result<Gate> {
-        listen(page_sizes).map(Gate::from_listener)
+        listen(Some(page_sizes)).map(Gate::from_listener)
     }
 
     pub(crate) fn from_listener(listener: OwnedFd) -> Gate {
@@ -192,7 +192,7 @@ impl Held {
         }
     }
 
-    fn descriptor_in(&self, directory: &str) -> String {
+    pub(crate) fn descriptor_in(&self, directory: &str) -> String {
         format!("/proc/{}/{directory}/{}", self.thread, self.arguments[0] as c_int)
     }
 
@@ -304,18 +304,18 @@ impl Drop for Held {
 
 /// Installs the filter on this thread and its future descendants. Returns the listener's
 /// descriptor.
-fn listen(page_sizes: &[u32]) -> io::Result<OwnedFd> {
+fn listen(page_sizes: Option<&[u32]>) -> io::Result<OwnedFd> {
     let unusable = |why: Unusable| Err(io::Error::new(io::ErrorKind::Unsupported, why));
     if probe::is_fatal(libc::SYS_seccomp) {
         return unusable(Unusable::Filtered);
     }
-    if !page_sizes.is_empty() && probe::is_fatal(libc::SYS_process_vm_readv) {
+    if page_sizes.is_some() && probe::is_fatal(libc::SYS_process_vm_readv) {
         return unusable(Unusable::MemoryFiltered);
     }
     // A filter cannot be removed, so test the kernel on a temporary thread. The kernel checks a
     // response's flags before its ID.
     let trial = thread::Builder::new().spawn(|| -> io::Result<_> {
-        Ok(send(&filter(&[])?, seccomp_notif_resp { id: 0, val: 0, error: 0, flags: CONTINUE }))
+        Ok(send(&filter(None)?, seccomp_notif_resp { id: 0, val: 0, error: 0, flags: CONTINUE }))
     })?;
     let tried = trial.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     if matches!(tried, Err(Errno::EINVAL)) {
@@ -327,7 +327,7 @@ fn listen(page_sizes: &[u32]) -> io::Result<OwnedFd> {
     Ok(listener)
 }
 
-fn filter(page_sizes: &[u32]) -> io::Result<OwnedFd> {
+fn filter(page_sizes: Option<&[u32]>) -> io::Result<OwnedFd> {
     let mut filter = filter::program(page_sizes);
     let program = sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // The kernel requires this of all users but root. Always setting it makes programs behave the

@@ -230,3 +230,38 @@ async fn a_check_fails_if_a_failover_would() {
     until_reported(&nodes[0], "is missing or not executable").await;
     assert_eq!(nodes[0].run(&["app", "check", "shop"]).code, 1);
 }
+
+/// Commits to a database per tenant, which it creates and does not declare.
+const TENANTS: &str = r#"exec python3 -c '
+import os, sqlite3
+notes = open(os.environ["NOTES"], "a", 1)
+os.chdir(os.environ["QUORATE_FILES_1"])
+tenants = [sqlite3.connect(f"{it}.db", isolation_level=None) for it in range(3)]
+for db in tenants:
+    db.executescript("""PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL; PRAGMA wal_autocheckpoint=8;
+        PRAGMA cache_size=2; CREATE TABLE IF NOT EXISTS t(n, padding)""")
+    if db.execute("PRAGMA integrity_check").fetchone() != ("ok",): notes.write("corrupt 0\n")
+stored = sorted(n for db in tenants for n, in db.execute("SELECT n FROM t"))
+n = len(stored)
+notes.write(f"found {n}\n" if stored == list(range(1, n + 1)) else f"gaps {n}\n")
+while True:
+    n += 1
+    tenants[n % 3].execute("INSERT INTO t VALUES (?, randomblob(?))", [n, n % 4 * 9000])
+    notes.write(f"stored {n}\n")
+'"#;
+
+#[tokio::test]
+async fn databases_in_a_replicated_directory_lose_no_commit_in_a_failover() {
+    let (mut nodes, shop) = (three(), Shop::new());
+    nodes[0].run(&["app", "apply", &shop.file(TENANTS, "ttl = '3s'\nfiles = ['data']")]).ok();
+    shop.until_more(&nodes[0]).await;
+    let is_whole = |it: &Json| {
+        let text = it.to_string();
+        it["state"] == "ready" && text.matches("in_sync").count() == 2 && !text.contains("declared")
+    };
+    let status = nodes[0].until_shop("all are in sync, without a warning", is_whole).await;
+    let ready = status["instances"].as_array().unwrap().iter().find(|it| it["state"] == "ready");
+    nodes.sort_by_key(|node| ready.unwrap()["node"] != node.id);
+    nodes[0].kill();
+    nodes[1].until_shop("it has checked its rows", |_| shop.uploads().0 > 1).await;
+}

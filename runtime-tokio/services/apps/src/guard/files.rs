@@ -207,6 +207,10 @@ fn serve(
                 match fsync.flush() {
                     Some(Flush::File { id, path }) => archiver.flush(*id, path.as_deref()),
                     Some(Flush::Write(path)) => archiver.warn_of_synchronous_write(path),
+                    Some(Flush::Commit(wal)) => {
+                        // A checkpoint may have changed the database too.
+                        scope = if archiver.note_commit(wal) { Scope::All } else { scope };
+                    }
                     _ => scope = Scope::All,
                 }
                 fsyncs.push(fsync);

@@ -24,7 +24,7 @@ impl Usage {
             return false;
         }
         let other = match call.flush() {
-            Some(Flush::File { path: Some(path), .. }) => database_of(path),
+            Some(Flush::File { path: Some(path), .. } | Flush::Commit(path)) => database_of(path),
             _ => None,
         };
         if call.database().is_some() || (other.is_some() && self.is_open_in(call.thread())) {
