@@ -416,6 +416,10 @@ impl System for Deployment {
     type Machine = Node;
     type Op = Op;
 
+    /// With few rounds, one lost link stalls all renewals. With few terms, a replica that is only
+    /// behind counts as diverged.
+    const FIXED_LIMITS: &[&str] = &["MAX_ROUNDS", "MAX_TURNS"];
+
     fn nodes(&self) -> usize {
         self.sites.nodes()
     }

@@ -4,6 +4,7 @@ use quorate_core::apps::definition::STANDBYS;
 use quorate_core::apps::service::SERVICES;
 use quorate_core::apps::service::catalog::{Catalog, Filter};
 use quorate_core::apps::zone::Zone;
+use quorate_core::cluster::Health;
 use quorate_core::registry::{Query, Reply};
 use quorate_sim::{View, violated};
 
@@ -27,6 +28,10 @@ impl Deployment {
         }
         if view.machines().any(|(_, node)| node.is_promoting()) {
             return Err("every promotion must end".to_owned());
+        }
+        // The program's lease outlasts an election.
+        if view.machines().any(|(_, node)| node.cluster().status().health == Health::Leaderless) {
+            return Err("every member must know a leader".to_owned());
         }
         for zone in 0..self.zones.len() {
             self.check_zone(zone, primary, view)?;
