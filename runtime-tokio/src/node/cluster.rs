@@ -248,7 +248,7 @@ impl Cluster {
     /// Returns [`ClusterError::Refused`] with the cluster's error, or [`ClusterError::Stopped`].
     pub async fn request(&self, request: Request) -> Result<Reply, ClusterError> {
         match self.request_once(request.clone()).await {
-            Err(error) if self.has_raised_level_for(&error).await => {
+            Err(error) if self.has_made_room_for(&request, &error).await => {
                 self.request_once(request).await
             }
             result => result,

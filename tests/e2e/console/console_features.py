@@ -1,6 +1,9 @@
 """The views of optional features, each with that feature in use."""
 
 import os
+import subprocess
+from contextlib import suppress
+from urllib.request import urlopen
 
 from console_site import Console, Site
 from console_views import Inspector
@@ -130,4 +133,33 @@ def jobs(site: Site, console: Console, inspector: Inspector) -> None:
     site.ada.run("app", "remove", "reports")
 
 
-FEATURES = [locks_leases_and_history, zones, backups_and_mirrors, rollouts, jobs]
+def faults(site: Site, console: Console, inspector: Inspector) -> None:
+    expect(console.main.get_by_role("heading", name="Inject faults")).to_have_count(0)
+    dev = [site.ada.binary, "dev", "--dir", site.home / "dev"]
+    shop = "http://127.0.0.1:8080/"
+
+    def orders() -> bytes:
+        with suppress(OSError), urlopen(shop) as response:
+            return bytes(response.read())
+        return b""
+
+    with Process(site.home / "dev.log").spawn(*dev, "--sample", "--port", "24470"):
+        until("the sample runs", orders)
+        subprocess.run([*dev, "n1", "app", "move", "shop", "n2"], check=True)
+        status = [*dev, "n1", "app", "status", "shop"]
+        until("it runs on n2", lambda: b"n2  ready" in subprocess.check_output(status))
+        urlopen(shop + "order", b"").close()
+        with site.console("http://127.0.0.1:24481/console/") as demonstration:
+            row = demonstration.main.get_by_role("row").filter(has_text="n2")
+            row.get_by_role("button", name="Kill").click()
+            demonstration.confirm("Kill", "quorate dev kill n2")
+            expect(row).to_contain_text("stopped")
+            until("another node has the order", lambda: orders() == b"1 orders\n")
+            demonstration.shows("Degraded")
+            inspector.inspect(demonstration, "used faults")
+            demonstration.press("Heal all")
+            demonstration.confirm("Heal", "quorate dev heal")
+            expect(row).to_contain_text("running")
+
+
+FEATURES = [locks_leases_and_history, zones, backups_and_mirrors, rollouts, jobs, faults]

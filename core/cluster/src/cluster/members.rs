@@ -595,7 +595,7 @@ impl Cluster {
         let leader = leader.filter(|_| self.id.is_some() && self.halted.is_none());
         if leader != self.reported_leader {
             (self.reported_leader, self.led_since) = (leader, step.cx.now);
-            self.counters.leader_changes += 1;
+            self.counters.leader_changes += u64::from(leader.is_some());
             self.requests.resume();
             if leader.is_some() {
                 self.hello_at = None;

@@ -231,7 +231,7 @@ impl Show for StatusDoc {
             super::health::overview(output, health, backup.as_deref())?;
             // The details would scroll the problems off the screen.
             if output.is_terminal() && !health.problems.is_empty() {
-                return writeln!(output, "For this node's details: quorate status | more");
+                return writeln!(output, "To see this node's details too, append `| more`.");
             }
         }
         let mut row = |name, text: String| rows.push((name, text));

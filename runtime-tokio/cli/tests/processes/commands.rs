@@ -291,6 +291,8 @@ fn a_copied_directory_reads_and_does_not_write_until_it_is_trusted() {
 async fn two_nodes_with_one_key_refuse_to_connect() {
     let one = TestNode::up();
     let mut other = one.copy();
+    // With its original's address, the copy would not even start.
+    std::fs::remove_file(other.data.join("address")).unwrap();
     let listens = one.status()["listens"].as_str().unwrap().to_owned();
     other.start_with(&["--peer", &listens]);
     for node in [&one, &other] {

@@ -129,3 +129,27 @@ fn a_guessed_command_works_or_names_the_right_one() {
         assert!(done.code == 2 && done.err.contains(advice), "{done:?}");
     }
 }
+
+#[test]
+fn a_copy_does_not_start_while_its_original_runs() {
+    let mut original = TestNode::new();
+    original.start();
+    let copy = TestNode::new();
+    for file in ["identity.key", "address"] {
+        std::fs::create_dir_all(&copy.data).unwrap();
+        std::fs::copy(original.data.join(file), copy.data.join(file)).unwrap();
+    }
+    let up = ["up", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
+    assert!(copy.run(&up).refused(4).contains("is a copy of the node that is running"));
+}
+
+#[tokio::test]
+async fn the_verdict_names_another_member_whose_backups_fail() {
+    let mut nodes = crate::cluster::three();
+    let blocked = nodes[2].data.with_extension("file");
+    std::fs::write(&blocked, "").unwrap();
+    nodes[2].terminate();
+    nodes[2].start_with(&["--backup", blocked.join("backups").to_str().unwrap()]);
+    let names_it = |status: &Json| status["health"].to_string().contains("reports `backups: ");
+    nodes[0].until("it reports the other node", names_it).await;
+}

@@ -62,8 +62,11 @@ fn the_console_is_served_to_anyone_and_learns_what_its_user_may_do() {
     };
     let token = node.run(&["token", "create", "ops", "--read-only"]).ok();
     let bearer = format!("Authorization: Bearer {}", token.trim());
-    assert_eq!(session(&[]), json!({ "owner": true, "writes": true, "token": null }));
-    assert_eq!(session(&[&bearer]), json!({ "owner": false, "writes": false, "token": "ops" }));
+    assert_eq!(session(&[]), json!({ "owner": true, "writes": true, "token": null, "dev": false }));
+    assert_eq!(
+        session(&[&bearer]),
+        json!({ "owner": false, "writes": false, "token": "ops", "dev": false })
+    );
     assert_eq!(session(&[stranger])["status"], 401);
 }
 

@@ -115,3 +115,18 @@ async fn a_rolling_upgrade_can_be_rolled_back_until_the_level_is_raised() {
         assert_eq!(node.run(&["reg", "get", "1/2"]).ok(), "v");
     }
 }
+
+#[test]
+fn a_new_cluster_raises_its_level_for_a_large_value_but_not_for_a_mistake() {
+    let mut node = TestNode::new();
+    node.start();
+    node.run(&["cluster", "init"]).ok();
+    let level = || {
+        let status = node.run(&["cluster", "status", "--json"]).ok();
+        serde_json::from_str::<Json>(&status).unwrap()["feature_level"].as_u64()
+    };
+    assert_ne!(node.run(&["reg", "lease", "grant", "--ttl", "1ms"]).code, 0);
+    assert_eq!(level(), Some(1));
+    node.run_with(&["reg", "put", "large", "-"], &vec![b'x'; 600_000]).ok();
+    assert_eq!(level(), Some(3));
+}

@@ -1,8 +1,20 @@
 //! Reading and raising the cluster's feature level.
 
+use quorate_cluster::registry::{Command, MAX_TTL_MS};
 use quorate_machine::NodeId;
 
-use super::{Cluster, ClusterError, Error, Halt, Levels, Request};
+use super::{Cluster, ClusterError, Error, Halt, Levels, Refusal, Request};
+
+/// Returns whether `refusal` is for a limit that a higher feature level raises.
+fn exceeds_first_limits(request: &Request, refusal: &Refusal) -> bool {
+    match (refusal, request) {
+        (Refusal::BadTtl, Request::Change(Command::Grant { ttl_ms, .. })) => *ttl_ms > MAX_TTL_MS,
+        (Refusal::BadValue, Request::Change(Command::Campaign { .. })) => false,
+        (Refusal::BadValue | Refusal::Full, _)
+        | (Refusal::TooManyLeases | Refusal::TooManyPerLease, _) => true,
+        _ => false,
+    }
+}
 
 /// Why the feature level was not raised.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,8 +68,23 @@ impl Cluster {
     /// Returns whether the request should be repeated.
     pub(super) async fn has_raised_level_for(&self, error: &ClusterError) -> bool {
         // The limit on a request's size rises with the level.
-        let causes = [Error::Refused(super::Refusal::Undecodable), Error::TooLarge];
-        if !causes.map(ClusterError::from).contains(error) || self.is_external() {
+        let causes = [Error::Refused(Refusal::Undecodable), Error::TooLarge];
+        causes.map(ClusterError::from).contains(error) && self.has_raised_level().await
+    }
+
+    /// The same, if `request` has also met a limit that a higher level raises.
+    pub(super) async fn has_made_room_for(&self, request: &Request, error: &ClusterError) -> bool {
+        match error {
+            ClusterError::Refused(Error::Refused(why)) if exceeds_first_limits(request, why) => {
+                self.levels().await.is_ok_and(|it| it.cluster < it.supported)
+                    && self.has_raised_level().await
+            }
+            _ => self.has_raised_level_for(error).await,
+        }
+    }
+
+    async fn has_raised_level(&self) -> bool {
+        if self.is_external() {
             return false;
         }
         let raise = async {

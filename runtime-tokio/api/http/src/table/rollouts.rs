@@ -29,7 +29,7 @@ pub(super) const ROUTES: &[Route] = &[
             "GET",
             "rollout",
             Permission::ReadAll,
-            "Get the rollout status of one version, with all nodes' reports",
+            "Get the rollout status of one version, with the reports of the nodes in its waves",
         ).returns(|it| json!({ "allOf": [it.of::<RolloutDoc>(), object([("reports", list(it.of::<ReportDoc>()))])] }))],
     },
     commands(

@@ -242,7 +242,8 @@ impl DevNode {
         let Ok(Some(Reply::Status(status))) = reply else { return Ok(false) };
         // A node that was removed from the mesh has no links, and neither have others to it.
         let has_removed = status.members.iter().any(|member| member.state != "active");
-        Ok(status.joining.is_none() && (status.links >= links || has_removed))
+        let is_removed = status.reaches_nobody || status.standing == "removed";
+        Ok(is_removed || (status.joining.is_none() && (status.links >= links || has_removed)))
     }
 
     async fn ask(&self, request: Request) -> Result<Option<Reply>, Failure> {

@@ -17,7 +17,8 @@ let latest;
 export function watchStatus() {
   const status = poll('status', loadStatus);
   // A status may take long without a leader, so it cannot show quickly that the node is frozen.
-  const pulse = poll('pulse', () => request('GET', '/livez', { signal: AbortSignal.timeout(PULSE_TIMEOUT_MS) }), PULSE_MS);
+  const ping = () => request('GET', '/livez', { signal: AbortSignal.timeout(PULSE_TIMEOUT_MS) });
+  const pulse = poll('pulse', ping, PULSE_MS);
   const error = status.error ?? (hasStatus(pulse.error, 0) ? pulse.error : undefined);
   if (!error || !status.data) return status;
   return { data: { ...status.data, health: { ...status.data.health, verdict: 'unknown' } }, error };
