@@ -256,7 +256,7 @@ impl ClusterChecker {
             }
             Event::Stopped(ballot) => self.leads.take() == Some(*ballot),
             Event::LeaderChanged(leader) => {
-                self.counted.2 += 1;
+                self.counted.2 += u64::from(leader.is_some());
                 std::mem::replace(&mut self.leader, (*leader, self.now)).0 != *leader
             }
             Event::HealthChanged(health) => self.health.replace(*health) != Some(*health),
