@@ -139,8 +139,8 @@ fn continues_log(disk: &mut impl Disk, last: u64) -> FileResult<bool> {
     Ok(true)
 }
 
-/// Marks the replica as lost if its file is corrupt. No checksum covers a manual change, and
-/// adopting it would overwrite the intact pages of every other replica.
+/// Marks the replica as lost if its file is corrupt. No checksum covers a manual change or commits
+/// that bypassed the gate, and adopting it would overwrite the intact pages of every other replica.
 fn check_structure(host: &mut impl Host) -> FileResult {
     bug!(corrupt_migration_is_adopted => return Ok(()));
     match host.disk().find_corruption() {
@@ -344,7 +344,7 @@ impl ReplicaFile {
                 return Err(mark_lost(host)?);
             }
             if checksum != change_id.position.checksum {
-                if self.status.edited && !lost {
+                if (self.status.edited || host.disk().has(StateFile::Unsynced)) && !lost {
                     check_structure(host)?;
                 }
                 let position = Position { txid: change_id.position.txid + 1, checksum };

@@ -97,7 +97,8 @@ impl ReplicaFile {
     }
 
     /// Keeps [`StateFile::Unsynced`] for exactly as long as commits bypass the commit gate and no
-    /// other replica keeps up with them. While it exists, damage in a crash goes unnoticed.
+    /// other replica keeps up with them. While it exists, damage in a crash is noticed only if it
+    /// breaks the file's structure.
     pub(super) fn track_unsynced(&mut self, host: &mut impl Host) -> FileResult {
         let earlier = core::mem::replace(&mut self.unsynced_txid, host.disk().captured().txid);
         let is_needed = self.status.unsynced_commits
