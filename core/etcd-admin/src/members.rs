@@ -122,6 +122,13 @@ impl Members {
         self.0.iter().find(|member| member.node == Some(node))
     }
 
+    /// Returns the node that had one of these peer URLs, and has lost its seat, as in a recovery.
+    #[must_use]
+    pub fn predecessor(&self, peer_urls: &[String], seated: &[NodeId]) -> Option<NodeId> {
+        let is_gone = |member: &&Member| member.has_started() && !member.is_seated(seated);
+        self.0.iter().filter(is_gone).find(|member| member.has_any_of(peer_urls))?.node
+    }
+
     /// Returns whether clients may be served. A founder alone would acknowledge writes that the
     /// operator believes to be on a majority of the initial members.
     #[must_use]
@@ -137,7 +144,12 @@ impl Members {
     ///
     /// One of its peer URLs is in use, or there are too many members.
     pub fn add(&mut self, member: Member, seated: &[NodeId]) -> Result<(), Error> {
-        self.0 = self.list(seated).cloned().collect();
+        // A member that is gone stays known until it is replaced, while there is room.
+        let has_room = self.0.len() < MAX_MEMBERS;
+        self.0.retain(|other| {
+            let is_gone = other.has_started() && !other.is_seated(seated);
+            !is_gone || (has_room && !other.has_any_of(&member.peer_urls))
+        });
         if self.0.iter().any(|other| other.has_any_of(&member.peer_urls)) {
             return Err(Error::UrlInUse);
         }
@@ -252,6 +264,19 @@ mod tests {
     fn started(members: &mut Members, node: NodeId, host: u64, seated: &[NodeId]) {
         members.claim(node, &urls(host), seated).unwrap();
         members.start(node, &Member::new(99, urls(host), Stage::Started), seated).unwrap();
+    }
+
+    #[test]
+    fn each_of_several_lost_members_is_known_when_it_is_replaced() {
+        let mut members = founded();
+        started(&mut members, B, 2, &[A, B]);
+        started(&mut members, REBUILT, 3, &[A, B, REBUILT]);
+        for (host, lost) in [(2, B), (3, REBUILT)] {
+            assert_eq!(members.predecessor(&urls(host), &[A]), Some(lost));
+            members.add(Member::new(10 + host, urls(host), Stage::Added), &[A]).unwrap();
+            assert_eq!(members.predecessor(&urls(host), &[A]), None);
+        }
+        assert_eq!(members.predecessor(&urls(1), &[A]), None);
     }
 
     /// Of three initial members, the first has started.

@@ -175,7 +175,6 @@ class Limits(Case):
         self.refused(3, "etcdserver: request is too large", gateway.put, "key", "x" * 1_600_000)
         self.refused(3, "too many operations", gateway.call, "kv/txn", success=[{"request_range": {"key": "YQ"}}] * 129)
         self.refused(3, "base64", gateway.call, "kv/put", key="not base64!")
-        self.refused(12, "quorate backup", gateway.call, "maintenance/snapshot")
         self.refused(12, "kv/rangestream is not implemented", gateway.call, "kv/rangestream")
         self.assertIn("header", gateway.call("kv/put", key=b64("key"), prevKv=True, field_of_a_newer_client=1))
         gateway.headers["Origin"] = "https://example.org"

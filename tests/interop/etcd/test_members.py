@@ -148,12 +148,16 @@ class Membership(Case):
 
     def test_a_member_that_was_removed_while_it_was_stopped_exits(self):
         members = self.servers.members(3)
-        # Only a member that joined earlier can remove another from the mesh.
-        founder = min(members, key=lambda it: it.peer_url)
-        removed = next(it for it in members if it is not founder)
-        removed.stop()
-        eventually(lambda: etcdctl(founder, "member", "remove", hex_id(listed(founder)[removed.data.name])))
-        self.assertEqual(removed.start(members=members).exit_code(), 4)
+        # Only the founder can remove the first from the mesh, and nobody the second.
+        founder, first, other = sorted(members, key=lambda it: it.peer_url)
+        for removed in (first, founder):
+            member = hex_id(listed(other)[removed.data.name])
+            removed.stop()
+            eventually(lambda member=member: etcdctl(other, "member", "remove", member))
+            self.assertEqual(removed.start(members=members).exit_code(), 4)
+            shutil.rmtree(removed.data)
+            etcdctl(other, "member", "add", removed.data.name, "--peer-urls", removed.peer_url)
+            serving(removed.start("--initial-cluster-state=existing", members=members))
 
     def test_a_member_that_lost_its_disk_is_replaced(self):
         members = self.servers.members(3)

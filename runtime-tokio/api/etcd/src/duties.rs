@@ -1,6 +1,7 @@
 //! What a member does once a second: it publishes its URLs, applies its limits if it leads, and
 //! gathers what `doctor` and the metrics show.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -20,10 +21,12 @@ use crate::errors::status;
 use crate::members::{self, advertised_url, nominal_peer_url, url_key};
 use crate::options::Retention;
 use crate::peer::texts;
+use crate::removal;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(backend: Arc<Backend>) {
+    let mut evicted = BTreeSet::new();
     loop {
         backend.catch_up().await;
         let state = backend.replica.current().filter(|it| it.registry().level() >= Level::V3);
@@ -31,6 +34,14 @@ pub(crate) async fn run(backend: Arc<Backend>) {
             && let Err(status) = perform(&backend, &state).await
         {
             debug!(why = status.message(), "a duty towards etcd clients is postponed");
+        }
+        // A node outside the cluster does not know who has a seat.
+        if backend.options.peer.is_some()
+            && let Ok(seats) = members::seats(&backend.cluster).await
+            && seats.iter().any(|seat| seat.node == backend.me())
+            && let Err(error) = removal::evict(&backend, &seats, &mut evicted).await
+        {
+            debug!(%error, "cannot look for removed members");
         }
         backend.metrics.sample_peers(&backend.hosted.node).await;
         sleep(INTERVAL).await;
@@ -42,9 +53,12 @@ async fn perform(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Stat
     if backend.condition.get(state)?.is_loading() {
         return Ok(());
     }
-    publish(backend).await?;
+    // This comes first, because a full registry may need the new quota to take the URLs.
     let is_leader = backend.view.borrow().leading.is_some();
-    if is_leader { apply_limits(backend, state).await } else { Ok(()) }
+    if is_leader {
+        apply_limits(backend, state).await?;
+    }
+    publish(backend).await
 }
 
 /// Keeps this member's name and URLs in the registry, for the others' lists.

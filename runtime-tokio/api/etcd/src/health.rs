@@ -43,7 +43,11 @@ async fn probe_read(backend: &Backend, read: Read) -> Result<(), Status> {
     if read == Read::Local && !backend.has_caught_up() {
         return failure(backend).await;
     }
-    backend.check_loaded(&*backend.read(read).await?)
+    backend.check_loaded(&*backend.read(read).await?)?;
+    match read == Read::Linearizable && !*backend.is_open.borrow() {
+        true => Err(Status::unavailable("quorate: this member does not serve clients now")),
+        false => Ok(()),
+    }
 }
 
 async fn run_check(backend: &Backend, name: &str) -> Result<(), Status> {

@@ -41,6 +41,7 @@ mod probes;
 pub mod proto;
 mod records;
 mod registry;
+mod removal;
 mod reply;
 mod routes;
 mod snapshot;

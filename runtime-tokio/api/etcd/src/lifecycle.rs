@@ -16,7 +16,7 @@ use tracing::{info, warn};
 use crate::backend::Backend;
 use crate::errors::{self, failure};
 use crate::snapshot::read::{SnapshotFile, stored_hash};
-use crate::{duties, founding, members};
+use crate::{duties, founding, members, removal};
 
 /// Interval at which a starting member checks whether it can serve.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -66,14 +66,13 @@ pub(crate) async fn run(
         backend.is_open.send_replace(true);
     }
     warn!("this member has been removed from the cluster: stopping");
-    members::remove_from_mesh(backend, backend.me()).await;
+    removal::remove_from_mesh(backend, backend.me()).await;
     sleep(FAREWELL_TIMEOUT).await;
     Ok(())
 }
 
 async fn until_ready(backend: &Arc<Backend>) -> Result<(), Failure> {
-    let expected =
-        backend.options.snapshot.as_deref().map_or(Ok(Expected::Nothing), expected_of)?;
+    let expected = backend.options.snapshot.as_deref().map_or(Expected::Nothing, expected_of);
     prepare(backend).await?;
     let mut snapshot = None;
     let mut next_report = Instant::now() + REPORT_INTERVAL;
@@ -110,15 +109,21 @@ async fn is_outside(backend: &Backend) -> bool {
     backend.cluster.status().await.is_ok_and(|status| status.role == Role::Outside)
 }
 
-/// A member that was removed while it was stopped learns that only from its peers' refusals.
+/// A member that was removed while it was stopped learns that only from its peers' refusals, or from
+/// the mark that they have left.
 async fn check_not_removed(backend: &Backend) -> Result<(), Failure> {
     let status = backend.hosted.node.quick_status().await.map_err(node_failure)?;
     let status = report::status(&backend.hosted, status);
     if status.standing == "removed" || status.reaches_nobody {
-        Err(refused(REMOVED))
-    } else {
-        Ok(())
+        return Err(refused(REMOVED));
     }
+    let is_marked = removal::is_marked(backend, backend.me()).await.map_err(node_failure)?;
+    if is_marked && is_outside(backend).await {
+        removal::remove_from_mesh(backend, backend.me()).await;
+        sleep(FAREWELL_TIMEOUT).await;
+        return Err(refused(REMOVED));
+    }
+    Ok(())
 }
 
 /// Founds the cluster of a node that is alone with its snapshot.
@@ -169,8 +174,10 @@ fn refused(message: &str) -> Failure {
     Failure::new(Code::Refused, message)
 }
 
-fn expected_of(snapshot: &Path) -> Result<Expected, Failure> {
-    Ok(stored_hash(snapshot)?.map_or(Expected::Deleted, Expected::Hash))
+/// A new member has verified its file, and one that has loaded it no longer needs it.
+fn expected_of(snapshot: &Path) -> Expected {
+    let hash = stored_hash(snapshot).inspect_err(|why| warn!(%why, "cannot read the snapshot"));
+    hash.ok().flatten().map_or(Expected::Deleted, Expected::Hash)
 }
 
 async fn next_step(backend: &Backend, expected: Expected) -> Result<Start, Status> {
@@ -182,7 +189,11 @@ async fn next_step(backend: &Backend, expected: Expected) -> Result<Start, Statu
     if start != Start::Serve {
         return Ok(start);
     }
-    duties::publish(backend).await?;
+    match duties::publish(backend).await {
+        // Clients must be able to read, and to make room. The URLs are then published.
+        Err(status) if status.code() == tonic::Code::ResourceExhausted => {}
+        published => published?,
+    }
     let seats = members::seats(&backend.cluster).await?;
     let voters = seats.iter().filter(|it| it.seat == Seat::Voter).count();
     Ok(if backend.members.get(&state)?.has_formed(voters) { Start::Serve } else { Start::Wait })

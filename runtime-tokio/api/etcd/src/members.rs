@@ -3,19 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_control::execute::execute;
 use quorate_control::names;
-use quorate_control::protocol::{Reply, Request};
 use quorate_core::machine::NodeId;
 use quorate_etcd_admin::members::{self, Members, Stage};
 use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Error, MemberStatus, Read, RegistrySnapshot, Seat,
 };
-use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tonic::Status;
-use tracing::info;
 
 use crate::access::Access;
 use crate::backend::{Backend, short_id};
@@ -24,8 +20,8 @@ use crate::proto::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberRequest,
 };
-use crate::records;
 use crate::url::Url;
+use crate::{records, removal};
 
 /// Time for a member that is being removed to send its clients to the others.
 const DRAIN_TIME: Duration = Duration::from_millis(500);
@@ -171,9 +167,14 @@ pub(crate) async fn add(
     let subject = peer_urls.join(" ");
     let mut member = members::Member::new(random_id(), peer_urls, Stage::Added);
     member.is_learner = is_learner;
-    let add =
-        |table: &mut Members, seated: &[NodeId]| table.add(member.clone(), seated).map_err(refused);
-    access.administer(backend, "add etcd member", subject, update(&backend.cluster, add)).await?;
+    let add = |table: &mut Members, seated: &[NodeId]| {
+        let replaced = table.predecessor(&member.peer_urls, seated);
+        table.add(member.clone(), seated).map(|()| replaced).map_err(refused)
+    };
+    let added = update(&backend.cluster, add);
+    if let Some(replaced) = access.administer(backend, "add etcd member", subject, added).await? {
+        removal::mark(backend, replaced).await;
+    }
     let MemberListResponse { header, members } = listed(backend, Read::Linearizable).await?;
     Ok(MemberAddResponse { header, member: Some(unstarted(&member)), members })
 }
@@ -247,7 +248,10 @@ async fn unseat(backend: &Backend, id: u64) -> Result<(), Status> {
     }
     // A running member needs its connections to learn of its removal, and then leaves by itself.
     if !is_reachable && backend.options.peer.is_some() {
-        remove_from_mesh(backend, node).await;
+        removal::remove_from_mesh(backend, node).await;
+    }
+    if backend.options.peer.is_some() && node != backend.me() {
+        removal::mark(backend, node).await;
     }
     Ok(())
 }
@@ -258,14 +262,4 @@ pub(crate) async fn stay(cluster: &Cluster, node: NodeId) -> Result<(), Status> 
         Ok(())
     };
     records::update(cluster, stay).await
-}
-
-/// Only a node itself and those that joined before it may do this, so a failure is merely logged.
-pub(crate) async fn remove_from_mesh(backend: &Backend, node: NodeId) {
-    let request = Request::Remove { node: node.to_string(), leave: node == backend.me() };
-    let (sender, mut replies) = mpsc::channel(2);
-    execute(Arc::new(backend.hosted.clone()), request, sender).await;
-    if let Some(Reply::Failure(why)) = replies.recv().await {
-        info!(node = %node.short(), %why, "the removed member is still in the mesh");
-    }
 }

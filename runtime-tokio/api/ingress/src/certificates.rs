@@ -240,16 +240,10 @@ async fn reconcile(
             record.require_directory(&acme.directory);
         }
     }
-    let me = shared.node.id();
-    if record.is_claimed() {
-        let members = shared.node.cluster().status().await?.members;
-        let is_away = |node| members.iter().any(|it| it.node == node && !it.reachable);
-        // This node does not get here during an order, so a claim of its own is from an earlier run.
-        record.expire_claim(|node| node == me || is_away(node), now_ms);
-    }
+    expire_claim(shared, &mut record, now_ms).await?;
     let is_due = !wanted.is_own && record.is_due(now_ms);
     if is_due {
-        record.claim(me, now_ms);
+        record.claim(shared.node.id(), now_ms);
     }
     // If the stored record differs, this node's findings are older than it.
     let replace =
@@ -275,6 +269,20 @@ async fn reconcile(
         Err(error) => record.on_failed(error.to_string(), now_ms),
     };
     registry.update(&wanted.key, record).await
+}
+
+async fn expire_claim(
+    shared: &Shared,
+    record: &mut Certificate,
+    now_ms: u64,
+) -> Result<(), ClusterError> {
+    if record.is_claimed() {
+        let members = shared.node.cluster().status().await?.members;
+        let is_away = |node| members.iter().any(|it| it.node == node && !it.reachable);
+        // This node does not get here during an order, so a claim of its own is from an earlier run.
+        record.expire_claim(|node| node == shared.node.id() || is_away(node), now_ms);
+    }
+    Ok(())
 }
 
 async fn order(

@@ -85,6 +85,14 @@ pub(super) fn refuse_etcds_data(data: &Path) -> Result<(), Failure> {
     if !["member/snap/db", "member/wal"].iter().any(|own| data.join(own).exists()) {
         return Ok(());
     }
+    if data.join(quorate_runtime_tokio::node::data_dir::IDENTITY_FILE).exists() {
+        let message = format!(
+            "{} has a Quorate node, and also etcd's directory `member`, so etcd has been started there. \
+             Stop it, check that no client has written to it, and move `member` away",
+            data.display()
+        );
+        return Err(Failure::new(Code::Refused, message));
+    }
     let message = format!(
         "{} is a data directory of etcd, and was not changed. To migrate, run `etcdctl snapshot \
          save FILE` while etcd runs, and start each member with an empty data directory and \

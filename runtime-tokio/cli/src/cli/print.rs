@@ -237,16 +237,7 @@ impl Show for StatusDoc {
         let mut row = |name, text: String| rows.push((name, text));
         row("node", self.node.clone());
         row("data", self.data.clone());
-        row(
-            "running",
-            match (&self.listens, &self.address) {
-                (Some(listens), Some(address)) if listens != address => {
-                    format!("listens on {listens}, advertises {address}")
-                }
-                (Some(listens), _) => format!("listens on {listens}"),
-                _ => "no".into(),
-            },
-        );
+        row("running", running(self));
         row("store", self.store.clone().unwrap_or_else(|| "none yet".into()));
         if self.sealing.is_some() {
             row("encryption", store::encryption_status(self.sealing.as_ref()));
@@ -299,6 +290,16 @@ impl Show for StatusDoc {
         row("traffic", format!("{} in, {} out", size(self.bytes_in), size(self.bytes_out)));
         self.deduplication.iter().filter_map(hit_rates).for_each(|text| row("duplicates", text));
         rows.iter().try_for_each(|(name, text)| writeln!(output, "{name:<13}{text}"))
+    }
+}
+
+fn running(status: &StatusDoc) -> String {
+    match (&status.listens, &status.address) {
+        (Some(listens), Some(address)) if listens != address => {
+            format!("listens on {listens}, advertises {address}")
+        }
+        (Some(listens), _) => format!("listens on {listens}"),
+        _ => "no".into(),
     }
 }
 

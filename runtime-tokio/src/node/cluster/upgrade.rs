@@ -10,9 +10,8 @@ fn exceeds_first_limits(request: &Request, refusal: &Refusal) -> bool {
     match (refusal, request) {
         (Refusal::BadTtl, Request::Change(Command::Grant { ttl_ms, .. })) => *ttl_ms > MAX_TTL_MS,
         (Refusal::BadValue, Request::Change(Command::Campaign { .. })) => false,
-        (Refusal::BadValue | Refusal::Full, _)
-        | (Refusal::TooManyLeases | Refusal::TooManyPerLease, _) => true,
-        _ => false,
+        _ => [Refusal::BadValue, Refusal::Full, Refusal::TooManyLeases, Refusal::TooManyPerLease]
+            .contains(refusal),
     }
 }
 

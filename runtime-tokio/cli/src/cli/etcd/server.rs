@@ -181,8 +181,10 @@ fn set_limits(flags: &mut Flags, options: &mut Options) -> Result<(), Failure> {
         }
     }
     // 0 stands for the default, and a negative number for no quota.
-    let quota = flags.number("quota-backend-bytes")?.filter(|bytes| *bytes != 0);
-    options.quota_bytes = quota.map(|bytes| u64::try_from(bytes).unwrap_or(1 << 53));
+    options.quota_bytes = flags.number("quota-backend-bytes")?.map(|bytes| match bytes {
+        0 => quorate_runtime_tokio::node::cluster::kv::Quota::default().bytes,
+        _ => u64::try_from(bytes).unwrap_or(1 << 53),
+    });
     if let Some(cost) = flags.number("bcrypt-cost")? {
         let valid = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost));
         options.bcrypt_cost = valid.ok_or_else(|| usage("--bcrypt-cost must be from 4 to 31"))?;

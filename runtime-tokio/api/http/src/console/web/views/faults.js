@@ -8,7 +8,7 @@ import { ask } from '../parts/dialog.js';
 import { button, loaded, panel } from '../parts/layout.js';
 import { table } from '../parts/table.js';
 import { badge } from '../parts/text.js';
-import { html } from '../vendor/lit-html/lit-html.js';
+import { html, nothing } from '../vendor/lit-html/lit-html.js';
 
 const PATH = '/v1/dev/nodes';
 /**
@@ -36,16 +36,16 @@ export function faults(status) {
       // Nobody would be left to show the result.
       .filter((it) => name !== here || it === 'partition')
       .map((it) => button(capitalized(it), () => inject(it, name)));
+  const note = html`<small>Kill or pause it from another node's console.</small>`;
   const list = (/** @type {DevNode[]} */ nodes) =>
     table(nodes, [
       ['Node', (it) => (it.name === here ? it.name : html`<a href="${it.http}/console/">${it.name}</a>`)],
       ['Process', (it) => badge(it.state)],
-      ['Faults', (it) => html`<div class="actions">${actions(it)}</div>`],
+      ['Faults', (it) => html`<div class="actions">${actions(it)}${it.name === here ? note : nothing}</div>`],
     ]);
-  const note = html`<p><small>To kill or pause ${here}, use the console of another node.</small></p>`;
   return panel(
     'Inject faults',
-    [loaded(watch(PATH), list), note],
+    loaded(watch(PATH), list),
     button('Heal all', () => inject('heal')),
   );
 }
