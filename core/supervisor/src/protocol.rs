@@ -12,7 +12,7 @@ use quorate_apps::record::{FileOwner, encode};
 use quorate_apps::words::{Id, Name};
 use quorate_apps::zone::proof::Positions;
 use quorate_apps::zone::witness::{Witness, WitnessRequest};
-use quorate_apps::zone::{SwitchoverRequest, ZoneAnnouncement, ZoneId};
+use quorate_apps::zone::{Gate, SwitchoverRequest, ZoneAnnouncement, ZoneId};
 use quorate_machine::Time;
 use serde::{Deserialize, Serialize};
 
@@ -106,6 +106,9 @@ pub enum ZoneResponse {
         announcement: Box<ZoneAnnouncement>,
         /// Whether the request is granted.
         granted: bool,
+        /// The primary zone's endpoints, if a witness has offered its service to a standby zone.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        primary: Vec<Gate>,
     },
     /// The zone whose vote was requested no longer shares the application.
     Unknown,

@@ -454,8 +454,13 @@ impl Log {
         if entries.is_empty() || after > self.entries.last_index() || lies {
             return;
         }
+        // Each copy of a duplicated batch would start its own series of requests.
+        let end = Some(after + entries.len() as u64);
+        if end <= preparing.merged {
+            return;
+        }
         preparing.until = step.cx.now.after_us(election_us);
-        preparing.merged = Some(after + entries.len() as u64);
+        preparing.merged = end;
         if self.merge(step, after, entries) {
             self.continue_adopting(step);
         }

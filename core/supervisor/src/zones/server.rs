@@ -18,7 +18,7 @@ use quorate_cluster::registry::{Query, Refusal, Reply};
 use quorate_machine::sorted::SortedMap;
 use quorate_machine::{NodeId, Time};
 
-use super::exchange::{Record, ZoneUpdate};
+use super::exchange::{Record, ZoneUpdate, primary_endpoints};
 use super::services::{Export, shared_services};
 use crate::databases::Databases;
 use crate::io::{Io, Shared};
@@ -278,7 +278,9 @@ impl Voting {
             io.notice(Notice::Elected(self.announcement.zone));
         }
         let announcement = Box::new(zone.says(Vec::new()));
-        Some(reply(ZoneResponse::Voted { announcement, granted: self.granted }))
+        let is_offer = matches!(self.request, WitnessRequest::Offer(_));
+        let primary = if is_offer { primary_endpoints(&zone) } else { Vec::new() };
+        Some(reply(ZoneResponse::Voted { announcement, granted: self.granted, primary }))
     }
 }
 
