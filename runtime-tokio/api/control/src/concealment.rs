@@ -5,8 +5,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::protocol::Reply;
 use crate::protocol::app::AppAnswer;
+use crate::protocol::{Reply, tagged};
 
 tokio::task_local! {
     static IS_CONCEALED: bool;
@@ -39,10 +39,11 @@ pub(crate) fn filter_reply(reply: Reply) -> Reply {
 /// Filters every text of a document, so that a new field cannot be forgotten.
 pub(crate) fn filter<T: Serialize + DeserializeOwned>(document: T) -> T {
     let mut value = serde_json::to_value(&document).expect("replies are always serializable");
-    match filter_texts(&mut value, is_concealed()) {
-        true => serde_json::from_value(value).expect("a reply can be read back"),
-        false => document,
+    if !filter_texts(&mut value, is_concealed()) {
+        return document;
     }
+    // A `Value` sorts its fields, which may move a tag from the front.
+    tagged::read(value.to_string().as_bytes()).expect("a reply can be read back")
 }
 
 /// Returns whether anything has changed.

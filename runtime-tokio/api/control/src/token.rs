@@ -46,6 +46,9 @@ const MAX_NAME_BYTES: usize = 256;
 struct TokenRecord {
     hash: String,
     token: TokenDoc,
+    /// For an admin token, identifies the node's key on which its hash depends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    issuer: Option<String>,
 }
 
 pub(super) async fn answer(
@@ -67,6 +70,7 @@ pub(super) async fn answer(
                 read_only,
                 write_only,
                 admin,
+                invalid_here: false,
                 created_ms,
                 expires_ms,
                 rate,
@@ -149,7 +153,7 @@ pub async fn check(node: &Node, seen: &Seen, presented: &str) -> Result<TokenDoc
             "the token is malformed or incomplete: it must have the form qrt_ID_SECRET",
         ));
     };
-    let TokenRecord { hash, token } = seen.cached_record(node, id).await?;
+    let TokenRecord { hash, token, .. } = seen.cached_record(node, id).await?;
     if !constant_time_eq(&hash, &hash_of(node, presented, &token)) {
         return Err(refused(match token.admin {
             true => "the token is invalid: its secret does not match, or this node has a new key",
@@ -166,6 +170,10 @@ fn hash_of(node: &Node, whole: &str, token: &TokenDoc) -> String {
     }
     let material = serde_json::to_vec(&(whole, token)).expect("serialization failed");
     Hash(node.identity().newest().derive("quorate admin token", &material)).to_string()
+}
+
+fn issuer_of(node: &Node) -> String {
+    Hash(node.identity().newest().derive("quorate admin token issuer", &[])).to_string()
 }
 
 /// Returns the permissions of a previously verified token, if it has not been revoked or expired
@@ -227,7 +235,8 @@ async fn create(hosted: &Hosted, token: TokenDoc) -> Result<TokenAnswer, Failure
         return Err(Failure::new(Code::Usage, message));
     }
     let whole = format!("{MARK}{id}_{}", Hash(secret()));
-    let record = TokenRecord { hash: hash_of(&hosted.node, &whole, &token), token };
+    let issuer = token.admin.then(|| issuer_of(&hosted.node));
+    let record = TokenRecord { hash: hash_of(&hosted.node, &whole, &token), token, issuer };
     let value = serde_json::to_vec(&record).expect("serialization failed");
     let put = Change::Put { key: key(&id).into(), value: value.into() };
     hosted.node.write(vec![put]).await.map_err(|error| write_failure(hosted, error))?;
@@ -258,7 +267,10 @@ async fn all(node: &Node) -> Result<Vec<TokenDoc>, Failure> {
         let page = snapshot.page(&keys, after.as_deref()).await.map_err(node_failure)?;
         let Some(last) = page.last() else { return Ok(tokens) };
         after = Some(last.key.clone());
-        tokens.extend(page.into_iter().filter_map(read).map(|record| record.token));
+        for TokenRecord { token, issuer, .. } in page.into_iter().filter_map(read) {
+            let invalid_here = issuer.is_some_and(|issuer| issuer != issuer_of(node));
+            tokens.push(TokenDoc { invalid_here, ..token });
+        }
     }
 }
 

@@ -98,6 +98,9 @@ impl Show for TokenDoc {
         if self.admin {
             text += ", admin";
         }
+        if self.invalid_here {
+            text += " (invalid here: another node or a former key created it)";
+        }
         if let Some(rate) = rate {
             text += &format!(", {rate}");
         }

@@ -151,4 +151,8 @@ async fn an_admin_token_administers_only_its_own_node_and_is_audited_by_name() {
     let outdated = token(&ada, &["bob", "--admin"]);
     ada.run(&["key", "rotate"]).ok();
     assert_eq!(ask(&ada, &outdated, "GET", tokens, "").status, 401);
+    token(&ada, &["carol", "--admin"]);
+    let listed = ada.run(&["token", "list"]).ok();
+    let invalid: Vec<&str> = listed.lines().filter(|it| it.contains("invalid here")).collect();
+    assert!(matches!(invalid[..], [only] if only.contains(" bob ")), "{listed}");
 }

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::probe::Probe;
+use crate::provision::Provisions;
 use crate::{backend, command};
 
 /// Maximum interval between attempts while the program is starting, in milliseconds.
@@ -24,11 +25,17 @@ pub(crate) struct Checker {
     definition: Arc<Definition>,
     binary: PathBuf,
     probe: Option<Probe>,
+    provisions: Provisions,
 }
 
 impl Checker {
     /// Returns a program's checks, each after its dependencies. `node` is the node's address.
-    pub(crate) fn all(definition: Definition, binary: &Path, node: Option<&str>) -> Vec<Checker> {
+    pub(crate) fn all(
+        definition: Definition,
+        binary: &Path,
+        node: Option<&str>,
+        provisions: &Provisions,
+    ) -> Vec<Checker> {
         let definition = Arc::new(definition);
         let probe = |ready| Probe::of_app(&Definition { ready, ..(*definition).clone() }, node);
         let all = definition.health.iter().map(|(name, check)| Checker {
@@ -36,6 +43,7 @@ impl Checker {
             definition: Arc::clone(&definition),
             binary: binary.to_owned(),
             probe: check.probe.clone().map(probe),
+            provisions: provisions.clone(),
         });
         let mut all: Vec<Checker> = all.collect();
         all.sort_by_key(|it| dependencies(&definition.health, &it.name).len());
@@ -43,6 +51,11 @@ impl Checker {
     }
 
     async fn check(&mut self) -> Result<(), String> {
+        let result = self.run().await;
+        result.map_err(|why| self.provisions.redact(&self.definition.name, why))
+    }
+
+    async fn run(&mut self) -> Result<(), String> {
         let check = &self.definition.health[&self.name];
         let within = Duration::from_millis(check.within.0);
         if let Some(probe) = &mut self.probe {

@@ -1,7 +1,6 @@
 //! Short commands that run with a program's user and environment: hooks, health checks, and those of
 //! a custom backend.
 
-use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -11,6 +10,7 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Span;
+use quorate_platform::process::descendants;
 use quorate_runtime_tokio::disk::open_files::with_the_usual_limit;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
@@ -46,21 +46,9 @@ struct Group(Option<u32>);
 impl Drop for Group {
     fn drop(&mut self) {
         let Some(leader) = self.0.map(|id| Pid::from_raw(id.cast_signed())) else { return };
-        let (mut all, mut next) = (vec![leader], 0);
-        while let Some(process) = all.get(next) {
-            for thread in
-                fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten()
-            {
-                let children =
-                    fs::read_to_string(thread.path().join("children")).unwrap_or_default();
-                all.extend(
-                    children.split_whitespace().filter_map(|it| it.parse().ok()).map(Pid::from_raw),
-                );
-            }
-            next += 1;
-        }
+        let descendants = descendants(leader);
         let _ = killpg(leader, Signal::SIGKILL);
-        all[1..].iter().for_each(|process| _ = kill(*process, Signal::SIGKILL));
+        descendants.into_iter().for_each(|process| _ = kill(process, Signal::SIGKILL));
     }
 }
 

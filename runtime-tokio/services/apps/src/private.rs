@@ -15,8 +15,21 @@ const PASSAGE: u32 = 0o011;
 
 /// Creates an application's directory, unless it exists.
 pub(crate) fn create(directory: &Path) -> io::Result<()> {
-    directory.parent().map_or(Ok(()), fs::create_dir_all)?;
+    directory.parent().map_or(Ok(()), create_passable)?;
     fs::create_private_dir_all(directory)
+}
+
+/// Creates a directory and its missing parents, which a program's user can pass through whatever the
+/// node's umask.
+pub(crate) fn create_passable(directory: &Path) -> io::Result<()> {
+    let is_missing = |it: &&Path| !it.as_os_str().is_empty() && !it.exists();
+    let missing: Vec<&Path> = directory.ancestors().take_while(is_missing).collect();
+    fs::create_dir_all(directory)?;
+    missing.into_iter().try_for_each(|created| {
+        let created = fs::open_no_follow(fs::File::options().read(true), created)?;
+        let mode = created.metadata()?.permissions().mode();
+        created.set_permissions(Permissions::from_mode(mode | PASSAGE))
+    })
 }
 
 /// Closes the directories in `apps` that an earlier version or a restore has left open.

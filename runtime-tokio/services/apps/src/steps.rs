@@ -442,7 +442,8 @@ impl Steps {
             env: self.environment(token, &definition),
             ..self.provisions.locate(&definition)
         };
-        let mut checkers = Checker::all(complete, &self.guard, self.node.address());
+        let mut checkers =
+            Checker::all(complete, &self.guard, self.node.address(), &self.provisions);
         let services = self.offers.checks(app);
         let care = async move {
             let checked =

@@ -49,10 +49,19 @@ pub(crate) fn stamp(of: &Metadata) -> Stamp {
 ///
 /// Fails with a message for the operator.
 pub fn create_directory(path: &Path) -> Result<File, String> {
+    let mut is_parent_new = false;
     let descend = |parent: File, name: &OsStr| {
+        if std::mem::take(&mut is_parent_new) {
+            // The program's user must be able to pass through, whatever the node's umask.
+            let mode = parent.metadata()?.mode() | 0o011;
+            fs::set_permissions(path_of(&parent), fs::Permissions::from_mode(mode))?;
+        }
         let next = path_of(&parent).join(name);
         match next.symlink_metadata() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => fs::create_dir(&next)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                fs::create_dir(&next)?;
+                is_parent_new = true;
+            }
             Ok(link) if link.is_symlink() => {
                 // The owner of the directory could exchange the link after this check.
                 let owners = [link.uid(), parent.metadata()?.uid()];

@@ -432,9 +432,11 @@ fn of_app(request: &AppAsk) -> Properties<'_> {
         | AppAsk::JobLogs { .. }
         | AppAsk::Secrets
         | AppAsk::Nodes => read(),
-        // Its arguments may contain a password.
+        // Its arguments may contain a password, and so may a mistyped first word.
         AppAsk::Exec { name, run, .. } => {
+            let is_path = |it: char| it.is_alphanumeric() || "/._-+".contains(it);
             let program = run.first().map_or("sh", String::as_str);
+            let program = if program.chars().all(is_path) { program } else { "[redacted]" };
             change().online().audited("run command beside", &format!("{name} {program}"))
         }
         AppAsk::Input { .. } => change().online(),

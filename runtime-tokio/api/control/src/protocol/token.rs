@@ -68,6 +68,9 @@ pub struct TokenDoc {
     /// Whether the token has the rights of the owner. Only the node that created it accepts it.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub admin: bool,
+    /// Set in a listing if this node refuses an admin token, because another node or key created it.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub invalid_here: bool,
     pub created_ms: u64,
     pub expires_ms: Option<u64>,
     pub rate: Option<Rate>,

@@ -24,7 +24,7 @@ pub(in crate::cli) enum SecretCommand {
         /// Read the value from this file
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
-        // Accepted only so that the error does not repeat it.
+        /// Accepted only so that the error does not repeat it
         #[arg(hide = true)]
         value: Option<OsString>,
     },

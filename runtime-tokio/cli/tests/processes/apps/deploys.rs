@@ -80,3 +80,47 @@ async fn the_usage_of_a_programs_children_is_seen_from_every_node() {
         node.until_shop("its usage is known", is_measured).await;
     }
 }
+
+#[tokio::test]
+async fn a_secret_stays_out_of_the_output_of_checks_and_of_the_audit_log() {
+    let mut node = TestNode::new();
+    node.start();
+    node.run(&["cluster", "init"]).ok();
+    node.run_with(&["secret", "set", "PASSWORD"], b"hunter2").ok();
+    let shop = Shop::new();
+    let settings = "secrets = ['PASSWORD']\nservice.shop.port = 8080\n\
+        health.login = { run = ['sh', '-c', 'echo wrong: $PASSWORD; exit 1'], every = '1s', failures = 0 }";
+    node.run(&["app", "apply", &shop.file("exec sleep 999", settings)]).ok();
+    let found = || node.run(&["--json", "service", "find", "shop", "--all"]).out;
+    node.until_shop("its check fails", |_| found().contains("wrong: [secret]")).await;
+    node.run(&["app", "exec", "shop", "--", "PASSWORD=hunter2", "true"]);
+    let audit = node.run(&["audit"]).ok();
+    assert!(audit.contains("run command beside") && !audit.contains("hunter2"), "{audit}");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_program_with_its_own_user_has_its_files_and_input_under_a_strict_umask() {
+    if !nix::unistd::geteuid().is_root() {
+        return;
+    }
+    let mut node = TestNode::new();
+    node.start_as(|up| {
+        let mut command = crate::process::heeding("sh");
+        command.args(["-c", "umask 077; exec \"$@\"", "sh"]).args(crate::process::words(&up));
+        command
+    });
+    for directory in node.data.ancestors().take(2) {
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o711)).unwrap();
+    }
+    node.run(&["cluster", "init"]).ok();
+    let shop = Shop::new();
+    let settings = "user = 'nobody'\nfiles = ['data/uploads']\n\
+        database.file-archive = { path = 'archive.db', copies = 1 }";
+    node.run(&["app", "apply", &shop.file("exec sleep 999", settings)]).ok();
+    node.until_shop("it runs", |status| status["state"] == "ready").await;
+    // The pause lets the input end before the command opens it.
+    let script = "cd $QUORATE_FILES_1; sleep 0.3; cat /dev/stdin > a; cat $QUORATE_FILES_1/a";
+    let ran = node.run_with(&["app", "exec", "shop", "--", "sh", "-c", script], b"hello");
+    assert_eq!(ran.ok(), "hello");
+}

@@ -127,7 +127,7 @@ pub(super) fn create_directories(folder: &Path, database: &Path) -> io::Result<(
     let before = created(folder).into_iter().filter(|it| database.starts_with(it) && it.exists());
     all.extend(before);
     mark::write_json(folder, CREATED, &all)?;
-    fs::create_dir_all(&innermost).map_err(|error| {
+    crate::private::create_passable(&innermost).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot create {}: {error}", innermost.display()))
     })
 }

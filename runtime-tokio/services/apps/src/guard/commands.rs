@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::thread;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::unistd::Pid;
@@ -55,7 +56,12 @@ impl SideCommand {
                 command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
             }
             Streams::Pipes([input, output, errors]) => {
-                command.stdin(open_pipe(File::options().read(true), input)?);
+                // Opening `/dev/stdin` would wait forever for a named pipe whose writer has closed it.
+                let mut input = open_pipe(File::options().read(true), input)?;
+                let (reader, mut writer) = io::pipe()?;
+                // The copy fails only if the command does not read all of its input.
+                thread::Builder::new().spawn(move || drop(io::copy(&mut input, &mut writer)))?;
+                command.stdin(reader);
                 command.stdout(open_pipe(File::options().write(true), output)?);
                 command.stderr(open_pipe(File::options().write(true), errors)?);
             }

@@ -26,6 +26,8 @@ pub(super) struct Account {
     home: PathBuf,
     /// The databases that the user must be able to write.
     databases: Vec<PathBuf>,
+    /// The replicated directories that the user must be able to reach.
+    directories: Vec<PathBuf>,
 }
 
 impl Account {
@@ -37,7 +39,9 @@ impl Account {
             return admit_owner(spec).map(|()| None);
         };
         give(spec, (account.uid, account.gid))?;
-        Ok(Some(Account { databases: spec.databases.clone(), ..account }))
+        let directories = spec.files.iter().flat_map(|files| &files.directories);
+        let directories = directories.map(|(_, path)| path.clone()).collect();
+        Ok(Some(Account { databases: spec.databases.clone(), directories, ..account }))
     }
 
     fn find(name: Option<&str>) -> Result<Option<Account>, String> {
@@ -51,7 +55,7 @@ impl Account {
                 "only a node that runs as root can start it as the user `{name}`, and root must own that node's data directory"
             ));
         }
-        Ok(Some(Account { name, uid, gid, home, databases: Vec::new() }))
+        Ok(Some(Account { name, uid, gid, home, databases: Vec::new(), directories: Vec::new() }))
     }
 
     /// Makes the watchdog's child switch to this user.
@@ -134,17 +138,19 @@ pub(super) fn assume(user: Option<&str>, command: &mut Command) -> Result<(), St
 /// Switching clears the parent-death signal.
 pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<(), String> {
     environment::apply(command, account.is_some());
-    let Some(Account { name, uid, gid, home, databases }) = account else {
+    let Some(Account { name, uid, gid, home, databases, directories }) = account else {
         return environment::correct_identity(command)
             .map_err(|error| format!("cannot look up the user that the node runs as: {error}"));
     };
-    // Servers open `/dev/stdout` again, which only the pipe's owner may do.
-    for output in [io::stdout().as_fd(), io::stderr().as_fd()] {
-        let given = output.try_clone_to_owned().map(File::from).and_then(|file| {
+    // Programs open `/dev/stdout` and the like again, which only the pipe's owner may do.
+    for stream in [io::stdin().as_fd(), io::stdout().as_fd(), io::stderr().as_fd()] {
+        let given = stream.try_clone_to_owned().map(File::from).and_then(|file| {
             let is_pipe = file.metadata()?.file_type().is_fifo();
             if is_pipe { fchown(&file, Some(uid), None) } else { Ok(()) }
         });
-        given.map_err(|error| format!("cannot give its output to the user `{name}`: {error}"))?;
+        given.map_err(|error| {
+            format!("cannot give its standard streams to the user `{name}`: {error}")
+        })?;
     }
     let switched = users::switch_to(&name, uid, gid);
     switched.map_err(|error| format!("cannot switch to the user `{name}`: {error}"))?;
@@ -155,15 +161,12 @@ pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<
             command.env(variable, value);
         }
     }
+    for parent in directories.iter().filter_map(|directory| directory.parent()) {
+        check_passage(&name, parent, "its `files`")?;
+    }
     // SQLite creates the WAL next to the database, and would only report "unable to open".
     for directory in databases.iter().filter_map(|database| database.parent()) {
-        let is_closed = |path: &&Path| access(*path, AccessFlags::X_OK).is_err();
-        if let Some(closed) = directory.ancestors().filter(is_closed).last() {
-            let closed = closed.display();
-            return Err(format!(
-                "the user `{name}` cannot enter {closed} to reach its database: run `chmod o+x {closed}`, or change `path`"
-            ));
-        }
+        check_passage(&name, directory, "its database")?;
         if access(directory, AccessFlags::W_OK).is_err() {
             let directory = directory.display();
             return Err(format!(
@@ -172,4 +175,14 @@ pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<
         }
     }
     Ok(())
+}
+
+/// Checks that this process, which runs as the user `name`, can enter `directory` to reach `what`.
+fn check_passage(name: &str, directory: &Path, what: &str) -> Result<(), String> {
+    let is_closed = |path: &&Path| access(*path, AccessFlags::X_OK).is_err();
+    let Some(closed) = directory.ancestors().filter(is_closed).last() else { return Ok(()) };
+    let closed = closed.display();
+    Err(format!(
+        "the user `{name}` cannot enter {closed} to reach {what}: run `chmod o+x {closed}`, or change the path"
+    ))
 }

@@ -298,6 +298,7 @@ interface Token {
   read_only: boolean;
   write_only?: boolean;
   admin?: boolean;
+  invalid_here?: boolean;
   created_ms: number;
   expires_ms: number | null;
 }

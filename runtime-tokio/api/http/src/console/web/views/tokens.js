@@ -42,8 +42,8 @@ function accessTokens(tokens) {
 }
 
 /** @param {Token} token */
-function accessOf({ admin, read_only, write_only }) {
-  if (admin) return 'admin';
+function accessOf({ admin, invalid_here, read_only, write_only }) {
+  if (admin) return invalid_here ? 'admin, invalid on this node' : 'admin';
   return read_only ? 'read-only' : write_only ? 'write-only' : 'read and write';
 }
 
