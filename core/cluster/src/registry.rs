@@ -155,7 +155,7 @@ impl Registry {
         index: u64,
         proposal: &Proposal,
     ) -> Result<Reply, Refusal> {
-        debug_assert!(index > self.revision, "entries are applied in order");
+        quorate_machine::invariant!(index > self.revision, "entries are applied in order");
         self.revision = index;
         self.clock_ms = self.clock_ms.max(proposal.at_ms);
         if let Act::Beat { renewals } = &proposal.act {
@@ -195,7 +195,7 @@ impl Registry {
 
     /// Applies an entry without a command, which only advances the revision.
     pub fn pass(&mut self, index: u64) {
-        debug_assert!(index > self.revision, "entries are applied in order");
+        quorate_machine::invariant!(index > self.revision, "entries are applied in order");
         self.revision = index;
     }
 

@@ -40,6 +40,8 @@ extern crate alloc;
 pub mod cow;
 mod effects;
 pub mod hasher;
+#[doc(hidden)]
+pub mod invariant;
 pub mod limits;
 pub mod mutant;
 pub mod planted;

@@ -4,7 +4,7 @@
 //! `bug!(name => wrong);`. The simulator enables one bug for a run and must detect it. A name that is not
 //! listed does not compile, so the list stays complete.
 //!
-//! Bugs can be enabled only in a build with both `--cfg planted` and debug assertions. This
+//! Bugs can be enabled only in a build with both `--cfg planted` and debug assertions in this package. The
 //! repository's `.cargo/config.toml` sets that up for development builds, so that the tests, the
 //! search for planted bugs and the binary share compiled artifacts. In every other build [`is`] is
 //! the constant `false`, and the faulty lines are optimized out.

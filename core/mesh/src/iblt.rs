@@ -276,7 +276,7 @@ impl Iterator for Indexes {
         } else {
             u32::try_from(((4 * q + 1).isqrt() - 1) / 2).unwrap_or(MAX_CELLS)
         };
-        debug_assert!(self.next > index, "indexes ascend");
+        quorate_machine::invariant!(self.next > index, "indexes ascend");
         Some(index)
     }
 }

@@ -71,7 +71,10 @@ impl Node {
         let mut outcomes = Vec::new();
         let written =
             self.store.as_mut().map(|it| it.write(identity, &[rotation], wall, &mut outcomes));
-        debug_assert!(written.is_some_and(|it| it.is_ok()), "a node that may write can rotate");
+        quorate_machine::invariant!(
+            written.is_some_and(|it| it.is_ok()),
+            "a node that may write can rotate"
+        );
         self.publish_own_entry(step, outcomes, self.id());
     }
 

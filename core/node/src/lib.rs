@@ -579,7 +579,10 @@ impl Machine for Node {
     }
 
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
-        debug_assert_eq!(cx.me, self.id(), "the host must run a node under the node's own ID");
+        quorate_machine::invariant!(
+            cx.me == self.id(),
+            "the host must run a node under the node's own ID"
+        );
         let mut step = Step { cx, fx, bus: VecDeque::new() };
         let logged = self.log.logged;
         match input {

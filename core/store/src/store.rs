@@ -284,7 +284,7 @@ impl Store {
     /// entries.
     #[must_use]
     pub fn read_by(self, identity: Identity) -> Store {
-        debug_assert_eq!(identity.id(), self.me, "a node reads with its own key");
+        quorate_machine::invariant!(identity.id() == self.me, "a node reads with its own key");
         Store { keyring: Arc::new(Keyring::new(identity)), ..self }
     }
 

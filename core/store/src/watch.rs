@@ -232,7 +232,7 @@ impl Watch {
             return Update::Live;
         };
         drop(found);
-        debug_assert_ne!(reading.found, Found::Nothing);
+        quorate_machine::invariant!(reading.found != Found::Nothing);
         // A key's slot names continue with 00 01 or 00 02, so the next key's sort after 00 03.
         let mut next = SlotName::prefix(&key).into_vec();
         next.extend_from_slice(&[0, 3]);

@@ -287,7 +287,7 @@ where
         if let Some(greeting) = greeting {
             // The greeting confirms the connection to the accepting end and names the endpoint.
             let sent = link.send((Class::InOrder, greeting), usize::MAX);
-            debug_assert!(sent.is_ok(), "a send without a limit cannot overflow");
+            quorate_machine::invariant!(sent.is_ok(), "a send without a limit cannot overflow");
         }
         self.opened += 1;
         self.links.insert(peer, link);

@@ -180,7 +180,7 @@ fn an_unusable_flight_capsule_is_explained() {
     assert!(replay(&good[..good.len() - 1]).refused(2).contains("damaged"));
     assert!(replay(&changed(good.len() / 2)).refused(2).contains("damaged"));
     assert!(replay(&changed(quorate_capsule::MAGIC.len())).refused(2).contains("format version 3"));
-    if cfg!(debug_assertions) {
+    if quorate_core::machine::invariant::IS_CHECKED {
         let panic = replay(&flight_capsule(Some(NodeId([9; 32]))));
         assert_eq!(panic.code, Some(1));
         assert!(panic.err.contains("reproduced the recorded panic"), "{panic:?}");

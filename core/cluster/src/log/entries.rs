@@ -325,7 +325,7 @@ impl Entries {
             follows && stored.page.is_sorted_by_key(|entry| entry.ballot)
         };
         let mut pages = self.pages.iter().rev();
-        debug_assert!(
+        quorate_machine::invariant!(
             pages.next().is_none_or(|last| sound(last, pages.next())),
             "log pages are not contiguous, or ballots decrease along the log"
         );

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value as Json, json};
 
 use crate::cluster::three;
-use crate::process::{TestNode, external_registry, quorate};
+use crate::process::{TestNode, external_registry, pause_after, quorate};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -93,6 +93,7 @@ impl TestNode {
     pub(crate) async fn until_shop(&self, what: &str, wanted: impl Fn(&Json) -> bool) -> Json {
         let until = Instant::now() + TIMEOUT;
         loop {
+            let began = Instant::now();
             let shop = self.shop();
             if wanted(&shop) {
                 return shop;
@@ -102,7 +103,7 @@ impl TestNode {
                 "timed out waiting until {what}; last status: {shop:#}\n{}",
                 self.log()
             );
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL.max(pause_after(began))).await;
         }
     }
 
@@ -328,8 +329,15 @@ async fn status_explains_why_an_application_is_not_running() {
     assert!(!node.run(&["node", "window", &node.id]).ok().contains("UTC"));
     assert!(node.run(&["app", "stop", "shop"]).err.is_empty());
     assert!(node.run(&["app", "restart", "shop"]).err.contains("was stopped and is now starting"));
+    let address = shop.file(WORK, "address = { ip = \"10.0.0.1\" }");
+    assert!(node.run(&["app", "apply", &address]).refused(2).contains("missing key `interface`"));
+}
 
-    // Generic registry commands cannot change reserved keys.
+#[tokio::test]
+async fn registry_commands_cannot_change_an_applications_keys() {
+    let (node, shop) = (TestNode::up(), Shop::new());
+    node.run(&["cluster", "init"]).ok();
+    node.run(&["app", "apply", &shop.file(WORK, "")]).ok();
     for args in [
         &["reg", "put", ".quorate/app/shop", "x"][..],
         &["reg", "put", ".quorate/x", "x"],
@@ -340,8 +348,6 @@ async fn status_explains_why_an_application_is_not_running() {
         assert!(node.run(args).refused(4).contains("quorate app"), "{args:?}");
     }
     assert_eq!(node.run(&["reg", "list"]).ok(), "");
-    let address = shop.file(WORK, "address = { ip = \"10.0.0.1\" }");
-    assert!(node.run(&["app", "apply", &address]).refused(2).contains("missing key `interface`"));
 }
 
 /// Script that starts a child outside its process group and is slow to exit.

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use sha2::{Digest, Sha256};
 
-use super::{LOOK, PATIENCE, TestNode, begin_registry, external_registry};
+use super::{PATIENCE, TestNode, begin_registry, external_registry, pause_after};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
@@ -129,11 +129,12 @@ fn found(node: &TestNode) {
 fn repeat(node: &TestNode, args: &[&str]) {
     let until = Instant::now() + PATIENCE;
     loop {
+        let began = Instant::now();
         let done = node.run(args);
         if done.code == 0 {
             return;
         }
         assert!(Instant::now() < until, "{args:?} keeps failing: {done:?}");
-        std::thread::sleep(LOOK);
+        std::thread::sleep(pause_after(began));
     }
 }

@@ -19,8 +19,12 @@ use tokio::net::TcpSocket;
 
 /// Timeout for a polled condition.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-/// Polling interval.
-const LOOK: Duration = Duration::from_millis(10);
+
+/// Returns the pause after a poll that `began` then. Without it, polling would take most of the
+/// processor time.
+pub(crate) fn pause_after(began: Instant) -> Duration {
+    (3 * began.elapsed()).clamp(Duration::from_millis(10), Duration::from_millis(200))
+}
 
 thread_local! {
     /// The number of registries that this test has begun.
@@ -341,6 +345,7 @@ impl TestNode {
     pub(crate) async fn until(&self, what: &str, wanted: impl Fn(&Json) -> bool) -> Json {
         let until = Instant::now() + PATIENCE;
         loop {
+            let began = Instant::now();
             let status = self.status();
             if wanted(&status) {
                 return status;
@@ -349,7 +354,7 @@ impl TestNode {
                 Instant::now() < until,
                 "timed out waiting until {what}; last status: {status:#}"
             );
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(pause_after(began)).await;
         }
     }
 

@@ -14,7 +14,6 @@ use crate::http::request;
 use crate::process::{TestNode, external_registry};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts a three-node cluster with all discovery interfaces enabled.
 fn three() -> [TestNode; 3] {
@@ -71,9 +70,13 @@ impl TestNode {
 
 async fn until(what: &str, wanted: impl Fn() -> bool) {
     let until = Instant::now() + TIMEOUT;
-    while !wanted() {
+    loop {
+        let began = Instant::now();
+        if wanted() {
+            return;
+        }
         assert!(Instant::now() < until, "never: {what}");
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(crate::process::pause_after(began)).await;
     }
 }
 

@@ -241,12 +241,15 @@ async fn simultaneous_dials_leave_one_connection_and_lose_no_data() {
     cross().await;
 }
 
-#[cfg(all(planted, debug_assertions))]
 #[tokio::test(start_paused = true)]
-#[should_panic(expected = "ConnectionAborted")]
 async fn planted_bug_both_hang_up_is_detected() {
-    quorate_machine::planted::plant(Some(&crate::planted::both_hang_up));
-    cross().await;
+    if quorate_machine::limits::CAN_VARY {
+        quorate_machine::planted::plant(Some(&crate::planted::both_hang_up));
+        let tasks = tokio::task::LocalSet::new();
+        let crossed = tasks.run_until(tasks.spawn_local(cross())).await;
+        let panic = crossed.unwrap_err().into_panic().downcast::<String>().unwrap();
+        assert!(panic.contains("ConnectionAborted"), "{panic}");
+    }
 }
 
 /// Two processes dial each other, simultaneously or with a small delay.

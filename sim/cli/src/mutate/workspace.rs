@@ -369,7 +369,7 @@ impl Workspace {
         cargo()
             .args(args)
             .args(["--message-format", "json"])
-            .args((!cfg!(debug_assertions)).then_some("--release"))
+            .args((!quorate_machine::invariant::IS_CHECKED).then_some("--release"))
             .env("RUSTC_WORKSPACE_WRAPPER", self.folder().join(OWN))
             .env(COPY, copy)
             .current_dir(&self.root)

@@ -45,6 +45,11 @@ pub(crate) fn scripts(cx: &Context) -> Result {
     let advice = "write each planted bug as a statement of its own: bug!(name => wrong);";
     ensure(found.is_empty(), format!("{advice}\n{found}"))?;
 
+    let search = cmd!(sh, "git grep -n debug_assert -- '*.rs' :!core/machine :!tests/xtask");
+    let found = search.ignore_status().read()?;
+    let advice = "most packages are built without debug assertions: use `invariant!`";
+    ensure(found.is_empty(), format!("{advice}\n{found}"))?;
+
     cmd!(sh, "python3 tests/lint/links.py").run()?;
     cmd!(sh, "python3 tests/lint/limits.py").run()?;
     cmd!(sh, "python3 tests/lint/doc_links.py").run()?;

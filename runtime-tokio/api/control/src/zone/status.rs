@@ -7,7 +7,7 @@ use quorate_app_host::zones::{STOPPED_THERE, VOID_TICKET};
 use quorate_core::apps::federation::{PartitionPolicy, ZoneSettings};
 use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
-use quorate_core::apps::zone::{MAX_ZONES, Zone};
+use quorate_core::apps::zone::Zone;
 
 use crate::date::{now_ms, utc};
 use crate::hosted::Hosted;
@@ -156,7 +156,6 @@ pub(super) fn document(hosted: &Hosted, view: &View, name: &Name, zone: &Zone) -
         () => "follows",
     };
     let others = zone.gates.iter().filter(|(other, _)| **other != zone.own);
-    debug_assert!(zone.gates.len() <= MAX_ZONES);
     ZoneDoc {
         name: name.to_string(),
         state: state.to_owned(),

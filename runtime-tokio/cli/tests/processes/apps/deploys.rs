@@ -89,10 +89,11 @@ async fn a_secret_stays_out_of_the_output_of_checks_and_of_the_audit_log() {
     node.run_with(&["secret", "set", "PASSWORD"], b"hunter2").ok();
     let shop = Shop::new();
     let settings = "secrets = ['PASSWORD']\nservice.shop.port = 8080\n\
-        health.login = { run = ['sh', '-c', 'echo wrong: $PASSWORD; exit 1'], every = '1s', failures = 0 }";
+        health.login = { run = ['sh', '-c', 'echo wrong: $PASSWORD; exit 1'], services = ['shop'] }";
     node.run(&["app", "apply", &shop.file("exec sleep 999", settings)]).ok();
+    node.until_shop("its check fails", |it| it.to_string().contains("wrong: [secret]")).await;
     let found = || node.run(&["--json", "service", "find", "shop", "--all"]).out;
-    node.until_shop("its check fails", |_| found().contains("wrong: [secret]")).await;
+    node.until_shop("its service has a warning", |_| found().contains("`login`")).await;
     node.run(&["app", "exec", "shop", "--", "PASSWORD=hunter2", "true"]);
     let audit = node.run(&["audit"]).ok();
     assert!(audit.contains("run command beside") && !audit.contains("hunter2"), "{audit}");
@@ -108,6 +109,7 @@ async fn a_program_with_its_own_user_has_its_files_and_input_under_a_strict_umas
     node.start_as(|up| {
         let mut command = crate::process::heeding("sh");
         command.args(["-c", "umask 077; exec \"$@\"", "sh"]).args(crate::process::words(&up));
+        command.envs(up.get_envs().filter_map(|(name, value)| Some((name, value?))));
         command
     });
     for directory in node.data.ancestors().take(2) {

@@ -214,7 +214,7 @@ impl Flags {
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&str> {
-        debug_assert!(find(USED, name).is_some(), "--{name} is listed as used");
+        assert!(find(USED, name).is_some(), "--{name} is listed as used");
         self.values.get(name).map(String::as_str)
     }
 
