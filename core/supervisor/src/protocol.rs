@@ -12,7 +12,7 @@ use quorate_apps::record::{FileOwner, encode};
 use quorate_apps::words::{Id, Name};
 use quorate_apps::zone::proof::Positions;
 use quorate_apps::zone::witness::{Witness, WitnessRequest};
-use quorate_apps::zone::{Gate, SwitchoverRequest, ZoneAnnouncement, ZoneId};
+use quorate_apps::zone::{SwitchoverRequest, ZoneAnnouncement, ZoneId};
 use quorate_machine::Time;
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +79,7 @@ impl ClockReading {
     }
 }
 
-/// A response to another zone.
+/// A response to another zone. The encoding has no field names, so a variant cannot gain a field.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ZoneResponse {
     /// The request was refused for this reason.
@@ -106,9 +106,6 @@ pub enum ZoneResponse {
         announcement: Box<ZoneAnnouncement>,
         /// Whether the request is granted.
         granted: bool,
-        /// The primary zone's endpoints, if a witness has offered its service to a standby zone.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        primary: Vec<Gate>,
     },
     /// The zone whose vote was requested no longer shares the application.
     Unknown,
@@ -118,6 +115,9 @@ pub enum ZoneResponse {
     Connected,
     /// Answers a [`CLOCK_PROBE`].
     Clock(ClockReading),
+    /// Answers the offer of a witness that knows another zone to be the primary, but cannot reach it.
+    /// Earlier versions make no such offer.
+    Primary(Box<ZoneAnnouncement>),
 }
 
 /// For each database, the owner and mode of its file on the primary, followed by those of its

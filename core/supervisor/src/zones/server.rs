@@ -277,10 +277,14 @@ impl Voting {
         if self.granted && matches!(self.request, WitnessRequest::Stand(..)) {
             io.notice(Notice::Elected(self.announcement.zone));
         }
-        let announcement = Box::new(zone.says(Vec::new()));
         let is_offer = matches!(self.request, WitnessRequest::Offer(_));
-        let primary = if is_offer { primary_endpoints(&zone) } else { Vec::new() };
-        Some(reply(ZoneResponse::Voted { announcement, granted: self.granted, primary }))
+        if is_offer && self.announcement.claim.zone != zone.own && !zone.owns() {
+            let own = zone.says(primary_endpoints(&zone));
+            let primary = ZoneAnnouncement { zone: zone.claim.zone, wants: None, ..own };
+            return Some(reply(ZoneResponse::Primary(Box::new(primary))));
+        }
+        let announcement = Box::new(zone.says(Vec::new()));
+        Some(reply(ZoneResponse::Voted { announcement, granted: self.granted }))
     }
 }
 

@@ -108,15 +108,13 @@ impl Vote {
                 Vote::Sent(witness.zone, Exchange::start(io, zone, gate, what))
             }
             Vote::Sent(other, exchange) => match exchange.poll(io)? {
-                Ok((ZoneResponse::Voted { mut announcement, granted, primary }, _))
+                Ok((ZoneResponse::Voted { announcement, granted }, _))
                     if announcement.zone == *other =>
                 {
-                    // A zone that was promoted before it heard of the witness never contacts it.
-                    if !primary.is_empty() && !zone.gates.contains_key(&announcement.claim.zone) {
-                        announcement.zone = announcement.claim.zone;
-                        announcement.gates = primary;
-                    }
                     Vote::Recording(*other, Record::start(io, zone, &announcement), granted)
+                }
+                Ok((ZoneResponse::Primary(announcement), _)) if zone.is_witness() => {
+                    Vote::Recording(*other, Record::start(io, zone, &announcement), false)
                 }
                 Ok((ZoneResponse::Unknown, _)) => Vote::Forgetting(*other, ZoneUpdate::start(io)),
                 _ => return Some((*other, false)),
@@ -266,7 +264,8 @@ fn begin(
             Phase::ReadingOwnReplica(List::app(io.port, io.app), Box::new((zone, candidacy)))
         }
         Due::Ask(to, request) => {
-            // The standby zones know the endpoints of a primary zone that the witness does not.
+            // A zone that was promoted before it heard of the witness never contacts it, but the
+            // standby zones know its endpoints.
             let is_known = zone.gates.contains_key(&to);
             let votes =
                 Vote::request(io, shared, &zone, |other| other == to || !is_known, &request);

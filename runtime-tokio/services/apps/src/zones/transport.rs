@@ -196,6 +196,15 @@ mod tests {
     use crate::framing::decode;
 
     #[test]
+    fn a_vote_has_the_encoding_of_earlier_versions() {
+        let announcement = Box::new(Zone::new(ZoneId([1; 16]), String::new()).says(Vec::new()));
+        let released = postcard::to_allocvec(&(4_u8, &announcement, true)).unwrap();
+        let vote = ZoneResponse::Voted { announcement, granted: true };
+        assert_eq!(postcard::to_allocvec(&vote).unwrap(), released);
+        assert_eq!(decode::<ZoneResponse, Trailer>(&released).unwrap().0, vote);
+    }
+
+    #[test]
     fn earlier_versions_ignore_the_trailer_and_are_recognised_by_its_absence() {
         let announcement = Box::new(Zone::new(ZoneId([1; 16]), String::new()).says(Vec::new()));
         let answer =

@@ -50,12 +50,13 @@ impl Node {
         }
         let id = self.next_id();
         self.incoming.insert(id, (from, theirs));
-        self.tell(Command::Request { id, from, request });
+        self.tell(Command::Request { id, from, request: through_the_wire(&request) });
     }
 
     pub(super) fn reply(&mut self, id: u64, mut reply: ZoneReply, fx: Fx<'_>) {
         let (to, theirs) = self.incoming.remove(&id).expect("a request is answered once");
-        if let ZoneReply::Send(_, trailer) = &mut reply {
+        if let ZoneReply::Send(response, trailer) = &mut reply {
+            *response = through_the_wire(response);
             trailer.take_if(|_| self.sites.legacy == Some(self.sites.index(self.cx.me)));
         }
         if !self.is_cut_off() {
@@ -86,4 +87,10 @@ impl Node {
             self.on_reply(id, None, fx);
         }
     }
+}
+
+/// Encodes and decodes a message as the runtime does.
+fn through_the_wire<T: serde::Serialize + serde::de::DeserializeOwned>(message: &T) -> T {
+    let bytes = postcard::to_allocvec(message).expect("a zone's message can be encoded");
+    postcard::from_bytes(&bytes).expect("a zone's message can be decoded")
 }
