@@ -68,7 +68,11 @@ strings! {
         "pattern": r"^[0-9]+(\.[0-9]+)? ?([KMGTkmgt]([Ii]?[Bb])?|[Bb])?$",
         "examples": ["512M", "1.5GiB"]
     }
-    HostName { "maxLength": 253, "examples": ["notes.example.com"] }
+    HostName {
+        "pattern": r"^(\*\.)?([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?\.)*[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?\.?$",
+        "maxLength": 253,
+        "examples": ["notes.example.com"]
+    }
     Schedule { "examples": ["30 3 * * *"] }
     SecretName { "pattern": "^[A-Za-z_][A-Za-z0-9_]*$", "maxLength": 128 }
     Cpu { "pattern": "^[0-9]{1,6}%$", "examples": ["150%"] }

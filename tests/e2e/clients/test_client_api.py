@@ -86,7 +86,7 @@ def test_registry(client: Client) -> None:
     assert [change.event for change in unknown] == ["reset", "now", "live"]
     assert [registry.delete(b"r/\xff") for _ in range(2)] == [True, False]
     with fails("usage"):
-        registry.put("r/large", bytes(600_000))
+        registry.put("r/large", bytes(2_000_000))
 
 
 def test_a_listing_spans_pages(client: Client) -> None:

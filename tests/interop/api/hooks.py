@@ -42,6 +42,7 @@ INEXPRESSIBLE = {
     "labelNode": "only one value for the label",
     "applyApp": "^(?!the definition is not valid|the request body)",
     "applyApp|followZone|registerInstance": "valid (address|(memory|CPU) limit|readiness)|(unicast|loopback) address",
+    "applyApp|followZone": "is not a valid schedule",
 }
 
 

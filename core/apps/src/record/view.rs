@@ -203,6 +203,13 @@ impl View {
         self.up.iter().chain(self.cards.keys()).copied().collect()
     }
 
+    /// Returns whether any node runs applications, or would run a first one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_running_nodes(&self) -> bool {
+        !self.up.is_empty() || !self.features.is_empty()
+    }
+
     /// Counts the nodes that would run a first application as up. Until there is one, they do not
     /// report that themselves.
     #[doc(hidden)]

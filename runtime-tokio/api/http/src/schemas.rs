@@ -7,6 +7,7 @@ use quorate_control::protocol::cluster::ReadDoc;
 use quorate_control::protocol::joining::JoinRole;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::event::{Pattern, Subject};
+use quorate_core::apps::secrets::SecretName;
 use quorate_core::apps::words::Name;
 use schemars::generate::{Contract, SchemaSettings};
 use schemars::transform::{RecursiveTransform, ReplaceBoolSchemas};
@@ -76,8 +77,9 @@ impl Schemas {
     pub(super) fn needs_fields(&self, reference: &Value) -> bool {
         let name = reference["$ref"].as_str().and_then(|target| target.rsplit('/').next());
         let schema = name.and_then(|name| self.0.definitions().get(name));
-        // `Restore` needs one of two fields.
-        name == Some("Restore") || schema.unwrap_or(reference).get("required").is_some()
+        // `Restore` needs one of two fields, and `DevAsk` those of a variant.
+        matches!(name, Some("Restore" | "DevAsk"))
+            || schema.unwrap_or(reference).get("required").is_some()
     }
 
     pub(super) fn of<T: JsonSchema>(&mut self) -> Value {
@@ -119,6 +121,8 @@ impl Schemas {
     pub(super) fn path_parameter(&mut self, id: &str, path: &str, name: &str) -> Value {
         match (path.split('/').nth(2), name) {
             (Some("apps" | "zones"), "name") | (Some("services"), _) => self.of::<Name>(),
+            (Some("secrets"), "name") => self.of::<SecretName>(),
+            (Some("executions"), "id") => self.of::<u64>(),
             (_, "subject") => self.of::<Subject>(),
             _ => constraints::path_parameter(id, path, name),
         }
@@ -135,7 +139,7 @@ impl Schemas {
             (_, "read") => self.of::<ReadDoc>(),
             (_, "role") => self.of::<JoinRole>(),
             (_, "tag" | "exclude") => self.of::<Vec<String>>(),
-            (_, "service" | "database") | ("publish", "app") => self.of::<Name>(),
+            (_, "service" | "database" | "job") | ("publish", "app") => self.of::<Name>(),
             ("listen", "app") => self.of::<Vec<Name>>(),
             ("listen", "subject") => self.of::<Vec<Pattern>>(),
             _ => constraints::query_parameter(id, name),

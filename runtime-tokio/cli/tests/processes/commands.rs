@@ -382,11 +382,12 @@ fn completions_are_printed() {
 
 #[test]
 fn the_simulator_is_the_program_beside_this_one() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let quorate = dir.path().join("quorate");
-    // Link instead of copying: another test's child may inherit a newly written file's descriptor,
-    // which makes exec fail.
-    fs::hard_link(env!("CARGO_BIN_EXE_quorate"), &quorate).unwrap();
+    // If this process wrote the copy, another test's child could inherit its descriptor, which makes
+    // exec fail.
+    let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_quorate")).arg(&quorate).status();
+    assert!(copied.unwrap().success());
     let run = |args: &[&str]| {
         let mut command = Command::new(&quorate);
         Done::of(&command.env("PATH", dir.path()).args(args).output().unwrap())

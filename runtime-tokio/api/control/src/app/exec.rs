@@ -21,7 +21,7 @@ impl Apps<'_> {
     ) -> Result<(), Failure> {
         let is_starting = |view: &View| {
             let has = |state| view.reports(name).any(|(_, report)| report.state == state);
-            let runs = view.app(name).is_some_and(App::runs);
+            let runs = view.has_running_nodes() && view.app(name).is_some_and(App::runs);
             runs && ![State::Ready, State::Pausing, State::Failed].into_iter().any(has)
         };
         // A script may run this right after `app apply`.

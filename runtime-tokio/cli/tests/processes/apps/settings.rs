@@ -52,11 +52,12 @@ async fn a_program_runs_as_its_user_and_owns_its_database() {
     };
     apply("no-such-user");
     node.until_shop("the user is missing", says("useradd --system no-such-user")).await;
-    apply("nobody");
     if fs::metadata(&node.data).unwrap().uid() != 0 {
+        apply("root");
         node.until_shop("it is refused", says("only a node that runs as root")).await;
         return;
     }
+    apply("nobody");
     node.until_shop("the data directory is closed", says("chmod o+x")).await;
     open_to_all(shop.home.path());
     for directory in [&node.data, node.data.parent().unwrap()] {
