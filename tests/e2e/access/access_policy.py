@@ -1,4 +1,5 @@
 """Calls every operation of every listener as every kind of caller, and compares the decisions with `policy.txt`.
+The same action must get the same decision and the same audit record on each listener.
 
 The operations come from the node's OpenAPI document and from the other listeners' route tables, so a new one fails
 this test until `--update` has added its row.
@@ -65,6 +66,14 @@ SAME_ACTIONS = [
     ("GET /v1/registry/leader", "election/leader"),
     ("POST /v1/nodes/{node}/transfer-leader", "maintenance/transfer-leadership"),
 ]
+# The HTTP API has several operations for what is one in etcd's protocol.
+ETCD_OPERATIONS = {
+    "getRegistryKey": "readRegistryRange",
+    "deleteRegistryKey": "deleteRegistryRange",
+    "grantLease": "grantChosenLease",
+    "watchRegistry": "watchRegistryRange",
+    "waitForLeader": "holder",
+}
 
 
 def http_requests(node: Guarded, token: str) -> Iterator[tuple[str, Request]]:
@@ -121,6 +130,27 @@ def decisions(node: Guarded) -> dict[tuple[str, str], dict[str, bool]]:
     }
 
 
+def audit_differences(node: Guarded) -> Iterator[str]:
+    """Makes the requests of `SAME_ACTIONS` with one token for each listener, and compares what is audited."""
+    requests = dict([*http_requests(node, node.text("token", "create", "full")), *etcd_requests()])
+    for kind in ("read", "write", "outside"):
+        tokens = [node.text("token", "create", kind, *TOKENS[kind]) for _ in ("http", "etcd")]
+        for pair in SAME_ACTIONS:
+            for name, token in zip(pair, tokens, strict=True):
+                is_admitted(node, requests[name], token)
+        records = node.documents("audit")
+        http, etcd = (
+            {
+                (it["action"], ETCD_OPERATIONS.get(it["subject"], it["subject"]), it["outcome"], it["error"])
+                for it in records
+                if it["actor"] == f"token {token.split('_')[1]}"
+            }
+            for token in tokens
+        )
+        if not http or http != etcd:
+            yield f"the audit records of `{kind}` differ: only HTTP has {http - etcd}, and only etcd {etcd - http}"
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
@@ -139,6 +169,10 @@ def main() -> int:
     for http, etcd in SAME_ACTIONS:
         if decided["http", http] != decided["etcd", etcd]:
             problems.append(f"{http} and {etcd} differ: {decided['http', http]}, {decided['etcd', etcd]}")
+    # A node records only so many refusals.
+    with tempfile.TemporaryDirectory() as root, Guarded(options.binary.resolve(), Path(root) / "node") as node:
+        node.open()
+        problems.extend(audit_differences(node))
     print(*problems, f"{len(decided)} operations", sep="\n")
     return int(bool(problems))
 
