@@ -1,4 +1,4 @@
-//! Dependencies, API compatibility and coverage.
+//! Dependencies and coverage.
 
 use xshell::cmd;
 
@@ -7,11 +7,6 @@ use crate::error::Result;
 use crate::results::not_run;
 use crate::suites::rust::RUNTIME;
 use crate::tools;
-
-const LAST_RELEASE: &str = "75a002dc";
-/// The supported libraries. The tool does not follow re-exports, so `core`'s parts are listed too.
-const LIBRARIES: &str = "runtime-tokio database machine proof sim sim-cli core apps cluster content \
-                         etcd-backend mesh mirror node quorum replication store supervisor";
 
 pub(crate) fn deny(cx: &Context) -> Result {
     let deny = tools::conda(cx, "deny", "cargo-deny=0.19")?.join("bin/cargo-deny");
@@ -26,23 +21,6 @@ pub(crate) fn deny(cx: &Context) -> Result {
         not_run("advisories, because their database cannot be fetched");
     }
     Ok(())
-}
-
-pub(crate) fn semver(cx: &Context) -> Result {
-    const TOOL: &str = "cargo-semver-checks@0.51.0";
-    let has_release = tools::succeeds(cmd!(cx.sh, "git cat-file -e {LAST_RELEASE}"));
-    tools::require(has_release, "this clone lacks the last release: git fetch --unshallow")?;
-    if !tools::has("cargo-semver-checks") {
-        // Neither conda-forge nor Debian has it, and a debug build compiles sooner.
-        let prefix = tools::once("semver", TOOL, |prefix| {
-            Ok(cmd!(cx.sh, "cargo install --locked --debug --root {prefix} {TOOL}").run()?)
-        })?;
-        cx.sh.set_var("PATH", format!("{}/bin:{}", prefix.display(), cx.sh.var("PATH")?));
-    }
-    let packages = LIBRARIES.split_whitespace().map(|name| format!("--package=quorate-{name}"));
-    let check =
-        cmd!(cx.sh, "cargo semver-checks --baseline-rev {LAST_RELEASE} --release-type minor");
-    Ok(check.arg("--default-features").args(packages).run()?)
 }
 
 /// Reports the lines that `cargo test` and the `runtime` suite reach, in `target/coverage`.

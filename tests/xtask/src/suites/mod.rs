@@ -9,3 +9,4 @@ pub(crate) mod lint;
 pub(crate) mod platforms;
 pub(crate) mod rust;
 pub(crate) mod seeds;
+pub(crate) mod semver;
