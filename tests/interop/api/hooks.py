@@ -33,7 +33,7 @@ INEXPRESSIBLE = {
     # Rules that depend on the node's state.
     "markAway|markBack|invite|removeNode|leave": "this node",
     "compactRegistry|.*RegistryRange": "does not exist yet",
-    "distrustOwner|revokeMirrorTokens|remove.*|leave.*|recoverCluster": "too short for a destructive",
+    "distrustOwner|revokeMirrorTokens|remove.*|leave.*|recoverCluster": "too short for a destructive|more digits",
     # Rules that relate items or fields. A definition must parse, except for IP addresses and numbers inside strings.
     "txn": "each key only once|at most 128|swap the branches|only the outermost",
     ".*RegistryRange": "name the keys to delete|a prefix or an end",
