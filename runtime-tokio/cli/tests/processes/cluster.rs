@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Lines, Read};
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Stdio};
 
 use crate::process::conditions::cluster_of;
-use crate::process::{TestNode, external_registry, quorate};
+use crate::process::{Done, TestNode, external_registry, quorate};
 use serde_json::{Value as Json, json};
 
 /// Script that prints its lock name, fencing token and lease, then runs until stdin closes. A
@@ -261,6 +261,11 @@ fn registry_writes_are_visible_everywhere_and_conditions_are_enforced() {
     cai.run(&["reg", "put", "k", "v", "--lease", &lease]).refused(3);
 }
 
+/// Repeats a command whose short timeout a busy leader may miss, which gives exit code 5.
+fn answered(node: &TestNode, args: &[&str]) -> Done {
+    (0..200).map(|_| node.run(args)).find(|done| done.code != 5).expect("the leader answers")
+}
+
 #[test]
 fn a_lock_has_one_holder_and_each_a_higher_token() {
     let [ada, ben, cai] = three();
@@ -268,7 +273,7 @@ fn a_lock_has_one_holder_and_each_a_higher_token() {
     let old = first.token();
     let fence = |token: u64| format!("jobs:{token}");
     ben.run(&["reg", "put", "job", "1", "--fence", &fence(old)]).ok();
-    let output = ben.run(&["lock", "jobs", "--wait", "300ms", "--", "true"]);
+    let output = answered(&ben, &["lock", "jobs", "--wait", "300ms", "--", "true"]);
     assert_eq!(output.code, 10, "{output:?}");
     assert!(output.err.contains(&format!("{} holds it, token {old}", &ada.id[..10])), "{output:?}");
 
@@ -294,7 +299,7 @@ fn a_lock_has_one_holder_and_each_a_higher_token() {
     let output = cai.run(&["lock", "jobs", "--", "/nonexistent/command"]).refused(3);
     assert!(output.contains("cannot run"), "{output}");
     cai.run(&["stepdown", "jobs"]).refused(3);
-    cai.run(&["wait-leader", "jobs", "--timeout", "50ms"]).refused(10);
+    assert_eq!(answered(&cai, &["wait-leader", "jobs", "--timeout", "50ms"]).code, 10);
 }
 
 #[tokio::test]

@@ -32,7 +32,6 @@ use crate::Apps;
 use crate::backend::images;
 use crate::follow::{Update, follow};
 use crate::framing::{read_message, write_messages};
-use crate::registry::Registry;
 
 const ROOM: &str = "app-instances";
 /// Timeout for a request to arrive, and for a verdict that needs no work.
@@ -207,11 +206,8 @@ impl Instances {
 
     /// Returns whether `peer` could define an application, and so run any command here anyway.
     async fn may_run_commands(&self, peer: NodeId) -> bool {
-        let cluster = self.node.cluster();
-        if cluster.is_external() {
-            return Registry::new(cluster).heard().await.is_ok_and(|view| view.is_up(peer));
-        }
-        let members = cluster.status().await.map(|status| status.members).unwrap_or_default();
+        let status = self.node.cluster().status().await;
+        let members = status.map(|status| status.members).unwrap_or_default();
         members.iter().any(|member| member.node == peer && member.seat != Seat::Witness)
     }
 }

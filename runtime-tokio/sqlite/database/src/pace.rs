@@ -6,7 +6,7 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use quorate_platform::fs::{self, File};
+use quorate_platform::fs::File;
 
 /// Maximum number of bytes that are written between two fsyncs.
 const MAX_UNSYNCED_BYTES: usize = 8 << 20;
@@ -72,7 +72,7 @@ pub(crate) fn copy(from: &File, to: File) -> io::Result<File> {
 /// on. If it does not, the cached bytes are verified.
 pub fn evict_part(path: &Path, offset: u64) {
     #[cfg(target_os = "linux")]
-    if let (Ok(file), Ok(offset)) = (fs::open(path), offset.try_into()) {
+    if let (Ok(file), Ok(offset)) = (quorate_platform::fs::open(path), offset.try_into()) {
         use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
         let length = nix::libc::off_t::from(crate::sums::VERIFY_BYTES);

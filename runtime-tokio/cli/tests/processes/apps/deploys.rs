@@ -82,6 +82,24 @@ async fn the_usage_of_a_programs_children_is_seen_from_every_node() {
 }
 
 #[tokio::test]
+async fn a_member_that_runs_no_applications_deploys_an_artifact_and_runs_commands() {
+    let [ada, _ben, mut cai] = three();
+    cai.kill();
+    cai.start_as(|mut up| {
+        up.env_remove("QUORATE_APPS");
+        up
+    });
+    let shop = Shop::new();
+    let file = shop.home.path().join("shop.toml");
+    fs::write(shop.home.path().join("serve"), "#!/bin/sh\nexec sleep 1000\n").unwrap();
+    fs::write(&file, "name = 'shop'\nartifact = 'serve'\nrun = ['./serve']\n").unwrap();
+    let apply = ["app", "apply", file.to_str().unwrap()];
+    crate::stores::until_done(&cai, &apply, |done| done.code == 0).await;
+    ada.until_shop("it is ready", |status| status["state"] == "ready").await;
+    crate::stores::until(&cai, &["app", "exec", "shop", "--", "echo", "here"], "here").await;
+}
+
+#[tokio::test]
 async fn a_secret_stays_out_of_the_output_of_checks_and_of_the_audit_log() {
     let mut node = TestNode::new();
     node.start();
