@@ -408,10 +408,9 @@ async fn a_program_that_fails_to_start_is_never_ready() {
 
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
-    // Keep the program small: on a busy machine, a slow one would fail to bind too late.
-    let serve = format!("import socket; socket.create_server(('', {port}))");
-    let script = format!("exec python3 -S -c \"{serve}\"");
-    node.run(&["app", "apply", &shop.file(&script, &format!("ready = \"tcp:{port}\""))]).ok();
+    // It outlives a few readiness checks. On a busy machine, a real server would fail to bind too late.
+    let script = "sleep 0.2; echo Address already in use >&2; exit 1";
+    node.run(&["app", "apply", &shop.file(script, &format!("ready = \"tcp:{port}\""))]).ok();
     node.until_shop("its port is taken", contains("Address already in use")).await;
     assert!(!node.log().contains("state=Ready"), "{}", node.log());
     assert!(node.log().contains("state=Starting"), "{}", node.log());

@@ -36,6 +36,9 @@ const DRAWN: [Condition; 4] = [Fresh, Restarted, Killed, Restored];
 const EXEMPT: &[(Condition, &str)] = &[
     // It watches from revision 1.
     (Restored, "cluster::registry_writes_are_visible_everywhere"),
+    // Their network namespaces have only IPv4 addresses.
+    (Ipv6, "network::a_node_that_starts_before_its_network"),
+    (Ipv6, "network::two_that_cannot_reach_each_other"),
 ];
 
 thread_local! {
@@ -62,7 +65,8 @@ pub(crate) fn current() -> Condition {
     if is_exempt || external_registry().is_some() { Fresh } else { condition }
 }
 
-pub(super) fn any_port() -> &'static str {
+/// Returns an address with a free port, on the IP address that this test's nodes have.
+pub(crate) fn any_port() -> &'static str {
     if current() == Ipv6 { "[::1]:0" } else { "127.0.0.1:0" }
 }
 

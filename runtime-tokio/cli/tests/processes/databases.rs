@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value as Json, json};
 
 use crate::cluster::three;
-use crate::process::TestNode;
+use crate::process::{Done, TestNode};
 
 mod damage;
 mod defaults;
@@ -400,8 +400,12 @@ async fn a_failover_does_not_undo_a_restore_that_has_succeeded() {
     until(&notes, &nodes, "it commits", |notes| notes.acknowledged.len() > 3).await;
     nodes[0].until_shop("all have copies", all_replicas_in_sync).await;
     let restore = ["app", "restore", "shop", "--from", backup.to_str().unwrap(), "--yes"];
-    let primary = nodes.iter().position(|node| node.run(&restore).code == 0).unwrap();
-    nodes.swap(0, primary);
+    // Only the primary can restore, and on a busy machine it may change between two attempts.
+    let deadline = Instant::now() + TIMEOUT;
+    while let Done { code: 1.., err, .. } = nodes[0].run(&restore) {
+        assert!(Instant::now() < deadline, "no node restores the database: {err}");
+        nodes.rotate_left(1);
+    }
     nodes[0].kill();
     let runs_elsewhere = |shop: &Json| {
         let mut instances = shop["instances"].as_array().into_iter().flatten();

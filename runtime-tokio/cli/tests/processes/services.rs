@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::net::{TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,7 @@ use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, Question, RCODE, TYPE};
 
 use crate::http::request;
+use crate::process::conditions::any_port;
 use crate::process::{TestNode, external_registry};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,6 +48,7 @@ impl TestNode {
         let response = Packet::parse(&bytes[..length]).unwrap();
         let record = |record: &simple_dns::ResourceRecord<'_>| match &record.rdata {
             RData::A(a) => std::net::Ipv4Addr::from_bits(a.address).to_string(),
+            RData::AAAA(a) => std::net::Ipv6Addr::from_bits(a.address).to_string(),
             RData::SRV(srv) => srv.port.to_string(),
             other => format!("{other:?}"),
         };
@@ -93,13 +95,16 @@ async fn an_application_is_found_wherever_it_runs_and_as_long_as_it_does() {
         member.run(&["app", "apply", file.to_str().unwrap()]).ok();
     };
     define(&nodes[0], "old");
+    let ip = any_port().parse::<SocketAddr>().unwrap().ip();
+    let kind = if ip.is_ipv4() { TYPE::A } else { TYPE::AAAA };
+    let target = SocketAddr::new(ip, 8080).to_string();
     for member in &nodes {
         until("a port by DNS", || {
             member.dns("_web._tcp.service.quorate", TYPE::SRV) == Ok(vec!["8080".into()])
         })
         .await;
-        assert_eq!(member.dns("old.web.service.consul", TYPE::A), Ok(vec!["127.0.0.1".into()]));
-        until("a target", || member.targets()[0]["targets"] == json!(["127.0.0.1:8080"])).await;
+        assert_eq!(member.dns("old.web.service.consul", kind), Ok(vec![ip.to_string()]));
+        until("a target", || member.targets()[0]["targets"] == json!([target])).await;
     }
     let found = |member: &TestNode| member.consul("/v1/catalog/service/web");
     let (index, all) = found(&nodes[1]);
@@ -158,7 +163,7 @@ async fn an_application_is_found_wherever_it_runs_and_as_long_as_it_does() {
 #[tokio::test]
 async fn a_registered_instance_is_discovered() {
     let [mut ada, ben, cai] = three();
-    let program = TcpListener::bind("127.0.0.1:0").unwrap();
+    let program = TcpListener::bind(any_port()).unwrap();
     let port = program.local_addr().unwrap().port().to_string();
     let register =
         ["service", "register", "db", "--port", &port, "--id", "db-1", "--tag", "a\"b\n"];
@@ -213,7 +218,7 @@ async fn a_call_reaches_a_program_and_is_made_again_only_where_that_is_safe() {
     node.start_with(&["--http", "127.0.0.1:0"]);
     node.run(&["cluster", "init"]).ok();
     // The test acts as the service: it records every request and answers every second one.
-    let program = TcpListener::bind("127.0.0.1:0").unwrap();
+    let program = TcpListener::bind(any_port()).unwrap();
     let port = program.local_addr().unwrap().port();
     let (sender, received) = std::sync::mpsc::channel();
     thread::spawn(move || {

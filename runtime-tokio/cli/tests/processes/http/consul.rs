@@ -141,7 +141,7 @@ async fn a_node_without_a_majority_admits_it() {
 #[test]
 fn a_call_keeps_its_framing_and_reports_an_unknown_outcome() {
     let node = cluster();
-    let program = TcpListener::bind("127.0.0.1:0").unwrap();
+    let program = TcpListener::bind(crate::process::conditions::any_port()).unwrap();
     let port = program.local_addr().unwrap().port();
     thread::spawn(move || {
         for stream in program.incoming() {
