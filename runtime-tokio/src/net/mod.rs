@@ -113,6 +113,20 @@ fn set_low_latency(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
+/// Maximum number of clients' connections that wait to be accepted. After a failover all clients
+/// connect at once, and with the usual 128 the kernel delays some by seconds and then resets them.
+#[doc(hidden)]
+pub const BACKLOG: u16 = 4_096;
+
+/// Binds a listener for clients, with a queue of [`BACKLOG`] connections.
+#[doc(hidden)]
+pub async fn listen(address: impl ToSocketAddrs) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind(address).await?;
+    #[cfg(not(madsim))]
+    socket2::SockRef::from(&listener).listen(BACKLOG.into())?;
+    Ok(listener)
+}
+
 /// The real network: TCP through tokio.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TokioNet;

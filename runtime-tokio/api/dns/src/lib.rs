@@ -118,7 +118,7 @@ impl Server {
 async fn listen(address: &str) -> io::Result<(UdpSocket, TcpListener)> {
     let mut tries = PORT_ATTEMPTS;
     loop {
-        let connections = TcpListener::bind(address).await?;
+        let connections = quorate_runtime_tokio::net::listen(address).await?;
         let chosen = connections.local_addr()?;
         tries -= 1;
         match UdpSocket::bind(chosen).await {

@@ -21,7 +21,7 @@ use quorate_control::protocol::{Code, Failure};
 use quorate_core::apps::service::host_of;
 use quorate_runtime_tokio::task;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
@@ -33,9 +33,6 @@ use crate::backend::Backend;
 use crate::options::{Config, Endpoint, Options, usage};
 use crate::tls::{ServerTls, TlsFiles, common_name};
 use crate::{duties, lifecycle, probes, routes};
-
-/// Maximum number of connections that wait to be accepted. After a failover all clients connect at once.
-const BACKLOG: u32 = 4_096;
 
 /// Maximum number of calls in progress on one connection.
 const MAX_STREAMS: u32 = 16_384;
@@ -80,20 +77,6 @@ struct Listener {
     serves_clients: bool,
 }
 
-async fn bind(address: &str) -> std::io::Result<TcpListener> {
-    let mut result = Err(std::io::ErrorKind::AddrNotAvailable.into());
-    for address in tokio::net::lookup_host(address).await? {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-        result = result.or_else(|_| {
-            let socket = socket?;
-            socket.set_reuseaddr(true)?;
-            socket.bind(address)?;
-            socket.listen(BACKLOG)
-        });
-    }
-    result
-}
-
 async fn bind_all(options: &Options) -> Result<Vec<Listener>, Failure> {
     let files = &options.tls;
     let wants_tls =
@@ -109,7 +92,7 @@ async fn bind_all(options: &Options) -> Result<Vec<Listener>, Failure> {
             let message = format!("cannot listen for etcd clients on {address}: {error}");
             Failure::new(Code::Listen, message)
         };
-        let socket = bind(address).await.map_err(unbound)?;
+        let socket = quorate_runtime_tokio::net::listen(address).await.map_err(unbound)?;
         let address = socket.local_addr().map_err(unbound)?;
         let is_guarded = options.needs_tokens.is_some() || files.authorities.is_some();
         if serves_clients && !is_guarded && !address.ip().is_loopback() {

@@ -115,7 +115,7 @@ impl Door {
     async fn open_for(listen: Listen, routers: Routers) -> Result<Option<Door>, Failure> {
         let Listen { address, asked_for, certificate } = listen;
         let tls = certificate.map(Tls::new).transpose()?.map(Arc::new);
-        let listener = match TcpListener::bind(&address).await {
+        let listener = match quorate_runtime_tokio::net::listen(&address).await {
             Ok(listener) => listener,
             Err(error) if asked_for => {
                 let message = format!("cannot listen for HTTP on {address}: {error}");

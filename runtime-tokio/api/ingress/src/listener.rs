@@ -13,6 +13,7 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use nix::sys::resource::{Resource, getrlimit};
+use quorate_runtime_tokio::net::BACKLOG;
 use quorate_runtime_tokio::task;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -29,8 +30,6 @@ use crate::respond::respond;
 
 /// Maximum number of clients' connections, if the limit on open files allows it.
 const MAX_CONNECTIONS: u64 = 16_384;
-/// Number of connections that the kernel queues for a listener.
-const BACKLOG: u32 = 4_096;
 /// Maximum size of a request's headers, in bytes.
 const MAX_HEADER_BYTES: u32 = 64 << 10;
 /// Maximum number of concurrent requests on one HTTP/2 connection.
@@ -169,7 +168,7 @@ pub(crate) async fn serve_http(shared: Arc<Shared>, socket: TcpSocket, tls: Opti
         .closing
         .run_until_cancelled(loaded)
         .await
-        .map(|()| socket.listen(BACKLOG))
+        .map(|()| socket.listen(BACKLOG.into()))
     {
         Some(Ok(socket)) => socket,
         Some(Err(error)) => {

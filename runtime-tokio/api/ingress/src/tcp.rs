@@ -41,7 +41,7 @@ pub(crate) async fn maintain(shared: &Arc<Shared>, ip: IpAddr, record: IngressNo
                 if listeners.contains_key(&port) {
                     continue;
                 }
-                match TcpListener::bind((ip, port)).await {
+                match quorate_runtime_tokio::net::listen((ip, port)).await {
                     Ok(socket) => {
                         let serving = task::spawn(serve(Arc::clone(shared), socket, port));
                         listeners.insert(port, AbortOnDropHandle::new(serving));

@@ -53,6 +53,29 @@ pub(crate) fn request(to: &str, method: &str, path: &str, headers: &[&str], body
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn clients_that_connect_at_once_wait_in_the_queue_of_a_busy_node() {
+    let mut node = TestNode::new();
+    node.start_with(&["--http", "--dns", "--etcd"].map(|flag| [flag, "127.0.0.1:0"]).concat());
+    let signal = |name: &str| {
+        let mut kill = std::process::Command::new("kill");
+        assert!(kill.args([name, &node.pid().to_string()]).status().unwrap().success());
+    };
+    let addresses = [node.http(), node.told("dns"), node.told("etcd")];
+    let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap_or_default();
+    let clients = allowed.trim().parse().unwrap_or(128).min(300);
+    signal("-STOP");
+    let connects = |address: &String| {
+        let address = address.parse().unwrap();
+        let limit = std::time::Duration::from_secs(20);
+        (0..clients).all(|_| TcpStream::connect_timeout(&address, limit).is_ok())
+    };
+    let connected = addresses.each_ref().map(connects);
+    signal("-CONT");
+    assert_eq!(connected, [true; 3]);
+}
+
+#[test]
 fn a_key_is_put_read_listed_and_deleted() {
     let node = place();
     let http = node.http();
