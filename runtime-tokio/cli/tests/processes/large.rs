@@ -86,7 +86,7 @@ async fn strangers_find_each_other(all: &mut [TestNode]) {
 }
 
 #[tokio::test]
-#[ignore = "takes half a minute of a processor; `cargo xtask test large-mesh` runs it"]
+#[ignore = "takes minutes of a processor; `cargo xtask test large-mesh` runs it"]
 async fn more_nodes_than_are_linked_to_all_hear_of_everything_though_a_tenth_is_killed() {
     let count = std::env::var("QUORATE_NODES").ok();
     let count = count.map_or(36, |count| count.parse().expect("QUORATE_NODES is a number"));
