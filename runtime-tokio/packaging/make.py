@@ -235,7 +235,10 @@ def debs(release: Release, scratch: Path) -> list[Path]:
     )
     made: list[Path] = []
     for architecture, binary in release.binaries.items():
-        files = release.files(architecture) | {"usr/share/doc/quorate/changelog.gz": (packed(history.encode()), 0o644)}
+        files = release.files(architecture) | {
+            "usr/share/doc/quorate/changelog.gz": (packed(history.encode()), 0o644),
+            "usr/share/lintian/overrides/quorate": ((HERE / "debian/lintian-overrides").read_bytes(), 0o644),
+        }
         control = render(
             "debian/control",
             version=release.package_version,

@@ -15,6 +15,8 @@ const WINDOWS: &str = "x86_64-pc-windows-msvc";
 const WASM: &str = "wasm32-unknown-unknown";
 const PLATFORMS: [(&str, &str); 5] =
     [("macos", MACOS), ("arm64", ARM64), ("windows", WINDOWS), ("wasm", WASM), ("wsl", WINDOWS)];
+/// The packages in `runtime-tokio` that compile for every platform.
+const PORTABLE: [&str; 3] = ["quorate-capsule", "quorate-compose", "quorate-name-service"];
 /// The dev profile optimises these packages, which would include their build scripts.
 const OPTIMISED: &str =
     "blake3 crc32fast curve25519-dalek num-traits serde serde_core serde_json zmij";
@@ -47,11 +49,11 @@ pub(crate) fn check(cx: &Context) -> Result {
             "macos" | "arm64" => toolchain.workspace(target)?,
             "wsl" => toolchain.refuses_windows()?,
             _ => {
-                let libraries = ["-pquorate-core", "-pquorate-sim", "-pquorate-capsule"];
+                let libraries = ["quorate-core", "quorate-sim"].into_iter().chain(PORTABLE);
                 // Otherwise blake3's build script needs Microsoft's assembler.
                 toolchain
                     .cargo("check", target)
-                    .args(libraries)
+                    .args(libraries.map(|name| format!("-p{name}")))
                     .env("CARGO_FEATURE_PURE", "1")
                     .run()?;
             }
@@ -139,8 +141,7 @@ impl<'a> Toolchain<'a> {
             Ok(hosts.filter_map(|line| Some(line.split_once(' ')?.0.into())).collect())
         };
         let mut all = hosts(&[])?;
-        // The capsule format is portable.
-        all.remove("quorate-capsule");
+        all.retain(|name| !PORTABLE.contains(&name.as_str()));
         let wrong = &all ^ &hosts(&["--invert", "quorate-platform"])?;
         ensure(
             wrong.is_empty(),
