@@ -118,12 +118,18 @@ fn set_low_latency(stream: &TcpStream) -> io::Result<()> {
 #[doc(hidden)]
 pub const BACKLOG: u16 = 4_096;
 
-/// Binds a listener for clients, with a queue of [`BACKLOG`] connections.
+/// Gives a listener for clients a queue of [`BACKLOG`] connections.
 #[doc(hidden)]
-pub async fn listen(address: impl ToSocketAddrs) -> io::Result<TcpListener> {
-    let listener = TcpListener::bind(address).await?;
-    #[cfg(not(madsim))]
+#[cfg(not(madsim))]
+pub fn with_backlog<L: std::os::fd::AsFd>(listener: L) -> io::Result<L> {
     socket2::SockRef::from(&listener).listen(BACKLOG.into())?;
+    Ok(listener)
+}
+
+/// A simulated listener has no queue to size.
+#[doc(hidden)]
+#[cfg(madsim)]
+pub fn with_backlog<L>(listener: L) -> io::Result<L> {
     Ok(listener)
 }
 

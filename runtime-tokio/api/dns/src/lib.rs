@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::apps::service::catalog::Catalog;
+use quorate_runtime_tokio::net::with_backlog;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, watch};
@@ -118,7 +119,7 @@ impl Server {
 async fn listen(address: &str) -> io::Result<(UdpSocket, TcpListener)> {
     let mut tries = PORT_ATTEMPTS;
     loop {
-        let connections = quorate_runtime_tokio::net::listen(address).await?;
+        let connections = TcpListener::bind(address).await.and_then(with_backlog)?;
         let chosen = connections.local_addr()?;
         tries -= 1;
         match UdpSocket::bind(chosen).await {

@@ -19,6 +19,7 @@ use quorate_control::access::log_handshake_failure;
 use quorate_control::hosted::Hosted;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::apps::service::host_of;
+use quorate_runtime_tokio::net::with_backlog;
 use quorate_runtime_tokio::task;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -92,7 +93,7 @@ async fn bind_all(options: &Options) -> Result<Vec<Listener>, Failure> {
             let message = format!("cannot listen for etcd clients on {address}: {error}");
             Failure::new(Code::Listen, message)
         };
-        let socket = quorate_runtime_tokio::net::listen(address).await.map_err(unbound)?;
+        let socket = TcpListener::bind(address).await.and_then(with_backlog).map_err(unbound)?;
         let address = socket.local_addr().map_err(unbound)?;
         let is_guarded = options.needs_tokens.is_some() || files.authorities.is_some();
         if serves_clients && !is_guarded && !address.ip().is_loopback() {

@@ -33,6 +33,7 @@ use quorate_control::access::connections::{Connection, Connections};
 use quorate_control::access::log_handshake_failure;
 use quorate_control::hosted::Hosted;
 use quorate_control::protocol::{Code, Failure};
+use quorate_runtime_tokio::net::with_backlog;
 use quorate_runtime_tokio::task;
 
 /// Timeout for receiving a request's headers, and for an idle connection between requests.
@@ -115,7 +116,7 @@ impl Door {
     async fn open_for(listen: Listen, routers: Routers) -> Result<Option<Door>, Failure> {
         let Listen { address, asked_for, certificate } = listen;
         let tls = certificate.map(Tls::new).transpose()?.map(Arc::new);
-        let listener = match quorate_runtime_tokio::net::listen(&address).await {
+        let listener = match TcpListener::bind(&address).await.and_then(with_backlog) {
             Ok(listener) => listener,
             Err(error) if asked_for => {
                 let message = format!("cannot listen for HTTP on {address}: {error}");

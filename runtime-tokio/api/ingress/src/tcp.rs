@@ -10,6 +10,7 @@ use quorate_core::apps::record::deployment::{IngressNode, ingress_key};
 use quorate_core::apps::record::{View, encode};
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
+use quorate_runtime_tokio::net::with_backlog;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Read, WriteOptions};
 use quorate_runtime_tokio::task;
 use tokio::io::copy_bidirectional;
@@ -41,7 +42,7 @@ pub(crate) async fn maintain(shared: &Arc<Shared>, ip: IpAddr, record: IngressNo
                 if listeners.contains_key(&port) {
                     continue;
                 }
-                match quorate_runtime_tokio::net::listen((ip, port)).await {
+                match TcpListener::bind((ip, port)).await.and_then(with_backlog) {
                     Ok(socket) => {
                         let serving = task::spawn(serve(Arc::clone(shared), socket, port));
                         listeners.insert(port, AbortOnDropHandle::new(serving));
