@@ -51,12 +51,13 @@ pub(crate) fn from_git(cx: &Context) -> Result {
 
 /// Installs both binaries, and uses them.
 pub(crate) fn and_run(cx: &Context) -> Result {
+    // A commit may be made during the long build.
+    let repository = root();
+    let commit = cmd!(cx.sh, "git -C {repository} rev-parse --short=10 HEAD").read()?;
     install(cx).run()?;
     let binary = cx.scratch.join("bin/quorate");
     let quorate = || cmd!(cx.sh, "{binary} --data node");
     let version = cmd!(cx.sh, "{binary} --version").read()?;
-    let repository = root();
-    let commit = cmd!(cx.sh, "git -C {repository} rev-parse --short=10 HEAD").read()?;
     ensure(version == format!("quorate {} ({commit})", env!("CARGO_PKG_VERSION")), version)?;
 
     // If a check fails, the reaper stops the node.
