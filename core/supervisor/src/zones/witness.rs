@@ -264,8 +264,8 @@ fn begin(
             Phase::ReadingOwnReplica(List::app(io.port, io.app), Box::new((zone, candidacy)))
         }
         Due::Ask(to, request) => {
-            // A zone that was promoted before it heard of the witness never contacts it, but the
-            // standby zones know its endpoints.
+            // A zone that was promoted without the witness's address cannot contact the witness,
+            // so ask the standby zones for its endpoints.
             let is_known = zone.gates.contains_key(&to);
             let votes =
                 Vote::request(io, shared, &zone, |other| other == to || !is_known, &request);

@@ -19,7 +19,7 @@ const ACCEPTED: &str = "tests/xtask/accepted-api-changes.txt";
 
 pub(crate) fn check(cx: &Context) -> Result {
     let has_release = tools::succeeds(cmd!(cx.sh, "git cat-file -e {LAST_RELEASE}"));
-    tools::require(has_release, "this clone lacks the last release: git fetch --unshallow")?;
+    tools::require(has_release, "the last release is missing: run git fetch --unshallow")?;
     if !tools::has("cargo-semver-checks") {
         // Neither conda-forge nor Debian has it, and a debug build compiles sooner.
         let prefix = tools::once("semver", TOOL, |prefix| {
