@@ -11,7 +11,6 @@ then during the measurement. Finally the leader is killed, and the time until a 
 """
 
 import argparse
-import asyncio
 import http.client
 import json
 import signal
@@ -27,51 +26,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from quorate_harness import Node, Process, form_cluster, free_port, until
+from quorate_harness import Node, Process, Proxy, form_cluster, free_port, record, require, until
 
 CASES = ("rtt:1", "rtt:50", "rtt:200", "rtt:500", "pause:450", "pause:900", "busy:20")
 ADAPT_S = 6
 REQUEST_TIMEOUT_S = 8
 PUT = {"key": "aw==", "value": "dg=="}
 ERRORS = (OSError, http.client.HTTPException)
-
-
-class Proxy:
-    """Forwards loopback connections, and delays their bytes."""
-
-    def __init__(self) -> None:
-        self.one_way_s = 0.0
-        self.loop = asyncio.new_event_loop()
-        threading.Thread(target=self.loop.run_forever, daemon=True).start()
-
-    def forward(self, target: int) -> int:
-        """Returns a port that leads to the port `target`."""
-        port = free_port()
-        server = asyncio.start_server(partial(self._accept, target), "127.0.0.1", port)
-        asyncio.run_coroutine_threadsafe(server, self.loop).result()
-        return port
-
-    async def _accept(self, target: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with closing(writer), suppress(OSError):
-            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", target)
-            await asyncio.gather(self._pipe(reader, far_writer), self._pipe(far_reader, writer))
-
-    async def _pipe(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue()
-
-        async def receive() -> None:
-            with suppress(OSError):
-                while data := await reader.read(1 << 16):
-                    queue.put_nowait((time.monotonic() + self.one_way_s, data))
-            queue.put_nowait((0, b""))
-
-        receiver = asyncio.create_task(receive())
-        with closing(writer):
-            while (item := await queue.get())[1]:
-                await asyncio.sleep(item[0] - time.monotonic())
-                if not writer.is_closing():
-                    writer.write(item[1])
-        await receiver
 
 
 @dataclass
@@ -188,7 +149,9 @@ def fail_over(members: Sequence[Member], round_trip_s: float) -> float:
     return written[0] - began
 
 
-def measure(members: Sequence[Member], proxy: Proxy, case: str, options: argparse.Namespace, home: Path) -> str:
+def measure(
+    system: str, members: Sequence[Member], proxy: Proxy, case: str, options: argparse.Namespace, home: Path
+) -> str:
     kind, _, number = case.partition(":")
     amount_s = int(number) / 1000
     until("every member serves", lambda: all(member.put() for member in members))
@@ -207,6 +170,11 @@ def measure(members: Sequence[Member], proxy: Proxy, case: str, options: argpars
         last_term = client.term()
     failovers = [fail_over(members, 2 * proxy.one_way_s) for _ in range(options.failovers)]
     proxy.one_way_s = 0
+    record(f"{case}: writes", system, sum(results) / options.seconds, "1/s")
+    record(f"{case}: failed writes", system, results.count(False), "")
+    record(f"{case}: elections while adapting", system, adapted_term - first_term, "")
+    record(f"{case}: elections afterwards", system, last_term - adapted_term, "")
+    record(f"{case}: failover, median", system, statistics.median(failovers), "s")
     elections = f"{adapted_term - first_term} | {last_term - adapted_term}"
     writes = f"{sum(results) / options.seconds:.1f} | {results.count(False)}"
     return f"{elections} | {writes} | {statistics.median(failovers):.2f} s"
@@ -220,6 +188,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=25)
     parser.add_argument("--failovers", type=int, default=5)
     options = parser.parse_args()
+    require(options.etcd, "etcd 3.5, for example with `cargo xtask tools etcd`")
     proxy = Proxy()
     print("| case | system | elections while adapting | elections after | writes/s | failed | median failover |")
     print("|---|---|---|---|---|---|---|")
@@ -227,7 +196,7 @@ def main() -> None:
         for name, start, binary in (("Quorate", start_quorate, options.quorate), ("etcd", start_etcd, options.etcd)):
             with tempfile.TemporaryDirectory() as folder, ExitStack() as cleanup:
                 members = start(binary, Path(folder), proxy, cleanup)
-                print(f"| {case} | {name} | {measure(members, proxy, case, options, Path(folder))} |", flush=True)
+                print(f"| {case} | {name} | {measure(name, members, proxy, case, options, Path(folder))} |", flush=True)
 
 
 if __name__ == "__main__":

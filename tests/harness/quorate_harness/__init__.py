@@ -1,10 +1,12 @@
 """Runs real nodes on loopback, for the Python test suites and benchmarks. `cargo xtask` puts it on PYTHONPATH."""
 
 from .etcd import Etcd
+from .figures import record, report
 from .node import DevCluster, Node, form_cluster, form_mesh
 from .paths import ROOT, TARGET
 from .ports import accepts_connections, free_address, free_port
-from .process import CommandError, Process, run
+from .process import CommandError, Process, require, run
+from .proxy import Proxy
 from .waiting import TIMEOUT_S, Failure, retry, until
 
 __all__ = [
@@ -17,11 +19,15 @@ __all__ = [
     "Failure",
     "Node",
     "Process",
+    "Proxy",
     "accepts_connections",
     "form_cluster",
     "form_mesh",
     "free_address",
     "free_port",
+    "record",
+    "report",
+    "require",
     "retry",
     "run",
     "until",

@@ -2,6 +2,7 @@
 
 import atexit
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -44,6 +45,11 @@ def checked(done: subprocess.CompletedProcess[bytes]) -> bytes:
 def run(*command: object, **options: Any) -> str:
     """Runs a command that must succeed, and returns its output."""
     return checked(attempt(*command, **options)).decode()
+
+
+def require(program: str, source: str) -> str:
+    """Returns the path of a program. If it is missing, ends the script and names the `source` that has it."""
+    return shutil.which(program) or sys.exit(f"`{program}` was not found: install {source}")
 
 
 class Process:
