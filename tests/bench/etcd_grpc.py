@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import quorate_harness
-from quorate_harness import ROOT, CommandError, Etcd, Node, Process, free_address, free_port, until
+from quorate_harness import ROOT, CommandError, Etcd, Node, Process, free_address, free_port, report, require, until
 
 T = TypeVar("T")
 TIMEOUT_S = 300
@@ -121,20 +121,23 @@ class Server(Process):
         log.write_text("")
         headers = ["-H", "content-type: application/grpc", "-H", "te: trailers"]
         url = f"http://127.0.0.1:{self.port}/etcdserverpb.KV/{method}"
-        report = run("h2load", *headers, "-d", request, "--log-file", log, *flags, url)
-        assert " 0 failed, 0 errored, 0 timeout" in report, report
+        summary = run("h2load", *headers, "-d", request, "--log-file", log, *flags, url)
+        assert " 0 failed, 0 errored, 0 timeout" in summary, summary
         latencies = sorted(int(line.split()[2]) / 1000 for line in log.read_text().splitlines())
-        assert latencies, report
-        return latencies, int(re.findall(r"\((\d+)\) data", report)[0])
+        assert latencies, summary
+        return latencies, int(re.findall(r"\((\d+)\) data", summary)[0])
+
+
+Clusters = dict[str, Sequence[Server]]
 
 
 class QuorateServer(Node, Server):
     timeout_s = TIMEOUT_S
 
-    def __init__(self, binary: str, data: Path) -> None:
+    def __init__(self, binary: str, data: Path, http: str = "off") -> None:
         self.port = free_port()
         self.launch = self.start
-        super().__init__(binary, data, "--etcd", f"127.0.0.1:{self.port}", listen=free_address(), http="off")
+        super().__init__(binary, data, "--etcd", f"127.0.0.1:{self.port}", listen=free_address(), http=http)
 
 
 class EtcdServer(Etcd, Server):
@@ -227,19 +230,34 @@ def pause_ms(servers: Sequence[Server]) -> float:
     return (min(finished) - started) * 1000
 
 
+def compare_requests(clusters: Clusters, size: int, method: str, clients: int, options: argparse.Namespace) -> None:
+    runs: dict[str, list[tuple[float, float]]] = {system: [] for system in clusters}
+    for _ in range(options.rounds):
+        for system, servers in clusters.items():
+            runs[system].append(rate(leader(servers), method, clients, options.seconds))
+    name = f"{size}-node {'put' if method == 'Put' else 'read'}, {clients} client{'s' * (clients > 1)}"
+    for system, results in runs.items():
+        report(name, system, statistics.median(calls for calls, _ in results), "1/s")
+        report(f"{name}: p99", system, statistics.median(latency for _, latency in results), "ms")
+    # Adjacent runs share the machine's other load, so their ratio varies less than either rate.
+    ratios = [ours[0] / theirs[0] for ours, theirs in zip(runs["Quorate"], runs["etcd"], strict=True)]
+    for title, pick in (("median", statistics.median), ("lowest", min), ("highest", max)):
+        report(f"{name}: {title} ratio to etcd", "Quorate", pick(ratios), "")
+
+
 def throughput(size: int, options: argparse.Namespace) -> None:
     with cluster("quorate", size, options) as ours, cluster("etcd", size, options) as theirs:
-        print(f"\nnodes: {size}\ncall   clients  quorate/s     etcd/s  ratio  quorate p99 ms  etcd p99 ms  ratio")
-        terms = ours[0].term(), theirs[0].term()
+        clusters = {"Quorate": ours, "etcd": theirs}
+        terms = {system: servers[0].term() for system, servers in clusters.items()}
         for method, clients in itertools.product(("Put", "Range"), options.clients):
-            (a, a99), (b, b99) = (rate(leader(it), method, clients, options.seconds) for it in (ours, theirs))
-            print(f"{method:6} {clients:7} {a:10.0f} {b:10.0f} {a / b:6.2f} {a99:15.2f} {b99:12.2f} {a99 / b99:6.2f}")
-        print(f"leader changes meanwhile: {ours[0].term() - terms[0]}, etcd {theirs[0].term() - terms[1]}")
+            compare_requests(clusters, size, method, clients, options)
+        for system, servers in clusters.items():
+            report(f"{size}-node elections under load", system, servers[0].term() - terms[system], "")
         if size > 2 and options.kills:
-            pauses = [[pause_ms(it) for _ in range(options.kills)] for it in (ours, theirs)]
-            a, b = map(statistics.median, pauses)
-            print(f"writes resume after kill -9 of the leader: median {a:.0f} ms, etcd {b:.0f} ms, ratio {a / b:.2f}")
-            print(f"the longest of {options.kills}: {max(pauses[0]):.0f} ms, etcd {max(pauses[1]):.0f} ms")
+            for system, servers in clusters.items():
+                pauses = [pause_ms(servers) for _ in range(options.kills)]
+                report(f"{size}-node leader failover, median", system, statistics.median(pauses), "ms")
+                report(f"{size}-node leader failover, longest", system, max(pauses), "ms")
 
 
 def item(number: int) -> dict[str, str]:
@@ -373,6 +391,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3], help="cluster sizes")
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 16, 256])
     parser.add_argument("--seconds", type=int, default=5, help="duration of each load, and after the last snapshot")
+    parser.add_argument("--rounds", type=int, default=1, help="alternating runs of each load, for a median")
     parser.add_argument("--kills", type=int, default=5)
     parser.add_argument("--state-mb", type=int, default=0, help="fill this much state, in items of 2 KB")
     parser.add_argument("--snapshots", type=int, default=3, help="write until Quorate has started this many snapshots")
@@ -381,9 +400,11 @@ def main() -> None:
     parser.add_argument("--watches", type=int, default=0, help="measure the latency of events with this many watches")
     parser.add_argument("--no-etcd", action="store_true", help="with --state-mb or --watches, measure only Quorate")
     options = parser.parse_args()
+    require("h2load", "Debian's nghttp2-client")
     if not options.etcd:
         path = quorate_harness.run("cargo", "xtask", "tools", "etcd", cwd=ROOT, timeout=None)
         options.etcd = shutil.which("etcd", path=path.strip())
+    require(options.etcd, "etcd 3.5, for example with `cargo xtask tools etcd`")
     print(run(options.binary, "--version").strip(), "and", run(options.etcd, "--version").splitlines()[0])
     print(f"{os.cpu_count()} cores, load average {os.getloadavg()[0]:.1f}")
     for size in options.nodes:

@@ -15,7 +15,19 @@ import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
-from quorate_harness import Etcd, until
+from quorate_harness import Etcd, record, require, until
+
+# The name and the unit of each result.
+COLUMNS = {
+    "writes": ("writes", ""),
+    "per_cpu_s": ("writes per CPU second", "1/s"),
+    "memory_mb": ("memory of the largest member", "MB"),
+    "p99_ms": ("latency, p99", "ms"),
+    "max_ms": ("latency, longest", "ms"),
+    "failures": ("failures", ""),
+    "elections": ("elections", ""),
+    "events": ("events", ""),
+}
 
 
 def term(member: Etcd) -> int:
@@ -52,12 +64,17 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=60)
     parser.add_argument("--servers", nargs="+", default=["quorate", "etcd"])
     options = parser.parse_args()
-    columns = ["writes", "per_cpu_s", "memory_mb", "p99_ms", "max_ms", "failures", "elections", "events"]
-    print(f"{'nodes':>6} {'server':8}", *(f"{name:>10}" for name in columns))
+    require(str(options.binary.resolve().with_name("kubernetes-load")), "it as `--help` shows")
+    for server in set(options.servers) - {"quorate"}:
+        require(server, "etcd 3.5, for example with `cargo xtask tools etcd`")
+    print(f"{'nodes':>6} {'server':8}", *(f"{name:>10}" for name in COLUMNS))
     for nodes in options.nodes:
         for server in options.servers:
             results = measure(options.binary.resolve(), server, nodes, options.seconds)
-            print(f"{nodes:6} {server:8}", *(f"{results[name]:10.0f}" for name in columns), flush=True)
+            print(f"{nodes:6} {server:8}", *(f"{results[name]:10.0f}" for name in COLUMNS), flush=True)
+            system = "Quorate" if server == "quorate" else server
+            for column, (name, unit) in COLUMNS.items():
+                record(f"{nodes} nodes: {name}", system, results[column], unit)
 
 
 if __name__ == "__main__":

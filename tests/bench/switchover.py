@@ -16,7 +16,7 @@ import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from quorate_harness import Node, form_cluster, free_address, until
+from quorate_harness import Node, form_cluster, free_address, record, until
 
 # Commits continuously, and notes its node and the time after each commit.
 PROGRAM = """
@@ -101,6 +101,9 @@ def main() -> int:
                 nodes[0].attempt("app", "move", "shop", nodes[(primary + 1) % 3].id, timeout=PATIENCE_S)
             pauses.append(pause_since(notes, index))
         moves = pauses[:-1]
+        record("switchover, median", "Quorate", statistics.median(moves), "s")
+        record("switchover, longest", "Quorate", max(moves), "s")
+        record("failover", "Quorate", pauses[-1], "s")
         print(f"| {arguments.megabytes} MB, {arguments.files} files | ", end="")
         print(f"{statistics.median(moves):.2f} s ({min(moves):.2f} to {max(moves):.2f}) | {pauses[-1]:.2f} s |")
     return 0

@@ -21,7 +21,7 @@ from pathlib import Path
 from client import request
 from cluster import NAME, PORT, Cluster
 from machines import ip_of, lan, prepare, run
-from quorate_harness import until
+from quorate_harness import record, until
 
 # Commits on each request. For `/file` it first changes one.
 PROGRAM = f"""
@@ -60,7 +60,9 @@ def measure(cluster: Cluster, title: str, machine: int, act: Callable[[], object
 
     act()
     until(title, is_ready, timeout_s=3600, interval_s=0.25)
-    print(f"| {title} | {time.time() - started:.1f} s | {peak_mb(cluster, machine)} MB |", flush=True)
+    seconds = time.time() - started
+    record(title, "Quorate", seconds, "s")
+    print(f"| {title} | {seconds:.1f} s | {peak_mb(cluster, machine)} MB |", flush=True)
     cluster.settled(standbys=1, timeout_s=600)
 
 
@@ -82,7 +84,9 @@ def main() -> int:
         started = time.time()
         run("cp", "-a", first, second)
         os.sync()
-        print(f"| | time | peak memory |\n|---|---|---|\n| `cp -a` and `sync` | {time.time() - started:.1f} s | |")
+        seconds = time.time() - started
+        record("first copy", "cp -a and sync", seconds, "s")
+        print(f"| | time | peak memory |\n|---|---|---|\n| `cp -a` and `sync` | {seconds:.1f} s | |")
         shutil.rmtree(second)
         lines = ['files = ["data"]', 'database.main = { path = "main.db", keep = "0s" }', f'ready = "tcp:{PORT}"']
         measure(cluster, "first copy", 1, lambda: cluster.apply([sys.executable, "-c", PROGRAM], lines))
@@ -90,6 +94,7 @@ def main() -> int:
             sent = machines.bytes_over_cable(1)
             times = [float(request("POST", path, host=ip_of(1), timeout_s=60)) for _ in range(COMMITS)]
             sent = (machines.bytes_over_cable(1) - sent) // COMMITS
+            record(title, "Quorate", statistics.median(times) * 1000, "ms")
             print(f"| {title}, {sent // 1000} kB of traffic | {statistics.median(times) * 1000:.1f} ms | |")
         measure(cluster, "restart", 1, lambda: cluster.run(1, "app", "restart", NAME))
         measure(cluster, "first move to a node", 2, lambda: cluster.run(1, "app", "move", NAME, cluster.ids[2]))

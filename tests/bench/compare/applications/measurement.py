@@ -2,6 +2,7 @@
 
 import math
 import sqlite3
+import statistics
 import subprocess
 import sys
 from collections.abc import Generator, Sequence
@@ -13,7 +14,7 @@ import workload
 from client import request
 from cluster import Cluster, singleton
 from machines import Lan, ip_of
-from quorate_harness import Failure, until
+from quorate_harness import Failure, record, until
 
 WORKLOAD = [sys.executable, "-I", "-S", workload.__file__]
 
@@ -51,6 +52,11 @@ def ms(seconds: float) -> str:
 
 def spread(seconds: Sequence[float]) -> str:
     return f"p50 {ms(percentile(seconds, 50))}, p99 {ms(percentile(seconds, 99))} (of {len(seconds):,})"
+
+
+def record_spread(name: str, system: str, seconds: Sequence[float]) -> None:
+    record(f"{name}, median", system, statistics.median(seconds) * 1000, "ms")
+    record(f"{name}, p99", system, percentile(seconds, 99) * 1000, "ms")
 
 
 def make_database(path: Path, megabytes: int = 0) -> Path:

@@ -12,8 +12,19 @@ from itertools import pairwise
 from client import Writer, request, writing
 from cluster import NAME, WITH_ADDRESS, Cluster, wait_at_random
 from machines import ADDRESS, Lan, ip_of, lan, progress
-from measurement import Row, Rows, Settings, make_database, ms, percentile, serve_alone, serve_in_cluster, spread
-from quorate_harness import Failure
+from measurement import (
+    Row,
+    Rows,
+    Settings,
+    make_database,
+    ms,
+    percentile,
+    record_spread,
+    serve_alone,
+    serve_in_cluster,
+    spread,
+)
+from quorate_harness import Failure, record
 
 KEEPALIVED = """\
 vrrp_instance shop {{
@@ -89,10 +100,13 @@ def death(settings: Settings) -> Rows:
             cluster = serve_in_cluster(machines, settings.binary, [WITH_ADDRESS] if has_address else [], ttl)
             outages, gone = deaths(cluster, write_at_address if has_address else write_at_each_in_turn, settings.rounds)
             how = f"`ttl` {ttl} s, {'at the address' if has_address else 'no address'}"
+            setting = f"ttl {ttl} s, {'with' if has_address else 'without'} a virtual IP"
             for led, took in outages.items():
                 if took:
                     what = f"dead machine to the next commit, {how}{'; it led the log' if led else ''}"
+                    record_spread(f"failover{' of the leader' if led else ''}, {setting}", "Quorate", took)
                     yield Row(what, spread(took), f"p99 {ms(aims[led])}", percentile(took, 99) <= aims[led])
+            record(f"commits lost in failovers, {setting}", "Quorate", gone, "")
             yield Row("acknowledged commits lost by these deaths", str(gone), "0", gone == 0)
             if has_address:
                 twice = machines.seconds_with_two_holders()
@@ -156,6 +170,7 @@ def keepalived(settings: Settings) -> Rows:
                 machines.ip(holder, f"address del {ADDRESS}/32 dev eth0")
                 machines.plug_cable(holder)
                 start_keepalived(machines, holder)
+        record_spread("failover of only a virtual IP", "keepalived", took)
         yield Row(what, spread(took))
 
 
@@ -190,6 +205,8 @@ def planned_move(settings: Settings) -> Rows:
                 totals.append(first - started)
                 progress(f"from machine {holder} to {to}: no answer for {ms(first - last)}")
                 holder = cluster.settled()
+        record_spread("planned move, without the program's stop and start", "Quorate", gaps)
+        record("commits lost in planned moves", "Quorate", lost(writer), "")
         what = "planned move: no answer at the address, less the program's own stop and start"
         yield Row(what, spread(gaps), "300 ms", percentile(gaps, 99) <= 0.3)
         yield Row("the program's own stop and start, p50", ms(own))
