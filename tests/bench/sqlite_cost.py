@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
+from typing import TextIO
 
 from quorate_harness import ROOT, Node, Process, form_cluster
 
@@ -70,6 +71,29 @@ def program(address: str, path: str) -> None:
         link.sendall(json.dumps(measure(database, request)).encode() + b"\n")
 
 
+def start_programs(stack: ExitStack, home: Path, node: Node, database: Path, more: str = "") -> tuple[TextIO, TextIO]:
+    """Starts the program alone on `database`, and as an application of `node`'s cluster. Returns a link to each."""
+    server = stack.enter_context(socket.create_server(str(home / "socket"), family=socket.AF_UNIX))
+    server.settimeout(60)
+    # The program is this script, so it too must find the harness.
+    python = ["env", f"PYTHONPATH={ROOT}/tests/harness", sys.executable, "-B"]
+    run = [*python, str(Path(__file__).resolve()), "--program", str(home / "socket")]
+    definition = f'name = "shop"\nrun = {json.dumps(run)}\nttl = "60s"\ndatabase.main.path = "main.db"\n{more}'
+    (home / "shop.toml").write_text(definition)
+    node.run("app", "apply", home / "shop.toml")
+    replicated = server.accept()[0].makefile("rw")
+    environment = os.environ | {"QUORATE_DATABASE_MAIN": str(database)}
+    stack.enter_context(Process(home / "alone.log")).spawn(*run, env=environment)
+    return server.accept()[0].makefile("rw"), replicated
+
+
+def ask(link: TextIO, request: str) -> list[float]:
+    """Has a program run `measure`."""
+    print(request, file=link, flush=True)
+    took: list[float] = json.loads(link.readline())
+    return took
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=Path, help="quorate")
@@ -78,27 +102,15 @@ def main() -> None:
     arguments = parser.parse_args()
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        server = stack.enter_context(socket.create_server(str(home / "socket"), family=socket.AF_UNIX))
-        server.settimeout(60)
         nodes = [Node(arguments.binary.resolve(), home / name, "--apps", http="off") for name in "ab"]
         form_cluster([stack.enter_context(node).start() for node in nodes])
-        # The program is this script, so it too must find the harness.
-        python = ["env", f"PYTHONPATH={ROOT}/tests/harness", sys.executable]
-        run = [*python, str(Path(__file__).resolve()), "--program", str(home / "socket")]
         lag = f'max_lag = "{arguments.max_lag}"' if arguments.max_lag else ""
-        definition = f'name = "shop"\nrun = {json.dumps(run)}\nttl = "60s"\ndatabase.main.path = "main.db"\n{lag}'
-        (home / "shop.toml").write_text(definition)
-        nodes[0].run("app", "apply", home / "shop.toml")
-        replicated = server.accept()[0].makefile("rw")
-        environment = os.environ | {"QUORATE_DATABASE_MAIN": str(home / "alone.db")}
-        stack.enter_context(Process(home / "alone.log")).spawn(*run, env=environment)
-        alone = server.accept()[0].makefile("rw")
+        alone, replicated = start_programs(stack, home, nodes[0], home / "alone.db", lag)
         took: dict[tuple[str, bool], list[float]] = {}
         for _ in range(arguments.turns):
             for request in MEASUREMENTS:
                 for link in (alone, replicated):
-                    print(request, file=link, flush=True)
-                    took.setdefault((request, link is alone), []).extend(json.loads(link.readline()))
+                    took.setdefault((request, link is alone), []).extend(ask(link, request))
     median = {key: statistics.median(times) * 1e6 for key, times in took.items()}
     print("| median | without Quorate, µs | two copies, µs | ratio to `FULL` without Quorate |\n|---|---|---|---|")
     for request, title in MEASUREMENTS.items():
