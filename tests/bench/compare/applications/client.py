@@ -24,7 +24,7 @@ MOST_WRITES = 1_000_000
 def request(
     method: str,
     path: str,
-    body: str | None = None,
+    body: str | bytes | None = None,
     headers: Mapping[str, str] | None = None,
     host: str = ADDRESS,
     port: int = PORT,

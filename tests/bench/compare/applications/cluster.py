@@ -32,9 +32,12 @@ def wait_at_random() -> None:
 
 
 class Cluster:
-    """All machines vote, and run applications. `options` are for `quorate up`; `{data}` is the node's folder there."""
+    """All machines vote, and run applications, except that `outsiders` only join the mesh.
 
-    def __init__(self, lan: Lan, binary: Path, options: Sequence[str] = ()) -> None:
+    `options` are for `quorate up`; `{data}` is the node's folder there.
+    """
+
+    def __init__(self, lan: Lan, binary: Path, options: Sequence[str] = (), outsiders: Sequence[int] = ()) -> None:
         self.lan = lan
         self._binary = binary
         self._options = options
@@ -46,7 +49,8 @@ class Cluster:
             self.run(machine, "join", self.run(1, "invite", self.ids[machine]).strip())
         self.run(1, "cluster", "init")
         for machine in lan.machines[1:]:
-            self.run(1, "cluster", "add", self.ids[machine])
+            if machine not in outsiders:
+                self.run(1, "cluster", "add", self.ids[machine])
 
     def data(self, machine: int) -> Path:
         return self.lan.home / f"n{machine}"
