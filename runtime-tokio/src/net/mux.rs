@@ -43,6 +43,8 @@ pub(crate) use stream::{MuxStream, Priority};
 
 mod budget;
 mod crossing;
+#[cfg(all(target_os = "linux", not(madsim)))]
+mod drained;
 mod either;
 mod flow;
 mod stream;
@@ -292,6 +294,8 @@ impl Connections {
         let line = Connection(Arc::new(shared));
         lock(&self.0.lines).entry(line.0.ends.peer).or_default().push(line.clone());
         let expiry = identity.expiry(&stream);
+        #[cfg(all(target_os = "linux", not(madsim)))]
+        let stream = drained::Drained::new(stream);
         let (read, write) = tokio::io::split(stream);
         let slot = self.upload_slot(line.0.ends.peer);
         let carried = line.clone().run(read, (write, slot), pulse);
@@ -339,8 +343,8 @@ impl Connection {
 
     async fn run<S: AsyncRead + AsyncWrite + Unpin>(
         self,
-        read: ReadHalf<TlsStream<S>>,
-        write: (WriteHalf<TlsStream<S>>, Option<UploadSlot>),
+        read: ReadHalf<S>,
+        write: (WriteHalf<S>, Option<UploadSlot>),
         pulse: Liveness,
     ) {
         let peer = self.0.ends.peer.short();

@@ -64,7 +64,11 @@ pub(crate) fn damage(cx: &Context) -> Result {
         cmd!(cx.sh, "cargo test --test processes -- --ignored databases::damage::").run()?;
     }
     let options = cx.args_or(&["--per-kind", "4"]);
-    Ok(cmd!(cx.sh, "python3 tests/e2e/damage/damage_matrix.py {binary} {options...}").run()?)
+    cmd!(cx.sh, "python3 tests/e2e/damage/damage_matrix.py {binary} {options...}").run()?;
+    let is_root = cmd!(cx.sh, "id -u").read()? == "0";
+    tools::require(is_root, "only root can limit a link's rate")?;
+    tools::programs(cx, &["tc"], "iproute2")?;
+    Ok(cmd!(cx.sh, "python3 tests/bench/compare/applications/slow_uplink.py {binary}").run()?)
 }
 
 /// Failovers of servers that keep their data in a replicated directory.
