@@ -90,6 +90,8 @@ pub const IDENTITY_FILE: &str = crate::keys::file::NAME;
 pub(crate) const INSTANCE_FILE: &str = "instance";
 /// A second `instance` file, which tells damage to the first from a copy of the directory.
 const SPARE_INSTANCE_FILE: &str = "spare/instance";
+/// The start of every fingerprint.
+const INODE: &str = "inode ";
 /// Prefix of the file system ID in a fingerprint.
 const DISK: &str = " disk ";
 /// Separates the two fingerprints in a line of `instance`.
@@ -470,8 +472,9 @@ fn repair_instance(path: &Path) -> Result<Instance, DataDirError> {
     let (file, found) = (path.join(INSTANCE_FILE), instance(path)?);
     let may_be_damaged = found == Instance::Other && file.symlink_metadata().is_ok();
     // A backup without the spare could have been written over the files. Only `sources` would then
-    // show that the log is old.
-    let may_be_damaged = may_be_damaged && Sources::read(path).is_some();
+    // show that the log is old. But a backup would have brought a fingerprint along.
+    let is_garbled = fs::read(&file).is_ok_and(|it| !String::from_utf8_lossy(&it).contains(INODE));
+    let may_be_damaged = may_be_damaged && (is_garbled || Sources::read(path).is_some());
     if !may_be_damaged || instance_in(path, SPARE_INSTANCE_FILE)? == Instance::Other {
         return Ok(found);
     }
@@ -605,9 +608,9 @@ fn fingerprint(file: &Metadata, disk: Option<u32>) -> String {
     let born = file.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     let inode = file.ino();
     match (born, disk) {
-        (Some(born), _) => format!("inode {inode} born {}", born.as_nanos()),
-        (None, Some(disk)) => format!("inode {inode}{DISK}{disk:08x}"),
-        (None, None) => format!("inode {inode} device {}", file.dev()),
+        (Some(born), _) => format!("{INODE}{inode} born {}", born.as_nanos()),
+        (None, Some(disk)) => format!("{INODE}{inode}{DISK}{disk:08x}"),
+        (None, None) => format!("{INODE}{inode} device {}", file.dev()),
     }
 }
 

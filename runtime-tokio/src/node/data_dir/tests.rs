@@ -218,3 +218,13 @@ fn a_key_without_its_log_is_suspect_and_a_log_without_its_key_refused() {
     fs::remove_file(path.join(IDENTITY_FILE)).unwrap();
     assert!(matches!(DataDir::open(&path, true), Err(DataDirError::NoKey(_))));
 }
+
+#[test]
+fn a_zeroed_instance_file_is_not_taken_for_a_restore() {
+    let (_temp, path, _) = new_data_dir();
+    fs::create_dir_all(path.join("spare")).unwrap();
+    trust_log(&path).unwrap();
+    fs::write(path.join(INSTANCE_FILE), [0; 100]).unwrap();
+    let opened = DataDir::open(&path, false).unwrap();
+    assert!(opened.suspect && !opened.old_journal.is_noted());
+}
