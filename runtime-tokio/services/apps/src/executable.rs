@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 
 /// Number of bytes at the start of a file that are examined. Linkers put the loader's name there.
 const HEAD_BYTES: u64 = 4_096;
@@ -60,6 +61,35 @@ pub(crate) fn check(program: &Path) -> Result<(), Defect> {
     missing.map_or(Ok(()), |it| Err(Defect::NoInterpreter(it.escape_debug().to_string())))
 }
 
+/// Has the system's dynamic loader resolve the program's libraries, as `ldd` does, and returns what is
+/// missing. `prepare` gives the loader the program's user and environment.
+pub(crate) fn missing_library(
+    program: &Path,
+    prepare: impl FnOnce(&mut Command),
+) -> io::Result<Option<String>> {
+    let mut head = Vec::new();
+    File::open(program)?.take(HEAD_BYTES).read_to_end(&mut head)?;
+    // Any other loader is code that came with the program.
+    let is_of_system = |it: &String| {
+        ["/lib/", "/lib64/", "/usr/lib/"].iter().any(|directory| it.starts_with(directory))
+            && !it.contains("..")
+    };
+    let loader = head.starts_with(b"\x7fELF").then(|| loader(&head)).flatten();
+    let Some(loader) = loader.filter(is_of_system) else { return Ok(None) };
+    let program = program.canonicalize()?;
+    let mut command = Command::new(loader);
+    prepare(command.arg("--list").arg(&program).env_clear());
+    let output = command.output()?;
+    let name = program.to_string_lossy();
+    let complaints = String::from_utf8_lossy(&output.stderr);
+    let complaints = complaints.lines().map(|it| it.trim_start_matches(&format!("{name}: ")));
+    // The user is admitted to the application's directory only at a start.
+    let mut complaints = complaints.filter(|it| !it.contains("Permission denied"));
+    // glibc exits with 0 if only a library's version is too old.
+    let complaint = complaints.find(|it| !output.status.success() || it.contains("not found"));
+    Ok(complaint.map(str::to_owned))
+}
+
 fn script_interpreter(script: &[u8]) -> Result<Option<String>, Defect> {
     let line = script.split(|byte| *byte == b'\n').next().unwrap_or_default();
     if line.ends_with(b"\r") {
@@ -110,6 +140,11 @@ mod tests {
         };
         let mut binary = fs::read("/bin/sh").unwrap();
         assert_eq!([verdict(&binary), verdict(b"#!/bin/sh -e\n")], ["", ""]);
+        assert_eq!(missing_library(Path::new("/bin/sh"), |_| {}).unwrap(), None);
+        let at = binary.windows(8).position(|it| it == b"libc.so.").unwrap();
+        binary[at + 3] = b'x';
+        verdict(&binary);
+        assert!(missing_library(&path, |_| {}).unwrap().unwrap().contains("libx.so."));
         let at = binary.windows(4).position(|it| it == b"/ld-").unwrap();
         binary[at + 1] = b'x';
         assert!(verdict(&binary).contains("/xd-"));

@@ -3,6 +3,7 @@
 use std::env;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use quorate_units::format_size;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::debug;
 
 use crate::backend::{self, find_user, images};
 use crate::databases::{directories, path_of};
@@ -30,6 +32,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const FAST_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval between attempts to pull an image. Registries limit their rate.
 const PULL_INTERVAL: Duration = Duration::from_secs(60);
+const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
 /// A command's first argument with one of these extensions is taken for a script that it runs.
 const SCRIPT_EXTENSIONS: [&str; 9] = ["cjs", "jar", "js", "mjs", "php", "pl", "py", "rb", "sh"];
 
@@ -83,7 +86,12 @@ impl Inspector {
         let checks = checks.filter(|_| definition.image.is_none());
         let commands = [&definition.run].into_iter().chain(hooks).chain(backend).chain(checks);
         let commands = commands.chain(definition.job.values().map(|job| &job.run));
-        let results = [check_platform(definition), self.check_user(), self.check_space()];
+        let results = [
+            check_platform(definition),
+            self.check_user(),
+            self.check_space(),
+            self.check_libraries(),
+        ];
         let results = results.into_iter().chain(commands.map(|it| self.check_command(it)));
         let mut obstacles: Vec<String> = results.filter_map(Result::err).collect();
         let zones = definition.job.values().map(crate::jobs::check_zone);
@@ -137,19 +145,23 @@ impl Inspector {
         }
     }
 
-    fn check_program(&self, program: &str) -> Result<(), String> {
+    /// Returns the paths at which `program` is looked for.
+    fn candidates(&self, program: &str) -> Vec<PathBuf> {
         let search =
             self.definition.env.get("PATH").map(Into::into).or_else(|| env::var_os("PATH"));
         let search = search.unwrap_or_else(|| "/bin:/usr/bin".into());
-        let candidates: Vec<PathBuf> = match program.contains('/') {
+        match program.contains('/') {
             true => vec![self.locate(program)],
             false => env::split_paths(&search).map(|it| it.join(program)).collect(),
-        };
-        let is_program = |it: fs::Metadata| it.is_file() && it.permissions().mode() & 0o111 != 0;
+        }
+    }
+
+    fn check_program(&self, program: &str) -> Result<(), String> {
+        let candidates = self.candidates(program);
         if candidates.iter().any(|it| self.is_replicated(it)) {
             return Ok(());
         }
-        let found = candidates.iter().find(|it| fs::metadata(it).is_ok_and(is_program));
+        let found = candidates.iter().find(|it| is_program(it));
         match found.map(|it| executable::check(it)) {
             None => Err(format!("`{program}` is missing or not executable: install it")),
             Some(Err(defect @ (Defect::NoInterpreter(_) | Defect::CarriageReturn))) => {
@@ -158,6 +170,35 @@ impl Inspector {
             // The kernel may know other formats.
             Some(_) => Ok(()),
         }
+    }
+
+    fn check_libraries(&self) -> Result<(), String> {
+        let definition = &self.definition;
+        let Some(name) = definition.run.first().filter(|_| definition.image.is_none()) else {
+            return Ok(());
+        };
+        let inherited = env::var(LIBRARY_PATH).ok().filter(|_| definition.user.is_none());
+        let search = definition.env.get(LIBRARY_PATH).cloned().or(inherited).unwrap_or_default();
+        let is_unknown = search.contains('$')
+            || env::split_paths(&search).any(|it| self.is_replicated(&it) && it.is_absolute());
+        let program = self.candidates(name).into_iter().find(|it| is_program(it));
+        let user = definition.user.as_deref().map(find_user).transpose();
+        // The other checks report a missing program or user.
+        let (Some(program), Ok(user)) = (program, user) else { return Ok(()) };
+        if is_unknown || self.is_replicated(&program) {
+            return Ok(());
+        }
+        let missing = executable::missing_library(&program, |loader| {
+            loader.env(LIBRARY_PATH, &search).current_dir(self.locate("."));
+            if let Some(user) = user {
+                loader.uid(user.uid).gid(user.gid);
+            }
+        });
+        let missing =
+            missing.inspect_err(|error| debug!(%error, name, "cannot list the libraries"));
+        missing.ok().flatten().map_or(Ok(()), |why| {
+            Err(format!("`{name}` cannot be loaded ({why}): install the library"))
+        })
     }
 
     fn missing_paths(&self) -> impl Iterator<Item = String> {
@@ -206,4 +247,8 @@ impl Inspector {
             _ => Ok(()),
         }
     }
+}
+
+fn is_program(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
 }
