@@ -188,6 +188,7 @@ impl Host<'_> {
             damage,
             restore_points: <_>::default(),
             closed_pass: std::sync::Arc::default(),
+            extracted_pass: std::sync::Arc::default(),
         };
         let runner = Runner::new(node_context.clone(), streams.clone(), guard);
         let apps = Apps { node, streams, local: runner.local.clone(), node_context };

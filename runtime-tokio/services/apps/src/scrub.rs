@@ -3,13 +3,18 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::record::State;
+use quorate_core::apps::replicas::may_extract;
 use tokio::time::timeout;
 use tracing::debug;
 
 use crate::databases::damage::{Damage, DamageReporter};
+use crate::databases::directories;
 use crate::databases::scrub::{ClosedReplica, DatabasePart};
 use crate::handle::Apps;
 use crate::registry::Registry;
+use crate::standby_files::Extracted;
 use crate::zones::StandbyScrubber;
 
 /// A replica that does not answer in this time is skipped.
@@ -28,9 +33,9 @@ pub struct Scrubbed {
 }
 
 /// Files that are verified in sequence.
-#[expect(clippy::large_enum_variant, reason = "a pass has only a few")]
 enum Part {
     Database(DatabasePart),
+    Extracted(Extracted),
     Standby(StandbyScrubber),
 }
 
@@ -38,6 +43,7 @@ impl Part {
     fn damage(&self) -> DamageReporter {
         match self {
             Part::Database(it) => it.damage(),
+            Part::Extracted(it) => it.damage.clone(),
             Part::Standby(it) => it.damage.clone(),
         }
     }
@@ -45,6 +51,7 @@ impl Part {
     async fn scrub(&self, index: u64) -> Result<(u64, Option<u64>), String> {
         match self {
             Part::Database(it) => it.scrub(index).await,
+            Part::Extracted(it) => it.scrub(index).await,
             Part::Standby(it) => it.scrub(index).await,
         }
     }
@@ -83,6 +90,18 @@ impl Apps {
         self.node_context.damage.all()
     }
 
+    /// Returns the application's directories, if this node is standing by for it.
+    fn extracted(&self, definition: &Definition) -> Option<Extracted> {
+        self.local
+            .reports
+            .borrow()
+            .get(&definition.name)
+            .filter(|it| it.state == State::StandingBy)?;
+        let config = directories(&self.node_context.folder, self.node.id(), definition)?;
+        let damage = self.node_context.damage.reporter(&definition.name, &config.state);
+        Some(Extracted { config, pass: self.node_context.extracted_pass.clone(), damage })
+    }
+
     /// Returns the parts, sorted by their names in a cursor.
     async fn parts(&self) -> Vec<(String, Part)> {
         let mut parts = Vec::new();
@@ -91,6 +110,11 @@ impl Apps {
         for (_, app) in view.apps().filter(|(name, _)| self.databases(name).is_empty()) {
             let closed = ClosedReplica::parts(&self.node_context, &app.definition);
             parts.extend(closed.into_iter().map(|(name, it)| (name, Part::Database(it))));
+        }
+        for (name, app) in view.apps().filter(|(name, _)| may_extract(&view, name, self.node.id()))
+        {
+            let extracted = self.extracted(&app.definition);
+            parts.extend(extracted.map(|it| (format!("{name}/extracted"), Part::Extracted(it))));
         }
         for database in self.local.databases.borrow().values().flatten() {
             parts.extend(database.parts().into_iter().map(|(name, it)| (name, Part::Database(it))));

@@ -1,14 +1,18 @@
-//! Keeps a standby's replicated directories close to their archive.
+//! Keeps a standby's replicated directories close to their archive, and intact.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::sys::statvfs::statvfs;
-use quorate_files::{Config, extract_on_standby};
+use quorate_files::{Config, StandbyCheck, extract_on_standby};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
+
+use crate::databases::damage::DamageReporter;
+use crate::databases::scrub::Progress;
 
 /// Minimum interval between two extractions.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -55,10 +59,50 @@ pub(crate) async fn keep_extracted(config: Config) {
     }
 }
 
+/// The scrubber's pass over a standby's directories, with the application's own directory.
+pub(crate) type ExtractedPass = Arc<Mutex<Option<(PathBuf, StandbyCheck)>>>;
+
+/// The directories that a standby has extracted, as a part of a scrub.
+#[derive(Clone)]
+pub(crate) struct Extracted {
+    pub(crate) config: Config,
+    pub(crate) pass: ExtractedPass,
+    pub(crate) damage: DamageReporter,
+}
+
+impl Extracted {
+    pub(crate) async fn scrub(&self, index: u64) -> Progress {
+        let this = self.clone();
+        spawn_blocking(move || this.step(index)).await.map_err(|error| error.to_string())?
+    }
+
+    fn step(&self, index: u64) -> Progress {
+        let state = &self.config.state;
+        let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
+        let check = match pass.take().filter(|(of, _)| index > 0 && of == state) {
+            Some((_, check)) => Some(check),
+            None => StandbyCheck::new(&self.config)?,
+        };
+        let Some(mut check) = check else { return Ok((0, None)) };
+        let verified = check.step(index)?;
+        *pass = verified.next.map(|_| (state.clone(), check));
+        if let Some(file) = &verified.damaged {
+            // If this extraction fails, the takeover's writes the file.
+            self.damage.rewritten(file);
+            extract_on_standby(&self.config, None, &mut |_, _| check_space(state))?;
+        }
+        Ok((verified.bytes, verified.next))
+    }
+}
+
 fn check(directory: &Path, cancelled: &CancellationToken) -> Result<(), String> {
     if cancelled.is_cancelled() {
         return Err("this node is no longer a standby".to_owned());
     }
+    check_space(directory)
+}
+
+fn check_space(directory: &Path) -> Result<(), String> {
     match free_bytes(directory) {
         Some(free) if free < RESERVED_BYTES => Err("the disk has less than 1 GiB free".to_owned()),
         _ => Ok(()),

@@ -1,28 +1,29 @@
 //! Keeps the archive equal to the directories of one run of a program.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use quorate_platform::fs;
 use quorate_replication::files::capture::{Scope, Tracker};
 use quorate_replication::files::startup::{Action, rereads_all};
-use quorate_replication::files::{Path, Tree};
+use quorate_replication::files::{Chunk, Entry, Path, Tree};
 
-use crate::archive::{Archive, CHUNK_BYTES};
+use crate::archive::Archive;
 use crate::config::{Config, Progress};
 use crate::extract::Extraction;
 use crate::memo::Memo;
 use crate::quarantine::Quarantine;
 use crate::root::Root;
 use crate::source::{Local, Source, WRITE_THROUGH};
-use crate::verify::{Verified, is_damaged};
+use crate::verify::{Cursor, Verified, is_damaged};
 use crate::watch::Watcher;
 use crate::{standby, writers};
 
-/// The number of chunks that one call verifies.
-const VERIFY_CHUNKS: usize = (1_usize << 20).div_ceil(CHUNK_BYTES);
-
 /// How long a capture that did not settle is reported.
 const REPORT_FOR: Duration = Duration::from_secs(10);
+
+/// How long the files that were missing at the start are reported.
+const REPORT_MISSING_FOR: Duration = Duration::from_secs(600);
 
 /// Minimum interval between searches for files that are written without an fsync.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
@@ -52,6 +53,9 @@ pub struct Archiver {
     local: Local,
     tracker: Tracker,
     unsettled: Option<(Path, Instant)>,
+    /// The first file that had disappeared while the program was stopped, their number, and the time.
+    missing: Option<(Path, usize, Instant)>,
+    cursor: Cursor,
     /// Keeps a standby's extraction away from the program's directories.
     _lock: standby::Lock,
     /// When the writers were last searched, and whether a file has changed since.
@@ -118,6 +122,8 @@ impl Archiver {
             local,
             tracker: Tracker::new(keys),
             unsettled: None,
+            missing: None,
+            cursor: Cursor::default(),
             _lock: lock,
             search: (None, false),
         };
@@ -204,31 +210,35 @@ impl Archiver {
         if let Some(path) = capture.unsettled {
             self.unsettled = Some((path, Instant::now()));
         }
+        if !self.local.is_live {
+            self.note_missing(&capture.entries);
+        }
         self.archive.publish(&mut self.tree, capture.entries, is_atomic)
+    }
+
+    /// An operator's deletion cannot be told from one by `fsck`, so both are reported.
+    fn note_missing(&mut self, changes: &BTreeMap<Path, Option<Entry>>) {
+        let new: BTreeSet<&[Chunk]> = changes.values().flatten().map(Entry::chunks).collect();
+        let is_lost = |path: &&Path| {
+            let chunks = self.tree.get(*path).map_or(&[][..], Entry::chunks);
+            let is_renamed = new.contains(chunks);
+            !chunks.is_empty() && !is_renamed && !self.local.config.excludes(&self.local.real(path))
+        };
+        let deleted = changes.iter().filter(|(_, entry)| entry.is_none()).map(|(path, _)| path);
+        let mut lost = deleted.filter(is_lost);
+        self.missing = lost.next().map(|first| (first.clone(), 1 + lost.count(), Instant::now()));
     }
 
     /// Compares about a megabyte of the files with the archive. `index` counts their chunks. The next
     /// [`start`](Self::start) restores a damaged file.
     #[doc(hidden)]
     pub fn verify(&mut self, index: u64) -> Verified {
-        let chunks = self.tree.iter().flat_map(|(path, entry)| {
-            (0..entry.chunks().len()).map(move |chunk| (path, entry, chunk))
-        });
-        let mut verified = Verified::default();
-        let mut damaged = None;
-        for (next, (path, entry, chunk)) in
-            (index + 1..).zip(chunks.skip(index as usize).take(VERIFY_CHUNKS))
-        {
-            verified.bytes += entry.stamp.length.min(CHUNK_BYTES as u64);
-            verified.next = Some(next);
+        let (mut verified, damaged) = self.cursor.step(&self.tree, index, |path, entry, chunk| {
             // A file that cannot be opened has changed, and a notification follows.
-            let found =
-                self.local.root(path).locate(path).and_then(|at| is_damaged(&at, entry, chunk));
-            if found.unwrap_or(false) && !self.tracker.is_pending(path) {
-                damaged = Some(path.clone());
-                break;
-            }
-        }
+            let at = self.local.root(path).locate(path);
+            let found = at.and_then(|at| is_damaged(&at, entry, chunk));
+            found.unwrap_or(false) && !self.tracker.is_pending(path)
+        });
         if let Some(entry) = damaged.as_ref().and_then(|path| self.tree.get_mut(path)) {
             // A start reads only the files whose stamps differ.
             entry.stamp.changed_ns = 0;
@@ -253,9 +263,20 @@ impl Archiver {
             "keeps changing, so a failover may mix older and newer files: move it out of `files`";
         let unsettled = self.unsettled.iter().filter(|(_, at)| at.elapsed() < REPORT_FOR);
         let mut all = unsettled.map(|(path, _)| (path, &restless)).chain(&self.local.warnings);
-        let Some((path, warning)) = all.next() else { return String::new() };
+        let Some((path, warning)) = all.next() else { return self.missing_warning() };
         let more = Some(all.count()).filter(|it| *it > 0).map(|it| format!(" (and {it} more)"));
         format!("{} {warning}{}", self.local.real(path).display(), more.unwrap_or_default())
+    }
+
+    fn missing_warning(&self) -> String {
+        let missing = self.missing.as_ref().filter(|(.., at)| at.elapsed() < REPORT_MISSING_FOR);
+        let Some((path, count, _)) = missing else { return String::new() };
+        let more = if *count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
+        format!(
+            "{}{more} disappeared while the application was stopped, and is now deleted on all nodes: \
+             if that was not intended, go back with `quorate app restore --at`",
+            self.local.real(path).display()
+        )
     }
 
     /// Commits the last changes of a program that has exited.

@@ -8,7 +8,7 @@
 //! | `source`, `watch`, `mounts` | reading the directories; their change notifications |
 //! | `history`, `logs`, `writers` | which parts of a file cannot have changed; who has it open for writing |
 //! | `extract`, `quarantine` | making a directory equal to the archive; the files that are in the way |
-//! | `standby` | extracting ahead of a takeover |
+//! | `standby` | extracting ahead of a takeover, and verifying the result |
 //! | `root`, `owners` | paths that cannot leave a directory; users and groups |
 //! | `memo` | what this node's directories had when the program last ran here |
 #![deny(missing_docs)]
@@ -44,6 +44,6 @@ pub use config::{Config, Progress};
 pub use quarantine::latest_quarantine;
 pub use root::create_directory;
 #[doc(hidden)]
-pub use standby::extract_on_standby;
+pub use standby::{StandbyCheck, extract_on_standby};
 #[doc(hidden)]
 pub use verify::Verified;

@@ -8,10 +8,11 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use nix::libc::{O_DIRECTORY, O_NOFOLLOW, O_NONBLOCK};
 use nix::unistd::geteuid;
-use quorate_replication::files::Stamp;
+use quorate_replication::files::{Stamp, split};
 
 /// Opens a directory without the permission to list it.
 #[cfg(target_os = "linux")]
@@ -97,9 +98,16 @@ pub(crate) struct Root {
 
 /// A name in an open directory.
 pub(crate) struct Location {
-    pub(crate) parent: File,
+    pub(crate) parent: Arc<File>,
     /// Only the last component of this path can be a symbolic link.
     pub(crate) path: PathBuf,
+}
+
+/// An open directory, with its path in the archive.
+pub(crate) type LastParent = Option<(Vec<u8>, Arc<File>)>;
+
+fn is_invalid(name: &[u8]) -> bool {
+    matches!(name, b"" | b"." | b"..")
 }
 
 impl Location {
@@ -162,12 +170,26 @@ impl Root {
     pub(crate) fn locate(&self, path: &[u8]) -> io::Result<Location> {
         let mut names = path.split(|byte| *byte == b'/').map(OsStr::from_bytes);
         names.next();
-        if names.clone().any(|name| name == ".." || name == "." || name.is_empty()) {
+        if names.clone().any(|name| is_invalid(name.as_bytes())) {
             return Err(io::Error::other("the archive has an invalid path"));
         }
         let last = names.next_back().unwrap_or(OsStr::new("."));
         let descend = |parent: File, name| open(&path_of(&parent).join(name), SEARCH | O_NOFOLLOW);
         let parent = names.try_fold(self.directory.try_clone()?, descend)?;
-        Ok(Location { path: path_of(&parent).join(last), parent })
+        Ok(Location { path: path_of(&parent).join(last), parent: Arc::new(parent) })
+    }
+
+    /// Like [`locate`](Self::locate), but reuses the directory of the last call if it is the same.
+    pub(crate) fn locate_beside(&self, path: &[u8], last: &mut LastParent) -> io::Result<Location> {
+        let Some((directory, name)) = split(path) else { return self.locate(path) };
+        if let Some((_, parent)) = last.as_ref().filter(|(it, _)| it == directory)
+            && !is_invalid(name)
+        {
+            let path = path_of(parent).join(OsStr::from_bytes(name));
+            return Ok(Location { path, parent: Arc::clone(parent) });
+        }
+        let location = self.locate(path)?;
+        *last = Some((directory.to_vec(), Arc::clone(&location.parent)));
+        Ok(location)
     }
 }

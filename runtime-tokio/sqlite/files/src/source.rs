@@ -19,7 +19,7 @@ use crate::config::{Config, Progress};
 use crate::history::History;
 use crate::logs;
 use crate::owners::Owners;
-use crate::root::{Location, Root, nanoseconds, path_of, stamp};
+use crate::root::{LastParent, Location, Root, nanoseconds, path_of, stamp};
 use crate::watch::{Watcher, await_notifications};
 
 /// Maximum number of entries with a warning.
@@ -55,9 +55,11 @@ pub(crate) struct Local {
     /// The program's databases, with their device and inode numbers. Empty until it may run.
     databases: Vec<(PathBuf, (u64, u64))>,
     /// Whether the program may be running.
-    is_live: bool,
+    pub(crate) is_live: bool,
     /// The times of the last two polls. A change whose notification was lost came after the first.
     polled_ns: [i64; 2],
+    /// Saves most system calls of the scans before the program starts. Each poll closes it.
+    last_parent: LastParent,
 }
 
 impl Local {
@@ -79,6 +81,7 @@ impl Local {
             databases: Vec::new(),
             is_live: false,
             polled_ns: [i64::MAX; 2],
+            last_parent: None,
         })
     }
 
@@ -222,7 +225,7 @@ impl Source<'_> {
         let archived = self.tree.and_then(|tree| tree.get(path)).map(|it| &it.owner);
         let ids = [metadata.uid(), metadata.gid()];
         let owner = match archived
-            .filter(|it| geteuid().is_root() && self.local.owners.is_substitute(ids, it))
+            .filter(|it| self.local.owners.is_substitute(ids, it) && geteuid().is_root())
         {
             Some(owner) => {
                 self.local.warn(path, NO_OWNER);
@@ -340,6 +343,7 @@ impl Source<'_> {
 impl Directories for Source<'_> {
     fn poll(&mut self) -> Result<Option<Vec<(Path, Change)>>, String> {
         let local = &mut *self.local;
+        local.last_parent = None;
         let Some(watcher) = &mut local.watcher else { return Ok(Some(Vec::new())) };
         local.polled_ns =
             [local.polled_ns[1], UNIX_EPOCH.elapsed().map_or(0, |it| it.as_nanos() as i64)];
@@ -385,7 +389,10 @@ impl Directories for Source<'_> {
         if self.local.config.excludes(&self.local.real(path)) {
             return Ok(None);
         }
-        let read = self.local.root(path).locate(path).and_then(|at| {
+        let mut last_parent = self.local.last_parent.take().filter(|_| !self.local.is_live);
+        let location = self.local.root(path).locate_beside(path, &mut last_parent);
+        self.local.last_parent = last_parent;
+        let read = location.and_then(|at| {
             let entry = self.entry(&at, path, known, has_changed);
             let has_changed = entry.as_ref().ok().map(Option::as_ref) != Some(known);
             if has_changed && self.local.watcher.is_some() {

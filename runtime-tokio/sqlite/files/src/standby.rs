@@ -6,15 +6,16 @@
 use std::fs::{File, TryLockError};
 
 use quorate_replication::files::startup::is_slow_to_extract;
-use quorate_replication::files::{Entry, Path, Stamp};
+use quorate_replication::files::{Entry, Path, Stamp, Tree};
 
 use crate::archive::{Archive, used_bytes};
 use crate::config::{Config, Progress};
 use crate::extract::Extraction;
 use crate::memo::Memo;
 use crate::quarantine::Quarantine;
-use crate::root::Root;
+use crate::root::{Root, stamp};
 use crate::source::Local;
+use crate::verify::{Cursor, Verified, differs};
 
 /// The right to change the directories.
 #[derive(Debug)]
@@ -60,8 +61,7 @@ pub fn extract_on_standby(
     let Some(_lock) = try_lock(config)? else { return Ok(None) };
     let mut archive = Archive::open_replica(&config.archive)?;
     let (generation, importer) = archive.state()?;
-    let mut own = config.clone();
-    own.directories.retain(|(name, _)| !name.starts_with('/'));
+    let own = relative_only(config);
     if last == Some(generation) || own.directories.is_empty() {
         return Ok(last);
     }
@@ -71,10 +71,9 @@ pub fn extract_on_standby(
     }
     let mut local = Local::open(&own)?;
     let mut memo = Memo::read(&config.state).unwrap_or_default();
-    let state = config.state.canonicalize().unwrap_or_else(|_| config.state.clone());
     let is_due = |root: &&Root| {
         let situation = memo.situation(&local.config, root, &tree, generation, importer.is_some());
-        situation.extracts_on_standby(root.path.starts_with(&state))
+        situation.extracts_on_standby(is_own(config, root))
     };
     let keys: Vec<Path> = local.roots.iter().filter(is_due).map(|it| it.key.clone()).collect();
     if keys.is_empty() {
@@ -100,4 +99,74 @@ pub fn extract_on_standby(
     memo.tree.extend(tree.into_iter().filter(|(_, it)| it.stamp != Stamp::default()));
     Memo::write(&config.state, None, &memo.tree)?;
     result.map(|()| Some(generation))
+}
+
+/// A pass over the files that a standby has extracted.
+#[derive(Debug)]
+pub struct StandbyCheck {
+    local: Local,
+    /// The files as they were when the pass began. One that has been written since is skipped.
+    tree: Tree,
+    cursor: Cursor,
+}
+
+impl StandbyCheck {
+    /// Starts a pass. Returns `None` if the standby keeps no directory extracted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a directory cannot be opened.
+    pub fn new(config: &Config) -> Result<Option<StandbyCheck>, String> {
+        let mut tree = Memo::read(&config.state).unwrap_or_default().tree;
+        let bytes = tree.values().map(|it| it.stamp.length).sum();
+        if !is_slow_to_extract(tree.len() as u64, bytes) {
+            return Ok(None);
+        }
+        let local = Local::open(&relative_only(config))?;
+        let own: Vec<&Root> = local.roots.iter().filter(|root| is_own(config, root)).collect();
+        tree.retain(|path, _| own.iter().any(|root| path.starts_with(&root.key)));
+        Ok(Some(StandbyCheck { local, tree, cursor: Cursor::default() }))
+    }
+
+    /// Verifies about a megabyte. A damaged file is quarantined, and the next extraction writes it again.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a damaged file cannot be quarantined.
+    pub fn step(&mut self, index: u64) -> Result<Verified, String> {
+        let is_damaged = |path: &Path, entry: &Entry, chunk| {
+            // Every extraction notices a file that is missing or was replaced.
+            let file = self.local.root(path).locate(path).and_then(|at| at.open());
+            let is_same =
+                |it: &File| it.metadata().is_ok_and(|it| stamp(&it).file == entry.stamp.file);
+            file.is_ok_and(|it| is_same(&it) && differs(&it, entry, chunk))
+        };
+        let (mut verified, damaged) = self.cursor.step(&self.tree, index, is_damaged);
+        let Some(path) = damaged else { return Ok(verified) };
+        let Some(_lock) = try_lock(&self.local.config)? else { return Ok(verified) };
+        let state = &self.local.config.state;
+        let memo = Memo::read(state).unwrap_or_default();
+        // After a clean stop, the file may have been changed by hand.
+        if memo.generation.is_some() || memo.tree.get(&path) != self.tree.get(&path) {
+            return Ok(verified);
+        }
+        let real = self.local.real(&path);
+        let at = self.local.root(&path).locate(&path);
+        at.and_then(|at| Quarantine::next(state).add(&at, &real, false))
+            .map_err(|error| format!("cannot quarantine {}: {error}", real.display()))?;
+        verified.damaged = Some(real);
+        Ok(verified)
+    }
+}
+
+/// Leaves out the directories with absolute paths, which may be shared with the primary.
+fn relative_only(config: &Config) -> Config {
+    let mut relative = config.clone();
+    relative.directories.retain(|(name, _)| !name.starts_with('/'));
+    relative
+}
+
+/// Returns whether no link leads from the application's own directory to `root`.
+fn is_own(config: &Config, root: &Root) -> bool {
+    root.path.starts_with(config.state.canonicalize().unwrap_or_else(|_| config.state.clone()))
 }

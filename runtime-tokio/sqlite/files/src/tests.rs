@@ -12,7 +12,8 @@ use quorate_replication::files::capture::Scope;
 use crate::archive::CHUNK_BYTES;
 use crate::root::stamp;
 use crate::{
-    Archiver, Config, create_archive, create_directory, extract_on_standby, latest_quarantine,
+    Archiver, Config, StandbyCheck, create_archive, create_directory, extract_on_standby,
+    latest_quarantine,
 };
 
 struct Pair(tempfile::TempDir);
@@ -306,6 +307,48 @@ fn a_takeover_extracts_only_what_the_standby_lacks() {
     assert_eq!(pair.listing("b"), pair.listing("a"));
     assert_eq!(latest_quarantine(&standby.state), None);
     drop(archiver);
+}
+
+#[test]
+fn a_standby_finds_damage_in_its_extracted_files() {
+    let pair = Pair::new();
+    let standby = pair.config("b");
+    pair.run("a", &format!("{MANY_FILES}; seq 400000 > big; echo 1 > small"));
+    extract_on_standby(&standby, None, &mut |_, _| Ok(())).unwrap();
+    let pass = || {
+        let mut check = StandbyCheck::new(&standby).unwrap().unwrap();
+        let mut damaged = Vec::new();
+        let mut next = Some(0);
+        while let Some(index) = next {
+            let verified = check.step(index).unwrap();
+            damaged.extend(verified.damaged);
+            next = verified.next;
+        }
+        damaged
+    };
+    assert!(pass().is_empty());
+
+    let big = standby.state.join("data/big").canonicalize().unwrap();
+    File::options().write(true).open(&big).unwrap().write_all_at(b"x", 2_500_000).unwrap();
+    assert_eq!(pass(), [big]);
+    pair.start("b");
+    assert_eq!(pair.listing("b"), pair.listing("a"));
+}
+
+#[test]
+fn files_that_disappear_while_the_program_is_stopped_are_reported() {
+    let pair = Pair::new();
+    pair.run("a", "echo 1 > one; echo 2 > two; echo 3 > three; echo 4 > four");
+    for (script, expected) in [("mv one 1", ""), ("rm three two", "three (and 1 more) disappeared")]
+    {
+        pair.start("a").stop(&mut |_, _| Ok(())).unwrap();
+        pair.sh("a", script);
+        let warning = pair.run("a", "rm -f four");
+        assert!(
+            warning.contains(expected) && warning.is_empty() == expected.is_empty(),
+            "{warning}"
+        );
+    }
 }
 
 #[test]

@@ -1,15 +1,20 @@
-//! Compares the files that a program is using with their archived contents.
+//! Compares the files in a directory with their archived contents.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 
-use quorate_replication::files::Entry;
+use quorate_replication::files::{Entry, Path, Tree};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::CHUNK_BYTES;
 use crate::root::{Location, stamp};
+
+/// The number of bytes after which a step of a pass ends.
+const STEP_BYTES: u64 = 1 << 20;
+/// The maximum number of chunks in a step.
+const STEP_CHUNKS: usize = 64;
 
 /// The result of one bounded part of a pass over the directories.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -23,18 +28,69 @@ pub struct Verified {
     pub damaged: Option<PathBuf>,
 }
 
+/// Where a pass has stopped, so that its next step need not count the chunks from the start.
+#[derive(Debug, Default)]
+pub(crate) struct Cursor {
+    index: u64,
+    path: Path,
+    chunk: usize,
+}
+
+impl Cursor {
+    /// Checks some chunks of `tree`, from the one with the number `index` on. Also returns the path of
+    /// a damaged file, at which the step ends.
+    pub(crate) fn step(
+        &mut self,
+        tree: &Tree,
+        index: u64,
+        is_damaged: impl Fn(&Path, &Entry, usize) -> bool,
+    ) -> (Verified, Option<Path>) {
+        let mut skipped = 0;
+        if index != self.index {
+            *self = Cursor::default();
+            skipped = index as usize;
+        }
+        let start = std::mem::take(self);
+        let chunks = tree.range(start.path.clone()..).flat_map(|(path, entry)| {
+            let first = if *path == start.path { start.chunk } else { 0 };
+            (first..entry.chunks().len()).map(move |chunk| (path, entry, chunk))
+        });
+        let mut verified = Verified::default();
+        let chunks = chunks.skip(skipped).take(STEP_CHUNKS);
+        for (next, (path, entry, chunk)) in (index + 1..).zip(chunks) {
+            verified.bytes += entry.stamp.length.min(CHUNK_BYTES as u64);
+            verified.next = Some(next);
+            *self = Cursor { index: next, path: path.clone(), chunk: chunk + 1 };
+            if is_damaged(path, entry, chunk) {
+                return (verified, Some(path.clone()));
+            }
+            if verified.bytes >= STEP_BYTES {
+                break;
+            }
+        }
+        (verified, None)
+    }
+}
+
 /// Returns whether the chunk with this index differs from the archived one, in a file that nothing
 /// has written to since.
 pub(crate) fn is_damaged(at: &Location, entry: &Entry, index: usize) -> io::Result<bool> {
     let file = at.open()?;
+    Ok(differs(&file, entry, index)
+        && stamp(&file.metadata()?) == entry.stamp
+        && !is_mapped(&file)?)
+}
+
+/// Returns whether the chunk with this index is not the archived one.
+pub(crate) fn differs(file: &File, entry: &Entry, index: usize) -> bool {
     let offset = (index * CHUNK_BYTES) as u64;
     let mut data =
         vec![0; entry.stamp.length.saturating_sub(offset).min(CHUNK_BYTES as u64) as usize];
-    let differs = match file.read_exact_at(&mut data, offset) {
+    match file.read_exact_at(&mut data, offset) {
         Ok(()) => blake3::hash(&data) != entry.chunks()[index],
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => true,
         Err(error) => matches!(error.raw_os_error(), Some(nix::libc::EIO | nix::libc::EBADMSG)),
-    };
-    Ok(differs && stamp(&file.metadata()?) == entry.stamp && !is_mapped(&file)?)
+    }
 }
 
 /// Returns whether a process may write to the file through its memory, which leaves no trace until it
