@@ -175,6 +175,9 @@ impl Cluster {
         seal: &Seal,
         (cluster, since): (ClusterId, u64),
     ) -> Result<(), Halt> {
+        if !seal.is_only_copy {
+            self.drop_earlier_membership(step, (cluster, since));
+        }
         let is_other = self.id.is_some_and(|own| (own, self.since) != (cluster, since));
         let is_whole = self.id.is_some() && !self.log.has_gap() && self.log.last() >= seal.last;
         if is_other || seal.is_only_copy && !is_whole {
@@ -195,6 +198,23 @@ impl Cluster {
         step.fx.persist(Record::Log(log::Record::Promised(self.log.promised())));
         self.log.begin_repair(Repair::LostRecords, seal.last);
         Ok(())
+    }
+
+    /// Treats a journal that ends before the seal's membership began like a missing one. The node may
+    /// have had another role then, or have been in another cluster.
+    fn drop_earlier_membership(&mut self, step: &mut Step<'_>, (cluster, since): (ClusterId, u64)) {
+        match self.id {
+            Some(own) if own != cluster => {
+                let at = self.since.max(self.log.last().index);
+                self.write_left(step, own, at, self.log.promised());
+            }
+            // The checkpoint that replaces the log also records the membership.
+            Some(_) if self.since < since => {
+                self.since = since;
+                self.discard_log();
+            }
+            _ => {}
+        }
     }
 
     /// Starts again with an empty log, because the entries have nothing to be applied to.

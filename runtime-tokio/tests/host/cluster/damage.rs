@@ -140,6 +140,30 @@ async fn a_voter_without_journal_and_seal_is_suspended_until_all_others_have_ans
     assert_eq!(count_orders(&members[2].cluster()).await, 5);
 }
 
+/// The usable part of the journal then has an earlier membership than the seal.
+#[tokio::test]
+async fn a_voter_that_was_repaired_before_is_repaired_again() {
+    let mut members = cluster(3).await;
+    put_orders(&members[0].cluster(), 5).await;
+    members[0].stop().await;
+    let seal = members[0].dir.path().join(SEAL);
+    fs::copy(&seal, seal.with_extension("copy")).unwrap();
+    fs::rename(seal.with_extension("copy"), &seal).unwrap();
+    members[0].restart().await;
+    wait_for_repair(&members[0]).await;
+    members[0].stop().await;
+    flip(members[0].dir.path());
+    for _ in 0..2 {
+        members[0].restart().await;
+        assert_eq!(members[0].cluster().halted().await.unwrap(), None);
+        wait_for_repair(&members[0]).await;
+        members[0].stop().await;
+    }
+    members[1].stop().await;
+    members[0].restart().await;
+    assert_eq!(count_orders(&members[0].cluster()).await, 5);
+}
+
 #[tokio::test]
 async fn the_only_voter_halts_until_the_loss_is_accepted() {
     let mut members = cluster(1).await;
