@@ -183,6 +183,8 @@ pub enum Command {
         /// The part's data, or `None` if it could not be read.
         bytes: Option<Bytes>,
     },
+    /// Asks the connected peers whether they have this stored blob too. See [`Content::has_copy`].
+    Confirm(Hash),
 }
 
 /// A notification to the host. None of these events depends on a disk write.
@@ -244,6 +246,12 @@ pub enum Why {
 pub struct Content {
     peers: SortedMap<NodeId, Peer>,
     stored: SortedSet<Hash>,
+    /// The connected peers that have confirmed a stored blob. No effect depends on them.
+    #[serde(skip)]
+    copies: SortedMap<Hash, SortedSet<NodeId>>,
+    /// The number of parts that peers have requested from the disk.
+    #[serde(skip)]
+    served_parts: u64,
     fetches: SortedMap<Hash, Fetch>,
     /// Total number of part requests by readers. Serves as a sequence number that orders the
     /// requests.
@@ -278,6 +286,19 @@ impl Content {
         self.stored.contains(content)
     }
 
+    /// Returns whether `peer`, or else any connected peer, has [confirmed](Command::Confirm) this blob.
+    #[must_use]
+    pub fn has_copy(&self, content: &Hash, peer: Option<NodeId>) -> bool {
+        let mut holders = self.copies.get(content).into_iter().flat_map(SortedSet::iter);
+        holders.any(|holder| peer.is_none_or(|peer| peer == *holder))
+    }
+
+    /// Returns the number of parts that peers have fetched from this node since it started.
+    #[must_use]
+    pub fn served_parts(&self) -> u64 {
+        self.served_parts
+    }
+
     /// Returns the number of blobs being fetched.
     #[must_use]
     pub fn fetches(&self) -> usize {
@@ -308,7 +329,16 @@ impl Content {
     fn command(&mut self, cx: Cx, command: Command, fx: &mut dyn Effects<Content>) {
         match command {
             Command::Keeps { content, keeps: true } => drop(self.stored.insert(content)),
-            Command::Keeps { content, keeps: false } => drop(self.stored.remove(&content)),
+            Command::Keeps { content, keeps: false } => {
+                self.stored.remove(&content);
+                self.copies.remove(&content);
+            }
+            Command::Confirm(content) => {
+                if self.stored.contains(&content) {
+                    self.copies.entry(content).or_default();
+                    self.peers.keys().for_each(|peer| fx.send_now(*peer, Message::Find(content)));
+                }
+            }
             Command::Want { reader, content, bytes, part, expected } => {
                 self.wanted += 1;
                 let order = (self.wanted, cx.now);
@@ -388,10 +418,14 @@ impl Content {
             Message::Get { content, part } => {
                 if peer.served < MAX_SERVED::get() {
                     peer.served += 1;
+                    self.served_parts += 1;
                     fx.emit_now(Event::Read { peer: from, content, part });
                 }
             }
             Message::Has { content, has } => {
+                if let Some(holders) = self.copies.get_mut(&content).filter(|_| has) {
+                    holders.insert(from);
+                }
                 if let Some(fetch) = self.fetches.get_mut(&content) {
                     if has {
                         fetch.add_provider(from, peer.delay_us);
@@ -581,6 +615,8 @@ impl Machine for Content {
             }
             Input::Link { peer, up: false } => {
                 self.peers.remove(&peer);
+                // It may return with an empty disk.
+                self.copies.values_mut().for_each(|holders| _ = holders.remove(&peer));
                 self.fetches.values_mut().for_each(|fetch| fetch.forget(&peer, cx.now));
                 self.advance(cx, fx);
             }

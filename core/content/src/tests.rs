@@ -95,3 +95,19 @@ fn the_window_grows_at_low_latency_and_shrinks_when_parts_queue() {
     });
     assert_eq!(windows, [8, 4, 2, 1, 1]);
 }
+
+#[test]
+fn a_copy_counts_only_while_its_holder_is_connected() {
+    let mut machine = linked(2);
+    let content = Hash([1; 32]);
+    let holder = NodeId([1; 32]);
+    step(&mut machine, 0, Input::Command(Command::Keeps { content, keeps: true }));
+    assert_eq!(queried(step(&mut machine, 0, Input::Command(Command::Confirm(content)))), [1, 2]);
+    step(&mut machine, 0, has_reply(2, content, false));
+    assert!(!machine.has_copy(&content, None));
+    step(&mut machine, 0, has_reply(1, content, true));
+    assert!(machine.has_copy(&content, None) && machine.has_copy(&content, Some(holder)));
+    assert!(!machine.has_copy(&content, Some(NodeId([2; 32]))));
+    step(&mut machine, 0, Input::Link { peer: holder, up: false });
+    assert!(!machine.has_copy(&content, None));
+}

@@ -16,6 +16,13 @@ use quorate_store::membership::State;
 use super::{Contact, Event, Node, Step};
 
 impl Node {
+    /// Returns the state of blob transfers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn content(&self) -> &content::Content {
+        &self.children.content
+    }
+
     /// Iterates over the latest provider announcement of each member that has made one recently.
     pub fn announcements(&self) -> impl Iterator<Item = &providers::Announcement> {
         self.children.providers.announcements()

@@ -88,3 +88,18 @@ async fn a_blob_over_the_limit_is_fetched_on_read() {
     ada.running.stop().await.unwrap();
     assert!(ben.value(b"film").await == film, "the blob should be served from the read cache");
 }
+
+#[tokio::test]
+async fn a_node_can_wait_until_its_blobs_are_copied() {
+    let ada = home(u64::MAX).await;
+    let ben = home(2_500_000).await;
+    ben.node.join(ada.node.invite(ben.node.id()).await.unwrap()).await.unwrap();
+    ada.node.put(b"song", &vec![2; 2_000_000]).await.unwrap();
+    let wait = || hung(ada.node.wait_for_blob_copies(None, Duration::MAX));
+    // On a slow machine, the wait can end before the fetch begins.
+    while wait().await.unwrap().count > 0 {}
+    assert_eq!(ben.node.shelf().unwrap().total().1, 2_000_000);
+    ada.node.put(b"film", &vec![1; 3_000_000]).await.unwrap();
+    let uncopied = wait().await.unwrap();
+    assert_eq!((uncopied.count, uncopied.is_late), (1, false), "it exceeds the peer's limit");
+}

@@ -202,6 +202,7 @@ impl BlobReference {
                     blob.parts.entry(*part).or_default().readers.insert(*reader);
                 }
             }
+            Command::Confirm(_) => {}
             Command::Afar(content) => {
                 self.afar.entry(*content).or_default();
                 if let Some(blob) = self.wishes.get_mut(content) {

@@ -265,9 +265,14 @@ async fn sync(
         return Err(Failure::new(Code::Unreachable, message));
     }
     let late = synced.iter().filter(|one| !one.in_sync && !one.full).count();
+    let blobs = match synced.iter().any(|one| one.in_sync) {
+        true => stores::sync_blobs(hosted, peer, limit).await?,
+        false => 0,
+    };
+    let missing_blobs = Some(blobs as u64).filter(|it| *it > 0);
     for one in synced {
         let (node, in_sync, full) = (one.peer.to_string(), one.in_sync, one.full);
-        send(replies, Reply::Synced { node, in_sync, full }).await?;
+        send(replies, Reply::Synced { node, in_sync, full, missing_blobs }).await?;
     }
     if late > 0 {
         let message = format!("{late} of the peers did not finish syncing within {limit_ms} ms");

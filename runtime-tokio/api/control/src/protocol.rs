@@ -353,6 +353,9 @@ tagged! { "reply", JsonSchema
             node: String,
             in_sync: bool,
             full: bool,
+            /// The number of this node's blobs that none of the synced peers fetches, if any.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            missing_blobs: Option<u64>,
         },
         Store(StoreAnswer),
         Snapshot(SnapshotAnswer),

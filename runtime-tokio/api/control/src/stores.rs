@@ -22,7 +22,7 @@ use super::hosted::Hosted;
 use super::protocol::{Code, Failure, StatusDoc, StoreStatusDoc};
 use super::report;
 
-pub(super) use sync::{hand_over, sync_secondary};
+pub(super) use sync::{hand_over, sync_blobs, sync_secondary};
 pub(super) use trust::trust_disk;
 pub use writability::{Cause, Writability};
 

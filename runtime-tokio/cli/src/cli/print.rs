@@ -44,13 +44,16 @@ impl Show for Reply {
                 let store = short(store);
                 writeln!(output, "joined the store {store}; its data arrives as this node syncs")
             }
-            Reply::Synced { node, in_sync, full, .. } => {
+            Reply::Synced { node, in_sync, full, missing_blobs, .. } => {
                 let state = match (in_sync, full) {
                     (true, _) => "in sync",
                     (false, true) => "full: it has no space for new entries",
                     (false, false) => "not yet in sync",
                 };
-                writeln!(output, "{}  {state}", short(node))
+                let blobs = missing_blobs.map(|count| {
+                    format!("; warning: it does not fetch {count} of this node's blobs")
+                });
+                writeln!(output, "{}  {state}{}", short(node), blobs.unwrap_or_default())
             }
             Reply::Name { who, name } => writeln!(output, "{who}  {name}"),
             Reply::Store(answer) => answer.show(output),

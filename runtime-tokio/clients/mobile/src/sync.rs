@@ -115,8 +115,11 @@ async fn sync_store(
             sleep(POLL_INTERVAL).await;
         }
     }
+    let left = deadline.saturating_duration_since(Instant::now());
     let problem = if peers.is_empty() {
         Some(why_not_synced(&node).await?)
+    } else if node.wait_for_blob_copies(None, left).await?.is_late {
+        Some("blobs are still being copied".to_owned())
     } else if !wait_for_decryption(&node, deadline).await? {
         Some("entries are still being decrypted".to_owned())
     } else {

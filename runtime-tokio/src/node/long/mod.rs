@@ -17,6 +17,7 @@
 //! # Ok(()) }
 //! ```
 
+mod copies;
 mod fetching;
 pub(crate) mod keep;
 
@@ -39,6 +40,7 @@ use super::read::{Item, Value};
 use super::{Node, NodeError};
 use crate::node::content::shelf::{BlobStore, Deposit, Pin, StoredBlob};
 use crate::node::content::{ContentError, Reference, is_blob_sized};
+pub use copies::UncopiedBlobs;
 use fetching::BlobFetch;
 
 /// Maximum number of upload chunks queued for the disk.

@@ -1,13 +1,14 @@
-//! Syncing secondary stores, before a node shuts down or leaves.
+//! Syncing secondary stores and blobs, before a node shuts down or leaves.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::Synced;
+use quorate_runtime_tokio::node::long::UncopiedBlobs;
 use tokio::time::{Instant, sleep};
 
-use super::{Store, visit_secondary};
+use super::{Store, visit_all, visit_secondary};
 use crate::failures::node_failure;
 use crate::hosted::Hosted;
 use crate::protocol::{Code, Failure};
@@ -54,6 +55,39 @@ pub(crate) async fn sync_secondary(
     Ok(())
 }
 
+/// Waits until `only`, or else any peer, has the blobs of every store. Returns the number that they
+/// do not fetch. Fails if they are still fetching at the end of `limit`.
+pub(crate) async fn sync_blobs(
+    hosted: &Hosted,
+    only: Option<NodeId>,
+    limit: Duration,
+) -> Result<usize, Failure> {
+    let visit = |store: Store| async move {
+        let members = store.other_members().await?;
+        // A store without other members may still have a mirror.
+        let is_private = members.is_empty() || only.is_some_and(|it| !members.contains(&it));
+        let (peers, _) = store.hosted.node.peers().await.map_err(node_failure)?;
+        if is_private && !peers.iter().any(|it| it.open && only.is_none_or(|only| only == it.node))
+        {
+            return Ok(UncopiedBlobs::default());
+        }
+        store.hosted.node.wait_for_blob_copies(only, limit).await.map_err(node_failure)
+    };
+    let mut declined = 0;
+    for (name, uncopied) in visit_all(hosted, visit).await? {
+        let uncopied = uncopied.map_err(|why| not_synced(&name, why.code, &why.message))?;
+        if uncopied.is_late {
+            let why = format!(
+                "{} of its blobs have not been copied yet. Try again, or with a longer `--wait`",
+                uncopied.count
+            );
+            return Err(not_synced(&name, Code::Unreachable, &why));
+        }
+        declined += uncopied.count;
+    }
+    Ok(declined)
+}
+
 fn not_synced(name: &str, code: Code, why: &str) -> Failure {
     Failure::new(code, format!("the store `{name}` is not synced: {why}"))
 }
@@ -90,8 +124,8 @@ async fn sync(
     }
 }
 
-/// Checks that other members have everything that this node has written to its secondary stores. A
-/// node closes them when it leaves, so unsent writes would be lost.
+/// Checks that other members have everything that this node has written to its secondary stores, and
+/// its blobs. A node closes its stores when it leaves, so these would be lost.
 pub(crate) async fn hand_over(hosted: &Hosted) -> Result<(), Failure> {
     for (name, is_safe) in visit_secondary(hosted, is_handed_over).await? {
         // A store that cannot be opened has nothing to send.
@@ -103,6 +137,14 @@ pub(crate) async fn hand_over(hosted: &Hosted) -> Result<(), Failure> {
             );
             return Err(Failure::new(Code::Refused, message));
         }
+    }
+    let blobs = if hosted.running { sync_blobs(hosted, None, HANDOVER_TIMEOUT).await? } else { 0 };
+    if blobs > 0 {
+        let message = format!(
+            "this node has not left: no connected node has {blobs} of its blobs, which would be \
+             lost. Raise `--long-values` on another member, or remove this node from there"
+        );
+        return Err(Failure::new(Code::Refused, message));
     }
     Ok(())
 }
