@@ -65,7 +65,8 @@ fn shared_path<'a>(inner: &'a Definition, outer: &Definition) -> Option<&'a Stri
 
 /// Returns whether `path` is in the application's directories. Patterns with a `*` do not count as
 /// exclusions.
-fn replicates(definition: &Definition, path: &str) -> bool {
+#[must_use]
+pub fn replicates(definition: &Definition, path: &str) -> bool {
     let below = |top: &String| {
         path.strip_prefix(top.as_str()).filter(|it| it.is_empty() || it.starts_with('/'))
     };

@@ -41,7 +41,8 @@ pub mod change;
 pub mod checks;
 mod commands;
 pub mod confinement;
-mod data_paths;
+#[doc(hidden)]
+pub mod data_paths;
 pub mod definition;
 pub mod duty;
 pub mod event;

@@ -14,6 +14,7 @@ mod export;
 mod health;
 pub mod increments;
 mod marker;
+mod mounted;
 mod records;
 mod registry;
 mod replacement;

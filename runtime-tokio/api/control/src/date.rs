@@ -21,9 +21,12 @@ fn date_time(ms: u64) -> DateTime<Utc> {
 }
 
 /// Parses a time into milliseconds since the Unix epoch. Accepts a UTC date and time (`2026-12-21
-/// 14:30`, seconds optional), a time of day (`14:30`, meaning its most recent occurrence), or a
+/// 14:30`, seconds optional), one with an offset (RFC 3339), a time of day (`14:30`, meaning its most recent occurrence), or a
 /// duration (`10m`, meaning that long ago).
 pub fn read(text: &str, now_ms: u64) -> Option<u64> {
+    if let Ok(at) = DateTime::parse_from_rfc3339(text.trim()) {
+        return at.timestamp_millis().try_into().ok();
+    }
     let text = text.trim().trim_end_matches('Z').trim_end_matches("UTC").trim_end();
     if let Ok(ago_ms) = parse_millis(text) {
         return now_ms.checked_sub(ago_ms);
@@ -62,6 +65,7 @@ mod tests {
         assert_eq!(same(&utc(now)), Some(now));
         assert_eq!(same("2000-02-29 00:00"), Some(951_782_400_000));
         assert_eq!(same("2000-02-29T00:00:01Z"), Some(951_782_401_000));
+        assert_eq!(same("2000-02-29T02:00:01+02:00"), Some(951_782_401_000));
         assert_eq!(same("1970-01-01 00:00:00 UTC"), Some(0));
         assert_eq!((same("23:59"), read("00:01", 30_000)), (Some(now - 59_999), None));
         assert_eq!(read("00:01", 86_400_000 + 30_000), Some(60_000));

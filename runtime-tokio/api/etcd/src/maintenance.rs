@@ -40,7 +40,7 @@ fn is_full(backend: &Backend, state: &RegistrySnapshot) -> bool {
     let mut too_little = backend.too_little_room();
     too_little.take_if(|too_little| room > *too_little);
     let quota = state.registry().quota().bytes;
-    too_little.is_some() || room < (kv::MAX_VALUE_BYTES as u64).min(quota / 100)
+    too_little.is_some() || room < (kv::MAX_VALUE_BYTES as u64).min(quota / 20)
 }
 
 /// Returns the alarms that were raised, and one for a full registry, which ends by itself.

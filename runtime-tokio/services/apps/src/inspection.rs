@@ -23,6 +23,7 @@ use crate::backend::{self, find_user, images};
 use crate::databases::{directories, path_of};
 use crate::executable::{self, Defect};
 use crate::provision::Provisions;
+use crate::registry::Registry;
 use crate::standby_files::free_bytes;
 use crate::support::check_platform;
 
@@ -32,6 +33,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const FAST_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval between attempts to pull an image. Registries limit their rate.
 const PULL_INTERVAL: Duration = Duration::from_secs(60);
+/// No entry takes less space in a file archive, in bytes.
+const MIN_ENTRY_BYTES: u64 = 16;
 const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
 /// A command's first argument with one of these extensions is taken for a script that it runs.
 const SCRIPT_EXTENSIONS: [&str; 9] = ["cjs", "jar", "js", "mjs", "php", "pl", "py", "rb", "sh"];
@@ -54,8 +57,9 @@ impl Inspector {
         loop {
             let this =
                 Inspector { definition: self.provisions.locate(&self.definition), ..self.clone() };
+            let snapshots = self.snapshot_folder().await;
             let local = match self.provisions.check(&self.definition).await {
-                Ok(()) => spawn_blocking(move || this.obstacles()).await,
+                Ok(()) => spawn_blocking(move || this.obstacles(snapshots.as_deref())).await,
                 Err(error) => Ok(vec![error.to_string()]),
             };
             let mut obstacles = local.unwrap_or_else(|error| vec![error.to_string()]);
@@ -78,7 +82,7 @@ impl Inspector {
         }
     }
 
-    fn obstacles(&self) -> Vec<String> {
+    fn obstacles(&self, snapshots: Option<&Path>) -> Vec<String> {
         let definition = &self.definition;
         let hooks = definition.hooks.iter().map(|it| &it.after_move);
         let backend = definition.backend.iter().flat_map(|it| [&it.start, &it.stop, &it.status]);
@@ -90,7 +94,10 @@ impl Inspector {
             check_platform(definition),
             self.check_user(),
             self.check_space(),
+            self.check_inodes(),
+            self.check_owners(),
             self.check_libraries(),
+            snapshots.map_or(Ok(()), check_shared),
         ];
         let results = results.into_iter().chain(commands.map(|it| self.check_command(it)));
         let mut obstacles: Vec<String> = results.filter_map(Result::err).collect();
@@ -247,6 +254,56 @@ impl Inspector {
             _ => Ok(()),
         }
     }
+
+    fn check_inodes(&self) -> Result<(), String> {
+        let config = directories(&self.folder, self.me, &self.definition);
+        let Some(config) = config.filter(|it| !it.has_files()) else { return Ok(()) };
+        let free = config.directories.iter().map(|(_, path)| free_inodes(path)).max();
+        let at_most = quorate_files::used_bytes(&config.archive) / MIN_ENTRY_BYTES;
+        let Some(free) = free.filter(|it| *it < at_most) else { return Ok(()) };
+        match quorate_files::count_entries(&config.archive) {
+            Some(needed) if free < needed => {
+                Err("it has more files than their disk has free inodes".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_owners(&self) -> Result<(), String> {
+        let config = directories(&self.folder, self.me, &self.definition);
+        config.and_then(|it| it.find_foreign_directory()).map_or(Ok(()), |path| {
+            Err(format!("{} belongs to another user: `chown -R` it to the node's", path.display()))
+        })
+    }
+
+    /// Returns the folder that has the application's snapshots, if the primary reports some there.
+    async fn snapshot_folder(&self) -> Option<PathBuf> {
+        let name = &self.definition.name;
+        let to = Some(&self.definition.snapshots.as_ref()?.to).filter(|it| it.starts_with('/'))?;
+        // Without a registry, there is nobody to report to either.
+        let view = Registry::new(self.provisions.node.cluster()).heard().await.ok()?;
+        let mut reports = self.definition.database.keys().flat_map(|it| view.copies(name, it));
+        let is_taken = reports.any(|(_, report)| report.snapshot_ms.is_some());
+        is_taken.then(|| Path::new(to).join(name.as_str()))
+    }
+}
+
+fn check_shared(snapshots: &Path) -> Result<(), String> {
+    match fs::metadata(snapshots) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Err(format!(
+            "{} does not have the primary's snapshots: mount the same directory on all nodes",
+            snapshots.display()
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the free inodes of the disk on which `path` is, or would be created.
+fn free_inodes(path: &Path) -> u64 {
+    // Some file systems allocate inodes on demand, and report none.
+    let disk = path.ancestors().find_map(|it| statvfs(it).ok()).filter(|it| it.files() > 0);
+    #[allow(clippy::useless_conversion, reason = "the types differ between platforms")]
+    disk.map_or(u64::MAX, |it| it.files_available().into())
 }
 
 fn is_program(path: &Path) -> bool {

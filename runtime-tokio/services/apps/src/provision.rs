@@ -79,7 +79,7 @@ struct Extracted {
 /// The artifacts and secrets of a node's applications. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct Provisions {
-    node: Node,
+    pub(crate) node: Node,
     /// The directory of all applications.
     folder: PathBuf,
     artifacts: Arc<Mutex<BTreeMap<Name, Arc<tokio::sync::Mutex<Extracted>>>>>,

@@ -61,6 +61,15 @@ pub fn used_bytes(path: &Path) -> u64 {
     read.map_or(0, |()| u64::from(page_bytes) * u64::from(pages.saturating_sub(free_pages)))
 }
 
+/// Returns the number of entries in a standby's archive, or `None` if it cannot be read just now. The
+/// caller must not have it open in SQLite.
+#[must_use]
+pub fn count_entries(path: &Path) -> Option<u64> {
+    let archive = Archive::open_replica(path).ok()?;
+    let count: i64 = archive.row("SELECT count(*) FROM entries", [], |row| row.get(0)).ok()?;
+    count.try_into().ok()
+}
+
 /// Returns whether the database at `path` is a file archive. The caller must not have it open in SQLite.
 ///
 /// # Errors

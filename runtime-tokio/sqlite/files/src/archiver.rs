@@ -14,7 +14,7 @@ use crate::extract::Extraction;
 use crate::memo::Memo;
 use crate::quarantine::Quarantine;
 use crate::root::Root;
-use crate::source::{Local, Source, WRITE_THROUGH};
+use crate::source::{EXCLUDED_WAL, Local, Source, WRITE_THROUGH};
 use crate::verify::{Cursor, Verified, is_damaged};
 use crate::watch::Watcher;
 use crate::{standby, writers};
@@ -163,11 +163,17 @@ impl Archiver {
     /// Notes that the commits to `wal` wait for a capture. Returns false if that file is excluded.
     #[doc(hidden)]
     pub fn note_commit(&mut self, wal: &std::path::Path) -> bool {
-        if let Some(path) = self.local.path_of(wal) {
-            self.local.note_gated(path);
-        }
         // A path that seems to be outside may lead into the directories in a container.
-        !self.local.config.excludes(wal)
+        let is_excluded = self.local.config.excludes(wal);
+        let Some(path) = self.local.path_of(wal) else { return !is_excluded };
+        let database = path.strip_suffix(b"-wal").filter(|_| is_excluded);
+        if let Some(database) =
+            database.filter(|it| !self.local.config.excludes(&self.local.real(it)))
+        {
+            self.local.warn(database, EXCLUDED_WAL);
+        }
+        self.local.note_gated(path);
+        !is_excluded
     }
 
     /// Warns that the program takes a write to `path` for durable before the replicas have it.

@@ -1,8 +1,10 @@
 //! The paths that an archiver works on.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use nix::unistd::{AccessFlags, access, geteuid};
 use quorate_replication::files::patterns;
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +12,9 @@ use serde::{Deserialize, Serialize};
 const SIDECARS: [&str; 4] = ["", "-wal", "-shm", "-journal"];
 /// The beginnings of the suffixes of the node's own copies of a database.
 const COPIES: [&str; 3] = [".aside-", ".restoring", ".log-of-before"];
+
+/// Maximum number of entries among which a foreign directory is searched for.
+const MAX_EXAMINED: usize = 100_000;
 
 /// Receives the current activity and the number of further bytes that it has processed. An error
 /// cancels the work.
@@ -68,6 +73,32 @@ impl Config {
     pub fn has_files(&self) -> bool {
         let config = self.resolved();
         config.directories.iter().any(|(_, path)| config.has_files_in(path))
+    }
+
+    /// Returns a subdirectory in which the node's user could not replace files, such as one that root
+    /// has created. Only the first entries are examined.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn find_foreign_directory(&self) -> Option<PathBuf> {
+        let user = Some(geteuid()).filter(|it| !it.is_root())?;
+        let config = self.resolved();
+        let mut left: Vec<PathBuf> = config.directories.iter().map(|(_, it)| it.clone()).collect();
+        let mut budget = MAX_EXAMINED;
+        while let Some(directory) = left.pop() {
+            let is_foreign = directory.metadata().is_ok_and(|it| it.uid() != user.as_raw());
+            if is_foreign && access(&directory, AccessFlags::W_OK).is_err() {
+                return Some(directory);
+            }
+            let entries = fs::read_dir(directory).into_iter().flatten().flatten().take(budget);
+            for entry in entries {
+                budget -= 1;
+                let is_directory = entry.file_type().is_ok_and(|it| it.is_dir());
+                if is_directory && entry.file_name() != "lost+found" {
+                    left.extend(Some(entry.path()).filter(|it| !config.excludes(it)));
+                }
+            }
+        }
+        None
     }
 
     pub(crate) fn has_files_in(&self, directory: &Path) -> bool {

@@ -38,7 +38,7 @@ mod watch;
 mod writers;
 
 #[doc(hidden)]
-pub use archive::{is_archive, used_bytes};
+pub use archive::{count_entries, is_archive, used_bytes};
 pub use archiver::{Archiver, create_archive};
 pub use config::{Config, Progress};
 pub use quarantine::latest_quarantine;

@@ -32,6 +32,8 @@ const UNREADABLE: &str = "is not replicated, because the node's user may not rea
 const LEAVES: &str = "is a symbolic link that leaves the directory: its target is not replicated";
 const UNDECLARED: &str = "is an SQLite database that is not declared, and whose last commits a \
     failover can lose: declare it as a `database`, use WAL mode with pages of 4096 bytes, or `exclude` it";
+pub(crate) const EXCLUDED_WAL: &str = "is an SQLite database whose `-wal` file is excluded, so a failover \
+    loses its commits: remove that pattern from `exclude`";
 pub(crate) const NO_OWNER: &str = "belongs to a user or group that this machine lacks, and has the node's \
     instead: create the account, and restart the application";
 pub(crate) const WRITE_THROUGH: &str = "is written with O_SYNC, O_DSYNC or RWF_DSYNC, which does not wait \
@@ -401,7 +403,9 @@ impl Directories for Source<'_> {
             entry
         });
         // One read cannot show that these no longer hold.
-        if let (Some(warning @ (UNDECLARED | WRITE_THROUGH)), Ok(Some(_))) = (warning, &read) {
+        if let (Some(warning @ (UNDECLARED | EXCLUDED_WAL | WRITE_THROUGH)), Ok(Some(_))) =
+            (warning, &read)
+        {
             self.local.warn(path, warning);
         }
         read.or_else(|error| self.tolerate(path, &error, None, known.cloned()))

@@ -281,6 +281,20 @@ fn files_that_cannot_be_protected_are_reported() {
     }
 }
 
+#[test]
+fn a_database_whose_wal_is_excluded_is_reported() {
+    for (pattern, is_reported) in [("*-wal", true), ("u.db*", false)] {
+        let pair = Pair::new();
+        let mut config = pair.config("a");
+        config.excluded.push(pattern.into());
+        let mut archiver = Archiver::start(&config, &mut |_, _| Ok(())).unwrap();
+        pair.sh("a", "echo 1 > u.db; echo 1 > u.db-wal");
+        archiver.note_commit(&config.state.join("data/u.db-wal").canonicalize().unwrap());
+        archiver.capture(Scope::All, &mut |_, _| Ok(())).unwrap();
+        assert_eq!(archiver.warning().contains("`-wal` file is excluded"), is_reported);
+    }
+}
+
 /// Enough entries for a standby to extract them.
 const MANY_FILES: &str = "mkdir many; cd many; seq 2100 | xargs touch; cd ..";
 

@@ -82,6 +82,11 @@ pub(super) fn assess(
     {
         (doc.state, doc.why, doc.help) = ("partly".to_owned(), Some(why), Some(help));
     }
+    if doc.state == "starting"
+        && let Some((why, help)) = doc.databases.iter().find_map(|it| lost_replicas(view, it))
+    {
+        (doc.state, doc.why, doc.help) = ("waiting".to_owned(), Some(why), Some(help));
+    }
     let lease = members.apps.as_ref().and_then(|apps| apps.lease(name));
     if doc.state == "starting"
         && lease.is_some_and(|left| left.is_zero())
@@ -206,6 +211,16 @@ fn outage(
         "`quorate app logs {name} --on {node}`; then `quorate app rollback {name}`, or apply a version that works"
     );
     (outdated(view, (name, app)) > 0).then_some((why, help))
+}
+
+/// Returns the cause and a suggested fix if so many replicas are down that no commit can complete.
+fn lost_replicas(view: &View, database: &DatabaseDoc) -> Option<(String, String)> {
+    let DatabaseDoc { name, wanted, copies, .. } = database;
+    let is_up = |node: &str| node.parse::<Id>().is_ok_and(|id| view.is_up(id.0));
+    let up = copies.iter().filter(|copy| is_up(&copy.node)).count() as u64;
+    let why = format!("commits to database {name} need {wanted} replicas, and only {up} are up");
+    let help = "start a node with `quorate up --apps`, or lower `copies`".to_owned();
+    (up < *wanted && copies.len() as u64 >= *wanted).then_some((why, help))
 }
 
 /// Returns the number of instances of a pool or ring that run an earlier version.
@@ -439,5 +454,6 @@ mod tests {
             "fail",
             "commits to database shop are blocked",
         );
+        assert_is(&doctor(database, &[(Starting, 2, 0, "")], true), "fail", "only 1 are up");
     }
 }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_app_host::registry::Registry;
 use quorate_backup::{Location, Repository, Writer};
+use quorate_core::apps::data_paths::replicates;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -89,6 +91,7 @@ pub(super) async fn run_now(hosted: &Hosted) -> Result<CreatedDoc, Failure> {
 
 async fn create(hosted: &Hosted, schedule: &Schedule) -> Result<CreatedDoc, Failure> {
     check_mounted(hosted, schedule).await?;
+    check_not_replicated(hosted, &schedule.location).await?;
     let writer = Writer::create(&schedule.location, schedule.passphrase.clone(), false).await;
     let mut saver = Saver::new(writer.map_err(failure)?);
     let is_encrypted = schedule.passphrase.is_some();
@@ -115,4 +118,23 @@ async fn check_mounted(
          begin anew with `quorate backup create {location}`"
     );
     Err(Failure::new(Code::Storage, message))
+}
+
+/// Refuses a location in an application's directories, where each backup would contain the earlier ones.
+async fn check_not_replicated(hosted: &Hosted, location: &Location) -> Result<(), Failure> {
+    let (Location::File(path) | Location::Folder(path)) = location else { return Ok(()) };
+    // Without a registry, the backup has no application either.
+    let Ok(view) = Registry::new(hosted.node.cluster()).heard().await else { return Ok(()) };
+    let mut apps = view.apps().filter(|(name, _)| {
+        hosted.apps.as_ref().is_some_and(|apps| !apps.databases(name).is_empty())
+    });
+    let path = path.to_string_lossy();
+    let Some((name, _)) = apps.find(|(_, app)| replicates(&app.definition, &path)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "{location} is inside the `files` of `{name}`, so each backup would contain the earlier ones: \
+         choose another place, or `exclude` it"
+    );
+    Err(Failure::new(Code::Usage, message))
 }

@@ -11,10 +11,10 @@ use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::node::cluster::Read;
 
 use super::databases::from_any_replica;
-use super::increments;
 use super::records::add_item;
 use super::save::Saver;
 use super::support::{self, cluster_failure, refused, reply, send_bytes};
+use super::{increments, mounted};
 use crate::app::{missing, restoring};
 use crate::date::now_ms;
 use crate::failures::node_failure;
@@ -129,6 +129,8 @@ pub(super) async fn store(
 ) -> Result<(Destination, CreatedDoc, Option<Checksums>), Failure> {
     let (view, mut checksums) = (&view(hosted).await?, None);
     let destination = Destination::of(view, name)?;
+    let folder = Some(Path::new(&destination.settings.to)).filter(|it| it.is_absolute());
+    folder.filter(|_| scheduled).map(|it| mounted::check(&hosted.data, name, it)).transpose()?;
     let writer = Writer::create(&destination.location, destination.passphrase.clone(), false).await;
     let (mut saver, found) = (Saver::new(writer.map_err(failure)?), &mut checksums);
     let export = |replies| async move {
@@ -136,7 +138,9 @@ pub(super) async fn store(
         Ok(())
     };
     saver.take_all(export).await?;
-    Ok((destination, saver.finish(scheduled, None).await?, checksums))
+    let created = saver.finish(scheduled, None).await?;
+    folder.map(|it| mounted::remember(&hosted.data, name, it)).transpose()?;
+    Ok((destination, created, checksums))
 }
 
 /// Streams a backup whose registry has only this application.

@@ -353,6 +353,10 @@ impl AppDoc {
     #[must_use]
     pub fn failover_risk(&self) -> Option<&'static str> {
         let has_standby = self.instances.iter().any(|it| it.state == State::StandingBy);
+        let has_no_spare = |database: &DatabaseDoc| {
+            let standbys = database.copies.iter().filter(|it| it.state == "in_sync");
+            (standbys.count() as u64) < database.wanted
+        };
         match &self.state[..] {
             "ready" if !self.warnings.is_empty() => {
                 Some("a failover may fail or lose data: see the warnings")
@@ -360,6 +364,10 @@ impl AppDoc {
             "ready" if self.mode == "singleton" && !has_standby => {
                 Some("no node could take over: start another with `quorate up --apps`")
             }
+            "ready" if self.databases.iter().any(has_no_spare) => Some(
+                "after a failover, commits would wait for a replica that does not exist: start \
+                 another node with `quorate up --apps`, or lower `copies`",
+            ),
             "ready" | "stopped" | "elsewhere" => None,
             _ => Some("it is not ready"),
         }
