@@ -79,20 +79,24 @@ impl StandbyFile {
     }
 
     /// Turns a standby replica into an ordinary database file, which this zone's programs may open.
-    /// `open` is its state, if it is open.
+    /// `open` is its state, if it is open. A replica that no longer matches its checksum is quarantined.
     ///
     /// # Errors
     ///
     /// Fails if the file is in use, or cannot be read or written.
     pub fn release(open: Option<StandbyFile>, disk: &mut impl StandbyDisk) -> Result<(), String> {
-        let is_complete = open.is_some_and(|_| disk.is_untouched());
+        let is_complete = open.is_some_and(|file| file.inspect(disk, true).is_ok());
         disk.release();
         if !disk.is_standby() {
             return Ok(());
         }
         if !is_complete {
-            StandbyFile::open(disk)?;
+            let file = StandbyFile::open(disk)?;
             disk.release();
+            // The zone would take the damage for its own state, and overwrite the other zones' replicas.
+            if file.is_own && file.changes > 0 {
+                disk.quarantine_existing()?;
+            }
         }
         disk.unmark_standby()
     }

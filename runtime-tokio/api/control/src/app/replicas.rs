@@ -160,8 +160,13 @@ impl Diagnosis<'_> {
 
     /// Returns sentences that name the backups which the definition provides for.
     fn backups(&self) -> String {
-        let Some(App { definition, .. }) = self.view.app(self.name) else { return String::new() };
+        let Some(App { definition, zone, .. }) = self.view.app(self.name) else {
+            return String::new();
+        };
         let name = self.name;
+        let zones = zone.iter().map(|_| {
+ format!(". Another zone may have an intact replica: `quorate zone promote {name}` there shows how recent it is")
+ });
         let snapshots = definition.snapshots.iter().map(|snapshots| {
             let location = snapshots.to.trim_end_matches('/');
             format!(". `quorate backup restore {location}/{name} --app {name}` restores the latest snapshot")
@@ -170,7 +175,7 @@ impl Diagnosis<'_> {
             let command = self.restore.replace("--from FILE", "--at TIME");
             format!(". {command} restores a state from a node's point-in-time history")
         });
-        snapshots.chain(history).collect()
+        zones.chain(snapshots).chain(history).collect()
     }
 
     fn without_replica(&self) -> Option<(String, String)> {

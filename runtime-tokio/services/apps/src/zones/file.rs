@@ -139,6 +139,30 @@ mod tests {
     }
 
     #[test]
+    fn a_damaged_replica_is_not_released_to_the_program() {
+        for is_damaged in [false, true] {
+            let app = tempfile::tempdir().unwrap();
+            let path = app.path().join("main.db");
+            let mut disk = DatabaseDisk::new(&app.path().join("zone/main"), &path);
+            create_empty(&path).unwrap();
+            let checksum = Replica::take(&path).unwrap().unwrap().checksum();
+            let empty = fs::read(&path).unwrap();
+            let mark = AppliedMark { applied: 3, page_size: empty.len() as u32, checksum };
+            disk.mark_standby().unwrap();
+            disk.write(State::Applied(mark)).unwrap();
+            let file = StandbyFile::open(&mut disk).unwrap();
+            assert_eq!(file.changes(), Some(3));
+            if is_damaged {
+                let modified = fs::metadata(&path).unwrap().modified().unwrap();
+                fs::write(&path, page(&empty, 7)).unwrap();
+                fs::open(&path).unwrap().set_modified(modified).unwrap();
+            }
+            StandbyFile::release(Some(file), &mut disk).unwrap();
+            assert_eq!(path.exists(), !is_damaged);
+        }
+    }
+
+    #[test]
     fn a_standby_keeps_the_commits_that_only_its_own_replicas_log_had() {
         assert_eq!(version_after(|_| {}), 7);
         assert_eq!(version_after(|own| own.write(State::Reset(0)).unwrap()), 0);
