@@ -43,9 +43,9 @@ fn id_of(table: &str, name: Option<&str>) -> io::Result<Option<u32>> {
 }
 
 /// Returns the permission bits to propagate. Set-user-ID is never included, and set-group-ID only
-/// for directories.
+/// for directories. The owner always keeps its access, so that one damaged mode cannot lock every replica.
 fn mode(file: &Metadata, mode: u32) -> u32 {
-    mode & if file.is_dir() { 0o3777 } else { 0o777 }
+    if file.is_dir() { mode & 0o3777 | 0o700 } else { mode & 0o777 | 0o600 }
 }
 
 /// Returns the ownership of a database and its parent directories, or nothing if the database does
@@ -148,6 +148,10 @@ mod tests {
         remember(folder, &[owner(0o4660), owner(0o2770), owner(0o711)]).unwrap();
         apply_remembered(folder, &path);
         assert_eq!(describe(folder, &path)[..3], [owner(0o660), owner(0o2770), owner(before)]);
+
+        remember(folder, &[owner(0)]).unwrap();
+        apply_remembered(folder, &path);
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
 
         let link = folder.join("link");
         std::os::unix::fs::symlink(&path, &link).unwrap();
