@@ -100,6 +100,11 @@ impl Node {
         self.own.propagated_at.filter(|_| suspect && self.is_large())
     }
 
+    /// Returns whether the log may have lost entries that peers still have.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.own.fence == WriteFence::Suspect
+    }
+
     /// Returns whether the store has no other active member and no mirror.
     fn has_no_other_members(&self) -> bool {
         let Some(store) = &self.store else { return true };

@@ -126,6 +126,11 @@ pub(super) fn damaged_files(dir: &Path) -> Vec<PathBuf> {
     [INVENTORY_FILE, BYTES_FILE].map(|name| dir.join(name)).into_iter().filter(is_damaged).collect()
 }
 
+/// Returns whether a member has ever listed the blobs of the store in `dir`, which then had a log.
+pub(super) fn has_inventory(dir: &Path) -> bool {
+    dir.join(INVENTORY_FILE).exists()
+}
+
 /// Saves an inventory that was restored from the bucket.
 pub(super) fn restore_inventory(dir: &Path, items: &[Item]) -> io::Result<()> {
     files::replace(&dir.join(INVENTORY_FILE), |_| Ok(encode(&items)))

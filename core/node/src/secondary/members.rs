@@ -222,7 +222,8 @@ impl Reconciler {
         let missing: Vec<NodeId> = mesh.active.iter().filter(is_missing).copied().collect();
         if missing.is_empty() {
             self.missing_since = None;
-            return (!actions.is_empty() || !undecided.is_empty()).then_some(actions);
+            let is_done = actions.is_empty() && undecided.is_empty() && !node.is_suspect();
+            return (!is_done).then_some(actions);
         }
         let any_may_invite = now >= self.missing_since.get_or_insert(now).after_ms(INVITE_AFTER_MS);
         let is_due = declared.by == node.id() || any_may_invite;
@@ -327,7 +328,10 @@ fn mirror_actions(node: &Node, store: &Store, mesh: &Mesh) -> Vec<Action> {
     let members = store.membership();
     let is_dialled = |mirror: &NodeId| node.contacts().any(|contact| contact.node == *mirror);
     let dialling = mesh.mirror_contacts().filter_map(|contact| {
-        let may_have_it = members.may_hold(&contact.node) || members.get(&node.id()).is_none();
+        // A founder is a member even of a store whose entries it has lost.
+        let may_have_it = members.may_hold(&contact.node)
+            || members.get(&node.id()).is_none()
+            || node.is_suspect();
         match (may_have_it, is_dialled(&contact.node)) {
             (true, false) => Some(Action::MeetMirror(contact.clone())),
             (false, true) => Some(Action::Command(Command::Part(contact.node))),

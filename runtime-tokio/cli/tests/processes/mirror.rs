@@ -337,6 +337,27 @@ async fn a_mirrored_store_with_a_corrupt_log_is_fetched_again() {
 }
 
 #[tokio::test]
+async fn the_only_member_gets_a_deleted_secondary_store_back_from_its_mirror() {
+    let mut owner = TestNode::up();
+    let mut mirror = TestNode::new();
+    serve(&mut mirror, &[]);
+    owner.run(&["store", "create", "vault"]).ok();
+    mirror.run(&["mirror", "trust", &owner.id]).ok();
+    let at = format!("{}@{}", mirror.id, mirror.listens());
+    owner.run(&["mirror", "use", &at, "--all-stores"]).ok();
+    owner.run(&["--store", "vault", "put", "key", "value"]).ok();
+    let has_it = |_: &_| owner.run(&["--store", "vault", "sync", &mirror.id]).code == 0;
+    owner.until("the mirror has it", has_it).await;
+    assert_eq!(owner.terminate(), 0);
+    std::fs::remove_file(owner.data.join("stores/vault/log.redb")).unwrap();
+    owner.start();
+    let is_back = |_: &_| owner.run(&["--store", "vault", "get", "key"]).code == 0;
+    owner.until("the key is back", is_back).await;
+    let writes = |_: &_| owner.run(&["--store", "vault", "put", "key", "new"]).code == 0;
+    owner.until("it accepts writes", writes).await;
+}
+
+#[tokio::test]
 async fn accounting_matches_the_disk_after_a_kill_at_any_moment() {
     let kills = std::env::var("QUORATE_KILLS").map_or(KILLS, |kills| kills.parse().unwrap());
     let mut mirror = TestNode::new();

@@ -19,7 +19,7 @@ use super::{FailedStore, KeepError, MirrorContext, MirrorReconciler, OpenParams,
 use crate::disk::damage::{Finding, Repair};
 use crate::disk::open_files;
 use crate::disk::storage::FILE_NAME;
-use crate::mirror::blobs::{MirroredBlobs, restore_inventory};
+use crate::mirror::blobs::{MirroredBlobs, has_inventory, restore_inventory};
 use crate::mirror::bucket::Bucket;
 use crate::mirror::listing::{self, Request};
 use crate::mirror::wall::has_log;
@@ -92,11 +92,20 @@ impl MirrorReconciler {
     /// rebuilt, since the store's members can supply the data again.
     pub(super) async fn open(&mut self, plan: OpenParams, tries: u32) {
         let store = plan.founding.store();
+        let dir = self.store_dir(&store);
+        // With a bucket, a missing log is downloaded.
+        if self.context.bucket.is_none() && !has_log(&dir) && has_inventory(&dir) {
+            Finding::new(&dir.join(FILE_NAME), "it was deleted", Repair::Pending, FETCHING)
+                .report();
+            if let Err(error) = self.replace_log(&plan).await {
+                warn!(%store, %error, "cannot mark a store's log as incomplete");
+            }
+        }
         let mut started = self.start_node(plan.clone()).await;
         if let Err(error) = &started
             && error.is_damage()
         {
-            let file = self.store_dir(&store).join(FILE_NAME);
+            let file = dir.join(FILE_NAME);
             Finding::new(&file, &error.to_string(), Repair::Pending, FETCHING).report();
             started = match self.replace_log(&plan).await {
                 Ok(()) => self.start_node(plan.clone()).await,
