@@ -59,8 +59,8 @@ pub mod upload;
 
 /// Initial window of a stream: the number of bytes that may be written before any are read.
 pub const FIRST_BYTES: u64 = 64 << 10;
-/// Maximum window of one stream, in bytes.
-pub const MOST_BYTES: u64 = 1 << 20;
+/// Maximum window of one stream, in bytes. It fills 100 Mbit/s at a round trip of over 200 ms.
+pub const MOST_BYTES: u64 = 4 << 20;
 quorate_machine::limit!(pub MOST_BYTES: u64, 65_536..=262_144);
 /// Maximum total by which the windows of a connection's streams may exceed their initial size, in
 /// bytes.

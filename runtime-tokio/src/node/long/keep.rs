@@ -7,7 +7,7 @@
 //!
 //! **Garbage collection.** A [`Collector`] decides which blobs are deleted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use quorate_store::hash::Hash;
 use quorate_store::reference::Reference;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, info, warn};
 
 use super::blocking;
@@ -64,6 +64,8 @@ struct BlobReconciler {
     retention: BlobRetention,
     fetches: JoinSet<(Hash, Result<(), ContentError>)>,
     under_way: SortedMap<Hash, tokio::task::AbortHandle>,
+    /// The blobs that the last scan has selected, and whether to search beyond the neighbours for each.
+    queue: VecDeque<(Hash, Shape, bool)>,
     /// Failed fetches: the time of the next retry, and the number of attempts so far.
     retries: SortedMap<Hash, (Instant, u32)>,
     collector: Collector,
@@ -87,6 +89,7 @@ pub(crate) async fn reconcile_blobs(
         retention,
         fetches: JoinSet::new(),
         under_way: SortedMap::new(),
+        queue: VecDeque::new(),
         retries: SortedMap::new(),
         collector: Collector::new(linger_us),
         clock: Clock::start(),
@@ -108,7 +111,10 @@ pub(crate) async fn reconcile_blobs(
             }
         };
         // A scan is slow if many keys have blobs, so pause in proportion to its duration.
-        sleep(MIN_SCAN_INTERVAL.max(started_at.elapsed() * 20)).await;
+        let pause = MIN_SCAN_INTERVAL.max(started_at.elapsed() * 20);
+        if reconciler.fetch_until(Instant::now() + pause).await {
+            continue;
+        }
         tokio::select! {
             moved = moves.changed() => if moved.is_err() { return },
             Some(ended) = reconciler.fetches.join_next(), if !reconciler.fetches.is_empty() => {
@@ -120,9 +126,35 @@ pub(crate) async fn reconcile_blobs(
 }
 
 impl BlobReconciler {
+    /// Works through the queue until `end`. Returns whether a fetch has ended meanwhile.
+    async fn fetch_until(&mut self, end: Instant) -> bool {
+        let mut has_ended = false;
+        loop {
+            tokio::select! {
+                () = sleep_until(end) => return has_ended,
+                Some(ended) = self.fetches.join_next() => self.ended(ended.ok()).await,
+            }
+            has_ended = true;
+            self.start_queued();
+        }
+    }
+
+    fn start_queued(&mut self) {
+        while self.under_way.len() < MAX_FETCHES
+            && let Some((content, shape, afar)) = self.queue.pop_front()
+        {
+            let handle = self.handle.clone();
+            let blob_store = Arc::clone(&self.blob_store);
+            let fetch =
+                async move { (content, fetch(handle, blob_store, (content, shape), afar).await) };
+            self.under_way.insert(content, self.fetches.spawn(task::boxed(fetch)));
+        }
+    }
+
     /// Scans the store's references, starts fetching missing blobs, and deletes unneeded ones.
     /// Returns false if there are neither references nor blobs.
     async fn scan(&mut self) -> Result<bool, NodeError> {
+        self.queue.clear();
         let refers =
             |machine: &Machine| machine.store().is_some_and(|store| store.dag().has_references());
         if !self.handle.peek(refers).await? && self.blob_store.is_empty() {
@@ -205,18 +237,15 @@ impl BlobReconciler {
                 );
             }
             self.reported_full = is_full;
-            if is_full || self.under_way.len() >= MAX_FETCHES {
-                return;
+            if is_full {
+                break;
             }
-            let (handle, blob_store) = (self.handle.clone(), Arc::clone(&self.blob_store));
             let tries = self.retries.get(&content).map_or(0, |(_, tries)| *tries);
             let is_due = tries > 0 && (tries <= SCOUTING.0 || tries.is_multiple_of(SCOUTING.1));
             let afar = is_due && random_u64() % members.max(1) < SCOUTS;
-            let fetch = async move {
-                (content, fetch(handle, blob_store, (content, Shape::new(bytes)), afar).await)
-            };
-            self.under_way.insert(content, self.fetches.spawn(task::boxed(fetch)));
+            self.queue.push_back((content, Shape::new(bytes), afar));
         }
+        self.start_queued();
     }
 
     /// Handles a finished fetch. `ended` is `None` if the fetch was aborted.
