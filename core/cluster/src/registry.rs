@@ -370,6 +370,7 @@ impl Registry {
 
     /// Checks the registry's invariants, and returns a description of the first violation.
     fn validate(&self) -> Result<(), &'static str> {
+        self.history.validate(self.revision)?;
         if self.revision == 0 {
             let nothing = self.keys.is_empty() && self.leases.is_empty() && self.names.is_empty();
             let nothing = nothing && self.timers.is_empty() && self.bytes == 0;
@@ -378,7 +379,6 @@ impl Registry {
         self.validate_keys()?;
         self.validate_leases()?;
         self.validate_names()?;
-        self.history.validate(self.revision)?;
         self.validate_versions()
     }
 }

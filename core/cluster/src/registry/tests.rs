@@ -442,3 +442,8 @@ fn the_number_of_keys_is_limited() {
     assert!(apply(key(0)).is_ok(), "an existing key can be overwritten");
     assert_eq!(log.registry.size().0, MAX_KEYS);
 }
+
+#[test]
+fn an_empty_snapshot_whose_history_starts_later_is_refused() {
+    assert_eq!(Registry::decode(&[1, 0, 0, 36, 0, 0, 0, 0, 0]), Err(SnapshotError::Malformed));
+}
