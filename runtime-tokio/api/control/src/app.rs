@@ -15,7 +15,7 @@ mod replicas;
 mod restore;
 pub(crate) mod restoring;
 mod ring;
-mod secrets;
+pub(crate) mod secrets;
 mod status;
 mod usage;
 

@@ -105,6 +105,7 @@ pub(super) async fn checks(hosted: &Hosted, trust_disk: bool) -> Result<Vec<Chec
     checks.extend(super::recorder::examine(hosted));
     checks.extend(super::audit::examine(hosted));
     checks.extend(super::traces::examine());
+    checks.extend(super::access::connections::examine());
     Ok(checks)
 }
 

@@ -87,7 +87,7 @@ const ROUTES: &[Route] = &[
     route("/etcdserverpb.Maintenance/Status", &["maintenance/status"],
         Known, "memberStatus", |call| call.unary(maintenance::member_status).boxed()),
     route("/etcdserverpb.Maintenance/Alarm", &["maintenance/alarm"],
-        Known, "listAlarms", |call| call.unary(maintenance::alarm).boxed()),
+        Known, "manageAlarms", |call| call.unary(maintenance::alarm).boxed()),
     route("/etcdserverpb.Maintenance/HashKV", &["maintenance/hashkv"],
         ReadAll, "hashRegistry", |call| call.unary(maintenance::hash).boxed()),
     route("/etcdserverpb.Maintenance/Hash", &["maintenance/hash"],

@@ -16,7 +16,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{
     CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
 };
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme, SupportedCipherSuite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -207,7 +207,14 @@ impl TlsFiles {
             }
             None => Ok(WebPkiClientVerifier::no_client_auth()),
         };
-        let verifier = verifier.map_err(|error| error.to_string())?;
+        let verifier = verifier.map_err(|error| match (&error, &policy.revocations) {
+            (VerifierBuilderError::InvalidCrl(_), Some(path)) => format!(
+                "cannot use {}: {error}. A revocation list must have version 2, which `openssl ca` \
+                 writes if its configuration has `crlnumber`",
+                path.display()
+            ),
+            _ => error.to_string(),
+        })?;
         let mut versions: Vec<_> = provider.cipher_suites.iter().map(|it| it.version()).collect();
         versions.dedup();
         let builder =

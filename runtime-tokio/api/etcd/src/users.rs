@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::access::Access;
-use crate::backend::{Backend, REQUEST_TIMEOUT};
+use crate::backend::Backend;
 use crate::kv::blocking;
 use crate::proto::{
     AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, ChangePasswordRequest, Empty,
@@ -33,6 +33,8 @@ const MAX_PASSWORD_BYTES: usize = 72;
 
 /// Anyone can ask for a password to be hashed, so that may take at most one processor.
 static HASHING: Semaphore = Semaphore::const_new(1);
+/// Maximum wait for that processor. After a restart, all clients log in at once.
+const HASHING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The values of [`KeyPermission::mode`].
 const MODES: [Mode; 3] = [Mode::Read, Mode::Write, Mode::ReadWrite];
@@ -71,10 +73,26 @@ pub(crate) fn mode(permission: &KeyPermission) -> Option<Mode> {
     MODES.get(permission.mode as usize).copied()
 }
 
+/// Returns a user's name for the audit log. `etcdctl user add` takes `NAME:PASSWORD`, so people
+/// also pass that to commands that take it for a name.
+fn logged(name: &str) -> String {
+    name.split_once(':').map_or_else(|| name.to_owned(), |(name, _)| format!("{name}:…"))
+}
+
+/// Describes the keys of a permission for the audit log.
+fn keys(key: &[u8], range_end: &[u8]) -> String {
+    let key = key.escape_ascii();
+    match range_end {
+        [] => key.to_string(),
+        [0] => format!("all keys from {key}"),
+        end => format!("[{key}, {})", end.escape_ascii()),
+    }
+}
+
 async fn hashing<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
-    let Ok(Ok(permit)) = timeout(REQUEST_TIMEOUT, HASHING.acquire()).await else {
+    let Ok(Ok(permit)) = timeout(HASHING_TIMEOUT, HASHING.acquire()).await else {
         return Err(errors::too_many_requests());
     };
     // The permit outlasts a call that is cancelled.
@@ -136,7 +154,11 @@ pub(crate) async fn authenticate(
     }
     let user = users.users.get(&name).filter(|_| users.is_enabled);
     let is_correct = match user.and_then(|user| user.password_hash.clone()) {
-        Some(hash) => hashing(move || matches!(bcrypt::verify(password, &hash), Ok(true))).await?,
+        Some(hash) => {
+            let verified = hashing(move || matches!(bcrypt::verify(password, &hash), Ok(true)));
+            let overloaded = |_: &_| log_refusal("a login", access.peer, &"too many are waiting");
+            verified.await.inspect_err(overloaded)?
+        }
         None => false,
     };
     let Some(user) = user.filter(|_| is_correct) else {
@@ -180,7 +202,7 @@ pub(crate) async fn add_user(backend: &Arc<Backend>, access: &Access, it: UserAd
         true => User::new(None, secret()),
         false => with_password(backend, it.password, &it.hashed_password).await?,
     };
-    change(backend, access, "add etcd user", it.name.clone(), Change::AddUser(it.name, user)).await
+    change(backend, access, "add etcd user", logged(&it.name), Change::AddUser(it.name, user)).await
 }
 
 pub(crate) async fn change_password(
@@ -190,11 +212,11 @@ pub(crate) async fn change_password(
 ) -> Done {
     let user = with_password(backend, password, &hashed_password).await?;
     let replace = Change::ChangePassword(name.clone(), user);
-    change(backend, access, "change etcd password", name, replace).await
+    change(backend, access, "change etcd password", logged(&name), replace).await
 }
 
 pub(crate) async fn delete_user(backend: &Arc<Backend>, access: &Access, it: NameRequest) -> Done {
-    change(backend, access, "delete etcd user", it.name.clone(), Change::DeleteUser(it.name)).await
+    change(backend, access, "delete etcd user", logged(&it.name), Change::DeleteUser(it.name)).await
 }
 
 pub(crate) async fn grant_role(
@@ -202,7 +224,7 @@ pub(crate) async fn grant_role(
     access: &Access,
     GrantRoleRequest { user, role }: GrantRoleRequest,
 ) -> Done {
-    let subject = format!("{role} to {user}");
+    let subject = format!("{role} to {}", logged(&user));
     change(backend, access, "grant etcd role", subject, Change::GrantRole(user, role)).await
 }
 
@@ -211,7 +233,7 @@ pub(crate) async fn revoke_role(
     access: &Access,
     RevokeRoleRequest { name, role }: RevokeRoleRequest,
 ) -> Done {
-    let subject = format!("{role} from {name}");
+    let subject = format!("{role} from {}", logged(&name));
     change(backend, access, "revoke etcd role", subject, Change::RevokeRole(name, role)).await
 }
 
@@ -231,7 +253,7 @@ pub(crate) async fn grant_permission(
     let Some((mode, perm)) = perm.and_then(|perm| Some((mode(&perm)?, perm))) else {
         return Err(Status::invalid_argument("etcdserver: permission not given"));
     };
-    let subject = format!("{mode:?} of {} to {name}", perm.key.escape_ascii());
+    let subject = format!("{mode:?} of {} to {name}", keys(&perm.key, &perm.range_end));
     let grant = Change::GrantPermission(name, (perm.key.into(), perm.range_end.into()), mode);
     change(backend, access, "grant etcd permission", subject, grant).await
 }
@@ -241,7 +263,7 @@ pub(crate) async fn revoke_permission(
     access: &Access,
     RevokePermissionRequest { role, key, range_end }: RevokePermissionRequest,
 ) -> Done {
-    let subject = format!("{} from {role}", key.escape_ascii());
+    let subject = format!("{} from {role}", keys(&key, &range_end));
     let revoke = Change::RevokePermission(role, (key.into(), range_end.into()));
     change(backend, access, "revoke etcd permission", subject, revoke).await
 }
@@ -291,4 +313,16 @@ pub(crate) async fn list_roles(
 ) -> Result<RolesResponse, Status> {
     let roles = latest(backend).await?.roles.keys().cloned().collect();
     Ok(RolesResponse { header: Some(backend.local_header()), roles })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn audit_subjects_have_the_range_and_no_password() {
+        assert_eq!([logged("shop"), logged("shop:secret")], ["shop", "shop:…"]);
+        let ends: [&[u8]; 3] = [b"", b"/b", b"\0"];
+        assert_eq!(ends.map(|end| keys(b"/a", end)), ["/a", "[/a, /b)", "all keys from /a"]);
+    }
 }

@@ -8,9 +8,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use quorate_platform::limits::{memory_bytes, open_files_limit};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+use crate::protocol::CheckDoc;
 
 /// Maximum number of connections to one listener.
 const MAX_CONNECTIONS: u64 = 16_384;
@@ -27,11 +31,26 @@ const MEMORY_PER_STRANGER: u64 = 1 << 20;
 /// The places beyond the limit, which no connection keeps by authenticating.
 const PROBE_PLACES: u64 = 16;
 
+/// For how long `doctor` reports a refused connection.
+const REPORT_FOR: Duration = Duration::from_secs(60);
+
+/// The last refusal by any of the process's listeners.
+static LAST_REFUSAL: Mutex<Option<(Instant, Full)>> = Mutex::new(None);
+
+/// Returns a warning if a listener has recently been full.
+pub(crate) fn examine() -> Option<CheckDoc> {
+    let last = *LAST_REFUSAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let (_, full) = last.filter(|(at, _)| at.elapsed() < REPORT_FOR)?;
+    Some(CheckDoc::warn("connections", format!("clients are refused, because {full}")))
+}
+
 /// The open connections of a listener.
 #[derive(Debug)]
 pub struct Connections {
     limit: u64,
     max_strangers: u64,
+    /// Where a refusal is noted for `doctor`.
+    last_refusal: Option<&'static Mutex<Option<(Instant, Full)>>>,
     state: Mutex<State>,
 }
 
@@ -80,11 +99,8 @@ impl Connections {
         let limit =
             (files / FILES_DIVISOR).min(memory / MEMORY_PER_CONNECTION).min(MAX_CONNECTIONS);
         let max_strangers = (files / STRANGER_FILES_DIVISOR).min(memory / MEMORY_PER_STRANGER);
-        Connections::with_limits(limit, max_strangers)
-    }
-
-    fn with_limits(limit: u64, max_strangers: u64) -> Arc<Connections> {
-        Arc::new(Connections { limit, max_strangers, state: Mutex::default() })
+        let last_refusal = Some(&LAST_REFUSAL);
+        Arc::new(Connections { limit, max_strangers, last_refusal, state: Mutex::default() })
     }
 
     /// Admits a connection. The caller should then yield, so that a replaced connection is closed
@@ -120,7 +136,11 @@ impl Connection {
         }
         let mut state = self.all.state();
         if state.authenticated >= self.all.limit {
-            return Err(Full { limit: self.all.limit });
+            let full = Full { limit: self.all.limit };
+            if let Some(last) = self.all.last_refusal {
+                *last.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), full));
+            }
+            return Err(full);
         }
         if state.strangers.remove(&self.id).is_some() {
             state.authenticated += 1;
@@ -153,7 +173,8 @@ mod tests {
 
     #[test]
     fn only_a_connection_that_never_authenticated_is_replaced() {
-        let all = Connections::with_limits(2, 100);
+        let state = Mutex::default();
+        let all = Arc::new(Connections { limit: 2, max_strangers: 100, last_refusal: None, state });
         let [first, second, third] = [(); 3].map(|()| all.admit());
         assert!(first.authenticated().and(third.authenticated()).is_ok());
         let probes: Vec<Connection> = (0..PROBE_PLACES).map(|_| all.admit()).collect();

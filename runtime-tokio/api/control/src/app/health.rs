@@ -11,10 +11,10 @@ use quorate_core::apps::service::catalog::{Filter, Found};
 use quorate_core::apps::update::Trial;
 use quorate_core::apps::words::{Id, Mode, Name};
 use quorate_core::machine::NodeId;
-use quorate_runtime_tokio::node::cluster::{self, ClusterError};
+use quorate_runtime_tokio::node::cluster::{self, ClusterError, Read};
 
 use super::status::{NodeNames, app_status, unreadable_app_status};
-use super::{deployment, node_names};
+use super::{deployment, node_names, secrets};
 use crate::hosted::Hosted;
 use crate::protocol::CheckDoc;
 use crate::protocol::app::{AppDoc, DatabaseDoc};
@@ -297,6 +297,13 @@ async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
     let mut all: Vec<AppDoc> = readable.chain(newer).collect();
     for app in &mut all {
         super::restoring::annotate(&hosted.node.cluster(), app).await;
+    }
+    for (doc, (_, app)) in all.iter_mut().zip(view.apps()) {
+        if app.zone.as_ref().is_some_and(|zone| !zone.owns() && !zone.is_witness())
+            && let Ok(Some(why)) = secrets::missing(hosted, &app.definition, Read::Local).await
+        {
+            doc.warnings.push(format!("it could not start in this zone, because {why}"));
+        }
     }
     (!all.is_empty()).then(|| verdict(&all, has_leader))
 }

@@ -8,12 +8,13 @@ use quorate_core::apps::record::{Key, View, encode};
 use quorate_core::apps::secrets::{SecretName, users};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::node::cluster::{
-    Compare, Op, Read, Relation, Subject, Txn, WriteOptions,
+    ClusterError, Compare, Op, Read, Relation, Subject, Txn, WriteOptions,
 };
 use quorate_secrets::{MAX_VALUE_BYTES, Value};
 use tokio::time::{Instant, sleep};
 
 use super::{Apps, MAX_ATTEMPTS, POLL_INTERVAL};
+use crate::hosted::Hosted;
 use crate::protocol::app::AppAnswer;
 use crate::protocol::deploy::SecretDoc;
 use crate::protocol::{Code, Failure};
@@ -193,4 +194,18 @@ impl Apps<'_> {
         self.send(AppAnswer::SecretChanged { name: name.to_string(), done: done.to_owned(), note })
             .await
     }
+}
+
+/// Returns why the application could not start in this zone, if one of its secrets is not set here.
+pub(crate) async fn missing(
+    hosted: &Hosted,
+    definition: &Definition,
+    read: Read,
+) -> Result<Option<SecretError>, ClusterError> {
+    if definition.all_secrets().next().is_none() {
+        return Ok(None);
+    }
+    let known = Secrets::new(&hosted.node).load(read).await?;
+    let unset = definition.all_secrets().find(|name| known.get(name.as_str()).is_none());
+    Ok(unset.map(|name| SecretError::Missing(name.to_string())))
 }

@@ -19,6 +19,7 @@ use super::store::StoreAsk;
 use super::token::TokenAsk;
 use super::zone::ZoneAsk;
 use super::{Blob, NameAsk, Request};
+use crate::token::is_reserved;
 
 /// How front ends and the node must treat a request.
 #[derive(Clone, Debug)]
@@ -96,6 +97,16 @@ impl<'a> Properties<'a> {
     fn audited(self, action: &'static str, subject: &str) -> Properties<'a> {
         let audit = Audit { action, subject: subject.to_owned(), frequent: false };
         Properties { audit: Some(audit), ..self }
+    }
+
+    /// The owner may delete some of Quorate's own keys, such as that of etcd's users.
+    fn audited_if_reserved(self) -> Properties<'a> {
+        match self.registry_changes.iter().find(|(key, _)| is_reserved(&key.0)) {
+            Some(&(key, _)) => {
+                self.audited("change reserved key", &String::from_utf8_lossy(&key.0))
+            }
+            None => self,
+        }
     }
 
     fn audited_frequent(self, action: &'static str, subject: String) -> Properties<'a> {
@@ -279,14 +290,14 @@ impl Ask {
                 }
             }
             Ask::Put { key, .. } | Ask::Cas { key, .. } => change().of_key(key, KeyChange::Set),
-            Ask::Delete { key, .. } => change().of_key(key, KeyChange::Clear),
+            Ask::Delete { key, .. } => change().of_key(key, KeyChange::Clear).audited_if_reserved(),
             Ask::Txn(txn) => {
                 let changes = txn.ops().filter_map(|op| match op {
                     OpDoc::Put { key, .. } => Some((key, KeyChange::Set)),
                     OpDoc::Delete { key } => Some((key, KeyChange::Clear)),
                     OpDoc::Get { .. } | OpDoc::Txn(_) => None,
                 });
-                Properties { registry_changes: changes.collect(), ..change() }
+                Properties { registry_changes: changes.collect(), ..change() }.audited_if_reserved()
             }
 
             Ask::Revoke { lease } => change().audited_frequent("revoke lease", lease.to_string()),

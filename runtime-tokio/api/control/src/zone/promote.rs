@@ -5,8 +5,10 @@ use quorate_app_host::promote_zone;
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::promotion::{Obstacle, Plan};
 use quorate_core::supervisor::zones::promotion::{Cancellation, Decision, Outcome};
+use quorate_runtime_tokio::node::cluster::Read;
 
 use super::{Zones, missing, no_other_zones, only_witness, refused, unlinked_remedy};
+use crate::app::secrets;
 use crate::date::utc;
 use crate::protocol::zone::{PromoteDoc, ZoneAnswer};
 use crate::protocol::{Code, Failure};
@@ -14,12 +16,25 @@ use crate::protocol::{Code, Failure};
 const NO_PROOF: &str = "a node in one of the two zones runs an older version, which cannot prove that every commit was replicated";
 
 impl Zones<'_> {
+    /// Each zone has its own secrets, and a handover would stop a program that works.
+    async fn check_secrets(&self, name: &Name) -> Result<(), Failure> {
+        let failed = |error| self.failed(name, &error);
+        let Some(app) = self.registry.heard_app(name).await.map_err(failed)? else { return Ok(()) };
+        let missing = secrets::missing(self.hosted, &app.definition, Read::Linearizable).await;
+        missing.map_err(failed)?.map_or(Ok(()), |why| {
+            Err(refused(format!(
+                "nothing was changed: `{name}` could not start here, because {why}"
+            )))
+        })
+    }
+
     pub(super) async fn promote(
         &self,
         name: &Name,
         yes: bool,
         lossless: bool,
     ) -> Result<(), Failure> {
+        self.check_secrets(name).await?;
         let promoted =
             promote_zone(&self.hosted.node, self.hosted.apps.as_ref(), name, yes, lossless);
         let unfinished = |message: String| Failure::new(Code::TimedOut, message);
@@ -67,7 +82,9 @@ fn cause(cancellation: Cancellation) -> &'static str {
     match cancellation {
         Cancellation::Removed => "the application was removed",
         Cancellation::Superseded => "another command cancelled it, or another zone was promoted",
-        Cancellation::Unresponsive => "the other zone stopped responding",
+        Cancellation::Unresponsive => {
+            "the other zone stopped responding or has no usable replica, so another attempt would fail over"
+        }
         Cancellation::NoProof => NO_PROOF,
         Cancellation::TimedOut => {
             "the other zone did not complete it in time, and remains the primary zone"

@@ -110,7 +110,7 @@ async fn prepare(node: &mut NodeConnection, revision: u64, replace: bool) -> Res
         return Err(Failure::new(Code::Failed, "the node did not count its keys"));
     };
     // etcd's revision keeps rising during the import.
-    if own / 2 < revision.max(1 << 32) {
+    if own < revision.saturating_add(1 << 32) {
         let message = "this cluster's revisions are too low to continue above etcd's: import on a node that is in no \
                        cluster, or restore this cluster from a backup, which raises them";
         return Err(Failure::new(Code::Refused, message));
