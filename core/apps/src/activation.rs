@@ -218,6 +218,11 @@ impl Activation {
         matches!(self.stage, Stage::Falling { .. })
     }
 
+    /// Returns whether `step` is being performed.
+    pub(crate) fn is_performing(&self, step: Step) -> bool {
+        matches!(self.stage, Stage::Rising { at, .. } if self.steps[at].step == step)
+    }
+
     fn next_run(&mut self) -> u64 {
         self.runs += 1;
         self.runs

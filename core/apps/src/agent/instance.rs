@@ -187,6 +187,9 @@ impl Instance {
         if self.hooks.blocks_move() {
             duty = Duty::Run { priority: 0, renews: true };
         }
+        if self.awaits_release(here) {
+            duty = Duty::Run { priority: 0, renews: false };
+        }
         if !self.activation.is_down() && !self.activation.is_falling() && self.must_stop(duty, here)
         {
             self.deactivate(matches!(duty, Duty::Nothing | Duty::GiveWay), here);
@@ -238,6 +241,18 @@ impl Instance {
         };
         let due = self.hooks.poll(hooks, seen).into_iter();
         here.out.extend(due.map(|invocation| Event::Hook { app: name.clone(), invocation }));
+    }
+
+    /// Returns whether a move or a restart must wait for the release command, which would otherwise run
+    /// again on half-migrated data. A stop or another version still interrupts it.
+    fn awaits_release(&self, here: &InstanceContext<'_>) -> bool {
+        let is_wanted = |app: &App| {
+            app.runs() && app.definition.release_identity() == self.definition.release_identity()
+        };
+        !self.definition.release.is_empty()
+            && self.activation.is_performing(Step::Start)
+            && !here.stopping
+            && here.view.app(here.name).is_some_and(is_wanted)
     }
 
     fn must_stop(&self, duty: Duty, here: &InstanceContext<'_>) -> bool {

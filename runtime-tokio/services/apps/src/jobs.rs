@@ -180,8 +180,8 @@ pub(crate) async fn release(
     if registry.update(&key, |all: &mut Releases| all.is_done(version)).await? {
         return Ok(());
     }
-    let (defined, ..) = registry.app(app).await?;
-    let build = defined.map_or(0, |it| it.build);
+    let current_build = async || registry.app(app).await.map(|it| it.0.map_or(0, |app| app.build));
+    let build = current_build().await?;
     if registry.update(&key, |all: &mut Releases| all.has_failed(version, build)).await? {
         return Err(ReleaseError::FailedEarlier(app.clone()));
     }
@@ -196,6 +196,8 @@ pub(crate) async fn release(
             Ok(registry.update(&key, |all: &mut Releases| all.finish(version)).await?)
         }
         exit @ Exit::Code(code) => {
+            // A restart that was requested meanwhile is no answer to this failure.
+            let build = current_build().await?;
             registry.update(&key, |all: &mut Releases| all.fail(version, build, code)).await?;
             Err(ReleaseError::Failed(app.clone(), exit))
         }
