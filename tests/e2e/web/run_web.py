@@ -176,6 +176,23 @@ def a_failed_release_waits_for_an_operator(site: Site) -> None:
 
 
 @case
+def a_move_waits_for_the_release_command(site: Site) -> None:
+    ada = site.nodes[0]
+    site.deploy("1")
+    primary = site.await_primary()
+    runs = site.directory / "runs"
+    script = f"echo start >> {runs}; until test -e {runs}.go; do sleep 0.1; done; echo end >> {runs}"
+    ada.run("app", "apply", site.define("2", f'release = ["sh", "-c", "{script}"]'))
+    until("it runs", runs.exists, PATIENCE_S)
+    ada.run("app", "restart", "notes")
+    ada.attempt("app", "move", "notes", other_than(site, primary).id)
+    time.sleep(2)
+    runs.with_suffix(".go").touch()
+    await_version(site, "2")
+    assert runs.read_text() == "start\nend\n"
+
+
+@case
 def bad_input_leaves_the_old_version_serving(site: Site) -> None:
     site.deploy("1")
     ada = site.nodes[0]
@@ -347,6 +364,7 @@ def an_own_certificate_is_replaced_only_by_a_usable_one(site: Site) -> None:
     ada.run("secret", "set", "TLS", "--file", certificate)
     site.await_warning("no unencrypted private key")
     assert [site.ask(node, tls=tls)["version"] for node in site.nodes] == ["1"] * 3
+    assert "private key" in refusal(ada, "app", "apply", site.define("2", http='certificate = "TLS"'))
 
 
 def main() -> int:

@@ -220,7 +220,8 @@ async fn reconcile(
             }
         }
         (Found::Invalid(error), true) => {
-            record.problem = format!("the secret {} cannot be used: {error}", wanted.secret);
+            let effect = "so a node that restarts has no certificate";
+            record.problem = format!("the secret {} is unusable, {effect}: {error}", wanted.secret);
         }
         (Found::Nothing, true) => {
             record.problem = format!("the secret {} is not set", wanted.secret);

@@ -181,6 +181,7 @@ pub(crate) async fn forward(
 ) -> Result<Response<ResponseBody>, Undelivered> {
     let has_body = !request.body().is_end_stream();
     let mut delivery = Delivery::new(request.method().as_str(), has_body);
+    let is_get = request.method() == hyper::Method::GET;
     let mut request = request.map(Upload::new);
     // Without either header, hyper drops the body of a GET.
     if has_body && !request.headers().contains_key(header::CONTENT_LENGTH) {
@@ -202,7 +203,7 @@ pub(crate) async fn forward(
         let sent = backend.lost.run_until_cancelled(sender.try_send_request(request)).await;
         let unsent = match sent {
             Some(Ok(response)) => {
-                return Ok(relay(shared, route, response, (sender, used), upgrade));
+                return Ok(relay(shared, route, response, (sender, used), upgrade, is_get));
             }
             Some(Err(mut error)) => {
                 debug!(app = %route.app, error = %error.error(), "a request has no response");
@@ -229,6 +230,7 @@ fn relay(
     mut response: Response<Incoming>,
     (sender, used): (SendRequest<Upload>, Use),
     client: Option<OnUpgrade>,
+    is_get: bool,
 ) -> Response<ResponseBody> {
     let has_framing = response.body().size_hint().exact().is_some()
         || response.headers().contains_key(header::TRANSFER_ENCODING);
@@ -242,7 +244,9 @@ fn relay(
         return response.map(|_| ResponseBody::Own(None));
     }
     let kind = response.headers().get(header::CONTENT_TYPE);
-    let is_endless = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
+    // Events that answer a POST come to an end, and their client cannot reconnect.
+    let is_endless =
+        is_get && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
     response.map(|body| ResponseBody::Relayed(Relayed::new(body, sender, used, is_endless, drain)))
 }
 

@@ -2,6 +2,7 @@
 
 use std::env;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::geteuid;
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::service::host_of;
 use quorate_core::machine::NodeId;
 use quorate_platform::fs;
 use quorate_units::format_size;
@@ -22,6 +24,7 @@ use tracing::debug;
 use crate::backend::{self, find_user, images};
 use crate::databases::{directories, path_of};
 use crate::executable::{self, Defect};
+use crate::probe::Probe;
 use crate::provision::Provisions;
 use crate::registry::Registry;
 use crate::standby_files::free_bytes;
@@ -66,6 +69,7 @@ impl Inspector {
             let late = |_| Err("systemd or the container engine does not answer".to_owned());
             let external = timeout(INTERVAL, backend::inspect(&self.definition)).await;
             obstacles.extend(external.unwrap_or_else(late).err());
+            obstacles.extend(self.taken_port().await);
             obstacles.extend(pull_failure.clone().filter(|_| !obstacles.is_empty()));
             let pause = if obstacles.is_empty() { INTERVAL } else { FAST_INTERVAL };
             let app = self.definition.name.clone();
@@ -274,6 +278,26 @@ impl Inspector {
         config.and_then(|it| it.find_foreign_directory()).map_or(Ok(()), |path| {
             Err(format!("{} belongs to another user: `chown -R` it to the node's", path.display()))
         })
+    }
+
+    /// Reports another process on the program's HTTP port, unless that may be the primary's.
+    async fn taken_port(&self) -> Option<String> {
+        let node = &self.provisions.node;
+        // A unit's socket may be open without its program.
+        let port =
+            self.definition.forwarded_port(None).filter(|_| !self.definition.run.is_empty())?;
+        let own = host_of(node.address()?);
+        let is_on_this_machine = |address: &str| {
+            let host = host_of(address);
+            host == own || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
+        };
+        let contacts = node.contacts().await.ok()?;
+        if contacts.iter().any(|it| it.node != self.me && is_on_this_machine(&it.address)) {
+            return None;
+        }
+        let probe = Probe::of_app(&self.definition, node.address());
+        timeout(FAST_INTERVAL, probe.connect_tcp(port)).await.ok()?.ok()?;
+        Some(format!("another process is listening on its port {port}: stop that"))
     }
 
     /// Returns the folder that has the application's snapshots, if the primary reports some there.

@@ -84,6 +84,21 @@ impl Probe {
         result
     }
 
+    /// Like [`check`](Self::check), but also requires that something listens on `port`.
+    pub(crate) async fn check_with_port(
+        &mut self,
+        port: Option<u16>,
+        within: Duration,
+    ) -> Result<(), String> {
+        self.check(within).await?;
+        let Some(port) = port.filter(|port| self.readiness != Ready::Tcp(*port)) else {
+            return Ok(());
+        };
+        let connected = timeout(within, self.connect_tcp(port)).await;
+        let connected = connected.unwrap_or_else(|_| Err("it did not answer in time".to_owned()));
+        connected.map(drop).map_err(|why| format!("`http.port`: {why}"))
+    }
+
     async fn tcp(&mut self, port: u16, deadline: Instant, grace: Duration) -> Result<(), String> {
         let connected = timeout_at(deadline, self.connect_tcp(port)).await;
         let mut stream = connected.map_err(|_| format!("tcp:{port} did not answer in time"))??;

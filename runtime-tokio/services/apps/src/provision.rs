@@ -244,7 +244,10 @@ impl Provisions {
         let extract = async move {
             let extracted = Arc::clone(lock(&this.artifacts).entry(app.clone()).or_default());
             let mut extracted = extracted.lock().await;
-            if !extracted.digests.contains(&digest) || !into.exists() {
+            // A rollback extracts again, or clients would take the older files for unchanged.
+            let is_current = extracted.digests.last() == Some(&digest)
+                || extracted.started.as_ref() == Some(&digest);
+            if !is_current || !into.exists() {
                 this.extract(&app, &digest, &into, &mut extracted).await?;
             }
             extracted.digests.retain(|it| *it != digest);

@@ -465,7 +465,9 @@ impl Steps {
                 }
             }
             let mut reported = None::<Instant>;
-            while let Err(cause) = probe.check(within).await {
+            while let Err(cause) =
+                probe.check_with_port(definition.forwarded_port(None), within).await
+            {
                 if reported.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
                     reported = Some(Instant::now());
                     let _ = checked(Err(cause)).await;

@@ -26,6 +26,12 @@ fn list(names: &[Name]) -> String {
     names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
 }
 
+/// Only an ingress can tell whether they belong together, and to the host names.
+fn has_certificate_and_key(value: &Value) -> bool {
+    let pem = String::from_utf8_lossy(value.expose());
+    pem.contains("BEGIN CERTIFICATE") && pem.contains("PRIVATE KEY") && !pem.contains("ENCRYPTED")
+}
+
 impl Apps<'_> {
     fn secrets(&self) -> Secrets {
         Secrets::new(&self.hosted.node)
@@ -167,6 +173,9 @@ impl Apps<'_> {
             return Ok(());
         }
         let known = self.load_secrets().await?;
+        let is_certificate = |name: &SecretName| {
+            definition.http.iter().any(|http| http.certificate.as_ref() == Some(name))
+        };
         for name in definition.all_secrets() {
             let value = known
                 .get(name.as_str())
@@ -177,6 +186,12 @@ impl Apps<'_> {
                     if definition.secrets.contains(name) && value.as_variable().is_none() =>
                 {
                     SecretError::NotText(name.to_string())
+                }
+                Some(Some(value)) if is_certificate(name) && !has_certificate_and_key(&value) => {
+                    let message = format!(
+                        "the secret {name} must have a certificate and its unencrypted private key, in PEM"
+                    );
+                    return Err(Failure::new(Code::Refused, message));
                 }
                 Some(_) => continue,
             };
