@@ -35,7 +35,7 @@ use super::names;
 use super::nodes::{resolve, resolve_target};
 use super::protocol::app::{AppAnswer, AppAsk, NodeChange};
 use super::protocol::{Code, Failure, Reply};
-use super::refusals::failure;
+use super::refusals::{failure, only_witness};
 pub(super) use health::examine;
 use status::{NodeNames, local_app_status, unreadable_app_status};
 
@@ -189,7 +189,7 @@ impl Apps<'_> {
         self.write(name, |existing, revision| {
             let mut app = existing.ok_or_else(|| missing(name))?;
             if app.zone.as_ref().is_some_and(|zone| zone.is_witness()) {
-                return Err(super::zone::only_witness(name));
+                return Err(only_witness(name));
             }
             note = change(&mut app, revision);
             Ok(app)

@@ -1,5 +1,6 @@
 //! Converts cluster errors, including those with an unknown outcome, into exit codes and messages.
 
+use quorate_core::apps::words::Name;
 use quorate_core::cluster::LOST_AFTER_MS;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error, Reach, Refusal};
@@ -9,6 +10,14 @@ use super::protocol::{Code, Failure};
 
 /// The end of a message about a registry that has no voters to list.
 pub(super) const SEE_STATUS: &str = "; see `quorate cluster status`";
+
+/// Refuses a command that needs a replica of the application, in a zone that is only its witness.
+pub(super) fn only_witness(name: &Name) -> Failure {
+    let message = format!(
+        "this zone is only the witness for `{name}` and has no replica of it: run the command in another zone"
+    );
+    Failure::new(Code::Refused, message)
+}
 
 /// Converts a cluster error into a failure. `subject` is the key or lock name that the request
 /// referred to.

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::hosted::{Hosted, Replies, send};
 use super::protocol::zone::{ZoneAnswer, ZoneAsk};
 use super::protocol::{Code, Failure, Reply};
-use super::refusals::failure;
+use super::refusals::{failure, only_witness};
 use status::document;
 pub(super) use status::examine;
 
@@ -318,12 +318,6 @@ fn missing(name: &Name) -> Failure {
          `quorate zone follow TICKET` replicates one from another cluster"
     );
     Failure::new(Code::NotFound, message)
-}
-
-pub(super) fn only_witness(name: &Name) -> Failure {
-    refused(format!(
-        "this zone is only the witness for `{name}` and has no replica of it: run the command in another zone"
-    ))
 }
 
 /// Returns what to do in a standby zone whose ticket the primary zone no longer accepts.

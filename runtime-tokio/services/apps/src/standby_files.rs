@@ -1,7 +1,7 @@
 //! Keeps a standby's replicated directories close to their archive, and intact.
 
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::path::Path;
+use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use nix::sys::statvfs::statvfs;
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use crate::databases::damage::DamageReporter;
-use crate::databases::scrub::Progress;
+use crate::databases::scrub::{ExtractedPass, Progress};
 
 /// Minimum interval between two extractions.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -58,9 +58,6 @@ pub(crate) async fn keep_extracted(config: Config) {
         pause = (started_at.elapsed() * DUTY_CYCLE).clamp(INTERVAL, MAX_INTERVAL);
     }
 }
-
-/// The scrubber's pass over a standby's directories, with the application's own directory.
-pub(crate) type ExtractedPass = Arc<Mutex<Option<(PathBuf, StandbyCheck)>>>;
 
 /// The directories that a standby has extracted, as a part of a scrub.
 #[derive(Clone)]

@@ -3,6 +3,8 @@
 //! No arm here may be a wildcard: a new request must not compile until its properties are stated.
 #![deny(clippy::wildcard_enum_match_arm)]
 
+use quorate_access::RESERVED;
+
 use super::app::{AppAsk, NodeChange};
 use super::backup::{BackupAsk, RestoreScope};
 use super::cluster::{Ask, OpDoc};
@@ -19,7 +21,6 @@ use super::store::StoreAsk;
 use super::token::TokenAsk;
 use super::zone::ZoneAsk;
 use super::{Blob, NameAsk, Request};
-use crate::token::is_reserved;
 
 /// How front ends and the node must treat a request.
 #[derive(Clone, Debug)]
@@ -101,7 +102,7 @@ impl<'a> Properties<'a> {
 
     /// The owner may delete some of Quorate's own keys, such as that of etcd's users.
     fn audited_if_reserved(self) -> Properties<'a> {
-        match self.registry_changes.iter().find(|(key, _)| is_reserved(&key.0)) {
+        match self.registry_changes.iter().find(|(key, _)| key.0.starts_with(RESERVED)) {
             Some(&(key, _)) => {
                 self.audited("change reserved key", &String::from_utf8_lossy(&key.0))
             }

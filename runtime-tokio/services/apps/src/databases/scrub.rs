@@ -1,11 +1,12 @@
 //! Verifies a replica's database, log and point-in-time history, one bounded part at a time.
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::apps::definition::Definition;
 use quorate_core::replication::local::{MAX_BLOCKING_VERIFY_BYTES, expected_checksum};
 use quorate_database::{Error, Folder, FolderCheck, PartialChecksum};
-use quorate_files::Verified;
+use quorate_files::{StandbyCheck, Verified};
 use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::FILE_NAME;
 use tokio::sync::{mpsc, oneshot};
@@ -20,6 +21,9 @@ const LOG_BYTES: u64 = 1 << 20;
 
 /// The pass over a history that is in progress.
 pub(super) type HistoryPass = Arc<Mutex<Option<FolderCheck>>>;
+
+/// The scrubber's pass over a standby's directories, with the application's own directory.
+pub(crate) type ExtractedPass = Arc<Mutex<Option<(PathBuf, StandbyCheck)>>>;
 
 /// Files that are verified in sequence.
 pub(crate) enum DatabasePart {
