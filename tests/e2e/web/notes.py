@@ -10,6 +10,7 @@ from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+LAST_CHUNK = b"\r\n0\r\n\r\n"
 VERSION = Path("version").read_text()
 
 
@@ -47,8 +48,10 @@ class Handler(BaseHTTPRequestHandler):
         if self.path == "/notes":
             self.reply([text for (text,) in query("SELECT text FROM notes")])
         elif self.path == "/search":
-            self.reply(self.rfile.read(int(self.rfile.readline(), 16)).decode())
-            self.close_connection = True
+            words = self.rfile.read(int(self.rfile.readline(), 16))
+            # The next request may follow on this connection.
+            assert self.rfile.read(len(LAST_CHUNK)) == LAST_CHUNK
+            self.reply(words.decode())
         elif self.path == "/echo":
             self.send_response(101)
             self.send_header("Connection", "Upgrade")

@@ -145,7 +145,8 @@ def unusual_bodies_arrive_and_early_responses_return(site: Site) -> None:
             with closing(site.connect(node)) as connection:
                 with suppress(ConnectionError):
                     connection.request("POST", "/too-large", bytes(8 << 20))
-                assert connection.getresponse().status == 413
+                response = connection.getresponse()
+                assert response.status == 413, (response.status, response.read())
 
 
 @case
