@@ -61,8 +61,8 @@ pub(crate) fn check(program: &Path) -> Result<(), Defect> {
     missing.map_or(Ok(()), |it| Err(Defect::NoInterpreter(it.escape_debug().to_string())))
 }
 
-/// Has the system's dynamic loader resolve the program's libraries, as `ldd` does, and returns what is
-/// missing. `prepare` gives the loader the program's user and environment.
+/// Runs the system's dynamic loader, as `ldd` does, and returns its error about a missing library.
+/// `prepare` sets the program's user and environment on the loader's command.
 pub(crate) fn missing_library(
     program: &Path,
     prepare: impl FnOnce(&mut Command),
@@ -83,7 +83,7 @@ pub(crate) fn missing_library(
     let name = program.to_string_lossy();
     let complaints = String::from_utf8_lossy(&output.stderr);
     let complaints = complaints.lines().map(|it| it.trim_start_matches(&format!("{name}: ")));
-    // The user is admitted to the application's directory only at a start.
+    // The user gets access to the application's directory only when the program starts.
     let mut complaints = complaints.filter(|it| !it.contains("Permission denied"));
     // glibc exits with 0 if only a library's version is too old.
     let complaint = complaints.find(|it| !output.status.success() || it.contains("not found"));

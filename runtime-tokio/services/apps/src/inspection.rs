@@ -304,7 +304,7 @@ impl Inspector {
     async fn snapshot_folder(&self) -> Option<PathBuf> {
         let name = &self.definition.name;
         let to = Some(&self.definition.snapshots.as_ref()?.to).filter(|it| it.starts_with('/'))?;
-        // Without a registry, there is nobody to report to either.
+        // If the registry is unavailable, the result of this check could not be published anyway.
         let view = Registry::new(self.provisions.node.cluster()).heard().await.ok()?;
         let mut reports = self.definition.database.keys().flat_map(|it| view.copies(name, it));
         let is_taken = reports.any(|(_, report)| report.snapshot_ms.is_some());

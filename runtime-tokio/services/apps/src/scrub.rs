@@ -90,7 +90,7 @@ impl Apps {
         self.node_context.damage.all()
     }
 
-    /// Returns the application's directories, if this node is standing by for it.
+    /// Returns the application's directories, if this node is one of its standbys.
     fn extracted(&self, definition: &Definition) -> Option<Extracted> {
         self.local
             .reports

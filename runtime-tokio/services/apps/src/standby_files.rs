@@ -84,7 +84,7 @@ impl Extracted {
         let verified = check.step(index)?;
         *pass = verified.next.map(|_| (state.clone(), check));
         if let Some(file) = &verified.damaged {
-            // If this extraction fails, the takeover's writes the file.
+            // If this extraction fails, the file is extracted at the next takeover.
             self.damage.rewritten(file);
             extract_on_standby(&self.config, None, &mut |_, _| check_space(state))?;
         }

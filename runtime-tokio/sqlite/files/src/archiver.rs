@@ -222,7 +222,8 @@ impl Archiver {
         self.archive.publish(&mut self.tree, capture.entries, is_atomic)
     }
 
-    /// An operator's deletion cannot be told from one by `fsck`, so both are reported.
+    /// Records files that were deleted while the program was stopped. An operator's deletion looks the same
+    /// as a loss in `fsck`, so both cause a warning.
     fn note_missing(&mut self, changes: &BTreeMap<Path, Option<Entry>>) {
         let new: BTreeSet<&[Chunk]> = changes.values().flatten().map(Entry::chunks).collect();
         let is_lost = |path: &&Path| {

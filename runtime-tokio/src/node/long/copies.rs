@@ -13,7 +13,7 @@ use crate::node::{Node, NodeError};
 
 /// Maximum number of blobs about which the peers are asked at once.
 const BATCH: usize = 512;
-/// The pause after such a batch. It doubles after each without news, up to `MAX_PAUSE`.
+/// The pause between batches. It doubles, up to `MAX_PAUSE`, while no peer confirms another blob.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_millis(320);
 /// Peers that fetch nothing for this long are at their limit, or fetch only on demand.
@@ -31,7 +31,7 @@ pub struct UncopiedBlobs {
 
 impl Node {
     /// Waits until `peer`, or else any connected peer, has each blob that this node stores and the
-    /// store refers to. Returns earlier if nobody fetches the rest.
+    /// store refers to. Returns early if the peers stop fetching the remaining blobs.
     ///
     /// # Errors
     ///

@@ -213,7 +213,7 @@ fn outage(
     (outdated(view, (name, app)) > 0).then_some((why, help))
 }
 
-/// Returns the cause and a suggested fix if so many replicas are down that no commit can complete.
+/// Returns the cause and a suggested fix if too few replicas are available to commit.
 fn lost_replicas(view: &View, database: &DatabaseDoc) -> Option<(String, String)> {
     let DatabaseDoc { name, wanted, copies, .. } = database;
     let is_up = |node: &str| node.parse::<Id>().is_ok_and(|id| view.is_up(id.0));

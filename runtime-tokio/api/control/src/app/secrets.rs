@@ -26,7 +26,7 @@ fn list(names: &[Name]) -> String {
     names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
 }
 
-/// Only an ingress can tell whether they belong together, and to the host names.
+/// Checks only that both are present. The ingress checks that they match each other and the host names.
 fn has_certificate_and_key(value: &Value) -> bool {
     let pem = String::from_utf8_lossy(value.expose());
     pem.contains("BEGIN CERTIFICATE") && pem.contains("PRIVATE KEY") && !pem.contains("ENCRYPTED")

@@ -1,4 +1,4 @@
-//! Refuses to begin an application's snapshots anew beneath a disk that is not mounted.
+//! Refuses to write an application's snapshot to a mount point whose disk is not mounted.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -22,7 +22,7 @@ fn file(data: &Path, app: &Name) -> PathBuf {
     data.join(quorate_app_host::DIR).join(app.as_str()).join(FILE)
 }
 
-/// Fails if another folder has taken the place of the last one, and has nothing of the application.
+/// Fails if the folder was replaced since the last snapshot, and has no snapshots of the application.
 pub(super) fn check(data: &Path, app: &Name, folder: &Path) -> Result<(), Failure> {
     let last = std::fs::read(file(data, app)).ok();
     // A damaged file is written again after this snapshot.
@@ -34,7 +34,7 @@ pub(super) fn check(data: &Path, app: &Name, folder: &Path) -> Result<(), Failur
     }
     let message = format!(
         "{} has none of the earlier snapshots: mount its disk. If they were deleted on purpose, \
-         begin anew with `quorate app snapshot create {app}`",
+         start again with `quorate app snapshot create {app}`",
         folder.display()
     );
     Err(Failure::new(Code::Storage, message))

@@ -99,7 +99,7 @@ async fn create(hosted: &Hosted, schedule: &Schedule) -> Result<CreatedDoc, Fail
     saver.finish(true, Some(schedule.retention)).await
 }
 
-/// Refuses to begin anew in a folder that had backups. It is probably on the node's own disk now.
+/// Refuses a folder whose earlier backups are gone, because its disk is probably not mounted.
 async fn check_mounted(
     hosted: &Hosted,
     Schedule { location, .. }: &Schedule,
@@ -115,7 +115,7 @@ async fn check_mounted(
     }
     let message = format!(
         "{location} has none of the earlier backups: mount its disk. If they were deleted on purpose, \
-         begin anew with `quorate backup create {location}`"
+         start again with `quorate backup create {location}`"
     );
     Err(Failure::new(Code::Storage, message))
 }
