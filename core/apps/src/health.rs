@@ -104,6 +104,11 @@ impl Health {
         self.until = Some(now.after_ms(pause_ms));
     }
 
+    /// Begins a backoff without counting a failure.
+    pub(crate) fn pause(&mut self, until: Time) {
+        self.until = Some(until);
+    }
+
     /// Clears the backoff if it has expired.
     pub fn look(&mut self, now: Time) {
         self.until.take_if(|until| *until <= now);

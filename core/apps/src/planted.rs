@@ -39,6 +39,7 @@ quorate_machine::bugs! {
     further_subjects_are_not_announced in events: "a node announces only the first subject that was published on it"
     updates_trust_a_fresh_start in applications: "a rolling update continues as soon as the new build is ready, although it crashes a moment later"
     updates_overlook_missing_instances in applications: "a rolling update continues while the replacement of a failed instance has not reported yet"
+    spares_start_the_old_version in applications: "the spare node of a blue-green update starts the old version after a rollback"
     updates_forget_failures in applications: "a rolling update continues once the node where the new build failed has left the table"
     long_loans_get_a_fixed_margin in applications: "a virtual IP with a long lifetime outlives its lease, because the kernel's timers are coarser for long delays"
     missed_answers_add_up in applications: "a successful health check does not reset the count of failed checks"

@@ -187,6 +187,15 @@ pub(crate) fn is_retiring(view: &View, update: &Update, node: NodeId) -> bool {
     applies && Trial { view, name, update, policy }.is_blue(node)
 }
 
+/// Returns whether `build` was rejected, and its pool is complete without `node`.
+pub(crate) fn is_surplus(view: &View, name: &Name, node: NodeId, build: u64) -> bool {
+    let is_rejected = |it: &&Update| it.phase == Phase::Aborted && it.previous_build == build;
+    let Some(update) = view.update(name).filter(is_rejected) else { return false };
+    let serves = |it: &Report| it.state == State::Ready && it.build != build;
+    let serving = view.reports(name).filter(|(other, it)| *other != node && serves(it));
+    update.current.mode == Mode::Pool && serving.count() >= update.current.instances()
+}
+
 /// Returns the build under which an instance of `running` continues without a restart, because the
 /// trial of another version was aborted.
 pub(crate) fn reinstated_build(view: &View, running: &Definition) -> Option<u64> {

@@ -23,13 +23,15 @@ use crate::placement::explain;
 use crate::record::{App, Key, Report, State, View};
 use crate::ring::registry::RingKey;
 use crate::ring::{self, Ring};
-use crate::update::{Trial, reinstated_build};
+use crate::update::{Trial, is_surplus, reinstated_build};
 use crate::words::{Mode, Name};
 
 mod report;
 
 /// Time that a primary gets to take its lock again after its databases have changed, in milliseconds.
 const RETAKE_MS: u64 = 10_000;
+/// Time that the placer gets to drop a node from a pool after a rollback, in milliseconds.
+const PLACER_MS: u64 = 5_000;
 
 /// A node's state for one application.
 #[derive(Clone, Debug)]
@@ -62,6 +64,8 @@ pub(crate) struct Instance {
     probation: Option<Time>,
     /// The newest build that was seen to fail on any node.
     suspect: Option<u64>,
+    /// The rejected build after which this node last waited for the placer.
+    surplus_build: Option<u64>,
     report: Option<Report>,
     /// Whether a prerequisite of the program (its database or virtual IP) failed on this node.
     /// Another node may succeed.
@@ -131,6 +135,7 @@ impl Instance {
             check_error: None,
             probation: None,
             suspect: None,
+            surplus_build: None,
             report: None,
             prerequisite_failed: false,
             gave_up_on_build: false,
@@ -353,6 +358,9 @@ impl Instance {
             Some(trial) => (&trial.update.previous, trial.update.previous_build),
             None => (&app.definition, app.build),
         };
+        if self.awaits_placer(here) {
+            return;
+        }
         if self.build != build {
             self.build = build;
             self.health = Health::default();
@@ -402,6 +410,19 @@ impl Instance {
         self.definition = Arc::new(definition.clone());
         let way = self.definition.way();
         self.drive(Input::Command(activation::Command::Up { token, way }), here);
+    }
+
+    /// Returns whether a spare node of an aborted update starts nothing yet. The placer is about to
+    /// drop it, unless the nodes with the proven version have become ineligible.
+    fn awaits_placer(&mut self, here: &InstanceContext<'_>) -> bool {
+        bug!(spares_start_the_old_version => return false);
+        if !is_surplus(here.view, here.name, here.cx.me, self.build) {
+            return false;
+        }
+        if self.surplus_build.replace(self.build) != Some(self.build) {
+            self.health.pause(here.cx.now.after_ms(PLACER_MS));
+        }
+        self.health.until().is_some()
     }
 
     /// Returns whether the node stays out of the election because the databases have changed.

@@ -96,9 +96,15 @@ impl Deployment {
         let serving = view.machines().filter_map(|(_, node)| node.serving(pool));
         let working: Vec<u64> = serving.filter(|it| !is_broken(it.1)).map(|(pid, _)| pid).collect();
         let is_untouched = working.iter().any(|pid| before.contains(pid));
+        let size = POOL_SIZE as usize;
         match release.strategy {
-            Strategy::BlueGreen if working.len() < POOL_SIZE as usize => {
+            Strategy::BlueGreen if working.len() < size => {
                 Err("a blue-green update must keep the pool at its full size".to_owned())
+            }
+            Strategy::BlueGreen
+                if release.crash_after_ms.is_some() && working.len() > before.len().max(size) =>
+            {
+                Err("a failed trial must not start more instances of the old version".to_owned())
             }
             Strategy::Canary | Strategy::BlueGreen
                 if release.crash_after_ms.is_some() && !is_untouched =>
