@@ -12,6 +12,9 @@ use super::{CAUGHT_UP, Cluster, HELLO_MS, Health, Role, Step};
 use crate::log::{self, Log, MAX_MEMBERS, Members};
 use crate::registry::{Act, Level, Registry, Reply};
 
+/// A learner that has not answered for this long is not promoted, in milliseconds.
+const SILENT_MS: u64 = 2_500;
+
 /// The next action for a membership change request.
 enum Plan {
     /// The requested state has been reached.
@@ -485,6 +488,11 @@ impl Cluster {
         }
     }
 
+    /// Returns whether a member has stopped answering although its link is up, as a paused process does.
+    fn is_silent(&self, now: Time, node: &NodeId) -> bool {
+        self.log.last_answered(node).is_some_and(|at| at.after_ms(SILENT_MS) < now)
+    }
+
     fn plan(&self, step: &Step<'_>, request: &Request, has_started: bool) -> Plan {
         let members = self.log.members();
         match *request {
@@ -507,6 +515,9 @@ impl Cluster {
                 Some(Seat::Learner) if self.lag(&node) > CAUGHT_UP::get() => {
                     let entries = self.lag(&node).min(self.log.last().index);
                     Plan::Refuse(Error::Behind { entries })
+                }
+                Some(Seat::Learner) if self.is_silent(step.cx.now, &node) => {
+                    Plan::Refuse(Error::Unreachable(node))
                 }
                 Some(Seat::Learner) => Plan::Change(promoted(members, node)),
             },

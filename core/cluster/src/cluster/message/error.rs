@@ -115,7 +115,7 @@ impl fmt::Display for Error {
             Error::Busy => f.write_str("too many requests are pending: try again later"),
             Error::TooLarge => f.write_str("the request exceeds the limit of 1,048,576 bytes, or three times that at feature level 3"),
             Error::NotAMember(node) => write!(f, "{node:?} is not a member of the cluster"),
-            Error::Unreachable(node) => write!(f, "the leader has no connection to {node:?}"),
+            Error::Unreachable(node) => write!(f, "the leader cannot reach {node:?}"),
             Error::Halted => {
                 f.write_str("this node has halted because it cannot apply its cluster's log: `quorate doctor` gives the cause and the remedy")
             }
