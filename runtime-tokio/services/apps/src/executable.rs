@@ -1,11 +1,15 @@
 //! Finds out whether this machine could start a file, without starting it.
 
 use std::env::consts::{ARCH, OS};
-use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Command;
+use std::time::Duration;
+
+use quorate_platform::fs;
+use tokio::process::Command;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 /// Number of bytes at the start of a file that are examined. Linkers put the loader's name there.
 const HEAD_BYTES: u64 = 4_096;
@@ -14,6 +18,8 @@ const MACHINES: [(u16, &str); 5] =
     [(3, "x86"), (40, "arm"), (62, "x86_64"), (183, "aarch64"), (243, "riscv64")];
 /// The type of the ELF program header that names the dynamic loader.
 const PT_INTERP: u64 = 3;
+/// Time after which the loader is killed. A library may be on a network disk that hangs.
+const LOADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a file cannot be started. Each message follows the file's name.
 #[derive(Debug, thiserror::Error)]
@@ -41,8 +47,7 @@ pub(crate) fn check(program: &Path) -> Result<(), Defect> {
     if !program.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0) {
         return Err(Defect::Missing);
     }
-    let mut head = Vec::new();
-    File::open(program)?.take(HEAD_BYTES).read_to_end(&mut head)?;
+    let head = read_head(program)?;
     let interpreter = match &head[..] {
         [0x7f, b'E', b'L', b'F', ..] if OS != "linux" => Err(Defect::OtherPlatform("Linux")),
         [0x7f, b'E', b'L', b'F', ..] => check_machine(&head).map(|()| loader(&head)),
@@ -61,14 +66,21 @@ pub(crate) fn check(program: &Path) -> Result<(), Defect> {
     missing.map_or(Ok(()), |it| Err(Defect::NoInterpreter(it.escape_debug().to_string())))
 }
 
+fn read_head(program: &Path) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    fs::open(program)?.take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok(head)
+}
+
 /// Runs the system's dynamic loader, as `ldd` does, and returns its error about a missing library.
 /// `prepare` sets the program's user and environment on the loader's command.
-pub(crate) fn missing_library(
+pub(crate) async fn missing_library(
     program: &Path,
     prepare: impl FnOnce(&mut Command),
 ) -> io::Result<Option<String>> {
-    let mut head = Vec::new();
-    File::open(program)?.take(HEAD_BYTES).read_to_end(&mut head)?;
+    let program = program.to_owned();
+    let read = move || io::Result::Ok((read_head(&program)?, fs::canonicalize(&program)?));
+    let (head, program) = spawn_blocking(read).await??;
     // Any other loader is code that came with the program.
     let is_of_system = |it: &String| {
         ["/lib/", "/lib64/", "/usr/lib/"].iter().any(|directory| it.starts_with(directory))
@@ -76,10 +88,12 @@ pub(crate) fn missing_library(
     };
     let loader = head.starts_with(b"\x7fELF").then(|| loader(&head)).flatten();
     let Some(loader) = loader.filter(is_of_system) else { return Ok(None) };
-    let program = program.canonicalize()?;
     let mut command = Command::new(loader);
-    prepare(command.arg("--list").arg(&program).env_clear());
-    let output = command.output()?;
+    prepare(command.arg("--list").arg(&program).env_clear().kill_on_drop(true));
+    let Ok(output) = timeout(LOADER_TIMEOUT, command.output()).await else {
+        return Ok(Some("a library cannot be read in time".to_owned()));
+    };
+    let output = output?;
     let name = program.to_string_lossy();
     let complaints = String::from_utf8_lossy(&output.stderr);
     let complaints = complaints.lines().map(|it| it.trim_start_matches(&format!("{name}: ")));
@@ -129,8 +143,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn files_that_cannot_start_are_recognised() {
+    #[tokio::test]
+    async fn files_that_cannot_start_are_recognised() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("program");
         let verdict = |contents: &[u8]| {
@@ -140,11 +154,11 @@ mod tests {
         };
         let mut binary = fs::read("/bin/sh").unwrap();
         assert_eq!([verdict(&binary), verdict(b"#!/bin/sh -e\n")], ["", ""]);
-        assert_eq!(missing_library(Path::new("/bin/sh"), |_| {}).unwrap(), None);
+        assert_eq!(missing_library(Path::new("/bin/sh"), |_| {}).await.unwrap(), None);
         let at = binary.windows(8).position(|it| it == b"libc.so.").unwrap();
         binary[at + 3] = b'x';
         verdict(&binary);
-        assert!(missing_library(&path, |_| {}).unwrap().unwrap().contains("libx.so."));
+        assert!(missing_library(&path, |_| {}).await.unwrap().unwrap().contains("libx.so."));
         let at = binary.windows(4).position(|it| it == b"/ld-").unwrap();
         binary[at + 1] = b'x';
         assert!(verdict(&binary).contains("/xd-"));

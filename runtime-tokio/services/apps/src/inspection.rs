@@ -4,7 +4,6 @@ use std::env;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -52,6 +51,16 @@ pub(crate) struct Inspector {
     pub(crate) provisions: Provisions,
 }
 
+/// A program whose libraries can be listed.
+struct Loadable {
+    name: String,
+    path: PathBuf,
+    /// The value of `LD_LIBRARY_PATH`.
+    search: String,
+    /// The user and group ids, if the definition has a `user`.
+    user: Option<(u32, u32)>,
+}
+
 impl Inspector {
     /// Reports each result to the agent, until it is dropped.
     pub(crate) async fn repeat(self, agent: mpsc::Sender<Command>) {
@@ -61,11 +70,10 @@ impl Inspector {
             let this =
                 Inspector { definition: self.provisions.locate(&self.definition), ..self.clone() };
             let snapshots = self.snapshot_folder().await;
-            let local = match self.provisions.check(&self.definition).await {
-                Ok(()) => spawn_blocking(move || this.obstacles(snapshots.as_deref())).await,
-                Err(error) => Ok(vec![error.to_string()]),
+            let mut obstacles = match self.provisions.check(&self.definition).await {
+                Ok(()) => this.local_obstacles(snapshots).await,
+                Err(error) => vec![error.to_string()],
             };
-            let mut obstacles = local.unwrap_or_else(|error| vec![error.to_string()]);
             let late = |_| Err("systemd or the container engine does not answer".to_owned());
             let external = timeout(INTERVAL, backend::inspect(&self.definition)).await;
             obstacles.extend(external.unwrap_or_else(late).err());
@@ -86,6 +94,19 @@ impl Inspector {
         }
     }
 
+    async fn local_obstacles(self, snapshots: Option<PathBuf>) -> Vec<String> {
+        let this = self.clone();
+        let inspect = move || (this.obstacles(snapshots.as_deref()), this.loadable_program());
+        let (mut obstacles, program) = match spawn_blocking(inspect).await {
+            Ok(found) => found,
+            Err(error) => return vec![error.to_string()],
+        };
+        if let Some(program) = program {
+            obstacles.extend(self.check_libraries(program).await.err());
+        }
+        obstacles
+    }
+
     fn obstacles(&self, snapshots: Option<&Path>) -> Vec<String> {
         let definition = &self.definition;
         let hooks = definition.hooks.iter().map(|it| &it.after_move);
@@ -100,7 +121,6 @@ impl Inspector {
             self.check_space(),
             self.check_inodes(),
             self.check_owners(),
-            self.check_libraries(),
             snapshots.map_or(Ok(()), check_shared),
         ];
         let results = results.into_iter().chain(commands.map(|it| self.check_command(it)));
@@ -183,30 +203,32 @@ impl Inspector {
         }
     }
 
-    fn check_libraries(&self) -> Result<(), String> {
+    /// Returns the program, unless its libraries are known only once it starts.
+    fn loadable_program(&self) -> Option<Loadable> {
         let definition = &self.definition;
-        let Some(name) = definition.run.first().filter(|_| definition.image.is_none()) else {
-            return Ok(());
-        };
+        let name = definition.run.first().filter(|_| definition.image.is_none())?;
         let inherited = env::var(LIBRARY_PATH).ok().filter(|_| definition.user.is_none());
         let search = definition.env.get(LIBRARY_PATH).cloned().or(inherited).unwrap_or_default();
         let is_unknown = search.contains('$')
             || env::split_paths(&search).any(|it| self.is_replicated(&it) && it.is_absolute());
-        let program = self.candidates(name).into_iter().find(|it| is_program(it));
-        let user = definition.user.as_deref().map(find_user).transpose();
         // The other checks report a missing program or user.
-        let (Some(program), Ok(user)) = (program, user) else { return Ok(()) };
-        if is_unknown || self.is_replicated(&program) {
-            return Ok(());
-        }
-        let missing = executable::missing_library(&program, |loader| {
+        let path = self.candidates(name).into_iter().find(|it| is_program(it))?;
+        let user = definition.user.as_deref().map(find_user).transpose().ok()?;
+        let user = user.map(|it| (it.uid, it.gid));
+        let is_known = !is_unknown && !self.is_replicated(&path);
+        is_known.then(|| Loadable { name: name.clone(), path, search, user })
+    }
+
+    async fn check_libraries(&self, program: Loadable) -> Result<(), String> {
+        let Loadable { name, path, search, user } = program;
+        let missing = executable::missing_library(&path, |loader| {
             loader.env(LIBRARY_PATH, &search).current_dir(self.locate("."));
-            if let Some(user) = user {
-                loader.uid(user.uid).gid(user.gid);
+            if let Some((uid, gid)) = user {
+                loader.uid(uid).gid(gid);
             }
         });
         let missing =
-            missing.inspect_err(|error| debug!(%error, name, "cannot list the libraries"));
+            missing.await.inspect_err(|error| debug!(%error, name, "cannot list the libraries"));
         missing.ok().flatten().map_or(Ok(()), |why| {
             Err(format!("`{name}` cannot be loaded ({why}): install the library"))
         })
