@@ -24,7 +24,11 @@ fn file(data: &Path, app: &Name) -> PathBuf {
 
 /// Fails if the folder was replaced since the last snapshot, and has no snapshots of the application.
 pub(super) fn check(data: &Path, app: &Name, folder: &Path) -> Result<(), Failure> {
-    let last = std::fs::read(file(data, app)).ok();
+    let file = file(data, app);
+    let last = match std::fs::read(&file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        read => Some(read.map_err(at(&file))?),
+    };
     // A damaged file is written again after this snapshot.
     let last = last.and_then(|json| serde_json::from_slice::<(PathBuf, u64)>(&json).ok());
     let (path, inode) = identify(folder)?;
