@@ -5,9 +5,11 @@ use std::process::ExitCode;
 
 #[cfg(feature = "mimalloc")]
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: quorate_allocator::MiMalloc = quorate_allocator::MiMalloc;
 
 fn main() -> ExitCode {
+    #[cfg(feature = "mimalloc")]
+    quorate_allocator::configure();
     if cfg!(target_feature = "crt-static") {
         assert!(quorate_name_service::use_builtin_sources(), "glibc refuses its own name services");
     }
