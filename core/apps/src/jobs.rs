@@ -139,6 +139,11 @@ impl History {
         true
     }
 
+    /// Makes the next [`claim`](Self::claim) treat the schedule as new, which has missed nothing.
+    pub fn forget_schedule(&mut self) {
+        self.schedule.clear();
+    }
+
     /// Records the end of the run that was due at `due_ms`.
     pub fn finish(&mut self, due_ms: u64, outcome: Outcome, code: Option<i32>, now_ms: u64) {
         if let Some(run) = self.runs.iter_mut().rfind(|run| run.due_ms == due_ms) {
@@ -186,6 +191,8 @@ mod tests {
         assert_eq!(claim(history, &job("@yearly"), 1, 1), None);
         let job = job("@hourly");
         assert_eq!(claim(history, &job, 1, 90), None);
+        history.forget_schedule();
+        assert_eq!(claim(history, &job, 1, 130), None);
         assert!(claim(history, &job, 1, 600_000).is_some());
         assert_eq!([100, 120].map(|minute| claim(history, &job, 1, minute)), [None, Some(120)]);
     }

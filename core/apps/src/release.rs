@@ -66,7 +66,14 @@ impl Releases {
                 node: Some(Id(node)),
             });
         }
+        self.releases.last_mut().into_iter().for_each(|it| it.failed_build = None);
         true
+    }
+
+    /// Returns whether the latest release has begun, and has neither succeeded nor failed.
+    #[must_use]
+    pub fn is_under_way(&self) -> bool {
+        self.releases.last().is_some_and(|it| !it.is_done && it.failed_build.is_none())
     }
 
     /// Records that the release of `version` has succeeded.
@@ -140,6 +147,9 @@ mod tests {
         assert!(!releases.has_failed("1", 7));
         releases.fail("1", 7, 1);
         assert!(releases.has_failed("1", 7) && !releases.has_failed("1", 8));
+        assert!(!releases.is_under_way());
+        releases.begin("1", NODE, 20);
+        assert!(releases.is_under_way());
     }
 
     #[test]

@@ -21,6 +21,7 @@ use crate::health::{Health, STEADY_MS};
 use crate::hooks::{HookRunner, Observation};
 use crate::placement::explain;
 use crate::record::{App, Key, Report, State, View};
+use crate::release::Releases;
 use crate::ring::registry::RingKey;
 use crate::ring::{self, Ring};
 use crate::update::{Trial, is_surplus, reinstated_build};
@@ -248,11 +249,13 @@ impl Instance {
         here.out.extend(due.map(|invocation| Event::Hook { app: name.clone(), invocation }));
     }
 
-    /// Returns whether a move or a restart must wait for the release command, which would otherwise run
-    /// again on half-migrated data. A stop or another version still interrupts it.
+    /// Returns whether a move, a restart or another version must wait for the release command, which
+    /// would otherwise run again on half-migrated data. Only a stop interrupts it.
     fn awaits_release(&self, here: &InstanceContext<'_>) -> bool {
+        let releases = here.view.deployments().releases.get(here.name);
         let is_wanted = |app: &App| {
-            app.runs() && app.definition.release_identity() == self.definition.release_identity()
+            let is_same = app.definition.release_identity() == self.definition.release_identity();
+            app.runs() && (is_same || releases.is_some_and(Releases::is_under_way))
         };
         !self.definition.release.is_empty()
             && self.activation.is_performing(Step::Start)

@@ -118,7 +118,11 @@ impl FromStr for Schedule {
             ));
         };
         let field = |name: &str, text: &str, range: RangeInclusive<u32>, names: &[&str]| {
-            let why = format!("the {name} must be in {} to {}", range.start(), range.end());
+            let why = format!(
+                "the {name} must be in {} to {}, and a range must ascend",
+                range.start(),
+                range.end()
+            );
             parse_field(text, range, names).ok_or_else(|| wrong(&why))
         };
         let mut fields = [

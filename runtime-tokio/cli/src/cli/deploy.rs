@@ -29,7 +29,10 @@ pub(super) async fn run(data: &Path, path: &Path, output: &mut Output) -> Result
 /// Stores the files at `source`, unless the store has them, and puts their digest into the definition.
 async fn upload(data: &Path, source: &Path, definition: &mut Definition) -> Result<(), Failure> {
     let packed = || {
-        let mut archive = tempfile::tempfile()?;
+        let mut archive = tempfile::tempfile().map_err(|error| {
+            let folder = std::env::temp_dir();
+            io::Error::other(format!("cannot write to {}: {error}. Set TMPDIR", folder.display()))
+        })?;
         let digest = pack(source, BufWriter::new(&archive))?;
         archive.rewind()?;
         io::Result::Ok((archive, digest))

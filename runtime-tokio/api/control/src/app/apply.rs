@@ -5,10 +5,11 @@ use quorate_app_host::jobs::check_zone;
 use quorate_core::apps::change;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::ingress::certificate::Certificate;
+use quorate_core::apps::jobs::History;
 use quorate_core::apps::placement::explain;
-use quorate_core::apps::record::deployment::certificate_key;
+use quorate_core::apps::record::deployment::{certificate_key, job_key};
 use quorate_core::apps::record::update::{Phase, Update};
-use quorate_core::apps::record::{App, Key, View, encode};
+use quorate_core::apps::record::{App, Key, State, View, encode};
 use quorate_core::apps::strategy::Strategy;
 use quorate_core::apps::update::{self, Trial};
 use quorate_core::apps::words::Name;
@@ -65,7 +66,7 @@ impl Apps<'_> {
             "`{name}` had `files` before. If it has moved or its machine has rebooted since, those files \
              are restored and newer ones quarantined: check `quorate app status {name}`"
         )));
-        self.done(name, done, note.or(pull_failure)).await
+        self.done(name, done, note.or(pull_failure).or(release_note(&before, name))).await
     }
 
     /// Ends the pause after failed orders of certificates, since the operator may have corrected the DNS.
@@ -75,6 +76,17 @@ impl Apps<'_> {
             let retried =
                 self.registry.update(&certificate_key(name, host), Certificate::retry_now).await;
             retried.map_err(|error| self.failed(host.as_str(), &error))?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the jobs that are defined again from making up for the time in which they were not.
+    async fn restart_schedules(&self, view: &View, next: &Definition) -> Result<(), Failure> {
+        let name = &next.name;
+        let is_defined = |job| view.app(name).is_some_and(|it| it.definition.job.contains_key(job));
+        for job in next.job.keys().filter(|job| !is_defined(*job)) {
+            let reset = self.registry.update(&job_key(name, job), History::forget_schedule).await;
+            reset.map_err(|error| self.failed(name.as_str(), &error))?;
         }
         Ok(())
     }
@@ -108,7 +120,7 @@ impl Apps<'_> {
                 "its data is unchanged; `quorate app restore {name} {point}` undoes a migration"
             )
         });
-        self.done(name, "rolled_back", note).await
+        self.done(name, "rolled_back", release_note(&before, name).or(note)).await
     }
 
     /// Writes the records that `next` computes from the registry and its revision, and retries on a
@@ -132,6 +144,7 @@ impl Apps<'_> {
             check_platform(&app.definition).map_err(refused)?;
             change::check(&view, &app.definition).map_err(refused)?;
             update.iter().try_for_each(|update| check_spare_nodes(view.clone(), &app, update))?;
+            self.restart_schedules(&view, &app.definition).await?;
             match self.registry.put_update(&app, update.as_ref(), previous).await.map_err(failed) {
                 Err(failure) if failure.code == Code::Stale && remaining > 0 => {}
                 written => return written.map(|()| view),
@@ -139,6 +152,15 @@ impl Apps<'_> {
         }
         unreachable!("the last attempt always returns")
     }
+}
+
+/// Explains why a change does not take effect yet, if a release command is running.
+fn release_note(view: &View, name: &Name) -> Option<String> {
+    let is_starting = view.reports(name).any(|(_, report)| report.state == State::Starting);
+    let is_under_way = view.deployments().releases.get(name)?.is_under_way();
+    (is_starting && is_under_way).then(|| {
+        format!("the change waits for the running release command; `quorate app stop {name}` interrupts that")
+    })
 }
 
 /// Refuses a blue-green update that could only time out.
