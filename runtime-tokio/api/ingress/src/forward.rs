@@ -46,6 +46,8 @@ pub(crate) enum Undelivered {
     Overloaded,
     #[error("The application did not respond. It may have processed the request.")]
     Lost,
+    #[error("The application's response is not valid HTTP/1.1: {0}.")]
+    Invalid(hyper::Error),
 }
 
 /// Counts something in a gauge while it exists.
@@ -149,8 +151,9 @@ impl<'a> Search<'a> {
 
     async fn open(&self, backend: &Arc<Backend>) -> Option<SendRequest<Upload>> {
         let (stream, guard) = self.connect(backend, None).await?;
-        let (sender, connection) =
-            Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await.ok()?;
+        let mut builder = Builder::new();
+        builder.title_case_headers(true).max_headers(headers::MAX_HEADERS);
+        let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.ok()?;
         task::spawn(async move {
             // A request in progress gets the same error.
             let _ = connection.with_upgrades().await;
@@ -204,6 +207,9 @@ pub(crate) async fn forward(
         let unsent = match sent {
             Some(Ok(response)) => {
                 return Ok(relay(shared, route, response, (sender, used), upgrade, is_get));
+            }
+            Some(Err(error)) if error.error().is_parse() => {
+                return Err(Undelivered::Invalid(error.into_error()));
             }
             Some(Err(mut error)) => {
                 debug!(app = %route.app, error = %error.error(), "a request has no response");

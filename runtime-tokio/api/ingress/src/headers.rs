@@ -5,6 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
 
+/// Maximum number of headers of a request or a response.
+pub(crate) const MAX_HEADERS: usize = 1_000;
 /// The headers that apply to one connection only.
 const HOP_BY_HOP: [&str; 6] =
     ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"];

@@ -26,6 +26,7 @@ use tracing::{debug, error, warn};
 
 use crate::Shared;
 use crate::headers::Client;
+use crate::headers::MAX_HEADERS;
 use crate::respond::respond;
 
 /// Maximum number of clients' connections, if the limit on open files allows it.
@@ -212,7 +213,7 @@ async fn serve_connection(
     if !is_http2 {
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).title_case_headers(true);
-        builder.max_buf_size(MAX_HEADER_BYTES as usize);
+        builder.max_buf_size(MAX_HEADER_BYTES as usize).max_headers(MAX_HEADERS);
         let mut connection = pin!(builder.serve_connection(stream, service).with_upgrades());
         if let Some(ended) = shared.closing.run_until_cancelled(&mut connection).await {
             return ended.map_err(io::Error::other);

@@ -89,7 +89,9 @@ async fn respond_for(
     forward(shared, route, request, upgrade).await.unwrap_or_else(|why| {
         route.traffic.failed.fetch_add(1, Ordering::Relaxed);
         match why {
-            Undelivered::Lost => text(StatusCode::BAD_GATEWAY, &why.to_string()),
+            Undelivered::Lost | Undelivered::Invalid(_) => {
+                text(StatusCode::BAD_GATEWAY, &why.to_string())
+            }
             _ => text(StatusCode::SERVICE_UNAVAILABLE, &why.to_string()),
         }
     })

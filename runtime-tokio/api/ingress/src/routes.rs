@@ -21,8 +21,9 @@ use crate::{Shared, lock};
 
 /// Maximum number of idle connections to one instance.
 const MAX_IDLE: usize = 512;
-/// Time after which an idle connection to an instance is closed.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time after which an idle connection to an instance is closed. A server that handles one connection
+/// at a time answers no other ingress and no health check until then.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
@@ -117,6 +118,11 @@ impl Routes {
     }
 
     /// Tells the requests on these backends what has become of them in `next`.
+    fn close_unused(&self) {
+        let backends = self.apps.values().flat_map(|route| &route.backends);
+        backends.for_each(|(_, backend)| backend.close_unused());
+    }
+
     fn retire(&self, next: &Routes) {
         for (name, route) in &self.apps {
             let later = next.apps.get(name).map_or(&[][..], |route| &route.backends);
@@ -232,7 +238,13 @@ pub(crate) async fn maintain(shared: &Shared, mut view: watch::Receiver<View>) {
         let earlier = shared.routes.send_replace(next);
         earlier.retire(&shared.routes.borrow());
         shared.has_routes.cancel();
-        if let Ok(Err(_)) = timeout(IDLE_TIMEOUT / 2, view.changed()).await {
+        let changed = loop {
+            match timeout(IDLE_TIMEOUT / 2, view.changed()).await {
+                Ok(changed) => break changed,
+                Err(_) => shared.routes.borrow().close_unused(),
+            }
+        };
+        if changed.is_err() {
             return;
         }
     }
