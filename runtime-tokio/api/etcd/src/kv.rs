@@ -14,23 +14,19 @@ use crate::access::Access;
 use crate::backend::Backend;
 use crate::call::{Call, MAX_REQUEST_BYTES};
 use crate::errors::{self, status};
-use crate::json::Json;
 use crate::proto::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, KeyValue, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
     RevisionRequest, TxnRequest, TxnResponse,
 };
-use crate::reply::{Format, Reply, grpc_prefix};
-
-/// A range is sent in chunks of about this many bytes.
-const CHUNK_BYTES: usize = 64 << 10;
+use crate::reply::{CHUNK_BYTES, Format, List, Reply, UNARY};
 
 /// Maximum size of the ranges that a transaction returns, in bytes, on a machine with enough memory.
 /// They are not streamed.
 const MAX_TXN_READ_BYTES: usize = 256 << 20;
 
 /// The field number of [`RangeResponse::kvs`].
-const KVS: u32 = 2;
+const KVS: List = List(2, "kvs");
 
 /// Returns the registry's id of an etcd lease. Negative ids would be Quorate's own leases, so they
 /// map to one that never exists.
@@ -371,46 +367,7 @@ fn encode_range(
         bytes += item.encoded_len();
         response.kvs.push(item);
     }
-    // The fields may be in any order, so the remaining items can follow all others.
-    let (start, end) = if format == Format::Grpc {
-        let rest: usize =
-            items.clone().map(|item| prost::encoding::message::encoded_len(KVS, &item)).sum();
-        let length = response.encoded_len() + rest;
-        if length > i32::MAX as usize {
-            return Err(Status::resource_exhausted(format!(
-                "grpc: trying to send message larger than max ({length} vs. {})",
-                i32::MAX
-            )));
-        }
-        let mut start = grpc_prefix(length, length - rest);
-        response.encode(&mut start).expect("a Vec can grow");
-        (start, None)
-    } else {
-        let (kvs, mut text) = (std::mem::take(&mut response.kvs), String::new());
-        response.write(&[], &mut text);
-        text.pop();
-        crate::json::write_field("kvs", &kvs, &[], &mut text);
-        text.pop();
-        (text.into_bytes(), Some(b"]}".to_vec()))
-    };
-    let chunks = std::iter::from_fn(move || {
-        Some(next_chunk(format, &mut items)).filter(|it| !it.is_empty())
-    });
-    let all = [start].into_iter().chain(chunks).chain(end).map(|chunk| Ok(Bytes::from(chunk)));
-    Ok(Reply::Chunks(stream::iter(all).boxed()))
-}
-
-fn next_chunk(format: Format, items: &mut impl Iterator<Item = KeyValue>) -> Vec<u8> {
-    let (mut bytes, mut text) = (Vec::new(), String::new());
-    while bytes.len() + text.len() < CHUNK_BYTES
-        && let Some(item) = items.next()
-    {
-        if format == Format::Grpc {
-            prost::encoding::message::encode(KVS, &item, &mut bytes);
-        } else {
-            text.push(',');
-            item.write(&[], &mut text);
-        }
-    }
-    if format == Format::Grpc { bytes } else { text.into_bytes() }
+    let items = std::mem::take(&mut response.kvs).into_iter().chain(items);
+    let chunks = format.in_chunks(&response, KVS, items, UNARY)?;
+    Ok(Reply::Chunks(stream::iter(chunks.map(Ok)).boxed()))
 }

@@ -16,7 +16,10 @@ use tonic::{Code, Status};
 
 use crate::access::Client;
 use crate::errors;
-use crate::json::Json;
+use crate::json::{Json, write_field};
+
+/// A large message is sent in chunks of about this many bytes.
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
 /// A message with both encodings.
 pub(crate) trait Message: prost::Message + Json + 'static {}
@@ -30,8 +33,18 @@ pub(crate) enum Format {
     Json,
 }
 
+/// A repeated field: its number and its name.
+#[derive(Clone, Copy)]
+pub(crate) struct List(pub(crate) u32, pub(crate) &'static str);
+
+/// The text before and after a message in JSON.
+type Envelope = (&'static str, &'static str);
+
+pub(crate) const UNARY: Envelope = ("", "");
+pub(crate) const STREAMED: Envelope = ("{\"result\":", "}\n");
+
 /// Returns the start of a gRPC message of `length` bytes.
-pub(crate) fn grpc_prefix(length: usize, capacity: usize) -> Vec<u8> {
+fn grpc_prefix(length: usize, capacity: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(5 + capacity);
     bytes.push(0);
     bytes.extend((length as u32).to_be_bytes());
@@ -39,7 +52,7 @@ pub(crate) fn grpc_prefix(length: usize, capacity: usize) -> Vec<u8> {
 }
 
 impl Format {
-    fn encode(self, message: &impl Message, (before, after): (&str, &str)) -> Bytes {
+    fn encode(self, message: &impl Message, (before, after): Envelope) -> Bytes {
         if self == Format::Json {
             let mut text = before.to_owned();
             message.write(&[], &mut text);
@@ -53,12 +66,61 @@ impl Format {
 
     /// Encodes the only message of a reply.
     pub(crate) fn unary(self, message: &impl Message) -> Reply {
-        Reply::Whole(self.encode(message, ("", "")))
+        Reply::Whole(self.encode(message, UNARY))
     }
 
     /// Encodes one message of a stream. In JSON it is one line, and one HTTP chunk.
     pub(crate) fn streamed(self, message: &impl Message) -> Bytes {
-        self.encode(message, ("{\"result\":", "}\n"))
+        self.encode(message, STREAMED)
+    }
+
+    /// Encodes a large message as the client reads it. `head` lacks the field `list`, which has `items`.
+    pub(crate) fn in_chunks<H: Message, I: Iterator<Item: Message> + Clone>(
+        self,
+        head: &H,
+        list: List,
+        mut items: I,
+        (before, after): Envelope,
+    ) -> Result<impl Iterator<Item = Bytes> + use<H, I>, Status> {
+        // The fields may be in any order, so the items can follow all others.
+        let (start, end) = if self == Format::Grpc {
+            let item_bytes = |item| prost::encoding::message::encoded_len(list.0, &item);
+            let length = head.encoded_len() + items.clone().map(item_bytes).sum::<usize>();
+            if length > i32::MAX as usize {
+                return Err(Status::resource_exhausted(format!(
+                    "grpc: trying to send message larger than max ({length} vs. {})",
+                    i32::MAX
+                )));
+            }
+            let mut start = grpc_prefix(length, head.encoded_len());
+            head.encode(&mut start).expect("a Vec can grow");
+            (start, None)
+        } else {
+            let mut text = before.to_owned();
+            head.write(&[], &mut text);
+            text.pop();
+            write_field(list.1, &Vec::from_iter(items.next()), &[], &mut text);
+            text.pop();
+            (text.into_bytes(), Some(format!("]}}{after}").into_bytes()))
+        };
+        let next = move || Some(self.next_chunk(list, &mut items)).filter(|it| !it.is_empty());
+        Ok([start].into_iter().chain(std::iter::from_fn(next)).chain(end).map(Bytes::from))
+    }
+
+    fn next_chunk(self, list: List, items: &mut impl Iterator<Item: Message>) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut text = String::new();
+        while bytes.len() + text.len() < CHUNK_BYTES
+            && let Some(item) = items.next()
+        {
+            if self == Format::Grpc {
+                prost::encoding::message::encode(list.0, &item, &mut bytes);
+            } else {
+                text.push(',');
+                item.write(&[], &mut text);
+            }
+        }
+        if self == Format::Grpc { bytes } else { text.into_bytes() }
     }
 
     pub(crate) fn respond(self, result: Result<Reply, Status>) -> Response<ReplyBody> {
@@ -173,6 +235,27 @@ impl Body for ReplyBody {
                 SizeHint::with_exact(bytes.len() as u64)
             }
             _ => SizeHint::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{Event, KeyValue, WatchResponse};
+
+    #[test]
+    fn a_message_in_chunks_equals_the_whole_one() {
+        let kv = KeyValue { value: vec![7; CHUNK_BYTES / 3].into(), ..KeyValue::default() };
+        let events = vec![Event { kv: Some(kv), ..Event::default() }; 10];
+        let head = WatchResponse { watch_id: 1, ..WatchResponse::default() };
+        let whole = WatchResponse { events: events.clone(), ..head.clone() };
+        for format in [Format::Grpc, Format::Json] {
+            let chunks =
+                format.in_chunks(&head, List(11, "events"), events.iter().cloned(), STREAMED);
+            let chunks: Vec<Bytes> = chunks.unwrap().collect();
+            assert!(chunks.iter().all(|it| it.len() < 2 * CHUNK_BYTES));
+            assert_eq!(chunks.concat(), format.streamed(&whole));
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use prost::Message;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_runtime_tokio::node::cluster::{Read, kv};
@@ -16,13 +16,18 @@ use crate::backend::Subscription;
 use crate::call::{Call, MAX_REQUEST_BYTES, interrupted};
 use crate::kv::{key_value, keys};
 use crate::proto::{DELETE, Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::reply::Reply;
+use crate::reply::{Format, List, Reply, STREAMED};
 
 /// Interval at which idle watches report progress if asked to, and a token is checked again.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The name of a watch in the audit log.
 pub(crate) const OPERATION: &str = "watchRegistryRange";
+
+/// A larger response is encoded as the client reads it, since one revision may exceed the memory budget.
+/// Others stay whole, because some JSON clients take each HTTP chunk for a message.
+const WHOLE_BYTES: usize = 4 << 20;
+const EVENTS: List = List(11, "events");
 
 /// The id in a response that is about no single watch.
 const NO_WATCH: i64 = -1;
@@ -61,9 +66,20 @@ pub(crate) async fn watch(call: Call) -> Result<Reply, Status> {
     let responses = stream::try_unfold(state, |mut state| async move {
         let response = state.next().await?;
         state.call.access.revalidate(&state.call.backend).await?;
-        Ok(Some((state.call.format.streamed(&response), state)))
+        Ok::<_, Status>(Some((encode(state.call.format, response)?, state)))
     });
-    Ok(Reply::Chunks(responses.boxed()))
+    Ok(Reply::Chunks(responses.try_flatten().boxed()))
+}
+
+fn encode(
+    format: Format,
+    mut response: WatchResponse,
+) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
+    if response.encoded_len() <= WHOLE_BYTES {
+        return Ok(stream::iter([Ok(format.streamed(&response))]).boxed());
+    }
+    let events = std::mem::take(&mut response.events).into_iter();
+    Ok(stream::iter(format.in_chunks(&response, EVENTS, events, STREAMED)?.map(Ok)).boxed())
 }
 
 fn watched(request: &WatchCreateRequest) -> kv::Keys {
