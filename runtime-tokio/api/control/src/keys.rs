@@ -1,8 +1,10 @@
 //! Handles `quorate key` requests, and reports on keys for `status` and `doctor`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::machine::{NodeId, WallTime};
+use quorate_core::membership::State;
 use quorate_runtime_tokio::keys::file::{KeyFile, KeyFileError};
 use quorate_runtime_tokio::keys::from_request;
 use quorate_runtime_tokio::node::keys::{Decision, KeyError};
@@ -18,6 +20,7 @@ use super::nodes::resolve_strictly;
 use super::protocol::key::{DecisionDoc, KeyAnswer, KeyAsk, RotatedDoc};
 use super::protocol::{Blob, CheckDoc, Code, Failure};
 use super::stores::{Store, visit_all};
+use super::token;
 
 /// How long a rotation waits for the stores of a running node to switch, and how often it looks.
 const SWITCH_WAIT: (Duration, Duration) = (Duration::from_secs(3), Duration::from_millis(50));
@@ -59,10 +62,15 @@ pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer
             let (of, stolen) =
                 (resolve_strictly(node, &named).await?, unlock(hosted, key_file).await?);
             check_support(hosted, true).await?;
-            KeyAnswer::Revoked(decided(
-                of,
-                node.revoke_key(of, since_ms.map(WallTime), stolen).await,
-            )?)
+            let tokens = match since_ms {
+                Some(_) => tokens_by_store(hosted).await?,
+                None => BTreeMap::new(),
+            };
+            let decision = decided(of, node.revoke_key(of, since_ms.map(WallTime), stolen).await)?;
+            if decision.in_effect && !tokens.is_empty() {
+                keep_tokens_revoked(hosted, of, &tokens).await?;
+            }
+            KeyAnswer::Revoked(decision)
         }
         KeyAsk::Approve { request } => {
             let chain = from_request(&request).ok_or_else(|| {
@@ -82,6 +90,53 @@ pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer
             }
         },
     })
+}
+
+/// The ids of each store's tokens, by the name of a secondary store.
+type Tokens = BTreeMap<Option<String>, BTreeSet<String>>;
+
+/// Omits the stores that cannot be read, since those must not prevent a revocation.
+async fn tokens_by_store(hosted: &Hosted) -> Result<Tokens, Failure> {
+    let list = |store: Store| async move {
+        Ok((
+            store.declared.as_ref().map(|it| it.name.clone()),
+            token::ids(&store.hosted.node).await?,
+        ))
+    };
+    Ok(visit_all(hosted, list).await?.into_iter().filter_map(|(_, listed)| listed.ok()).collect())
+}
+
+/// Repeats the revocations of tokens that were among the discarded writes of `revoked`.
+async fn keep_tokens_revoked(
+    hosted: &Hosted,
+    revoked: NodeId,
+    tokens: &Tokens,
+) -> Result<(), Failure> {
+    let repeat = |store: Store| async move {
+        let Some(valid) = tokens.get(&store.declared.as_ref().map(|it| it.name.clone())) else {
+            return Ok(());
+        };
+        // A secondary store follows the main one after a moment.
+        let until = Instant::now() + SWITCH_WAIT.0;
+        while hosted.running
+            && Instant::now() < until
+            && store.hosted.node.standing(revoked).await.map_err(node_failure)?
+                == Some(State::Active)
+        {
+            sleep(SWITCH_WAIT.1).await;
+        }
+        token::revoke_again(&store.hosted, valid).await
+    };
+    for (store, repeated) in visit_all(hosted, repeat).await? {
+        if let Err(Failure { message, .. }) = repeated {
+            tracing::warn!(
+                store,
+                message,
+                "revoked tokens may be valid again: review `token list`"
+            );
+        }
+    }
+    Ok(())
 }
 
 async fn unlock(

@@ -8,7 +8,7 @@
 //! Any member can write such a record, and must not thereby become the owner of another node. So an
 //! admin token counts only on the node that wrote its record, and its hash depends on that node's key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hint::black_box;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -86,7 +86,8 @@ pub(super) async fn answer(
         }
         TokenAsk::Revoke { id } => {
             // Accept a whole token too: an operator who finds a leaked token has all of it.
-            let id = parts(&id).map_or(&id[..], |(id, _)| id);
+            let whole = id.trim().strip_prefix(MARK).and_then(|rest| rest.split('_').next());
+            let id = whole.unwrap_or(id.trim());
             let found = all(&hosted.node).await?.into_iter().find(|token| token.id == id);
             let Some(TokenDoc { id, name, .. }) = found else {
                 let message = "this store has no token with that id: `quorate token list` shows its tokens. \
@@ -256,6 +257,21 @@ async fn free_id(hosted: &Hosted) -> Result<String, Failure> {
             return Ok(id);
         }
     }
+}
+
+/// Returns the ids of all tokens.
+pub(super) async fn ids(node: &Node) -> Result<BTreeSet<String>, Failure> {
+    Ok(all(node).await?.into_iter().map(|token| token.id).collect())
+}
+
+/// Revokes the tokens that are not in `valid`, after their revocations may have been discarded.
+pub(super) async fn revoke_again(hosted: &Hosted, valid: &BTreeSet<String>) -> Result<(), Failure> {
+    for id in ids(&hosted.node).await?.difference(valid) {
+        let deleted = hosted.node.delete(key(id).as_bytes()).await;
+        deleted.map_err(|error| write_failure(hosted, error))?;
+        tracing::info!(id, "revoked a token again, because its revocation was discarded");
+    }
+    Ok(())
 }
 
 /// Returns all tokens, including expired ones, ordered by id.

@@ -266,3 +266,30 @@ async fn a_revocation_since_a_time_covers_secondary_stores() {
     server.run(&["key", "revoke", &laptop.id, "--since", "1h"]).ok();
     server.until("it is undone", |_| in_orders(&server, &["get", "price"]).out == "good").await;
 }
+
+#[tokio::test]
+async fn a_token_stays_revoked_when_its_revocation_is_discarded() {
+    let [server, laptop] = mesh().await;
+    server.run(&["store", "create", "orders"]).ok();
+    let token = |node: &TestNode, store: &str, args: &[&str]| {
+        node.run(&[&["--store", store, "token"], args].concat())
+    };
+    let has_it =
+        |node: &TestNode, store: &str| token(node, store, &["list"]).out.contains("leaked");
+    for store in ["main", "orders"] {
+        server.until("it is open", |_| token(&server, store, &["list"]).code == 0).await;
+        let whole = token(&server, store, &["create", "leaked"]).ok();
+        laptop.until("it has arrived", |_| has_it(&laptop, store)).await;
+        // As from a file with Windows line endings.
+        token(&laptop, store, &["revoke", &format!("{}\r\n", whole.trim())]).ok();
+        server.until("it is revoked", |_| !has_it(&server, store)).await;
+        laptop.run(&["--store", store, "put", "price", "bad"]).ok();
+        until(&server, &["--store", store, "get", "price"], "bad").await;
+    }
+    server.run(&["key", "revoke", &laptop.id, "--since", "1h"]).ok();
+    for store in ["main", "orders"] {
+        let is_undone = || server.run(&["--store", store, "get", "price"]).code == 3;
+        server.until("its writes are discarded", |_| is_undone()).await;
+        assert!(!has_it(&server, store), "{store}");
+    }
+}
