@@ -1,11 +1,15 @@
 //! Memory, processor time and open files.
 
 use std::fs;
+use std::io;
+use std::os::fd::RawFd;
 use std::path::Path;
 use std::time::Duration;
 
+use nix::libc::STDERR_FILENO;
 use nix::sys::resource::{Resource, getrlimit, rlim_t};
 use nix::time::{ClockId, clock_gettime};
+use nix::unistd::close;
 
 use crate::is_portable;
 
@@ -75,8 +79,25 @@ pub fn processor_time() -> Option<Duration> {
 /// Returns the number of this process's open file descriptors.
 #[must_use]
 pub fn open_files() -> Option<usize> {
-    let directory = if is_portable() { "/dev/fd" } else { "/proc/self/fd" };
-    fs::read_dir(directory).ok().map(Iterator::count)
+    list_open_files().ok().map(Iterator::count)
+}
+
+/// Closes all files but the standard streams. Call it before this process opens any of its own.
+///
+/// # Errors
+///
+/// Fails if they cannot be listed.
+pub fn close_inherited_files() -> io::Result<()> {
+    let names = list_open_files()?.map(|entry| Ok(entry?.file_name()));
+    let names = names.collect::<io::Result<Vec<_>>>()?;
+    let numbers = names.iter().filter_map(|name| name.to_str()?.parse::<RawFd>().ok());
+    // One of them was the listing's own, and is closed already.
+    numbers.filter(|number| *number > STDERR_FILENO).for_each(|number| _ = close(number));
+    Ok(())
+}
+
+fn list_open_files() -> io::Result<fs::ReadDir> {
+    fs::read_dir(if is_portable() { "/dev/fd" } else { "/proc/self/fd" })
 }
 
 fn read_bytes(file: &str, label: &str) -> Option<u64> {

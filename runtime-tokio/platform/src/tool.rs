@@ -29,8 +29,10 @@ pub(crate) fn output(paths: &[&str], arguments: &[&str]) -> Option<String> {
     if bytes.is_none() {
         let _ = child.kill();
     }
-    child.wait().ok().filter(std::process::ExitStatus::success)?;
-    Some(String::from_utf8_lossy(&bytes?).into_owned())
+    // In a watchdog, the thread that reaps orphans may have taken the status.
+    let has_output = bytes.as_ref().is_some_and(|bytes| !bytes.is_empty());
+    let has_succeeded = child.wait().map_or(has_output, |status| status.success());
+    Some(String::from_utf8_lossy(&bytes.filter(|_| has_succeeded)?).into_owned())
 }
 
 /// Returns the output of `ps`.

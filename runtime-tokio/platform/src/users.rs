@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
-use nix::unistd::{Gid, Uid, User, geteuid, setgid, setuid};
+use nix::unistd::{Gid, Group, Uid, User, geteuid, setgid, setuid};
 
 use crate::{fs, tool};
 
@@ -37,9 +37,25 @@ pub fn find(name: &str) -> io::Result<Option<Account>> {
     Ok(Some(Account { name, uid: uid.as_raw(), gid: gid.as_raw(), home: dir }))
 }
 
-/// A statically linked binary reads only `/etc/passwd` itself.
+/// Looks up a group by name or id, and returns both.
+#[must_use]
+pub fn find_group(name: &str) -> Option<(String, u32)> {
+    let by_id = || Group::from_gid(Gid::from_raw(name.parse().ok()?)).ok()?;
+    if let Some(group) = Group::from_name(name).ok().flatten().or_else(by_id) {
+        return Some((group.name, group.gid.as_raw()));
+    }
+    let line = getent("group", name)?;
+    let [name, _, gid, _] = line.split(':').collect::<Vec<_>>()[..] else { return None };
+    Some((name.into(), gid.parse().ok()?))
+}
+
+/// Asks the name service, such as LDAP. A statically linked binary reads only the files in `/etc` itself.
+fn getent(database: &str, key: &str) -> Option<String> {
+    tool::output(&["/usr/bin/getent"], &[database, "--", key])
+}
+
 fn ask_getent(name: &str) -> Option<Account> {
-    let line = tool::output(&["/usr/bin/getent"], &["passwd", "--", name])?;
+    let line = getent("passwd", name)?;
     let [name, _, uid, gid, _, home, _] = line.split(':').collect::<Vec<_>>()[..] else {
         return None;
     };
@@ -51,24 +67,52 @@ fn ask_getent(name: &str) -> Option<Account> {
     })
 }
 
-/// Makes this process run as another user for good, with the groups that `name` belongs to.
+/// Returns all groups of the user `name`, whose primary group is `gid`.
+///
+/// # Errors
+///
+/// Fails if the group database cannot be read, and on systems other than Linux.
+pub fn groups_of(name: &str, gid: u32) -> io::Result<Vec<u32>> {
+    let mut groups = known_groups(name, Gid::from_raw(gid))?;
+    if cfg!(target_feature = "crt-static") {
+        let line = getent("initgroups", name).unwrap_or_default();
+        let ids = line.strip_prefix(name).unwrap_or_default().split_whitespace();
+        groups.extend(ids.filter_map(|id| id.parse::<u32>().ok()));
+    }
+    groups.sort_unstable();
+    groups.dedup();
+    Ok(groups)
+}
+
+/// Makes this process run as another user for good.
 ///
 /// # Errors
 ///
 /// Fails unless this process runs as root on Linux.
-pub fn switch_to(name: &str, uid: u32, gid: u32) -> io::Result<()> {
-    set_groups(name, Gid::from_raw(gid))?;
+pub fn switch_to(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
+    set_groups(&groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
     setgid(Gid::from_raw(gid))?;
     Ok(setuid(Uid::from_raw(uid))?)
 }
 
 #[cfg(target_os = "linux")]
-fn set_groups(name: &str, gid: Gid) -> io::Result<()> {
-    Ok(nix::unistd::initgroups(&std::ffi::CString::new(name)?, gid)?)
+fn known_groups(name: &str, gid: Gid) -> io::Result<Vec<u32>> {
+    let groups = nix::unistd::getgrouplist(&std::ffi::CString::new(name)?, gid)?;
+    Ok(groups.into_iter().map(Gid::as_raw).collect())
+}
+
+#[cfg(target_os = "linux")]
+fn set_groups(groups: &[Gid]) -> io::Result<()> {
+    Ok(nix::unistd::setgroups(groups)?)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn set_groups(_: &str, _: Gid) -> io::Result<()> {
+fn known_groups(_: &str, _: Gid) -> io::Result<Vec<u32>> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn set_groups(_: &[Gid]) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
@@ -94,7 +138,7 @@ pub fn act_as_owner(data: &Path) -> io::Result<Option<String>> {
     }
     let id = directory.uid().to_string();
     let (name, gid) = find(&id)?.map_or((id, directory.gid()), |it| (it.name, it.gid));
-    switch_to(&name, directory.uid(), gid)?;
+    switch_to(directory.uid(), gid, &groups_of(&name, gid)?)?;
     if let Err(error) = fs::metadata(data) {
         let message = format!(
             "`{name}` cannot reach it ({error}). Run the command where the node runs, such as in its \

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use nix::unistd::{Group, User, getegid, geteuid};
+use nix::unistd::{getegid, geteuid};
+use quorate_platform::users;
 
 type Names = [Option<String>; 2];
 
@@ -15,13 +16,15 @@ pub(crate) struct Owners {
 
 impl Owners {
     pub(crate) fn names(&mut self, [uid, gid]: [u32; 2], is_numeric: bool) -> Names {
-        let name = |id: u32, own: u32, name: Option<String>| {
-            (id != own).then(|| name.filter(|_| !is_numeric).unwrap_or_else(|| id.to_string()))
+        let name = |id: u32, own: u32, find: fn(&str) -> Option<String>| {
+            let number = (id != own).then(|| id.to_string())?;
+            Some(Some(&number).filter(|_| !is_numeric).and_then(|it| find(it)).unwrap_or(number))
         };
         let look_up = || {
-            let user = User::from_uid(uid.into()).ok().flatten().map(|it| it.name);
-            let group = Group::from_gid(gid.into()).ok().flatten().map(|it| it.name);
-            [name(uid, geteuid().as_raw(), user), name(gid, getegid().as_raw(), group)]
+            [
+                name(uid, geteuid().as_raw(), |it| Some(users::find(it).ok()??.name)),
+                name(gid, getegid().as_raw(), |it| Some(users::find_group(it)?.0)),
+            ]
         };
         self.names.entry([uid, gid]).or_insert_with(look_up).clone()
     }
@@ -44,12 +47,8 @@ impl Owners {
         };
         let look_up = || {
             [
-                id(&names[0], geteuid().as_raw(), |it| {
-                    Some(User::from_name(it).ok()??.uid.as_raw())
-                }),
-                id(&names[1], getegid().as_raw(), |it| {
-                    Some(Group::from_name(it).ok()??.gid.as_raw())
-                }),
+                id(&names[0], geteuid().as_raw(), |it| Some(users::find(it).ok()??.uid)),
+                id(&names[1], getegid().as_raw(), |it| Some(users::find_group(it)?.1)),
             ]
         };
         *self.ids.entry(names.clone()).or_insert_with(look_up)

@@ -23,6 +23,7 @@ pub(super) struct Account {
     name: String,
     pub(super) uid: u32,
     gid: u32,
+    groups: Vec<u32>,
     home: PathBuf,
     /// The databases that the user must be able to write.
     databases: Vec<PathBuf>,
@@ -55,7 +56,17 @@ impl Account {
                 "only a node that runs as root can start it as the user `{name}`, and root must own that node's data directory"
             ));
         }
-        Ok(Some(Account { name, uid, gid, home, databases: Vec::new(), directories: Vec::new() }))
+        let groups = users::groups_of(&name, gid)
+            .map_err(|error| format!("cannot look up the groups of `{name}`: {error}"))?;
+        Ok(Some(Account {
+            name,
+            uid,
+            gid,
+            groups,
+            home,
+            databases: Vec::new(),
+            directories: Vec::new(),
+        }))
     }
 
     /// Makes the watchdog's child switch to this user.
@@ -138,7 +149,7 @@ pub(super) fn assume(user: Option<&str>, command: &mut Command) -> Result<(), St
 /// Switching clears the parent-death signal.
 pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<(), String> {
     environment::apply(command, account.is_some());
-    let Some(Account { name, uid, gid, home, databases, directories }) = account else {
+    let Some(Account { name, uid, gid, groups, home, databases, directories }) = account else {
         return environment::correct_identity(command)
             .map_err(|error| format!("cannot look up the user that the node runs as: {error}"));
     };
@@ -152,7 +163,7 @@ pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<
             format!("cannot give its standard streams to the user `{name}`: {error}")
         })?;
     }
-    let switched = users::switch_to(&name, uid, gid);
+    let switched = users::switch_to(uid, gid, &groups);
     switched.map_err(|error| format!("cannot switch to the user `{name}`: {error}"))?;
     let defaults =
         [("HOME", home.as_os_str()), ("USER", name.as_ref()), ("LOGNAME", name.as_ref())];
