@@ -26,7 +26,7 @@ def run(node: Guarded, name: str, script: str, settings: str) -> str:
 
 
 def it_inherits_no_credentials_and_can_open_its_output(node: Guarded) -> None:
-    output = run(node, "plain", "env > /dev/stdout", 'user = "nobody"\nenv = { GIVEN = "yes" }\n')
+    output = run(node, "plain", "env > /dev/stdout && ! test -e /dev/fd/7", 'user = "nobody"\nenv = { GIVEN = "yes" }\n')
     assert "GIVEN=yes" in output and SECRET not in output, output
 
 
@@ -66,7 +66,7 @@ def main() -> int:
     binary = parser.parse_args().binary.resolve()
     with tempfile.TemporaryDirectory() as root, Guarded(binary, Path(root) / "node") as node:
         node.env = {**os.environ, "VAULT_TOKEN": SECRET}
-        node.open()
+        node.open(wrapper=["sh", "-c", 'exec "$@" 7< /etc/passwd', "sh"])
         for directory in (Path(root), node.data):
             directory.chmod(0o711)
         for check in (

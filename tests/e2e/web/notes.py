@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """A web application with an SQLite database, for the tests of the ingress: notes.py PORT DATABASE."""
 
+import http.client
 import json
 import os
 import sqlite3
@@ -12,6 +13,7 @@ from pathlib import Path
 
 LAST_CHUNK = b"\r\n0\r\n\r\n"
 VERSION = Path("version").read_text()
+vars(http.client)["_MAXHEADERS"] = 1000
 
 
 def query(statement: str, *values: object) -> list[tuple[object, ...]]:
@@ -52,6 +54,11 @@ class Handler(BaseHTTPRequestHandler):
             # The next request may follow on this connection.
             assert self.rfile.read(len(LAST_CHUNK)) == LAST_CHUNK
             self.reply(words.decode())
+        elif self.path == "/cookies":
+            self.send_response(204)
+            for number in range(500):
+                self.send_header("Set-Cookie", f"c{number}=")
+            self.end_headers()
         elif self.path == "/echo":
             self.send_response(101)
             self.send_header("Connection", "Upgrade")

@@ -3,6 +3,7 @@
 ROUNDS sets the number of deploys, switchovers and kills under load.
 """
 
+import http.client
 import os
 import signal
 import socket
@@ -17,7 +18,7 @@ from contextlib import ExitStack, closing, suppress
 from functools import partial
 from http.client import HTTPException
 from pathlib import Path
-from subprocess import SubprocessError
+from subprocess import PIPE, Popen, SubprocessError
 
 from quorate_harness import Node, free_port, run, until
 from web_site import HOST, PATIENCE_S, Load, Site, self_signed
@@ -25,6 +26,7 @@ from web_site import HOST, PATIENCE_S, Load, Site, self_signed
 ROUNDS = int(os.environ.get("ROUNDS", "50"))
 SQL = "import sqlite3, sys; db = sqlite3.connect(sys.argv[1], isolation_level=None); db.execute(sys.argv[2])"
 CASES: list[Callable[[Site], None]] = []
+vars(http.client)["_MAXHEADERS"] = 1000
 
 
 def case(function: Callable[[Site], None]) -> Callable[[Site], None]:
@@ -141,6 +143,8 @@ def unusual_bodies_arrive_and_early_responses_return(site: Site) -> None:
         with closing(site.connect(node)) as connection:
             connection.request("GET", "/search", iter([b"words"]))
             assert connection.getresponse().read() == b'"words"'
+            connection.request("GET", "/cookies", headers={f"X-{number}": "" for number in range(500)})
+            assert len(connection.getresponse().getheaders()) > 500
         for _ in range(10):
             with closing(site.connect(node)) as connection:
                 with suppress(ConnectionError):
@@ -177,7 +181,7 @@ def a_failed_release_waits_for_an_operator(site: Site) -> None:
 
 
 @case
-def a_move_waits_for_the_release_command(site: Site) -> None:
+def a_move_and_another_version_wait_for_the_release_command(site: Site) -> None:
     ada = site.nodes[0]
     site.deploy("1")
     primary = site.await_primary()
@@ -187,9 +191,10 @@ def a_move_waits_for_the_release_command(site: Site) -> None:
     until("it runs", runs.exists, PATIENCE_S)
     ada.run("app", "restart", "notes")
     ada.attempt("app", "move", "notes", other_than(site, primary).id)
+    assert "waits for the running release" in ada.run("app", "apply", site.define("3"))
     time.sleep(2)
     runs.with_suffix(".go").touch()
-    await_version(site, "2")
+    await_version(site, "3")
     assert runs.read_text() == "start\nend\n"
 
 
@@ -285,6 +290,15 @@ def a_command_runs_beside_the_primary_from_any_node(site: Site) -> None:
     node.run(
         "app", "exec", "notes", "--", "python3", "-c", SQL, "${QUORATE_DATABASE_MAIN}", "INSERT INTO notes VALUES (1)"
     )
+    saved = site.directory / "saved"
+    script = f"trap '' TERM; echo reading; cat > /dev/null && touch {saved}"
+    command = [node.binary, "--data", node.data, "app", "exec", "notes", "--", "sh", "-c", script]
+    with Popen(command, stdin=PIPE, stdout=PIPE) as caller:
+        assert caller.stdout and caller.stdout.readline() == b"reading\n"
+        caller.kill()
+        caller.wait()
+    time.sleep(1)
+    assert not saved.exists(), "an interruption has looked like the end of the input"
     with ThreadPoolExecutor() as pool:
         marker = site.directory / "pid"
         running = pool.submit(

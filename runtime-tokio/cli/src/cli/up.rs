@@ -276,6 +276,7 @@ impl StartConfig<'_> {
         let backups = Backups::open(data, set.backup.clone(), streams.clone());
         let joining = joining::open(&node, data, set.join.clone(), streams.clone()).await?;
         let logs = Logs::start(node.clone(), streams.clone(), data);
+        quorate_app_host::remove_leftover_secrets(data);
         let host = || Host { node: node.clone(), data, seed, rooms, guard: OWN.into() };
         let apps = set.apps.then(|| host().start_with_url(async { url.await.ok() })).transpose();
         let apps = apps.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;

@@ -97,6 +97,8 @@ pub use databases::ownership::apply_ownership;
 pub use databases::restore::{RestoreError, Source};
 pub use databases::snapshot::SnapshotFile;
 pub use handle::{Apps, promote_zone};
+#[doc(hidden)]
+pub use provision::remove_leftover_secrets;
 pub use quorate_database::{Pages, find_corruption};
 pub use scrub::Scrubbed;
 pub use support::check_platform;

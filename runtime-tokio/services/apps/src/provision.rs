@@ -339,6 +339,18 @@ fn create_open_directory(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(0o755))
 }
 
+/// Deletes the files of secrets that a crash has left in the data directory `data`. Call it before the
+/// node runs applications.
+pub fn remove_leftover_secrets(data: &Path) {
+    for app in fs::read_dir(data.join(crate::DIR)).into_iter().flatten().flatten() {
+        if app.path().is_dir()
+            && let Err(error) = remove(&app.path().join(SECRETS))
+        {
+            tracing::warn!(%error, "cannot delete the files of an application's secrets");
+        }
+    }
+}
+
 fn remove(path: &Path) -> io::Result<()> {
     let removed = match fs::symlink_metadata(path) {
         // Root needs no permission, and must not follow the program's links.

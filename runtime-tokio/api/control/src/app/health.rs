@@ -1,7 +1,9 @@
 //! Detects degraded applications, and provides the `quorate doctor` checks for applications and
 //! services.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use quorate_app_host::registry::Registry;
 use quorate_core::apps::duty::has_failed;
@@ -298,7 +300,14 @@ async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
     for app in &mut all {
         super::restoring::annotate(&hosted.node.cluster(), app).await;
     }
-    for (doc, (_, app)) in all.iter_mut().zip(view.apps()) {
+    let exposed = exposed_directories(&hosted.data, &view);
+    for (doc, (name, app)) in all.iter_mut().zip(view.apps()) {
+        doc.warnings.extend(exposed.get(name).map(|other| {
+            format!(
+                "`{other}` can enter its directory, because their users share a primary group and this \
+                 file system has no ACLs: enable them, or give each user its own group"
+            )
+        }));
         if app.zone.as_ref().is_some_and(|zone| !zone.owns() && !zone.is_witness())
             && let Ok(Some(why)) = secrets::missing(hosted, &app.definition, Read::Local).await
         {
@@ -306,6 +315,27 @@ async fn applications(hosted: &Hosted) -> Option<CheckDoc> {
         }
     }
     (!all.is_empty()).then(|| verdict(&all, has_leader))
+}
+
+/// Returns the applications whose directory admits another one's user, each with that other.
+fn exposed_directories<'a>(data: &Path, view: &'a View) -> BTreeMap<&'a Name, &'a Name> {
+    let mut groups = BTreeMap::<u32, Vec<(&Name, &String)>>::new();
+    for (name, app) in view.apps() {
+        // With an ACL, the directory stays in root's group.
+        let found =
+            quorate_platform::fs::metadata(data.join(quorate_app_host::DIR).join(name.as_str()));
+        let gid = found.ok().filter(|it| it.uid() == 0 && it.gid() != 0).map(|it| it.gid());
+        if let Some((gid, user)) = gid.zip(app.definition.user.as_ref()) {
+            groups.entry(gid).or_default().push((name, user));
+        }
+    }
+    let mut exposed = BTreeMap::new();
+    for apps in groups.values() {
+        for (name, user) in apps {
+            exposed.extend(apps.iter().find(|it| it.1 != *user).map(|other| (*name, other.0)));
+        }
+    }
+    exposed
 }
 
 fn verdict(all: &[AppDoc], has_leader: bool) -> CheckDoc {

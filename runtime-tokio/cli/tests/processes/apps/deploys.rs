@@ -99,6 +99,49 @@ async fn a_member_that_runs_no_applications_deploys_an_artifact_and_runs_command
     crate::stores::until(&cai, &["app", "exec", "shop", "--", "echo", "here"], "here").await;
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_command_that_is_cut_short_does_not_look_complete() {
+    let mut node = TestNode::new();
+    node.start();
+    node.run(&["cluster", "init"]).ok();
+    let shop = Shop::new();
+    node.run(&["app", "apply", &shop.file("exec sleep 999", "")]).ok();
+    let exec = |script: &str| node.run(&["app", "exec", "shop", "--", "sh", "-c", script]);
+    assert!(exec("sleep 999 &").err.contains("were killed"));
+    assert_eq!(exec("true & wait").err, "");
+    let started = shop.home.path().join("started");
+    let script = format!("trap 'exit 0' TERM; touch {}; sleep 999 & wait", started.display());
+    let interrupted = std::thread::scope(|scope| {
+        let running = scope.spawn(|| exec(&script));
+        while !started.exists() && !running.is_finished() {
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        }
+        node.run(&["app", "restart", "shop"]).ok();
+        running.join().unwrap()
+    });
+    assert!(interrupted.refused(5).contains("interrupted"));
+}
+
+#[tokio::test]
+async fn a_secret_file_that_a_crash_has_left_is_deleted_at_the_next_start() {
+    let mut node = TestNode::new();
+    node.start();
+    node.run(&["cluster", "init"]).ok();
+    node.run_with(&["secret", "set", "PASSWORD"], b"hunter2").ok();
+    let shop = Shop::new();
+    node.run(&["app", "apply", &shop.file("exec sleep 999", "secret_files = ['PASSWORD']")]).ok();
+    node.until_shop("it is ready", |status| status["state"] == "ready").await;
+    node.kill();
+    let file = node.data.join("apps/shop/secrets/PASSWORD");
+    assert!(file.exists());
+    node.start_as(|mut up| {
+        up.env_remove("QUORATE_APPS");
+        up
+    });
+    assert!(!file.exists());
+}
+
 #[tokio::test]
 async fn a_secret_stays_out_of_the_output_of_checks_and_of_the_audit_log() {
     let mut node = TestNode::new();

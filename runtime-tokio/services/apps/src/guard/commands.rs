@@ -2,7 +2,8 @@
 //! children, so they are behind the commit gate, count towards the limits and end with the lease.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, PipeWriter, Write};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -37,36 +38,58 @@ pub(crate) enum Streams {
     Pipes([PathBuf; 3]),
 }
 
+/// The watchdog's ends of a command's streams.
+#[derive(Debug)]
+pub(super) struct Ends {
+    /// Stays open until the caller has sent everything, so that an interruption does not look like the
+    /// end of the input.
+    pub(super) input: Option<PipeWriter>,
+    errors: File,
+}
+
+impl Ends {
+    /// Appends a line to the command's standard error.
+    pub(super) fn note(self, line: &'static str) {
+        let Ends { mut errors, .. } = self;
+        // The pipe may be full, and there is no other place for the line if it fails.
+        let write = move || drop(errors.write_all(line.as_bytes()));
+        drop(thread::Builder::new().spawn(write));
+    }
+}
+
 impl SideCommand {
     /// Starts the command with `spawn`, as the leader of a process group.
     pub(super) fn start(
         &self,
         spec: &Spec,
         spawn: impl FnOnce(Command) -> io::Result<std::process::Child>,
-    ) -> io::Result<Pid> {
+    ) -> io::Result<(Pid, Ends)> {
         let mut command = Command::new(own_executable());
         command.arg0("quorate").arg(RUNNER).arg(spec.user.as_deref().unwrap_or_default());
         command.arg(spec.dir.as_deref().unwrap_or("/")).args(&self.run).process_group(0);
         environment::pass(&mut command, &spec.env);
-        match &self.streams {
+        let ends = match &self.streams {
             Streams::Recorded(job) => {
                 let (reader, writer) = io::pipe()?;
                 drop(output::record_in(Path::new(JOBS).join(job), reader));
                 environment::pass(&mut command, [("QUORATE_JOB", job)]);
-                command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
+                command.stdin(Stdio::null()).stdout(writer.try_clone()?);
+                Ends { input: None, errors: OwnedFd::from(writer).into() }
             }
             Streams::Pipes([input, output, errors]) => {
                 // Opening `/dev/stdin` would wait forever for a named pipe whose writer has closed it.
                 let mut input = open_pipe(File::options().read(true), input)?;
                 let (reader, mut writer) = io::pipe()?;
+                let kept = writer.try_clone()?;
                 // The copy fails only if the command does not read all of its input.
                 thread::Builder::new().spawn(move || drop(io::copy(&mut input, &mut writer)))?;
                 command.stdin(reader);
                 command.stdout(open_pipe(File::options().write(true), output)?);
-                command.stderr(open_pipe(File::options().write(true), errors)?);
+                Ends { input: Some(kept), errors: open_pipe(File::options().write(true), errors)? }
             }
-        }
-        Ok(Pid::from_raw(spawn(command)?.id().cast_signed()))
+        };
+        command.stderr(ends.errors.try_clone()?);
+        Ok((Pid::from_raw(spawn(command)?.id().cast_signed()), ends))
     }
 }
 

@@ -54,6 +54,7 @@ use nix::unistd::getppid;
 use quorate_core::apps::process::{Limits, StopSignal};
 pub(crate) use quorate_platform::clock::boot_ns;
 use quorate_platform::fs::Entry;
+use quorate_platform::limits::close_inherited_files;
 use quorate_platform::process::{PROC_SELF_EXE, signal_on_parent_death};
 use serde::{Deserialize, Serialize};
 
@@ -89,6 +90,8 @@ pub(crate) enum WatchdogCommand {
     Run(u64, commands::SideCommand),
     /// Stop the command with this number: with SIGKILL if `true`, and otherwise with SIGTERM.
     Signal(u64, bool),
+    /// The command with this number has been sent all of its input.
+    EndInput(u64),
     /// Stop the program gracefully.
     Stop,
     /// Kill the program.
@@ -183,7 +186,15 @@ pub(crate) struct Spec {
 #[must_use]
 pub fn run_if_asked() -> Option<ExitCode> {
     let mut args = env::args_os().skip(1);
-    match args.next()?.to_str()? {
+    let role = args.next()?;
+    // The node may have been given a secret as an open file, such as `/dev/fd/7`.
+    if [GUARD, crate::command::RUNNER].iter().any(|it| role == *it)
+        && let Err(error) = close_inherited_files()
+    {
+        let _ = writeln!(io::stderr(), "cannot close the node's open files: {error}");
+        return Some(ExitCode::FAILURE);
+    }
+    match role.to_str()? {
         GUARD => Some(backup::run()),
         GUARDING => Some(watch::run()),
         PROGRAM => Some(exec_program(args)),

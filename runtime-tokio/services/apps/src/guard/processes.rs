@@ -18,11 +18,14 @@ use quorate_platform::process::{children, descendants, is_group_running};
 use tokio::time::sleep;
 
 use super::Exit;
+use super::commands::Ends;
 
 /// Delay between two rounds of `SIGKILL`.
 const KILL_INTERVAL: Duration = Duration::from_millis(5);
 /// Interval between checks for the exit of processes that are not children.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const LEFT_BEHIND: &str = "quorate: the command has exited, so the processes that it left in the \
+     background were killed. To let them finish, end the script with `wait`\n";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
@@ -42,7 +45,7 @@ pub(super) struct Processes {
     /// Live orphans outside the process group that have been sent the stop signal.
     terminated: SortedSet<Pid>,
     /// The commands beside the program, each the leader of a process group, with their numbers.
-    commands: SortedMap<Pid, u64>,
+    commands: SortedMap<Pid, (u64, Ends)>,
     /// The commands whose end the node has not been told of.
     pub(super) ran: Vec<(u64, Exit)>,
 }
@@ -82,12 +85,18 @@ impl Processes {
         self.phase == Phase::Running && self.exit.is_none()
     }
 
-    pub(super) fn add_command(&mut self, number: u64, leader: Pid) {
-        self.commands.insert(leader, number);
+    pub(super) fn add_command(&mut self, number: u64, leader: Pid, ends: Ends) {
+        self.commands.insert(leader, (number, ends));
+    }
+
+    pub(super) fn end_input(&mut self, number: u64) {
+        for (_, ends) in self.commands.values_mut().filter(|it| it.0 == number) {
+            ends.input = None;
+        }
     }
 
     pub(super) fn signal_command(&self, number: u64, signal: Signal) {
-        for (&leader, _) in self.commands.iter().filter(|(_, it)| **it == number) {
+        for (&leader, _) in self.commands.iter().filter(|(_, it)| it.0 == number) {
             // Tools such as `timeout` start a group of their own. Any of these may have exited.
             let mut others = descendants(leader);
             others.retain(|it| getpgid(Some(*it)).is_ok_and(|group| group != leader));
@@ -97,16 +106,23 @@ impl Processes {
     }
 
     fn on_command_exit(&mut self, leader: Pid, exit: Exit) {
-        if let Some(number) = self.commands.remove(&leader) {
-            // What it leaves behind would overlap with its next run.
-            let _ = killpg(leader, Signal::SIGKILL);
-            self.ran.push((number, exit));
+        let Some((number, ends)) = self.commands.remove(&leader) else { return };
+        // What it leaves behind would overlap with its next run.
+        let has_left_some = killpg(leader, Signal::SIGKILL).is_ok();
+        // A command that was stopped with the program has not finished, whatever its exit code.
+        if self.phase != Phase::Running {
+            return;
         }
+        if has_left_some && matches!(exit, Exit::Code(_)) {
+            ends.note(LEFT_BEHIND);
+        }
+        self.ran.push((number, exit));
     }
 
     /// Reaps the children that have exited. Returns whether any child remains.
     pub(super) fn reap(&mut self) -> bool {
-        loop {
+        let mut exits = Vec::new();
+        let has_children = loop {
             match super::syncs::try_wait_any() {
                 Ok(WaitStatus::Exited(id, code)) if id == self.main => {
                     self.exit = Some(format!("it exited with code {code}"));
@@ -114,15 +130,18 @@ impl Processes {
                 Ok(WaitStatus::Signaled(id, signal, _)) if id == self.main => {
                     self.exit = Some(format!("it was killed by {signal}"));
                 }
-                Ok(WaitStatus::Exited(id, code)) => self.on_command_exit(id, Exit::Code(code)),
+                Ok(WaitStatus::Exited(id, code)) => exits.push((id, Exit::Code(code))),
                 Ok(WaitStatus::Signaled(id, signal, _)) => {
-                    self.on_command_exit(id, Exit::Signal(signal as i32));
+                    exits.push((id, Exit::Signal(signal as i32)));
                 }
-                Ok(WaitStatus::StillAlive) => return true,
-                Err(error) => return error != Errno::ECHILD,
+                Ok(WaitStatus::StillAlive) => break true,
+                Err(error) => break error != Errno::ECHILD,
                 Ok(_) => {}
             }
-        }
+        };
+        // Only now has a command's process group no zombies left.
+        exits.into_iter().for_each(|(id, exit)| self.on_command_exit(id, exit));
+        has_children
     }
 
     /// Returns whether any of the program's processes remains, possibly as a zombie.

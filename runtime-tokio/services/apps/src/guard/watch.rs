@@ -150,6 +150,7 @@ async fn guard() -> io::Result<()> {
                 Some(WatchdogCommand::Signal(number, kills)) => {
                     processes.signal_command(number, if kills { Signal::SIGKILL } else { Signal::SIGTERM });
                 }
+                Some(WatchdogCommand::EndInput(number)) => processes.end_input(number),
                 Some(WatchdogCommand::Kill) => processes.kill(),
                 Some(WatchdogCommand::Stop | WatchdogCommand::Start(_)) => processes.terminate(),
                 None => {
@@ -420,14 +421,14 @@ fn start_command(
     if !processes.is_running() {
         return Err(io::Error::other("the program is stopping"));
     }
-    let id = command.start(spec, |mut command| {
+    let (id, ends) = command.start(spec, |mut command| {
         NOT_INHERITED.iter().for_each(|name| _ = command.env_remove(name));
         match syncs {
             Some(syncs) => syncs.spawn(command),
             None => command.spawn(),
         }
     })?;
-    processes.add_command(number, id);
+    processes.add_command(number, id, ends);
     syncs.iter().for_each(|syncs| syncs.cover(id));
     // This fails if the command has already exited.
     program.group.iter().for_each(|group| drop(group::add(group, id)));

@@ -33,6 +33,7 @@ pub(super) enum Request {
     Begin,
     Start(u64, SideCommand, watch::Sender<Progress>),
     Signal(u64, bool),
+    EndInput(u64),
 }
 
 /// The commands that a watchdog is running.
@@ -61,6 +62,7 @@ impl Commands {
                 ))
             }
             Request::Signal(id, kills) => Some(WatchdogCommand::Signal(id, kills)),
+            Request::EndInput(id) => Some(WatchdogCommand::EndInput(id)),
         }
     }
 
@@ -101,6 +103,16 @@ impl RunningCommand {
 
     pub(crate) async fn ended(&self) -> Result<Exit, CommandError> {
         ended(self.progress.clone()).await
+    }
+
+    /// Lets the command see the end of its input, once it has read what was sent.
+    #[cfg_attr(
+        any(not(target_os = "linux"), madsim),
+        allow(dead_code, reason = "only `app exec` has input")
+    )]
+    pub(crate) async fn end_input(&self) -> Result<(), CommandError> {
+        let sent = self.requests.send(Request::EndInput(self.id)).await;
+        sent.map_err(|_| CommandError::ProgramStopped)
     }
 
     /// Stops the command, by force if it must be, and waits for that.

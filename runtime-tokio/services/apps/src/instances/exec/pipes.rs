@@ -65,11 +65,15 @@ impl Piped {
         output: mpsc::Sender<Output>,
     ) -> io::Result<()> {
         let Piped { command, mut stdin, stdout, stderr } = self;
-        let feed = async move {
-            while let Some(piece) = input.recv().await.filter(|piece| !piece.is_empty()) {
+        let feed = async {
+            while let Some(piece) = input.recv().await {
+                if piece.is_empty() {
+                    drop(stdin);
+                    command.end_input().await.map_err(io::Error::other)?;
+                    break;
+                }
                 stdin.write_all(&piece).await?;
             }
-            drop(stdin);
             std::future::pending().await
         };
         let copy = async |mut pipe: Receiver, wrap: fn(Vec<u8>) -> Output| {
