@@ -20,9 +20,6 @@ use crate::message::{Event, Notice, ReplicaContext};
 use crate::probe::Probe;
 use crate::registry::Get;
 
-/// What a replica reports while its disk is full.
-const FULL: &str = "its disk is full, so commits fail there: free some space";
-
 /// Interval between attempts to replace a leftover in-sync set, in milliseconds.
 const START_OVER_MS: u64 = 500;
 
@@ -142,6 +139,10 @@ impl Databases {
 
     pub(crate) fn is_promotable(&self) -> bool {
         self.replicas.values().all(|replica| replica.is_promotable)
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.replicas.values().any(|replica| replica.probe.is_stalled())
     }
 
     /// Records the host's report about a replica, and returns the one to publish.
@@ -271,12 +272,12 @@ fn put(key: &Key, synced: &Synced, previous: u64, fence: Option<Fence>) -> Comma
 impl Replica {
     /// A host whose disk hangs may be unable to update its report, so this one overrides it.
     fn published_report(&self) -> Option<Vec<u8>> {
-        let last: Option<CopyReport> = match (self.probe.is_stalled(), self.probe.is_full()) {
-            (false, false) => return self.report.clone(),
+        let last: Option<CopyReport> = match (self.probe.is_stalled(), self.probe.warning()) {
+            (false, None) => return self.report.clone(),
             _ => self.report.as_ref().and_then(|it| serde_json::from_slice(it).ok()),
         };
-        if !self.probe.is_stalled() {
-            return last.map(|last| encode(&CopyReport { why: FULL.into(), ..last }));
+        if let Some(why) = self.probe.warning().filter(|_| !self.probe.is_stalled()) {
+            return last.map(|last| encode(&CopyReport { why: why.into(), ..last }));
         }
         let edited = last.is_some_and(|it| it.edited);
         let why = STALLED.into();
@@ -285,9 +286,9 @@ impl Replica {
 
     fn poll_probe(&mut self, io: &mut Io<'_>, shared: &mut Shared<'_>, name: &Name) {
         let was_stalled = self.probe.is_stalled();
-        let was_full = self.probe.is_full();
+        let warning = self.probe.warning();
         self.probe.poll(io, name);
-        if self.probe.is_stalled() == was_stalled && self.probe.is_full() == was_full {
+        if self.probe.is_stalled() == was_stalled && self.probe.warning() == warning {
             return;
         }
         let key = Key::Copy(io.app.clone(), name.clone(), io.me());

@@ -17,6 +17,12 @@ const STALLED_SECONDS: u32 = 10;
 const ISOLATED_PROBES: u32 = 4;
 /// A disk is full once this many consecutive probes have found it so.
 const FULL_PROBES: u32 = 3;
+/// A disk is slow once `SLOW_PROBES` consecutive probes have each taken this many seconds.
+const SLOW_SECONDS: u32 = 2;
+const SLOW_PROBES: u32 = 3;
+
+const FULL: &str = "its disk is full, so commits fail there: free some space";
+const SLOW: &str = "its disk takes seconds for each write: check the device, or drain the node";
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Probe {
@@ -28,6 +34,7 @@ pub(crate) struct Probe {
     seconds: u32,
     isolated_probes: u32,
     full_probes: u32,
+    slow_probes: u32,
 }
 
 impl Probe {
@@ -43,13 +50,20 @@ impl Probe {
         self.full_probes >= FULL_PROBES
     }
 
+    /// Returns what is wrong with a disk that is not stalled.
+    pub(crate) fn warning(&self) -> Option<&'static str> {
+        let slow = (self.slow_probes >= SLOW_PROBES).then_some(SLOW);
+        self.is_full().then_some(FULL).or(slow)
+    }
+
     pub(crate) fn poll(&mut self, io: &mut Io<'_>, database: &Name) {
         if let Some(result) = self.ticket.and_then(|ticket| io.result(ticket)) {
             // An error is progress too, and the replica reports its own.
             let is_isolated = result == Ok(Output::Isolated);
             let isolated_probes = if is_isolated { self.isolated_probes + 1 } else { 0 };
             let full_probes = if result == Ok(Output::Full) { self.full_probes + 1 } else { 0 };
-            *self = Probe { isolated_probes, full_probes, ..Probe::default() };
+            let slow_probes = if self.seconds >= SLOW_SECONDS { self.slow_probes + 1 } else { 0 };
+            *self = Probe { isolated_probes, full_probes, slow_probes, ..Probe::default() };
         }
         let due = *self.due.get_or_insert_with(|| io.after_ms(INTERVAL_MS));
         if self.is_stalled() || !io.reached(due) {

@@ -196,6 +196,10 @@ impl Zones {
             runs || is_endpoint || shared.view.table(io.app).contains(&Id(io.me()))
         });
         let terms = known.filter(|_| takes_part).and_then(|known| witness::terms(&known.app));
+        // A node whose disk hangs may be unable to write that into the registry.
+        let is_stalled = databases.is_some_and(Databases::is_stalled);
+        let yields = known.is_some_and(|it| witness::must_yield(shared.view, &it.app, is_stalled));
+        let terms = terms.filter(|_| !yields);
         self.rounds.poll(io, shared, terms, &mut self.vigil);
         let imports =
             known.filter(|known| known.up.first() == Some(&io.me()) && !shared.is_stopping);

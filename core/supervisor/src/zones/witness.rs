@@ -6,7 +6,8 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use quorate_apps::federation::ZoneSettings;
-use quorate_apps::record::App;
+use quorate_apps::record::{App, View};
+use quorate_apps::words::{Id, Name};
 use quorate_apps::zone::witness::{Due, Round, Terms, Vigil, Witness, WitnessRequest};
 use quorate_apps::zone::{Claim, Followed, Gate, Zone, ZoneAnnouncement, ZoneId};
 use quorate_machine::{NodeId, Time};
@@ -236,6 +237,25 @@ fn needs_leases(app: &App) -> bool {
 pub(super) fn terms(app: &App) -> Option<Terms> {
     let recorded = app.zone.as_ref()?.witness.map(|witness| witness.terms);
     recorded.or_else(|| needs_leases(app).then(Terms::default))
+}
+
+/// Returns whether a node of the primary zone stops renewing the lease, so that a standby zone takes
+/// over: its own disk `is_stalled`, or some database has no usable in-sync replica left.
+pub(super) fn must_yield(view: &View, app: &App, is_stalled: bool) -> bool {
+    let is_replaceable =
+        |zone: &Zone| zone.owns() && zone.witnessed().and(zone.third_site()).is_some();
+    if app.stopped || !app.zone.as_ref().is_some_and(is_replaceable) {
+        return false;
+    }
+    let name = &app.definition.name;
+    let is_lost = |database: &Name| {
+        let Some(set) = view.synced(name, database) else { return false };
+        let reports =
+            view.copies(name, database).filter(|(node, _)| set.members.contains(&Id(*node)));
+        let mut reports = reports.peekable();
+        reports.peek().is_some() && reports.all(|(_, report)| report.failed || report.lost)
+    };
+    is_stalled || app.definition.database.keys().any(is_lost)
 }
 
 /// Starts the renewal, vote request or promotion that is due.
