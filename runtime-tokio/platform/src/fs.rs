@@ -133,6 +133,14 @@ pub fn write(path: impl AsRef<Path>, contents: impl AsRef<[u8]>) -> io::Result<(
     create(path)?.write_all(contents.as_ref())
 }
 
+/// Waits for a write to the disk that has `directory`, without changing its contents.
+pub fn write_through(directory: &Path) -> io::Result<()> {
+    let directory = open(directory)?;
+    let touched =
+        directory.set_times(unchecked::FileTimes::new().set_accessed(std::time::SystemTime::now()));
+    directory.sync_all().and(touched)
+}
+
 /// Returns the path of an existing file without symbolic links.
 pub fn canonicalize(path: impl AsRef<Path>) -> io::Result<PathBuf> {
     let path = path.as_ref();

@@ -108,6 +108,7 @@ impl Cluster {
     pub fn condition(&self) -> Condition {
         Condition {
             repair: self.log.repair(),
+            last_index: self.log.last().index,
             stranded: self.stranded().collect(),
             is_snapshot_damaged: self.is_snapshot_damaged(),
             returns_unattended: self.suspension.is_some() && self.resilience.returns_unattended,

@@ -68,6 +68,8 @@ impl Status {
 pub struct Condition {
     /// Set while this node is fetching entries that it may have had before.
     pub repair: Option<Repair>,
+    /// The index of the last entry in this node's log.
+    pub last_index: u64,
     /// The connected members that cannot help to commit. Only the leader knows them.
     pub stranded: Vec<(NodeId, Stranded)>,
     /// Whether a snapshot file is damaged, and a new one is being written.

@@ -35,6 +35,10 @@ pub(super) struct OwnStore {
     pub(super) entries: u64,
 }
 
+/// Number of failed requests, and the backoff of a mirror that is behind, from which it is stalled.
+const STALLED_FAILURES: u32 = 2;
+const STALLED_BACKOFF: u32 = 3;
+
 /// The owner's state for one mirror that it uses.
 #[derive(Clone, Debug)]
 pub struct Side {
@@ -134,6 +138,14 @@ impl Side {
             Message::Ask { serial, founding, contacts, priority, token: token.clone() }
         };
         step.send(mirror, message);
+    }
+
+    /// Returns whether the mirror is connected, but has repeatedly not answered, or stored nothing of
+    /// what it lacks.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        let is_stuck = self.failures >= STALLED_FAILURES || self.lag_backoff >= STALLED_BACKOFF;
+        self.linked && self.refusal.is_none() && is_stuck
     }
 
     /// Schedules a retry of a failed request, with exponential backoff and jitter.

@@ -80,6 +80,7 @@ pub(super) async fn checks(hosted: &Hosted, trust_disk: bool) -> Result<Vec<Chec
     if let Some(of_mirrors) = &hosted.mirror {
         let used = mirror::in_use(hosted, of_mirrors).await?;
         checks.extend((!used.is_empty()).then(|| mirrors_check(&used)));
+        checks.extend(mirror::stores::stalled(of_mirrors, &used).await?);
         checks.extend(mirror::stores::examine(of_mirrors, &used));
         checks.extend(
             mirror::quota_usage(of_mirrors).await?.map(|(ok, finding)| check("room", ok, finding)),

@@ -18,6 +18,8 @@ pub(super) async fn answer(
 ) -> Result<(), Failure> {
     match request {
         NameAsk::List => {
+            // Many commands ask this first.
+            crate::stores::check_disk(hosted).await?;
             for (who, name) in all(hosted.first.as_ref().unwrap_or(&hosted.node)).await? {
                 send(replies, Reply::Name { who, name }).await?;
             }

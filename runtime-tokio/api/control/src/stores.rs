@@ -168,7 +168,15 @@ pub async fn writability(hosted: &Hosted) -> Result<Vec<(String, Writability)>, 
 #[doc(hidden)]
 pub async fn check_disk(hosted: &Hosted) -> Result<(), Failure> {
     const DISK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(4);
-    if !hosted.running || hosted.node.is_disk_responsive(DISK_TIMEOUT).await {
+    if !hosted.running {
+        return Ok(());
+    }
+    // A mirror writes nothing to its own store.
+    let of_mirror = async {
+        let Some(mirror) = &hosted.mirror else { return true };
+        tokio::time::timeout(DISK_TIMEOUT, mirror.look(|_| ())).await.is_ok()
+    };
+    if tokio::join!(hosted.node.is_disk_responsive(DISK_TIMEOUT), of_mirror) == (true, true) {
         return Ok(());
     }
     let message = format!(

@@ -114,6 +114,7 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     let recorder = set.flight_recorder.map(|limit| RecorderSettings::new(data, limit));
     let parts = StartConfig { opened, options, recorder, settings, bucket, set: &set };
     let scheme = if set.certificate.is_some() { "https" } else { "http" };
+    quorate_app_host::remove_leftover_secrets(data);
     let started = async {
         let (url, for_apps) = oneshot::channel();
         let whole = parts.start(data, progress, &leaving, for_apps).await?;
@@ -276,7 +277,6 @@ impl StartConfig<'_> {
         let backups = Backups::open(data, set.backup.clone(), streams.clone());
         let joining = joining::open(&node, data, set.join.clone(), streams.clone()).await?;
         let logs = Logs::start(node.clone(), streams.clone(), data);
-        quorate_app_host::remove_leftover_secrets(data);
         let host = || Host { node: node.clone(), data, seed, rooms, guard: OWN.into() };
         let apps = set.apps.then(|| host().start_with_url(async { url.await.ok() })).transpose();
         let apps = apps.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;

@@ -2,6 +2,8 @@
 //! to the latest one. Neither waits for the other, and no commit waits for them.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,16 +14,17 @@ use quorate_core::apps::record::{App, State};
 use quorate_core::apps::snapshots::{ChainSize, MAX_INCREMENT_BYTES, Snapshots};
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::proof::Positions;
+use quorate_platform::fs::write_through;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 use super::save::defect;
 use super::snapshots::{self, Checksums, failure};
 use crate::date::now_ms;
-use crate::hosted::Hosted;
+use crate::hosted::{Hosted, blocking};
 use crate::protocol::{Code, Failure};
 
 /// Interval at which the applications and their settings are looked up.
@@ -32,6 +35,8 @@ const RETRY: Duration = Duration::from_secs(30);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum interval between checks that the location still has the snapshot.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(60);
+/// Time after which a folder that has not completed a write is reported.
+const HUNG_AFTER: Duration = Duration::from_secs(15);
 
 /// Ships the applications that are ready on this node.
 pub(super) async fn run(hosted: &Arc<Hosted>) {
@@ -101,7 +106,7 @@ struct Chain {
     current_ms: u64,
 }
 
-/// What the two loops of a [`Shipper`] tell each other.
+/// What the loops of a [`Shipper`] tell each other.
 #[derive(Default)]
 struct Shared {
     /// A new snapshot, to which the next increments belong.
@@ -109,6 +114,13 @@ struct Shared {
     /// Whether the current snapshot is gone, or is not worth continuing.
     needs_snapshot: bool,
     snapshot_error: Option<String>,
+    ship_error: Option<String>,
+    /// Whether the folder that receives the snapshots has stopped answering.
+    is_hung: bool,
+    /// The time up to which the location has every commit.
+    current_ms: Option<u64>,
+    /// Whether that time has to be reported at once.
+    is_new: bool,
 }
 
 struct Shipper {
@@ -120,7 +132,7 @@ struct Shipper {
 
 impl Shipper {
     async fn run(self) {
-        tokio::join!(self.take_snapshots(), self.ship_increments());
+        tokio::join!(self.take_snapshots(), self.ship_increments(), self.probe(), self.report());
     }
 
     fn shared(&self) -> MutexGuard<'_, Shared> {
@@ -183,7 +195,7 @@ impl Shipper {
         let interval = if ship.0 == 0 { TICK } else { Duration::from_millis(ship.0) };
         let verify_interval = VERIFY_INTERVAL.min(Duration::from_millis(every.0));
         let (mut chain, mut checked_at, mut due_at) = (None, Instant::now(), Instant::now());
-        let (mut reported, mut reported_at, mut ship_error) = (None, Instant::now(), None);
+        let mut ship_error = None;
         loop {
             let began = Instant::now();
             let new = self.shared().chain.take();
@@ -196,16 +208,54 @@ impl Shipper {
                 ship_error = shipped.err().map(|why| format!("changes are not shipped: {why}"));
                 due_at = began + interval;
             }
-            let mut warning = self.shared().snapshot_error.clone().or_else(|| ship_error.clone());
+            {
+                let mut shared = self.shared();
+                shared.ship_error.clone_from(&ship_error);
+                shared.current_ms = chain.as_ref().map(|chain| chain.current_ms);
+                shared.is_new |= is_new;
+            }
+            sleep(interval.min(TICK).saturating_sub(began.elapsed()).max(interval.min(TICK) / 4))
+                .await;
+        }
+    }
+
+    /// Notices a folder that hangs, as on a lost NFS server. Requests to an object store time out instead.
+    async fn probe(&self) {
+        // The simulated disk never hangs.
+        while self.settings.to.starts_with('/') && !cfg!(madsim) {
+            let folder = PathBuf::from(&self.settings.to);
+            let mut probe = pin!(blocking(move || write_through(&folder)));
+            // Shipping reports the errors.
+            if timeout(HUNG_AFTER, &mut probe).await.is_err() {
+                self.shared().is_hung = true;
+                drop(probe.await);
+                self.shared().is_hung = false;
+            }
+            sleep(REPORT_INTERVAL).await;
+        }
+    }
+
+    /// Has a loop of its own, because the others may wait for the location for ever.
+    async fn report(&self) {
+        let mut reported = None;
+        let mut reported_at = Instant::now();
+        loop {
+            let (mut warning, current_ms, is_new) = {
+                let mut shared = self.shared();
+                let hung = shared.is_hung.then(|| {
+                    format!("snapshots are not stored, because {} hangs", self.settings.to)
+                });
+                let warning = hung.or(shared.snapshot_error.clone()).or(shared.ship_error.clone());
+                (warning, shared.current_ms, std::mem::take(&mut shared.is_new))
+            };
             if is_new || warning != reported || reported_at.elapsed() >= REPORT_INTERVAL {
-                (reported, reported_at) = (warning.clone(), Instant::now());
-                let current_ms = chain.as_ref().map(|chain| chain.current_ms);
+                reported.clone_from(&warning);
+                reported_at = Instant::now();
                 for database in self.databases() {
                     database.report_snapshot(current_ms, &warning.take().unwrap_or_default());
                 }
             }
-            sleep(interval.min(TICK).saturating_sub(began.elapsed()).max(interval.min(TICK) / 4))
-                .await;
+            sleep(TICK / 4).await;
         }
     }
 

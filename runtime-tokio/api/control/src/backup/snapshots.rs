@@ -1,6 +1,6 @@
 //! Snapshots: backups of one application.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorate_app_host::Pages;
 use quorate_app_host::registry::Registry;
@@ -18,7 +18,7 @@ use super::{increments, mounted};
 use crate::app::{missing, restoring};
 use crate::date::now_ms;
 use crate::failures::node_failure;
-use crate::hosted::{Hosted, Replies};
+use crate::hosted::{Hosted, Replies, blocking};
 use crate::protocol::backup::{BackupAnswer, BackupDoc, CreatedDoc};
 use crate::protocol::{Code, Failure};
 
@@ -33,12 +33,17 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    fn of(view: &View, name: &Name) -> Result<Destination, Failure> {
+    async fn of(view: &View, name: &Name) -> Result<Destination, Failure> {
         let settings = view.app(name).ok_or_else(|| missing(name))?.definition.snapshots.clone();
         let settings = settings.ok_or_else(|| refused(format!(
             "`{name}` has no location for snapshots: add `snapshots.to = \"s3://BUCKET/PREFIX\"` or a \
              shared directory to its definition"
         )))?;
+        let name = name.clone();
+        off_runtime(move || Destination::at(settings, &name)).await
+    }
+
+    fn at(settings: Snapshots, name: &Name) -> Result<Destination, Failure> {
         if settings.to.starts_with('/') && !Path::new(&settings.to).is_dir() {
             return Err(refused(format!(
                 "{} is no directory on this node: create or mount it",
@@ -94,6 +99,14 @@ impl Destination {
     }
 }
 
+/// Runs `work` on another thread, because a network folder may hang.
+async fn off_runtime<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    let done = blocking(move || Ok(work())).await;
+    done.map_err(|error| Failure::new(Code::Failed, error.to_string()))?
+}
+
 /// Converts an error, whose advice is for `quorate backup`.
 pub(super) fn failure(error: quorate_backup::Error) -> Failure {
     let failure = support::failure(error);
@@ -128,9 +141,16 @@ pub(super) async fn store(
     scheduled: bool,
 ) -> Result<(Destination, CreatedDoc, Option<Checksums>), Failure> {
     let (view, mut checksums) = (&view(hosted).await?, None);
-    let destination = Destination::of(view, name)?;
-    let folder = Some(Path::new(&destination.settings.to)).filter(|it| it.is_absolute());
-    folder.filter(|_| scheduled).map(|it| mounted::check(&hosted.data, name, it)).transpose()?;
+    let destination = Destination::of(view, name).await?;
+    let in_folder = |work: fn(&Path, &Name, &Path) -> Result<(), Failure>| {
+        let folder = Some(PathBuf::from(&destination.settings.to)).filter(|it| it.is_absolute());
+        let data = hosted.data.clone();
+        let name = name.clone();
+        off_runtime(move || folder.map_or(Ok(()), |folder| work(&data, &name, &folder)))
+    };
+    if scheduled {
+        in_folder(mounted::check).await?;
+    }
     let writer = Writer::create(&destination.location, destination.passphrase.clone(), false).await;
     let (mut saver, found) = (Saver::new(writer.map_err(failure)?), &mut checksums);
     let export = |replies| async move {
@@ -139,7 +159,7 @@ pub(super) async fn store(
     };
     saver.take_all(export).await?;
     let created = saver.finish(scheduled, None).await?;
-    folder.map(|it| mounted::remember(&hosted.data, name, it)).transpose()?;
+    in_folder(mounted::remember).await?;
     Ok((destination, created, checksums))
 }
 
@@ -189,7 +209,7 @@ async fn current(
 }
 
 pub(super) async fn list(hosted: &Hosted, name: &Name, replies: &Replies) -> Result<(), Failure> {
-    let destination = Destination::of(&view(hosted).await?, name)?;
+    let destination = Destination::of(&view(hosted).await?, name).await?;
     let (location, repository) = (destination.location.to_string(), destination.open().await?);
     let listing = repository.list().await.map_err(failure)?;
     let snapshots = increments::describe(&repository, &listing).await?;
@@ -219,7 +239,7 @@ pub(super) async fn export(
     let Some(id) = id else {
         return current(hosted, &view, (app, database), replies).await.map(drop);
     };
-    let repository = Destination::of(&view, app)?.open().await?;
+    let repository = Destination::of(&view, app).await?.open().await?;
     let manifest = repository
         .manifest(&repository.resolve(&id).await.map_err(failure)?)
         .await

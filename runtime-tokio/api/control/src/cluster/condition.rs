@@ -37,7 +37,12 @@ pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
 fn repairs(condition: &Condition) -> Option<CheckDoc> {
     let mut findings: Vec<String> = condition.repair.iter().map(ToString::to_string).collect();
     if condition.repair == Some(Repair::LostRecords) {
-        findings.push("if no voter has them, restore a backup, or accept the loss with `quorate doctor --trust-disk`".into());
+        findings.push(format!(
+            "its log is intact up to entry {}. If no voter has the rest, restore a backup, or accept the \
+             loss with `quorate doctor --trust-disk`: first on the voter with the most entries, then on \
+             others until there is a leader",
+            condition.last_index
+        ));
     }
     if condition.is_snapshot_damaged {
         findings.push("a snapshot file is damaged, and is being written again".into());

@@ -141,6 +141,26 @@ pub fn describe_bucket(bucket: &BucketDoc) -> String {
     }
 }
 
+/// Warns of the mirrors that are connected, but store nothing. A full one is reported otherwise.
+pub(crate) async fn stalled(
+    mirror: &Mirror,
+    used: &[SideDoc],
+) -> Result<Option<CheckDoc>, Failure> {
+    let read = |machine: &Machine| -> Vec<String> {
+        let all = machine.sides().chain(machine.secondary_sides().map(|(_, side)| side));
+        all.filter(|side| side.is_stalled()).map(|side| side.using.mirror.to_string()).collect()
+    };
+    let stalled = mirror.look(read).await.map_err(stopped)?;
+    let mut candidates = used.iter().filter(|side| !side.leaving && side.lacks.is_none());
+    Ok(candidates.find(|side| stalled.contains(&side.mirror)).map(|side| {
+        let finding = format!(
+            "{:.10} is connected, but stores no new entries: run `quorate doctor` there",
+            side.mirror
+        );
+        CheckDoc::warn("mirrors", finding)
+    }))
+}
+
 /// Returns the findings of `doctor` about secondary stores and blobs at mirrors, and the bucket.
 pub(crate) fn examine(mirror: &Mirror, used: &[SideDoc]) -> Vec<CheckDoc> {
     let mut checks = Vec::new();

@@ -1,10 +1,8 @@
 //! The probe with which the supervisor notices that a replica's disks have stopped.
 
-use std::fs::FileTimes;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
 use quorate_core::apps::definition::Definition;
@@ -28,16 +26,9 @@ pub(super) fn has_less_space(directory: &Path, bytes: u128) -> bool {
     })
 }
 
-/// Waits for a write to the disk that has `directory`, without changing its contents.
-fn write_through(directory: &Path) -> io::Result<()> {
-    let directory = fs::open(directory)?;
-    let touched = directory.set_times(FileTimes::new().set_accessed(SystemTime::now()));
-    directory.sync_all().and(touched)
-}
-
 /// Only an I/O error counts. The directory may also be missing, or closed to this user.
 fn takes_writes(directory: &Path) -> bool {
-    let Err(error) = write_through(directory) else { return true };
+    let Err(error) = fs::write_through(directory) else { return true };
     debug!(directory = %directory.display(), %error, "cannot probe the disk");
     error.raw_os_error() != Some(nix::libc::EIO)
 }
