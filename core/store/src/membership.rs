@@ -544,6 +544,17 @@ impl Membership {
         }
     }
 
+    /// Returns whether nobody but `node` itself can remove it, given the members that `is_available`:
+    /// it is unavailable if it is the founder, and otherwise all members nearer the founder are.
+    #[must_use]
+    pub fn is_beyond_removal(&self, node: &NodeId, is_available: impl Fn(&NodeId) -> bool) -> bool {
+        let Some(of) = self.get(node).filter(|it| !it.mirror) else { return false };
+        let decides = |(id, by): &(&NodeId, &Member)| {
+            by.state == State::Active && (by.depth < of.depth || **id == self.founder)
+        };
+        of.state != State::Removed && !self.iter().filter(decides).any(|(id, _)| is_available(id))
+    }
+
     /// Recomputes the membership, and returns the authors whose membership changed.
     pub fn evaluate(&mut self) -> Vec<NodeId> {
         let before = core::mem::take(&mut self.members);

@@ -264,6 +264,35 @@ impl Node {
         self.write(vec![Change::Remove { node }]).await
     }
 
+    /// If no connected member can remove `node`, returns its keys, each with the end of its chain.
+    #[doc(hidden)]
+    pub async fn plan_expulsion(
+        &self,
+        node: NodeId,
+    ) -> Result<Option<Vec<(NodeId, u64)>>, NodeError> {
+        let peers = self.peers().await?.0;
+        let connected = peers.iter().filter(|peer| peer.open).map(|peer| peer.node);
+        let available: BTreeSet<NodeId> = connected.chain([self.id()]).collect();
+        let plan = move |machine: &Machine| {
+            let store = machine.store()?;
+            let is_needed =
+                store.membership().is_beyond_removal(&node, |it| available.contains(it));
+            is_needed.then(|| store.revocations(&node, None))
+        };
+        Ok(self.handle.query(move |machine, _| plan(machine)).await?)
+    }
+
+    /// Ends the chains of a member that its cluster has expelled. Returns whether the store is encrypted.
+    #[doc(hidden)]
+    pub async fn expel(&self, ends: Vec<(NodeId, u64)>) -> Result<bool, NodeError> {
+        for (node, height) in ends {
+            self.handle.command(Command::Expel { node, height }).await?;
+        }
+        let is_sealed =
+            |machine: &Machine| machine.store().is_some_and(|it| it.sealing().is_some());
+        Ok(self.handle.query(move |machine, _| is_sealed(machine)).await?)
+    }
+
     /// Syncs with `peer`, or with all connected peers if it is `None`. Waits until each has the
     /// same entries as this node, or until `limit` has elapsed.
     ///

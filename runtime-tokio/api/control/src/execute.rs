@@ -24,6 +24,7 @@ use super::hosted::{Hosted, Replies, send};
 use super::ids::full_id;
 use super::list::list;
 use super::nodes::{check_not_removed, resolve, resolve_strictly};
+use super::protocol::key::KeyAsk;
 use super::protocol::{Blob, Code, Failure, Pattern, Reply, Request};
 use super::token::is_listed;
 use super::writing::{changes, is_open, write};
@@ -131,9 +132,7 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         }
         Request::Zone { ask } => zone::answer(hosted, ask, replies).await,
         Request::Backup { ask } => Box::pin(backup::answer(hosted, ask, replies)).await,
-        Request::Key { ask } => {
-            send(replies, Reply::Key(crate::keys::answer(hosted, ask).await?)).await
-        }
+        Request::Key { ask } => send(replies, key(hosted, ask).await?).await,
         Request::JoinToken { ask } => joining::tokens::answer(hosted, ask, replies).await,
         Request::Audit { query } => audit::answer(hosted, *query, replies).await,
         Request::Root { publish } => send(replies, proof::root(hosted, publish).await?).await,
@@ -349,6 +348,19 @@ async fn join(hosted: &Hosted, ticket: &str) -> Result<Reply, Failure> {
     Ok(Reply::Joined { store: store.to_string() })
 }
 
+/// Without the founder nobody could approve a new key, so revoking one that it invited is a removal.
+async fn key(hosted: &Hosted, ask: KeyAsk) -> Result<Reply, Failure> {
+    if let KeyAsk::Revoke { node, since_ms: None, key_file: None } = &ask
+        && hosted.first.is_none()
+        && crate::keys::has_lost_founder(hosted).await?
+        && let revoked = resolve_strictly(&hosted.node, node).await?
+        && joining::expulsion::plan(hosted, revoked).await?.is_some()
+    {
+        return remove(hosted, node, false).await;
+    }
+    crate::keys::answer(hosted, ask).await.map(Reply::Key)
+}
+
 /// Removes the member identified by `text` from the mesh. Removing this node itself requires
 /// `leave`.
 async fn remove(hosted: &Hosted, text: &str, leave: bool) -> Result<Reply, Failure> {
@@ -368,7 +380,9 @@ async fn remove(hosted: &Hosted, text: &str, leave: bool) -> Result<Reply, Failu
         return Err(Failure::new(Code::NotFound, message));
     };
     let already = member.state == State::Removed;
-    if !already {
+    if let Some(ends) = joining::expulsion::plan(hosted, removed).await? {
+        joining::expulsion::expel(hosted, removed, ends).await?;
+    } else if !already {
         if leave {
             stores::hand_over(hosted).await?;
         }

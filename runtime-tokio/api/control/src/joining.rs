@@ -2,8 +2,10 @@
 //!
 //! `client` sends this node's requests to the seeds, `seeds` checks them afterwards, `server` admits
 //! other nodes, and `tokens` manages join tokens. `own_name` names a node that joins with a ticket.
+//! `expulsion` removes the members that only a lost founder could.
 
 mod client;
+pub(crate) mod expulsion;
 pub(crate) mod own_name;
 mod seeds;
 mod server;
@@ -31,6 +33,7 @@ pub async fn run(hosted: Hosted, joining: Joining) -> Failure {
     tokio::select! {
         Err(failure) = join => failure,
         never = server::run(&hosted, &joining) => match never {},
+        never = expulsion::follow(&hosted) => match never {},
         never = own_name::run(&hosted, &joining) => match never {},
     }
 }

@@ -92,6 +92,14 @@ pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer
     })
 }
 
+/// Returns whether the founder of the mesh has been removed.
+pub(super) async fn has_lost_founder(hosted: &Hosted) -> Result<bool, Failure> {
+    let members = hosted.node.quick_status().await.map_err(node_failure)?.members;
+    Ok(members
+        .iter()
+        .any(|member| member.invited_by == member.node && member.state == State::Removed))
+}
+
 /// The ids of each store's tokens, by the name of a secondary store.
 type Tokens = BTreeMap<Option<String>, BTreeSet<String>>;
 

@@ -1,6 +1,6 @@
 //! Takes a member that was removed while it was unreachable out of the mesh too.
 //!
-//! Only the node itself and those that joined before it may do that. So the member that serves the
+//! While they are connected, only those that joined before it may do that. So the member that serves the
 //! request leaves a mark in the main store, which reaches all of them.
 
 use std::collections::BTreeSet;

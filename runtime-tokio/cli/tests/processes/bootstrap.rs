@@ -184,6 +184,31 @@ async fn a_join_token_is_reusable_until_it_expires_or_is_revoked() {
 }
 
 #[tokio::test]
+async fn the_cluster_removes_a_lost_founder_and_those_that_it_invited() {
+    let hosts = Hosts::new();
+    let [mut founder, mut second, mut third] = hosts.bootstrap().await;
+    roles(&second, [3, 0]).await;
+    second.run(&["remove", &third.id]).refused(4);
+    founder.kill();
+    let has_removed = |status: &Json, id: &str| {
+        let mut members = status["members"].as_array().unwrap().iter();
+        members.any(|member| member["node"] == id && member["state"] == "removed")
+    };
+    third.kill();
+    // Without a quorum there is no decision.
+    assert_ne!(second.run(&["remove", &founder.id]).code, 0);
+    hosts.start(&mut third, 2);
+    second.until("it is removed", |_| second.run(&["remove", &founder.id]).code == 0).await;
+    third.until("it knows", |status| has_removed(status, &founder.id)).await;
+    second.run(&["key", "revoke", &third.id]).ok();
+    second.kill();
+    hosts.start(&mut second, 1);
+    let status = second.status();
+    assert!(has_removed(&status, &founder.id) && has_removed(&status, &third.id), "{status}");
+    second.until("it writes", |_| second.run(&["put", "k", "v"]).code == 0).await;
+}
+
+#[tokio::test]
 async fn doctor_reports_a_host_that_is_in_another_mesh() {
     let (hosts, mut nodes) = (Hosts::new(), [(); 2].map(|()| TestNode::new()));
     for (host, node) in nodes.iter_mut().enumerate() {

@@ -1,0 +1,101 @@
+//! Removes a member through the cluster once no connected member outranks it, as after the loss of
+//! the founder.
+//!
+//! Hosts that joined unattended did not choose their founder, so among them the cluster's consensus
+//! takes its place. One registry key says where the member's chains end, and each host that reads it
+//! expels the member from its main store. Nodes that joined with a ticket ignore the key, because
+//! they have granted the cluster no such authority.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use quorate_core::machine::NodeId;
+use quorate_core::store::Change;
+use quorate_runtime_tokio::node::cluster::{ClusterError, Error, List, Read, WriteOptions};
+use tokio::time::sleep;
+use tracing::{debug, info, warn};
+
+use crate::failures::{node_failure, write_failure};
+use crate::hosted::Hosted;
+use crate::protocol::Failure;
+use crate::refusals;
+
+const PREFIX: &str = ".quorate/expelled/";
+/// Interval at which a host looks for new expulsions.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// A member's keys, each with the last valid sequence number of its chain.
+type Ends = Vec<(NodeId, u64)>;
+
+fn has_joined_unattended(hosted: &Hosted) -> bool {
+    let config = hosted.joining.as_ref().filter(|_| hosted.first.is_none()).map(|it| it.config());
+    config.is_some_and(|it| !it.seeds.is_empty() || it.policy.is_some())
+}
+
+/// Returns the ends of a member that only the cluster can remove.
+pub(crate) async fn plan(hosted: &Hosted, node: NodeId) -> Result<Option<Ends>, Failure> {
+    if node == hosted.node.id() || !has_joined_unattended(hosted) {
+        return Ok(None);
+    }
+    hosted.node.plan_expulsion(node).await.map_err(node_failure)
+}
+
+/// Removes `node` from the cluster, and then from the mesh.
+pub(crate) async fn expel(hosted: &Hosted, node: NodeId, ends: Ends) -> Result<(), Failure> {
+    let me = hosted.node.id();
+    let cluster = hosted.node.cluster();
+    match cluster.remove(node).await {
+        Ok(()) | Err(ClusterError::Refused(Error::NotAMember(_))) => {}
+        Err(error) => return Err(refusals::still_votes(me, node, &error)),
+    }
+    let failed = |error| refusals::failure(me, "", None, &error);
+    let key = format!("{PREFIX}{node}");
+    let value = serde_json::to_vec(&ends).expect("serialization failed");
+    let only_new = WriteOptions { previous: Some(0), ..WriteOptions::default() };
+    let written = cluster.put(key.clone(), value, only_new).await;
+    // Another host may have been first, and then its ends count.
+    let Some(item) = cluster.get(key, Read::Linearizable).await.map_err(failed)?.1 else {
+        return written.map(drop).map_err(failed);
+    };
+    if apply(hosted, &item.value).await? {
+        // A host that has not expelled the member yet would pass the new key on to it.
+        sleep(2 * INTERVAL).await;
+        let rotated = hosted.node.write(vec![Change::RotateKey]).await;
+        rotated.map_err(|error| write_failure(hosted, error))?;
+    }
+    Ok(())
+}
+
+/// Returns whether the store is encrypted.
+async fn apply(hosted: &Hosted, record: &[u8]) -> Result<bool, Failure> {
+    let ends: Ends = serde_json::from_slice(record).unwrap_or_else(|error| {
+        warn!(%error, "ignoring a malformed expulsion in the registry");
+        Ends::new()
+    });
+    // A member's first key is its ID.
+    let Some(&(node, _)) = ends.first().filter(|(node, _)| *node != hosted.node.id()) else {
+        return Ok(false);
+    };
+    info!(node = %node.short(), "the cluster has removed a member from the mesh");
+    hosted.node.expel(ends).await.map_err(node_failure)
+}
+
+/// Applies the cluster's expulsions.
+pub(super) async fn follow(hosted: &Hosted) -> Infallible {
+    let mut applied = BTreeSet::new();
+    while has_joined_unattended(hosted) {
+        let all = List { prefix: PREFIX.into(), ..List::default() };
+        let page = hosted.node.cluster().list(all, Read::Local).await;
+        let page = page.inspect_err(|error| debug!(%error, "cannot read the expulsions"));
+        for item in page.into_iter().flat_map(|page| page.items) {
+            if applied.insert(item.key)
+                && let Err(failure) = apply(hosted, &item.value).await
+            {
+                warn!(%failure, "cannot expel a member");
+            }
+        }
+        sleep(INTERVAL).await;
+    }
+    std::future::pending().await
+}
