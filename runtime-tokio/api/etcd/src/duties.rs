@@ -24,6 +24,8 @@ use crate::peer::texts;
 use crate::removal;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The history's age limit while revisions are counted instead: ten years.
+const UNLIMITED_AGE_MS: u64 = 3_650 * 86_400_000;
 
 pub(crate) async fn run(backend: Arc<Backend>) {
     let mut evicted = BTreeSet::new();
@@ -115,7 +117,7 @@ async fn apply_limits(backend: &Backend, state: &RegistrySnapshot) -> Result<(),
             if oldest > state.registry().oldest() + kept / 10 + 100 {
                 backend.cluster.execute(kv::Command::Compact(oldest)).await.map_err(status)?;
             }
-            None
+            Some(UNLIMITED_AGE_MS)
         }
         None => None,
     };

@@ -41,6 +41,8 @@ pub(crate) struct Meter {
     path: &'static str,
     started: Instant,
     pub(crate) code: Code,
+    /// The time that the client allows for the call.
+    pub(crate) timeout: Option<std::time::Duration>,
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -60,7 +62,13 @@ impl Metrics {
 
     pub(crate) fn start(self: &Arc<Metrics>, path: &'static str) -> Meter {
         lock(&self.calls).entry(path).or_default().started += 1;
-        Meter { metrics: Arc::clone(self), path, started: Instant::now(), code: Code::Cancelled }
+        Meter {
+            metrics: Arc::clone(self),
+            path,
+            started: Instant::now(),
+            code: Code::Cancelled,
+            timeout: None,
+        }
     }
 
     /// Records the current round trip to each other member.
@@ -90,6 +98,11 @@ impl Meter {
 
 impl Drop for Meter {
     fn drop(&mut self) {
+        // A client cancels a call at its deadline, and its timer started a little earlier.
+        let has_expired = self.timeout.is_some_and(|it| self.started.elapsed() >= it - it / 10);
+        if self.code == Code::Cancelled && has_expired {
+            self.code = Code::DeadlineExceeded;
+        }
         let mut all = lock(&self.metrics.calls);
         let calls = all.entry(self.path).or_default();
         calls.handled[self.code as usize] += 1;

@@ -168,7 +168,8 @@ pub(crate) async fn respond(
         .is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
     let format = if is_grpc { Format::Grpc } else { Format::Json };
     let route = find(format, request.uri().path());
-    let meter = route.as_ref().ok().map(|route| backend.metrics.start(route.grpc));
+    let mut meter = route.as_ref().ok().map(|route| backend.metrics.start(route.grpc));
+    meter.iter_mut().for_each(|meter| meter.timeout = timeout_of(&request));
     let result = call(&backend, &client, format, route, request).await;
     let stats = &backend.hosted.etcd;
     stats.calls.fetch_add(1, Ordering::Relaxed);
@@ -178,6 +179,15 @@ pub(crate) async fn respond(
         Some(meter) => metered(meter, result),
         None => result,
     })
+}
+
+/// Reads the header `grpc-timeout`: a number and the letter of its unit.
+fn timeout_of(request: &Request<Incoming>) -> Option<std::time::Duration> {
+    let text = request.headers().get("grpc-timeout")?.to_str().ok()?;
+    let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit_ns = [1, 1_000, 1_000_000, 1_000_000_000, 60_000_000_000, 3_600_000_000_000_u64];
+    let unit_ns = unit_ns.get("numSMH".find(unit)?)?;
+    Some(std::time::Duration::from_nanos(unit_ns.saturating_mul(count.parse().ok()?)))
 }
 
 fn find(format: Format, path: &str) -> Result<&'static Route, Status> {

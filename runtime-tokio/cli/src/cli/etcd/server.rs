@@ -194,12 +194,13 @@ fn set_limits(flags: &mut Flags, options: &mut Options) -> Result<(), Failure> {
 }
 
 fn retention(flags: &Flags) -> Result<Option<Retention>, Failure> {
-    let Some(text) = flags.text("auto-compaction-retention").filter(|it| *it != "0") else {
-        return Ok(None);
-    };
+    let Some(text) = flags.text("auto-compaction-retention") else { return Ok(None) };
+    let default_ms = quorate_runtime_tokio::node::cluster::kv::Quota::default().history_ms;
+    let default = Retention::Period(Duration::from_millis(default_ms));
     let invalid =
         |expected| usage(format!("--auto-compaction-retention `{text}`: expected {expected}"));
     let retention = match (flags.text("auto-compaction-mode"), text.parse::<u32>()) {
+        (_, Ok(0)) => default,
         (Some("revision"), count) => {
             Retention::Revisions(count.map_err(|_| invalid("a number of revisions"))?.into())
         }
@@ -209,7 +210,7 @@ fn retention(flags: &Flags) -> Result<Option<Retention>, Failure> {
         (None | Some("periodic"), Err(_)) => {
             let period = quorate_units::parse_go_duration(text);
             match period.map_err(|_| invalid("hours, or a time such as 30m"))? {
-                Duration::ZERO => return Ok(None),
+                Duration::ZERO => default,
                 period => Retention::Period(period),
             }
         }

@@ -238,7 +238,9 @@ impl Flags {
 /// Returns a value of the file in the form that a flag would have.
 fn text_of(value: &Yaml) -> Option<String> {
     match value {
-        Yaml::String(text) | Yaml::Real(text) => Some(text.clone()),
+        Yaml::String(text) => Some(text.clone()),
+        // Go's templates write large integers with an exponent.
+        Yaml::Real(text) => Some(text.parse::<f64>().map_or(text.clone(), |it| it.to_string())),
         Yaml::Integer(number) => Some(number.to_string()),
         Yaml::Boolean(is_on) => Some(is_on.to_string()),
         Yaml::Array(all) => Some(all.iter().map(text_of).collect::<Option<Vec<_>>>()?.join(",")),
