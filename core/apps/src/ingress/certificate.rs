@@ -19,6 +19,8 @@ const ORPHANED_CLAIM_MS: u64 = 15_000;
 const FIRST_PAUSE_MS: u64 = 120_000;
 /// The longest pause between two orders, in milliseconds.
 const MAX_PAUSE_MS: u64 = 4 * 3_600_000;
+/// The longest delay that an authority can ask for, in milliseconds.
+const MAX_DELAY_MS: u64 = 7 * 86_400_000;
 
 /// What the cluster knows about one host name's certificate. The certificate itself is a secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,7 +58,8 @@ impl Certificate {
     #[must_use]
     pub fn is_due(&self, now_ms: u64) -> bool {
         // A longer wait was written by a wrong clock.
-        let waits = (1..=2 * MAX_PAUSE_MS).contains(&self.next_order_ms.saturating_sub(now_ms));
+        let longest_ms = if self.failures > 0 { MAX_DELAY_MS } else { 2 * MAX_PAUSE_MS };
+        let waits = (1..=longest_ms).contains(&self.next_order_ms.saturating_sub(now_ms));
         let is_old = |(from, to): (u64, u64)| now_ms >= to - to.saturating_sub(from) / 3;
         !waits && (self.is_superseded || self.validity_ms.is_none_or(is_old))
     }
@@ -112,6 +115,11 @@ impl Certificate {
         self.problem = problem;
         self.is_claimed = false;
         self.challenge = None;
+    }
+
+    /// Waits as long as the authority has asked, up to a week.
+    pub fn postpone(&mut self, delay_ms: u64, now_ms: u64) {
+        self.next_order_ms = self.next_order_ms.max(now_ms + delay_ms.min(MAX_DELAY_MS));
     }
 
     /// Ends the pause after a failure, because an operator has applied the definition again.

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
-use hyper::{Request, Response};
+use hyper::header::RETRY_AFTER;
+use hyper::http::response::Parts;
+use hyper::{Request, Response, StatusCode};
 use instant_acme::{
     Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, HttpClient,
     Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
@@ -37,6 +39,8 @@ pub(crate) enum OrderError {
     Refused(Box<Problem>),
     #[error("the ACME server cannot be used: {0}")]
     Server(String),
+    #[error(transparent)]
+    Postponed(Postponed),
     #[error("the ACME server did not issue it in time")]
     TimedOut,
     #[error("the ACME server has issued an unusable certificate: {0}")]
@@ -47,11 +51,37 @@ pub(crate) enum OrderError {
     Registry(#[from] ClusterError),
 }
 
+/// A refusal that says when to try again. The ACME library does not pass that on.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{why}")]
+pub(crate) struct Postponed {
+    why: String,
+    pub(crate) seconds: u64,
+}
+
+impl Postponed {
+    fn of(head: &Parts, body: &[u8]) -> Option<Postponed> {
+        let is_busy = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE];
+        let header = head.headers.get(RETRY_AFTER).filter(|_| is_busy.contains(&head.status))?;
+        let seconds = header.to_str().ok()?.parse().ok()?;
+        let why = match serde_json::from_slice(body) {
+            Ok(problem) => explain(&problem),
+            Err(_) => format!("the ACME server has answered with {}", head.status),
+        };
+        Some(Postponed { why, seconds })
+    }
+}
+
 impl From<instant_acme::Error> for OrderError {
     fn from(error: instant_acme::Error) -> OrderError {
         match error {
             instant_acme::Error::Api(problem) => OrderError::Refused(Box::new(problem)),
             instant_acme::Error::Timeout(_) => OrderError::TimedOut,
+            instant_acme::Error::Other(ref other)
+                if let Some(it) = other.downcast_ref::<Postponed>() =>
+            {
+                OrderError::Postponed(it.clone())
+            }
             other => {
                 let causes =
                     std::iter::successors(Some::<&dyn Error>(&other), |error| (*error).source());
@@ -95,6 +125,9 @@ impl HttpClient for Http {
             let response = client.execute(Request::from_parts(head, body).try_into()?).await?;
             let (head, body) = Response::from(response).into_parts();
             let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
+            if let Some(postponed) = Postponed::of(&head, &body) {
+                return Err(postponed.into());
+            }
             // An outage is often reported by a proxy, in HTML.
             if !head.status.is_success() && !body.trim_ascii_start().starts_with(b"{") {
                 return Err(format!("it answered with {}", head.status).into());

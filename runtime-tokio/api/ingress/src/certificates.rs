@@ -253,6 +253,16 @@ async fn reconcile(
     {
         return Ok(());
     }
+    place_order(shared, acme, wanted, &registry).await
+}
+
+/// Orders a certificate that this node has claimed, and records the result.
+async fn place_order(
+    shared: &Shared,
+    acme: &acme::Client,
+    wanted: &Wanted,
+    registry: &Registry,
+) -> Result<(), ClusterError> {
     let host = &wanted.host;
     let ordered = timeout(ORDER_TIMEOUT, order(shared, acme, wanted))
         .await
@@ -267,7 +277,12 @@ async fn reconcile(
             record.on_issued(*validity, now_ms);
             record.directory = Some(acme.directory.clone());
         }
-        Err(error) => record.on_failed(error.to_string(), now_ms),
+        Err(error) => {
+            record.on_failed(error.to_string(), now_ms);
+            if let OrderError::Postponed(postponed) = error {
+                record.postpone(postponed.seconds.saturating_mul(1_000), now_ms);
+            }
+        }
     };
     registry.update(&wanted.key, record).await
 }
