@@ -141,6 +141,18 @@ pub fn write_through(directory: &Path) -> io::Result<()> {
     directory.sync_all().and(touched)
 }
 
+/// Returns the rights of a file's group, if it has an access control list. The group bits of its mode
+/// are then only the list's mask.
+#[must_use]
+pub fn group_rights(path: &Path) -> Option<u32> {
+    const GROUP_TAG: u8 = 0x04;
+    // A version, and then eight bytes for each entry.
+    let mut list = [0; 4_096];
+    let length = rustix::fs::lgetxattr(path, "system.posix_acl_access", &mut list).ok()?;
+    let mut entries = list.get(4..length)?.chunks_exact(8);
+    entries.find(|entry| entry[0] == GROUP_TAG).map(|entry| u32::from(entry[2] & 0o7))
+}
+
 /// Returns the path of an existing file without symbolic links.
 pub fn canonicalize(path: impl AsRef<Path>) -> io::Result<PathBuf> {
     let path = path.as_ref();

@@ -166,6 +166,14 @@ impl Local {
     }
 }
 
+/// An access control list is not replicated, so the group gets its own rights and not the list's mask.
+fn replicated_mode(path: &path::Path, file: &fs::Metadata) -> u32 {
+    let mode = file.mode() & if file.is_dir() { 0o3777 } else { 0o777 };
+    let exceeds_others = mode >> 3 & !mode & 0o7 != 0;
+    let own = exceeds_others.then(|| quorate_platform::fs::group_rights(path)).flatten();
+    own.map_or(mode, |rights| mode & (!0o070 | rights << 3))
+}
+
 fn modified_ns(file: &fs::Metadata) -> i64 {
     nanoseconds(file.mtime(), file.mtime_nsec())
 }
@@ -238,7 +246,7 @@ impl Source<'_> {
         let is_file = metadata.is_file();
         Ok(Some(Entry {
             contents,
-            mode: metadata.mode() & if metadata.is_dir() { 0o3777 } else { 0o777 },
+            mode: replicated_mode(&at.path, &metadata),
             owner,
             modified_ns: if is_file { modified_ns(&metadata) } else { 0 },
             link: if is_file && metadata.nlink() > 1 { metadata.ino() } else { 0 },
