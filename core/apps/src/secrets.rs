@@ -26,6 +26,10 @@ impl Definition {
             return Err(Wrong(format!("`secrets` and `secret_files` can have {MAX_LISTED} names")));
         }
         let files = self.secret_files.iter().map(SecretName::file_variable);
+        let mut names = self.secrets.iter().map(ToString::to_string);
+        if let Some(name) = names.find(|name| files.clone().any(|variable| variable == *name)) {
+            return Err(Wrong(format!("`secrets` and `secret_files` both set {name}: rename one")));
+        }
         let mut variables = self.secrets.iter().map(ToString::to_string).chain(files);
         match variables.find(|variable| self.env.contains_key(variable)) {
             Some(name) => {

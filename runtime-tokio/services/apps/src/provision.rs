@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use crate::backend::find_user;
 use crate::executable::{self, Defect};
 use crate::secrets::{SecretError, Secrets};
-use crate::{RETRY, artifact, private};
+use crate::{RETRY, artifact, private, quoted};
 
 /// The directories of the extracted artifacts and of the secrets' files, in an application's directory.
 const ARTIFACTS: &str = "artifacts";
@@ -177,9 +177,8 @@ impl Provisions {
         let secrets = lock(&self.secrets);
         let values =
             secrets.get(app).into_iter().flat_map(BTreeMap::values).filter_map(Value::as_variable);
-        // A shorter value would also match ordinary words and numbers.
-        let lines = values.flat_map(str::lines).map(str::trim).filter(|line| line.len() >= 4);
-        lines.fold(message, |message, line| message.replace(line, "[secret]"))
+        let lines = values.flat_map(str::lines).map(str::trim);
+        lines.fold(message, |message, line| quoted::redact(&message, line))
     }
 
     fn secrets_directory(&self, app: &Name) -> PathBuf {
