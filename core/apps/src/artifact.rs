@@ -13,6 +13,8 @@ use crate::words::{Name, Wrong};
 pub const ARTIFACTS: &str = ".quorate/artifact/";
 /// The beginning of the `artifact` of a definition whose files have been uploaded.
 pub const DIGEST_PREFIX: &str = "blake3:";
+/// How a reference to the path of a directory or a database begins.
+const PATH_VARIABLES: [&str; 2] = ["${QUORATE_FILES_", "${QUORATE_DATABASE_"];
 
 /// Returns the prefix of the keys of an application's artifacts. The digest follows it.
 #[must_use]
@@ -40,8 +42,7 @@ pub fn obsolete<'a>(stored: &'a [(String, u64)], needed: &[String], now_ms: u64)
 /// path or an option that begins with the variable.
 fn arguments(words: &[String]) -> impl Iterator<Item = (&String, bool)> {
     words.iter().enumerate().map(|(index, word)| {
-        let names = ["${QUORATE_FILES_", "${QUORATE_DATABASE_"];
-        let Some(at) = names.iter().filter_map(|name| word.find(name)).min() else {
+        let Some(at) = PATH_VARIABLES.iter().filter_map(|name| word.find(name)).min() else {
             return (word, false);
         };
         let is_flag = |it: &String| it.starts_with('-') && !it.starts_with("--");
@@ -60,6 +61,19 @@ pub fn expand(words: &[String], variables: &BTreeMap<String, String>) -> Vec<Str
         own.fold(word.clone(), |word, (name, value)| word.replace(&format!("${{{name}}}"), value))
     };
     arguments(words).map(expand).collect()
+}
+
+/// Replaces the paths of databases and directories in a value of `env` with those in `variables`.
+#[doc(hidden)]
+#[must_use]
+pub fn expand_value(value: &str, variables: &BTreeMap<String, String>) -> String {
+    let is_path = |name: &str| PATH_VARIABLES.iter().any(|it| name.starts_with(&it[2..]));
+    let paths = variables.iter().filter(|(name, _)| is_path(name));
+    paths.fold(value.into(), |value, (name, path)| value.replace(&format!("${{{name}}}"), path))
+}
+
+fn has_path_variable(value: &str) -> bool {
+    PATH_VARIABLES.iter().any(|name| value.contains(name))
 }
 
 impl Definition {
@@ -93,9 +107,10 @@ impl Definition {
 
     pub(crate) fn has_variables(&self) -> bool {
         arguments(&self.run).any(|(_, has_variable)| has_variable)
+            || self.env.values().any(|value| has_path_variable(value))
     }
 
-    /// Checks that each path variable in a command names a database or a directory. Otherwise the program
+    /// Checks that each path variable in a command or in `env` names a database or a directory. Otherwise the program
     /// would keep its data in a directory of that name, which is not replicated.
     pub(crate) fn check_variables(&self) -> Result<(), Wrong> {
         let database = |name: &Name| name.as_str().to_uppercase().replace('-', "_");
@@ -107,7 +122,9 @@ impl Definition {
         let unknown = |words: Vec<String>| {
             arguments(&words).find_map(|(word, has_variable)| has_variable.then(|| word.clone()))
         };
-        match commands.map(|words| expand(words, &known)).find_map(unknown) {
+        let in_env =
+            self.env.values().find(|value| has_path_variable(&expand_value(value, &known)));
+        match commands.map(|words| expand(words, &known)).find_map(unknown).or(in_env.cloned()) {
             Some(word) => Err(Wrong(format!(
                 "`{}` names no entry of `files` or `database`: the first directory is ${{QUORATE_FILES_1}}, \
                  and `database.main` is ${{QUORATE_DATABASE_MAIN}}",

@@ -14,10 +14,12 @@ use crate::words::{Mode, Wrong, check_command};
 const MAX_WITHIN_MS: u64 = 7 * 24 * 3_600_000;
 
 impl Definition {
-    /// Returns what distinguishes this version for `release`: its program, but not its settings.
+    /// Returns what distinguishes this version for `release`: its program and the paths of its data, but
+    /// not its other settings.
     #[must_use]
     pub fn release_identity(&self) -> Vec<u8> {
-        encode(&(&self.artifact, &self.run, &self.release))
+        let databases: Vec<&String> = self.database.values().map(|it| &it.path).collect();
+        encode(&(&self.artifact, &self.run, &self.release, &self.files, databases))
     }
 
     /// Validates `job` and `release`.

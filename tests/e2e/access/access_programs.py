@@ -48,6 +48,13 @@ def it_may_change_its_own_user(node: Guarded) -> None:
     run(node, "drops", f"{give} && setpriv --reuid=daemon {WRITE}", DATABASE)
 
 
+def it_can_report_readiness_after_it_has_changed_its_user(node: Guarded) -> None:
+    send = "import os, socket as s; s.socket(s.AF_UNIX, s.SOCK_DGRAM).sendto(b'READY=1', os.environ['NOTIFY_SOCKET'])"
+    script = f'(setpriv --reuid=daemon /usr/bin/python3 -c "{send}; import time; time.sleep(600)" &)'
+    run(node, "notifies", script, 'ready = "notify"\n')
+    until("it is ready", lambda: b"ready since" in node.attempt("app", "status", "notifies").stdout)
+
+
 def a_token_does_not_see_a_checks_query(node: Guarded) -> None:
     ready = f"http://127.0.0.1:{free_port()}/health"
     run(node, "probed", "true", f'ready = "{ready}?key={SECRET}"\nstart_within = "1s"\n')
@@ -74,6 +81,7 @@ def main() -> int:
             it_cannot_enter_another_applications_directory,
             it_owns_a_directory_that_the_file_archive_has_created,
             it_may_change_its_own_user,
+            it_can_report_readiness_after_it_has_changed_its_user,
             a_token_does_not_see_a_checks_query,
         ):
             check(node)

@@ -3,7 +3,7 @@
 use std::env;
 use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use quorate_core::apps::agent::Command;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::service::host_of;
 use quorate_core::machine::NodeId;
-use quorate_platform::fs;
+use quorate_platform::{fs, users};
 use quorate_units::format_size;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -187,12 +187,37 @@ impl Inspector {
         }
     }
 
+    /// Checks that the program's user may run or enter `path`.
+    fn check_access(&self, path: &Path) -> Result<(), String> {
+        let name = self.definition.user.as_ref().filter(|_| self.definition.image.is_none());
+        // The application's own directory admits the user only at the start.
+        let name = name.filter(|_| !path.starts_with(&self.folder));
+        let Some(user) = name.and_then(|it| find_user(it).ok()).filter(|it| it.uid != 0) else {
+            return Ok(());
+        };
+        let groups = users::groups_of(&user.name, user.gid).unwrap_or_default();
+        let is_closed = |path: &&Path| {
+            let Ok(found) = fs::metadata(path) else { return false };
+            let may_be_in_group = groups.contains(&found.gid()) || fs::group_rights(path).is_some();
+            let bits = if may_be_in_group { 0o011 } else { 0o001 };
+            found.uid() != user.uid && found.mode() & bits == 0
+        };
+        path.ancestors().filter(is_closed).last().map_or(Ok(()), |closed| {
+            Err(format!(
+                "the user `{}` has no access to {}: `chmod o+rx` it",
+                user.name,
+                closed.display()
+            ))
+        })
+    }
+
     fn check_program(&self, program: &str) -> Result<(), String> {
         let candidates = self.candidates(program);
         if candidates.iter().any(|it| self.is_replicated(it)) {
             return Ok(());
         }
         let found = candidates.iter().find(|it| is_program(it));
+        found.map_or(Ok(()), |path| self.check_access(path))?;
         match found.map(|it| executable::check(it)) {
             None => Err(format!("`{program}` is missing or not executable: install it")),
             Some(Err(defect @ (Defect::NoInterpreter(_) | Defect::CarriageReturn))) => {

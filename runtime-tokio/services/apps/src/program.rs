@@ -73,6 +73,7 @@ pub(crate) struct Program {
     status: watch::Receiver<ProgramStatus>,
     requests: mpsc::Sender<Request>,
     last_command: Arc<AtomicU64>,
+    stop_ms: u64,
 }
 
 impl Program {
@@ -87,6 +88,7 @@ impl Program {
         probe: Option<Probe>,
     ) -> io::Result<Program> {
         crate::private::create(folder)?;
+        let stop_ms = spec.stop_ms;
         let until = until.map(|until| LeaseDeadline {
             until,
             kill_margin_ns: backend::kill_margin_ns(&spec.env),
@@ -126,13 +128,13 @@ impl Program {
             )
             .await;
         });
-        Ok(Program { end, status, requests, last_command: Arc::default() })
+        Ok(Program { end, status, requests, last_command: Arc::default(), stop_ms })
     }
 
     /// Starts a command beside the program.
     pub(crate) async fn run(&self, command: SideCommand) -> Result<RunningCommand, CommandError> {
         let id = self.last_command.fetch_add(1, Ordering::Relaxed);
-        RunningCommand::start(self.requests.clone(), id, command).await
+        RunningCommand::start(self.requests.clone(), id, command, self.stop_ms).await
     }
 
     /// Waits until the program is [held](Spec::hold).

@@ -2,6 +2,7 @@
 
 use quorate_core::apps::agent::Entry;
 use quorate_core::apps::partition_data::Location;
+use quorate_core::apps::record::deployment::release_key;
 use quorate_core::apps::record::update::Update;
 use quorate_core::apps::record::{APPS, App, Card, Key, NODES, View, encode};
 use quorate_core::apps::ring::Partition;
@@ -216,7 +217,8 @@ impl Registry {
         let existed = self.cluster.delete(key, WriteOptions::default()).await?.existed;
         self.cluster.delete(Key::Update(name.clone()).text(), WriteOptions::default()).await?;
         self.delete_partition_keys(name, RingKey::Word(0)).await?;
-        // The record of releases stays, like the data that they have migrated.
+        // The next application of this name may start with other data.
+        self.cluster.delete(release_key(name), WriteOptions::default()).await?;
         for kind in ["job", "certificate"] {
             self.delete_all(format!("{APPS}{name}/{kind}/")).await?;
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use quorate_core::apps::activation::Step;
 use quorate_core::apps::agent::Command;
+use quorate_core::apps::artifact::expand_value;
 use quorate_core::apps::confinement::Grant;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::hooks::{Hook, Invocation};
@@ -370,6 +371,12 @@ impl Steps {
             .chain(self.provisions.variables(definition))
         {
             set(&name, value);
+        }
+        // The node's own variables and secrets have replaced any others of the same name.
+        for (name, value) in &definition.env {
+            if env.get(name) == Some(value) {
+                env.insert(name.clone(), expand_value(value, &env));
+            }
         }
         env
     }

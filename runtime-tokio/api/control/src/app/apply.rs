@@ -2,6 +2,7 @@
 
 use quorate_app_host::check_platform;
 use quorate_app_host::jobs::check_zone;
+use quorate_backup::Location;
 use quorate_core::apps::change;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::ingress::certificate::Certificate;
@@ -27,6 +28,7 @@ fn refused(why: impl ToString) -> Failure {
 impl Apps<'_> {
     pub(super) async fn apply(&self, mut definition: Definition) -> Result<(), Failure> {
         definition.check().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))?;
+        definition.snapshots.iter().try_for_each(|it| check_no_credentials(&it.to))?;
         for node in &mut definition.place.nodes {
             *node = resolve_target(&self.hosted.node, node).await?.to_string();
         }
@@ -66,7 +68,10 @@ impl Apps<'_> {
             "`{name}` had `files` before. If it has moved or its machine has rebooted since, those files \
              are restored and newer ones quarantined: check `quorate app status {name}`"
         )));
-        self.done(name, done, note.or(pull_failure).or(release_note(&before, name))).await
+        let notes =
+            [note, pull_failure, release_note(&before, name), owner_note(&before, &definition)];
+        let notes: Vec<String> = notes.into_iter().flatten().collect();
+        self.done(name, done, (!notes.is_empty()).then(|| notes.join("; "))).await
     }
 
     /// Ends the pause after failed orders of certificates, since the operator may have corrected the DNS.
@@ -152,6 +157,27 @@ impl Apps<'_> {
         }
         unreachable!("the last attempt always returns")
     }
+}
+
+/// Unlike the definition's own checks, this does not apply to those that are already stored.
+fn check_no_credentials(location: &str) -> Result<(), Failure> {
+    match Location::parse(location.as_ref()) {
+        Err(error) if location.contains(['@', '?']) => {
+            Err(Failure::new(Code::Usage, format!("`snapshots.to`: {error}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Warns that the replicated directories stay with the earlier user.
+fn owner_note(view: &View, next: &Definition) -> Option<String> {
+    let earlier = &view.app(&next.name)?.definition;
+    let user =
+        next.user.as_ref().filter(|_| next.user != earlier.user && !earlier.files.is_empty())?;
+    Some(format!(
+        "the contents of `files` keep their owners, so `{user}` may be unable to write them: run \
+         `chown -R {user}` on them on the primary"
+    ))
 }
 
 /// Explains why a change does not take effect yet, if a release command is running.

@@ -110,17 +110,33 @@ async fn a_command_that_is_cut_short_does_not_look_complete() {
     let exec = |script: &str| node.run(&["app", "exec", "shop", "--", "sh", "-c", script]);
     assert!(exec("sleep 999 &").err.contains("were killed"));
     assert_eq!(exec("true & wait").err, "");
-    let started = shop.home.path().join("started");
-    let script = format!("trap 'exit 0' TERM; touch {}; sleep 999 & wait", started.display());
-    let interrupted = std::thread::scope(|scope| {
-        let running = scope.spawn(|| exec(&script));
-        while !started.exists() && !running.is_finished() {
-            std::thread::sleep(std::time::Duration::from_millis(20));
-        }
-        node.run(&["app", "restart", "shop"]).ok();
-        running.join().unwrap()
-    });
+    let restart = format!("'{}' app restart shop", env!("CARGO_BIN_EXE_quorate"));
+    let interrupted = exec(&format!("trap 'exit 0' TERM; {restart}; sleep 999 & wait"));
     assert!(interrupted.refused(5).contains("interrupted"));
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn data_in_the_artifact_is_reported_and_a_new_application_is_released_again() {
+    let mut node = TestNode::new();
+    node.start();
+    node.run(&["cluster", "init"]).ok();
+    let shop = Shop::new();
+    let file = shop.home.path().join("shop.toml");
+    let script =
+        "#!/bin/sh\necho $1 >> $LOG\n[ $1 = release ] && exit\n: > own; sync own; exec sleep 999\n";
+    fs::write(shop.home.path().join("serve"), script).unwrap();
+    let definition = "name = 'shop'\nartifact = 'serve'\nrun = ['./serve', 'run']\n\
+        release = ['./serve', 'release']\nfiles = ['data']\nenv.LOG = '${QUORATE_FILES_1}/log'\n\
+        database.file-archive = { path = 'archive.db', copies = 1 }\n";
+    fs::write(&file, definition).unwrap();
+    for _ in 0..2 {
+        node.run(&["app", "apply", file.to_str().unwrap()]).ok();
+        node.until_shop("it warns", |it| it.to_string().contains("own in its artifact")).await;
+        node.run(&["app", "remove", "shop"]).ok();
+    }
+    let log = fs::read_to_string(node.data.join("apps/shop/files/data/log")).unwrap();
+    assert_eq!(log, "release\nrun\nrelease\nrun\n");
 }
 
 #[tokio::test]

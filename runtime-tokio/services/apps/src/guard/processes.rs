@@ -46,6 +46,8 @@ pub(super) struct Processes {
     terminated: SortedSet<Pid>,
     /// The commands beside the program, each the leader of a process group, with their numbers.
     commands: SortedMap<Pid, (u64, Ends)>,
+    /// Those of them that have been sent SIGTERM. Many programs take a second one as an order to quit at once.
+    stopping: SortedSet<Pid>,
     /// The commands whose end the node has not been told of.
     pub(super) ran: Vec<(u64, Exit)>,
 }
@@ -59,6 +61,7 @@ impl Processes {
             exit: None,
             terminated: SortedSet::new(),
             commands: SortedMap::new(),
+            stopping: SortedSet::new(),
             ran: Vec::new(),
         }
     }
@@ -77,7 +80,11 @@ impl Processes {
         // The group may be empty already.
         let _ = killpg(self.main, signal);
         let signal = if phase == Phase::Killed { signal } else { Signal::SIGTERM };
-        self.commands.keys().for_each(|leader| _ = killpg(*leader, signal));
+        for leader in self.commands.keys() {
+            if self.stopping.insert(*leader) || signal == Signal::SIGKILL {
+                let _ = killpg(*leader, signal);
+            }
+        }
     }
 
     /// Returns whether a command may still be started.
@@ -95,8 +102,11 @@ impl Processes {
         }
     }
 
-    pub(super) fn signal_command(&self, number: u64, signal: Signal) {
+    pub(super) fn signal_command(&mut self, number: u64, signal: Signal) {
         for (&leader, _) in self.commands.iter().filter(|(_, it)| it.0 == number) {
+            if !self.stopping.insert(leader) && signal != Signal::SIGKILL {
+                continue;
+            }
             // Tools such as `timeout` start a group of their own. Any of these may have exited.
             let mut others = descendants(leader);
             others.retain(|it| getpgid(Some(*it)).is_ok_and(|group| group != leader));
@@ -107,6 +117,7 @@ impl Processes {
 
     fn on_command_exit(&mut self, leader: Pid, exit: Exit) {
         let Some((number, ends)) = self.commands.remove(&leader) else { return };
+        self.stopping.remove(&leader);
         // What it leaves behind would overlap with its next run.
         let has_left_some = killpg(leader, Signal::SIGKILL).is_ok();
         // A command that was stopped with the program has not finished, whatever its exit code.
@@ -172,7 +183,7 @@ impl Processes {
             return self.exit.clone();
         }
         let outside = children().into_iter().filter(|id| getpgid(Some(*id)) != Ok(self.main));
-        let outside: SortedSet<Pid> = outside.collect();
+        let outside: SortedSet<Pid> = outside.filter(|id| !self.stopping.contains(id)).collect();
         for id in outside.difference(&self.terminated) {
             // An orphan that leads its own process group may be another script, so signal the
             // group.

@@ -112,7 +112,7 @@ impl Syncs {
                 restarter,
                 has_files: spec.files.is_some(),
                 status: String::new(),
-                usage: Usage::new(&spec.databases),
+                usage: Usage::new(spec),
                 is_status_due: false,
             })
         };

@@ -374,7 +374,8 @@ fn start(spec: &Spec, setup: &Setup, lock: &File) -> io::Result<RunningProgram> 
         command.env_remove(name);
     }
     account.iter().try_for_each(|account| account.pass_to(&mut command))?;
-    let notify = spec.notify.then(|| Notify::bind(account.as_ref())).transpose()?;
+    let bind = || Notify::bind(account.as_ref(), !backend::uses_proxy(&spec.env));
+    let notify = spec.notify.then(bind).transpose()?;
     let mut variables: Vec<(&str, &OsStr)> =
         spec.env.iter().map(|(name, value)| (name.as_str(), value.as_ref())).collect();
     variables.extend(notify.iter().map(|it| ("NOTIFY_SOCKET", it.path.as_os_str())));

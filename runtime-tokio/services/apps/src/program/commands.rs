@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use crate::guard::commands::SideCommand;
 use crate::guard::{Exit, WatchdogCommand};
 
-/// Time that a command gets to exit after SIGTERM.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time that a command gets to exit after SIGTERM, unless its program gets more.
+const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of commands that run beside one program.
 pub(super) const MAX_COMMANDS: usize = 128;
 
@@ -82,6 +82,7 @@ pub(crate) struct RunningCommand {
     id: u64,
     requests: mpsc::Sender<Request>,
     progress: watch::Receiver<Progress>,
+    stop_timeout: Duration,
 }
 
 impl RunningCommand {
@@ -89,9 +90,11 @@ impl RunningCommand {
         requests: mpsc::Sender<Request>,
         id: u64,
         command: SideCommand,
+        stop_ms: u64,
     ) -> Result<RunningCommand, CommandError> {
         let (sender, progress) = watch::channel(None);
-        let mut running = RunningCommand { id, requests, progress };
+        let stop_timeout = MIN_STOP_TIMEOUT.max(Duration::from_millis(stop_ms));
+        let mut running = RunningCommand { id, requests, progress, stop_timeout };
         let sent = running.requests.send(Request::Start(id, command, sender)).await;
         sent.map_err(|_| CommandError::ProgramStopped)?;
         let started = running.progress.wait_for(Option::is_some).await.map(|it| it.clone());
@@ -118,12 +121,13 @@ impl RunningCommand {
     /// Stops the command, by force if it must be, and waits for that.
     pub(crate) fn stop(&self) -> impl Future<Output = ()> + Send + use<> {
         let id = self.id;
+        let stop_timeout = self.stop_timeout;
         let requests = self.requests.clone();
         let progress = self.progress.clone();
         async move {
             for kills in [false, true] {
                 let is_sent = requests.send(Request::Signal(id, kills)).await.is_ok();
-                if !is_sent || timeout(STOP_TIMEOUT, ended(progress.clone())).await.is_ok() {
+                if !is_sent || timeout(stop_timeout, ended(progress.clone())).await.is_ok() {
                     return;
                 }
             }
