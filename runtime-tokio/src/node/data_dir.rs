@@ -140,7 +140,7 @@ pub enum DataDirError {
     },
     /// The directory has a record log but not the key that wrote it.
     #[error(
-        "{0} contains a record log but no identity.key; restore the key, or start with an empty directory"
+        "{0} contains a log or a journal but no identity.key; restore the key, or start with an empty directory"
     )]
     NoKey(PathBuf),
     /// A file system operation failed.
@@ -285,6 +285,9 @@ impl DataDir {
         }
         let mut old_journal = OldJournal::of(path)?;
         let journal = old_journal.open(path, &storage)?;
+        if journal.next_position() > 0 {
+            return Err(DataDirError::NoKey(path.to_owned()));
+        }
         restrict(&path.join(FILE_NAME), 0o600)?;
         Sources::save(None, path).map_err(|error| io_at(path, error))?;
         trust_log(path)?;

@@ -26,7 +26,9 @@ def run(node: Guarded, name: str, script: str, settings: str) -> str:
 
 
 def it_inherits_no_credentials_and_can_open_its_output(node: Guarded) -> None:
-    output = run(node, "plain", "env > /dev/stdout && ! test -e /dev/fd/7", 'user = "nobody"\nenv = { GIVEN = "yes" }\n')
+    output = run(
+        node, "plain", "env > /dev/stdout && ! test -e /dev/fd/7", 'user = "nobody"\nenv = { GIVEN = "yes" }\n'
+    )
     assert "GIVEN=yes" in output and SECRET not in output, output
 
 

@@ -107,6 +107,9 @@ fn server(out: &mut Exposition, backend: &Backend, status: &cluster::Status) {
     out.gauge("etcd_server_id", "This member's id").sample(&[("server_id", &id)], 1);
     out.gauge("etcd_server_version", "The version of etcd's API");
     out.sample(&[("server_version", VERSION)], 1);
+    let minor = VERSION.rsplit_once('.').map_or(VERSION, |(minor, _)| minor);
+    out.gauge("etcd_cluster_version", "The minor version of etcd's API");
+    out.sample(&[("cluster_version", minor)], 1);
 }
 
 fn labels(path: &'static str) -> [(&'static str, &'static str); 3] {

@@ -214,6 +214,7 @@ async fn serve_connection(
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).title_case_headers(true);
         builder.max_buf_size(MAX_HEADER_BYTES as usize).max_headers(MAX_HEADERS);
+        builder.preserve_header_case(true);
         let mut connection = pin!(builder.serve_connection(stream, service).with_upgrades());
         if let Some(ended) = shared.closing.run_until_cancelled(&mut connection).await {
             return ended.map_err(io::Error::other);

@@ -121,6 +121,7 @@ impl Inspector {
             self.check_space(),
             self.check_inodes(),
             self.check_owners(),
+            definition.dir.as_ref().map_or(Ok(()), |dir| self.check_access(Path::new(dir))),
             snapshots.map_or(Ok(()), check_shared),
         ];
         let results = results.into_iter().chain(commands.map(|it| self.check_command(it)));

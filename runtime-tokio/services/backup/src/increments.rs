@@ -83,15 +83,20 @@ impl IncrementWriter {
         self.repository.backend.sync(INCREMENTS).await
     }
 
-    /// Returns whether the backup and its increment `last`, unless that is 0, are still there.
+    /// Returns whether the backup is still there, and its increments 1 and `last` unless that is 0.
     ///
     /// # Errors
     ///
     /// Fails if the storage fails.
     pub async fn exists(&self, last: u64) -> Result<bool, Error> {
         let backend = &self.repository.backend;
-        Ok(self.repository.ids().await?.contains(&self.id)
-            && (last == 0 || backend.get(&object_name(&self.id, last)).await?.is_some()))
+        // A bucket's expiry rule deletes the oldest first.
+        for number in [1, last].into_iter().filter(|_| last > 0) {
+            if backend.get(&object_name(&self.id, number)).await?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(self.repository.ids().await?.contains(&self.id))
     }
 }
 

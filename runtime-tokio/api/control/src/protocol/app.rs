@@ -359,7 +359,7 @@ impl AppDoc {
         };
         match &self.state[..] {
             "ready" if !self.warnings.is_empty() => {
-                Some("a failover may fail or lose data: see the warnings")
+                Some("it has warnings, which may affect a failover")
             }
             "ready" if self.mode == "singleton" && !has_standby => {
                 Some("no node could take over: start another with `quorate up --apps`")

@@ -135,7 +135,8 @@ fn app_finding(damage: &Damage) -> Finding {
     let repair = if damage.is_repaired { Repair::Done } else { Repair::Pending };
     let remedy = match damage.file.extension().is_some_and(|it| it == "ltx") {
         true => "removed, so its times can no longer be restored on this node",
-        false => "rebuilt from an intact copy",
+        false if damage.is_repaired => "rebuilt from an intact copy",
+        false => "it is rebuilt once an intact copy is within reach",
     };
     Finding::new(&damage.file, &damage.what, repair, remedy)
 }

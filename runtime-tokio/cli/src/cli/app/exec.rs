@@ -62,6 +62,10 @@ async fn print_output(session: &mut Session) -> Result<ExitCode, Failure> {
             Reply::App(AppAnswer::Exited { status }) => return Ok(ExitCode::from(status as u8)),
             _ => Ok(()),
         };
+        // A shell reports the same for a command whose reader has gone, as after `| head`.
+        if written.as_ref().is_err_and(|it| it.kind() == std::io::ErrorKind::BrokenPipe) {
+            return Ok(ExitCode::from(141));
+        }
         written.map_err(|error| {
             Failure::new(Code::Failed, format!("cannot print the output: {error}"))
         })?;

@@ -227,7 +227,7 @@ fn print_database(app: &str, database: &DatabaseDoc, out: &mut Output) -> io::Re
             let quarantined = plain(quarantined);
             writeln!(
                 out,
-                "      quarantined database on that node: {quarantined}\n      it may lack \
+                "      quarantined database on that node: {quarantined}\n      it may be damaged or lack \
                          later commits; `quorate app restore {app} --database {name} --from` with that path replaces \
                          the current database"
             )?;
