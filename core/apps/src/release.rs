@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
+use crate::record::update::Update;
 use crate::words::Id;
 
 /// The time allowed for a release command, in milliseconds.
@@ -23,6 +24,9 @@ const MAX_RELEASES: usize = 32;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Releases {
     releases: Vec<Release>,
+    /// The build that the latest change of version has created.
+    #[serde(default)]
+    deployed_build: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +50,18 @@ impl Releases {
     #[must_use]
     pub fn is_done(&self, version: &str) -> bool {
         self.releases.iter().any(|it| it.version == version && it.is_done)
+    }
+
+    /// Notes the application's last update. If it comes from another version, which may have served
+    /// since the last attempt, a release that did not succeed begins anew.
+    pub fn on_update(&mut self, update: &Update) {
+        let is_new_version =
+            update.previous.release_identity() != update.current.release_identity();
+        if is_new_version
+            && core::mem::replace(&mut self.deployed_build, update.build) != update.build
+        {
+            self.releases.pop_if(|last| !last.is_done);
+        }
     }
 
     /// Records that the release of `version` begins. Returns false if it has succeeded before.

@@ -3,12 +3,14 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use quorate_core::apps::jobs::{History, Job, Outcome, Run};
 use quorate_core::apps::record::deployment::{job_key, release_key};
 use quorate_core::apps::release::{OUTPUT_NAME, Releases};
 use quorate_core::apps::words::Name;
+use quorate_core::replication::local::Lag;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::ClusterError;
@@ -162,6 +164,8 @@ pub(crate) enum ReleaseError {
     Command(#[from] CommandError),
     #[error("its release command was not run, because the data from before it cannot be kept: {0}")]
     History(String),
+    #[error("the commits of its release command were not replicated: {0}")]
+    Replicas(String),
     #[error("its release cannot be recorded: {0}")]
     Registry(#[from] ClusterError),
 }
@@ -188,11 +192,20 @@ pub(crate) async fn release(
     for database in databases {
         database.record_restore_point().await.map_err(ReleaseError::History)?;
     }
+    let view = registry.view().await?;
     let now_ms = wall().0;
-    registry.update(&key, |all: &mut Releases| all.begin(version, node.id(), now_ms)).await?;
+    let begin = |all: &mut Releases| {
+        view.update(app).into_iter().for_each(|update| all.on_update(update));
+        all.begin(version, node.id(), now_ms)
+    };
+    registry.update(&key, begin).await?;
     let command = SideCommand { run, streams: Streams::Recorded(OUTPUT_NAME.to_owned()) };
     match program.run(command).await?.ended().await? {
         Exit::Code(0) => {
+            // With `max_lag`, the replicas may not have its last commits yet.
+            for database in databases {
+                database.commit(&Mutex::new(Lag::new(0))).await.map_err(ReleaseError::Replicas)?;
+            }
             Ok(registry.update(&key, |all: &mut Releases| all.finish(version)).await?)
         }
         exit @ Exit::Code(code) => {

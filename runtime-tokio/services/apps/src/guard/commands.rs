@@ -45,6 +45,8 @@ pub(super) struct Ends {
     /// end of the input.
     pub(super) input: Option<PipeWriter>,
     errors: File,
+    /// Whether they are [`Streams::Recorded`].
+    pub(super) is_recorded: bool,
 }
 
 impl Ends {
@@ -74,7 +76,7 @@ impl SideCommand {
                 drop(output::record_in(Path::new(JOBS).join(job), reader));
                 environment::pass(&mut command, [("QUORATE_JOB", job)]);
                 command.stdin(Stdio::null()).stdout(writer.try_clone()?);
-                Ends { input: None, errors: OwnedFd::from(writer).into() }
+                Ends { input: None, errors: OwnedFd::from(writer).into(), is_recorded: true }
             }
             Streams::Pipes([input, output, errors]) => {
                 // Opening `/dev/stdin` would wait forever for a named pipe whose writer has closed it.
@@ -85,7 +87,8 @@ impl SideCommand {
                 thread::Builder::new().spawn(move || drop(io::copy(&mut input, &mut writer)))?;
                 command.stdin(reader);
                 command.stdout(open_pipe(File::options().write(true), output)?);
-                Ends { input: Some(kept), errors: open_pipe(File::options().write(true), errors)? }
+                let errors = open_pipe(File::options().write(true), errors)?;
+                Ends { input: Some(kept), errors, is_recorded: false }
             }
         };
         command.stderr(ends.errors.try_clone()?);

@@ -14,6 +14,8 @@ use quorate_files::{Archiver, Config, Verified};
 use quorate_gate::{Commit, CommitGate, Databases, Flush};
 use tokio::sync::mpsc;
 
+use super::Exit;
+
 /// Minimum interval between captures that no commit waits for, and between reports.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between the transactions that free the space of deleted files.
@@ -31,6 +33,8 @@ pub(super) enum FileEvent {
     Status(String),
     /// The result of [`FileThread::verify`].
     Verified(Verified),
+    /// The replicas have the files of the command with this number, which has ended so.
+    Ran(u64, Exit),
     /// The thread has closed the archive.
     Ended(Result<(), String>),
 }
@@ -40,13 +44,15 @@ enum Request {
     Barrier(SyncSender<()>),
     /// Let an fsync proceed once the replicas have its file too.
     Flush(Commit),
+    /// Report the end of a command once the replicas have every closed file.
+    Ran(u64, Exit),
     Verify(u64),
     Stop,
 }
 
 /// The watchdog's handle to the thread.
 pub(super) struct FileThread {
-    /// Holds at most one request per gate, one per thread of the program, one of the scrubber, and the requests to stop.
+    /// Holds at most one request per gate, one per thread of the program and per command, one of the scrubber, and the requests to stop.
     requests: Sender<Request>,
     events: mpsc::Receiver<FileEvent>,
     is_cancelled: Arc<AtomicBool>,
@@ -94,6 +100,11 @@ impl FileThread {
     /// Lets an fsync proceed once the replicas have its file. It fails if the thread ends first.
     pub(super) fn flush(&self, fsync: Commit) {
         drop(self.requests.send(Request::Flush(fsync)));
+    }
+
+    /// Has the thread report the end of a command, once the replicas have the files that it wrote.
+    pub(super) fn follow_command(&self, number: u64, exit: Exit) {
+        drop(self.requests.send(Request::Ran(number, exit)));
     }
 
     /// Has the thread compare a part of the directories with the archive.
@@ -200,6 +211,7 @@ fn serve(
     let mut scope = Scope::Closed;
     let mut commits = Vec::new();
     let mut fsyncs = Vec::new();
+    let mut commands = Vec::new();
     for request in requests {
         match request {
             Request::Barrier(reply) => commits.push(reply),
@@ -215,15 +227,17 @@ fn serve(
                 }
                 fsyncs.push(fsync);
             }
+            Request::Ran(number, exit) => commands.push(FileEvent::Ran(number, exit)),
             Request::Verify(index) => reporter.send(FileEvent::Verified(archiver.verify(index))),
             Request::Stop => flow = ControlFlow::Break(()),
         }
     }
-    if !commits.is_empty() || !fsyncs.is_empty() {
+    if !commits.is_empty() || !fsyncs.is_empty() || !commands.is_empty() {
         archiver.capture(scope, &mut reporter.progress())?;
     }
     // A gate that has ended needs no reply.
     commits.into_iter().for_each(|reply| _ = reply.send(()));
     fsyncs.into_iter().for_each(Commit::go_on);
+    commands.into_iter().for_each(|event| reporter.send(event));
     Ok(flow)
 }

@@ -48,8 +48,8 @@ pub(super) struct Processes {
     commands: SortedMap<Pid, (u64, Ends)>,
     /// Those of them that have been sent SIGTERM. Many programs take a second one as an order to quit at once.
     stopping: SortedSet<Pid>,
-    /// The commands whose end the node has not been told of.
-    pub(super) ran: Vec<(u64, Exit)>,
+    /// The commands whose end the node has not been told of, each with whether it is recorded.
+    pub(super) ran: Vec<(u64, Exit, bool)>,
 }
 
 impl Processes {
@@ -124,10 +124,10 @@ impl Processes {
         if self.phase != Phase::Running {
             return;
         }
+        self.ran.push((number, exit, ends.is_recorded));
         if has_left_some && matches!(exit, Exit::Code(_)) {
             ends.note(LEFT_BEHIND);
         }
-        self.ran.push((number, exit));
     }
 
     /// Reaps the children that have exited. Returns whether any child remains.

@@ -103,8 +103,12 @@ async fn guard() -> io::Result<()> {
         let _ = send(&mut node, &WatchdogEvent::Held).await;
     }
     let reason = loop {
-        for (number, exit) in std::mem::take(&mut processes.ran) {
-            let _ = send(&mut node, &WatchdogEvent::Ran(number, Ok(exit))).await;
+        for (number, exit, is_recorded) in std::mem::take(&mut processes.ran) {
+            // A job or a release is recorded as done, so its files must survive a failover.
+            match syncs.as_ref().and_then(|it| it.files.as_ref()).filter(|_| is_recorded) {
+                Some(files) => files.follow_command(number, exit),
+                None => drop(send(&mut node, &WatchdogEvent::Ran(number, Ok(exit))).await),
+            }
         }
         if let Some(reason) = processes.ended() {
             break reason;
@@ -173,6 +177,9 @@ async fn guard() -> io::Result<()> {
                 SyncEvent::Files(FileEvent::Ready) => if let Some(child) = &mut program.begins {
                     is_released = child.write_all(&[0]).await.is_ok();
                 },
+                SyncEvent::Files(FileEvent::Ran(number, exit)) => {
+                    let _ = send(&mut node, &WatchdogEvent::Ran(number, Ok(exit))).await;
+                }
                 SyncEvent::Files(FileEvent::Status(text)) => {
                     let _ = send(&mut node, &WatchdogEvent::Files(text)).await;
                 }
