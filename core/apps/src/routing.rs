@@ -82,6 +82,13 @@ impl Definition {
 pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), Wrong> {
     let hosts = |of: &Definition| of.http.iter().flat_map(|it| it.host.clone()).collect::<Vec<_>>();
     let own_hosts = hosts(definition);
+    let ingresses = view.deployments().ingress.values().filter(|it| it.is_on_loopback);
+    let mut taken = ingresses.flat_map(|it| [it.http, it.https]).flatten();
+    if let Some(port) = taken.find(|port| definition.program_ports().any(|it| it == *port)) {
+        return Err(Wrong(format!(
+            "an ingress listens on port {port}: `port` is the one on which the program itself listens"
+        )));
+    }
     for (name, app) in view.apps().filter(|(name, _)| **name != definition.name) {
         let previous = crate::update::Trial::of(view, name).map(|trial| &trial.update.previous);
         for other in [&app.definition].into_iter().chain(previous) {

@@ -30,6 +30,8 @@ pub struct IngressNode {
     pub http: Option<u16>,
     /// The port for HTTPS.
     pub https: Option<u16>,
+    /// Whether it listens on loopback too, where programs do.
+    pub is_on_loopback: bool,
     /// The URL of the ACME directory from which it orders certificates.
     pub acme_directory: String,
     /// The TCP ports of applications on which it cannot listen, each with the cause.

@@ -152,7 +152,10 @@ impl<'a> Search<'a> {
     async fn open(&self, backend: &Arc<Backend>) -> Option<SendRequest<Upload>> {
         let (stream, guard) = self.connect(backend, None).await?;
         let mut builder = Builder::new();
-        builder.title_case_headers(true).preserve_header_case(true).max_headers(headers::MAX_HEADERS);
+        builder
+            .title_case_headers(true)
+            .preserve_header_case(true)
+            .max_headers(headers::MAX_HEADERS);
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.ok()?;
         task::spawn(async move {
             // A request in progress gets the same error.

@@ -154,7 +154,9 @@ impl Ingress {
         record.http = http.map(|address| address.port());
         record.https = shared.https_port;
         record.acme_directory = config.acme_directory;
-        let ip = http.or(https).map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
+        let ip: std::net::IpAddr =
+            http.or(https).map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
+        record.is_on_loopback = ip == Ipv4Addr::LOCALHOST || ip.is_unspecified();
         let own = Arc::clone(&shared);
         let background = task::spawn(async move {
             catch_up(&own.node).await;

@@ -50,6 +50,9 @@ pub fn convert(options: &Options, validate: Validate<'_>) -> Result<Conversion, 
     root.take("version");
     notes.leftovers(root);
     report_override(&options.file, &mut notes);
+    if let Some(files) = source.variables.get("COMPOSE_FILE") {
+        notes.add(NoteKind::LeftOut, format!("COMPOSE_FILE={files}: {FLATTEN}"));
+    }
     let notes = notes.into_sorted();
     let mut applications = Vec::new();
     for Member { mut service, mut draft, .. } in members {
