@@ -73,7 +73,7 @@ use crate::disk::storage::{
 use crate::keys::file::{KeyFile, KeyFileError};
 use crate::keys::spare;
 use crate::node::content::shelf::{self, BlobStore};
-pub use old_journal::OldJournal;
+pub use old_journal::{OldJournal, has_lost_journal};
 #[doc(hidden)]
 pub use rebuild::awaits_rebuild;
 pub use secondary::home_of;

@@ -13,7 +13,9 @@ use quorate_core::membership::State;
 use quorate_core::node::PeerStatus;
 use quorate_runtime_tokio::node::cluster::Seat;
 use quorate_runtime_tokio::node::content::shelf::MIN_FREE_BYTES;
-use quorate_runtime_tokio::node::data_dir::{DataDirError, IDENTITY_FILE, disk, node_id};
+use quorate_runtime_tokio::node::data_dir::{
+    DataDirError, IDENTITY_FILE, disk, has_lost_journal, node_id,
+};
 use quorate_runtime_tokio::node::status::Status;
 use quorate_units::{format_millis, format_size};
 
@@ -394,6 +396,11 @@ fn journal(hosted: &Hosted, status: &Status, returns: bool) -> (bool, String) {
         Some(_) if hosted.node.cluster().is_external() => {
             let finding = "may be an old copy: stop this node, and start it with an empty data directory. If no newer \
  data exists, run: quorate doctor --trust-disk";
+            return (false, finding.into());
+        }
+        Some(SuspensionState::Unheard) if has_lost_journal(&hosted.data) && !status.in_cluster => {
+            let finding = "was lost, so this node does not vote. It fetches the journal again once all \
+                 other voters run: start them. If it is in no cluster any more, run: quorate doctor --trust-disk";
             return (false, finding.into());
         }
         Some(SuspensionState::Unheard) if !status.in_cluster && !expects_cluster(hosted) => {

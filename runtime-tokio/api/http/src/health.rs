@@ -75,6 +75,8 @@ pub(super) async fn readyz(State(shared): State<Front>, RawQuery(query): RawQuer
     ];
     // A node that may never have been in a cluster is suspended too, but has no registry to serve.
     let is_member = status.in_cluster
+        || status.stands_aside.is_some()
+            && quorate_runtime_tokio::node::data_dir::has_lost_journal(&shared.hosted.data)
         || shared.hosted.joining.as_ref().is_some_and(|joining| joining.expects_cluster());
     if status.stands_aside.is_some_and(|state| is_member || state == SuspensionState::Member) {
         let why = "this member is suspended, since its disk may be old: see quorate doctor";

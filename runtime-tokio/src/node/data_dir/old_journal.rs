@@ -9,6 +9,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -285,6 +286,9 @@ fn replace_damaged(
 /// Quarantines the journal in `dir` by renaming it, and returns the new path. Picks an unused name,
 /// so that earlier ones remain available for inspection.
 fn quarantine(dir: &Path) -> io::Result<PathBuf> {
+    if has_own_disk(dir) {
+        return quarantine_inside(dir);
+    }
     let names = (1_u32..).map(|n| dir.with_extension(format!("damaged-{n}")));
     for quarantine_path in names {
         if !quarantine_path.try_exists()? {
@@ -294,6 +298,35 @@ fn quarantine(dir: &Path) -> io::Result<PathBuf> {
         }
     }
     Err(io::ErrorKind::AlreadyExists.into())
+}
+
+/// Returns whether `dir` is a mount point or a link to a directory, which must stay where it is.
+fn has_own_disk(dir: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).ok().filter(|it| it.is_dir()).map(|it| it.dev());
+    device(dir).is_some() && (dir.is_symlink() || device(dir) != dir.parent().and_then(device))
+}
+
+/// Moves the files of `dir` into a new subdirectory. The loss is already recorded, so after a crash the
+/// remaining files count as a damaged journal again.
+fn quarantine_inside(dir: &Path) -> io::Result<PathBuf> {
+    let mut names = (1_u32..).map(|n| dir.join(format!("damaged-{n}")));
+    let aside = names.find(|it| !it.exists()).ok_or(io::ErrorKind::AlreadyExists)?;
+    let entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
+    fs::create_dir(&aside)?;
+    for name in entries.iter().map(fs::DirEntry::file_name) {
+        if name != "lost+found" && !name.as_encoded_bytes().starts_with(b"damaged-") {
+            fs::rename(dir.join(&name), aside.join(&name))?;
+        }
+    }
+    files::sync_parent_dir(&aside)?;
+    Ok(aside)
+}
+
+/// Returns whether the node in the data directory `path` once had a journal, and has lost it.
+#[doc(hidden)]
+#[must_use]
+pub fn has_lost_journal(path: &Path) -> bool {
+    fs::read(path.join(OLD_JOURNAL_FILE)).is_ok_and(|note| note == LOST_NOTE)
 }
 
 #[cfg(test)]

@@ -68,6 +68,8 @@ struct BlobReconciler {
     queue: VecDeque<(Hash, Shape, bool)>,
     /// Failed fetches: the time of the next retry, and the number of attempts so far.
     retries: SortedMap<Hash, (Instant, u32)>,
+    /// Those whose last fetch failed on this node's disk, which says nothing about the peers.
+    unstored: SortedSet<Hash>,
     collector: Collector,
     clock: Clock,
     reported_full: bool,
@@ -91,6 +93,7 @@ pub(crate) async fn reconcile_blobs(
         under_way: SortedMap::new(),
         queue: VecDeque::new(),
         retries: SortedMap::new(),
+        unstored: SortedSet::new(),
         collector: Collector::new(linger_us),
         clock: Clock::start(),
         reported_full: false,
@@ -214,7 +217,9 @@ impl BlobReconciler {
         self.retries
             .retain(|content, _| wanted.contains_key(content) && !stored.contains_key(content));
         let lacking = wanted.keys().filter(|content| !stored.contains_key(content)).count();
-        self.blob_store.set_missing(lacking, self.retries.keys().copied().collect());
+        self.unstored.retain(|content| self.retries.contains_key(content));
+        let unavailable = self.retries.keys().filter(|content| !self.unstored.contains(content));
+        self.blob_store.set_missing(lacking, unavailable.copied().collect());
         let fetched = self.under_way.keys().filter_map(|content| wanted.get(content));
         let mut taken = stored.values().sum::<u64>() + fetched.map(|one| one.bytes).sum::<u64>();
         let lacking = wanted.into_values().filter(|one| {
@@ -252,6 +257,10 @@ impl BlobReconciler {
     async fn ended(&mut self, ended: Option<(Hash, Result<(), ContentError>)>) {
         let Some((content, fetched)) = ended else { return };
         self.under_way.remove(&content);
+        match fetched {
+            Err(ContentError::Disk(_)) => self.unstored.insert(content),
+            _ => self.unstored.remove(&content),
+        };
         match fetched {
             Ok(()) => {
                 self.retries.remove(&content);
