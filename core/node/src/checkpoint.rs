@@ -180,6 +180,7 @@ impl Node {
         let retained = store.lasting(&marks);
         let electorate = Electorate::of(store.founding().founder, &marks, &retained);
         let absent = self.absent(&electorate, absent_after_ms, step.cx.wall);
+        let absent = with_expelled(store, &electorate, absent);
         let before =
             self.checkpoints.pending.as_ref().map_or(0, |p| p.certificate.checkpoint.at.0 + 1);
         let checkpoint = Checkpoint {
@@ -544,6 +545,15 @@ impl Node {
             }
         }
     }
+}
+
+/// Adds the expelled members to the `absent` ones, if they can be spared. No statement removes them from
+/// the electorate, and they will never sign.
+fn with_expelled(store: &Store, electorate: &Electorate, absent: Vec<NodeId>) -> Vec<NodeId> {
+    let is_gone =
+        |key: &&NodeId| absent.contains(key) || store.membership().expelled_at(key).is_some();
+    let all: Vec<NodeId> = electorate.iter().filter(is_gone).copied().collect();
+    if electorate.can_spare(&all) { all } else { absent }
 }
 
 /// Returns the nodes that sign with these keys.

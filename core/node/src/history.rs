@@ -2,7 +2,7 @@
 //!
 //! A node with a retention period periodically proposes a [checkpoint](super::checkpoint) of the
 //! entries older than that. The proposal is handled like a manual one: every member must sign it,
-//! none is excluded as absent, and no readable value changes. Any number of members may therefore
+//! only expelled ones are excluded as absent, and no readable value changes. Any number of members may therefore
 //! propose at the same time, and members that do not support automatic pruning need not propose at
 //! all.
 //!

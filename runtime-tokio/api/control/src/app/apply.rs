@@ -68,9 +68,9 @@ impl Apps<'_> {
             "`{name}` had `files` before. If it has moved or its machine has rebooted since, those files \
              are restored and newer ones quarantined: check `quorate app status {name}`"
         )));
-        let notes =
-            [note, pull_failure, release_note(&before, name), owner_note(&before, &definition)];
-        let notes: Vec<String> = notes.into_iter().flatten().collect();
+        let of_files = [owner_note(&before, &definition), dropped_note(&before, &definition)];
+        let notes = [note, pull_failure, release_note(&before, name)].into_iter().chain(of_files);
+        let notes: Vec<String> = notes.flatten().collect();
         self.done(name, done, (!notes.is_empty()).then(|| notes.join("; "))).await
     }
 
@@ -177,6 +177,17 @@ fn owner_note(view: &View, next: &Definition) -> Option<String> {
     Some(format!(
         "the contents of `files` keep their owners, so `{user}` may be unable to write them: run \
          `chown -R {user}` on them on the primary"
+    ))
+}
+
+/// Warns of a directory that the new definition no longer has, as after a typing error.
+fn dropped_note(view: &View, next: &Definition) -> Option<String> {
+    let earlier = &view.app(&next.name)?.definition.files;
+    let dropped = earlier.iter().find(|path| !next.files.contains(path))?;
+    Some(format!(
+        "`{}` is no longer replicated, and only the current primary keeps its latest contents. If \
+         that is a mistake, roll back before the application moves",
+        dropped.escape_debug()
     ))
 }
 

@@ -128,9 +128,21 @@ pub(super) fn assess(
             "the move to {target} is not in effect, because that node is unreachable"
         ));
     }
+    warnings.extend(removed_places(app, members));
     warnings.extend(deployment::warnings(view, names, &app.definition, &doc.deployment));
     doc.warnings = warnings;
     doc
+}
+
+/// Describes the nodes in `place.nodes` that have left the cluster. A successor has another ID.
+fn removed_places(app: &App, members: &Members) -> impl Iterator<Item = String> {
+    let listed = app.definition.place.nodes.iter().filter_map(|node| node.parse::<Id>().ok());
+    listed.filter(|id| members.lacks(id.0)).map(|id| {
+        format!(
+            "`place.nodes` has {}, which is not in the cluster: apply the definition with its successor",
+            id.0.short()
+        )
+    })
 }
 
 /// Describes an instance's failed hooks, its pending transfers, what would stop a failover to it, and the failing checks that its `why` does not name.

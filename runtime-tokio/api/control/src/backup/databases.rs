@@ -177,7 +177,9 @@ async fn snapshot(hosted: &Hosted, app: &Name, name: &Name) -> io::Result<(Heade
     let record =
         Registry::new(hosted.node.cluster()).heard_app(app).await.map_err(io::Error::other)?;
     let database = record.and_then(|record| apps.database(&record.definition, name));
-    let database = database.ok_or_else(|| io::Error::other("it has no replica"))?;
+    let database = database.ok_or_else(|| {
+        io::Error::other("it has no open replica, and cannot open one without a quorum")
+    })?;
     let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&hosted.data)?;
     let path = directory.path().join("snapshot.db");
     let pages = timeout(SNAPSHOT_TIMEOUT, database.snapshot(&path)).await?;

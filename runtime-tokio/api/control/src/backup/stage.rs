@@ -35,11 +35,13 @@ pub fn latest(listing: &Listing) -> Result<&Manifest, Failure> {
         Some(other) => Err(Failure::new(
             Code::Usage,
             format!(
-                "this location has backups of several meshes, such as {} from {} and {} from {}: choose one with --id, and for a snapshot add --increments",
-                newest.id,
-                utc(newest.origin.created_ms),
+                "this location has backups of several meshes: {} from {} is the last of an earlier one, and \
+                 {} from {} is the latest. If the later mesh was restored from an old backup, the earlier \
+                 has newer data. Choose one with --id, and for a snapshot add --increments",
                 other.id,
-                utc(other.origin.created_ms)
+                utc(other.origin.created_ms),
+                newest.id,
+                utc(newest.origin.created_ms)
             ),
         )),
     }

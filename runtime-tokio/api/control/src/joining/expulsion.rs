@@ -18,6 +18,7 @@ use tracing::{debug, info, warn};
 
 use crate::failures::{node_failure, write_failure};
 use crate::hosted::Hosted;
+use crate::names::NAMES;
 use crate::protocol::Failure;
 use crate::refusals;
 
@@ -58,7 +59,11 @@ pub(crate) async fn expel(hosted: &Hosted, node: NodeId, ends: Ends) -> Result<(
     let Some(item) = cluster.get(key, Read::Linearizable).await.map_err(failed)?.1 else {
         return written.map(drop).map_err(failed);
     };
-    if apply(hosted, &item.value).await? {
+    let is_encrypted = apply(hosted, &item.value).await?;
+    // No entry of the store records the removal, so a backup would keep the name.
+    let freed = hosted.node.delete(format!("{NAMES}{node}").as_bytes()).await;
+    freed.map_err(|error| write_failure(hosted, error))?;
+    if is_encrypted {
         // A host that has not expelled the member yet would pass the new key on to it.
         sleep(2 * INTERVAL).await;
         let rotated = hosted.node.write(vec![Change::RotateKey]).await;

@@ -168,7 +168,8 @@ impl Nodes {
         let (old, mut new) = (of_nodes(&nodes.names), of_nodes(&names::all(&hosted.node).await?));
         // An interrupted restore may have written the old names already.
         new.retain(|node, _| !old.contains_key(node) || node.0 == hosted.node.id());
-        if let Some(host) = quorate_platform::host_name() {
+        let given = hosted.joining.as_ref().and_then(|it| it.config().name.clone());
+        if let Some(host) = given.or_else(quorate_platform::host_name) {
             new.entry(Id(hosted.node.id())).or_insert(host);
         }
         let origin = source.manifest.origin.node.parse().map_err(|_| malformed("the node's id"))?;
