@@ -27,17 +27,6 @@ pub(super) async fn answer(
     };
     let stopped =
         || Failure::new(Code::Unreachable, "the node stopped before the pass was complete");
-    let hang = async {
-        loop {
-            if let Err(failure) = crate::stores::check_disk(hosted).await {
-                return failure;
-            }
-            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-        }
-    };
-    let report = tokio::select! {
-        report = scrubber.run_pass(since_ms) => report.ok_or_else(stopped)?,
-        failure = hang => return Err(failure),
-    };
+    let report = scrubber.run_pass(since_ms).await.ok_or_else(stopped)?;
     send(replies, Reply::Scrub(Box::new(report))).await
 }

@@ -16,10 +16,15 @@ use super::text::size;
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between attempts to reach it meanwhile.
 const RESTART_POLL: Duration = Duration::from_millis(300);
+/// Interval at which the disk is checked during a pass.
+const DISK_POLL: Duration = Duration::from_secs(5);
 
 /// Prints the report of a pass. Fails if a file is still damaged.
 pub(super) async fn run(data: &Path, output: &mut Output) -> Result<(), Failure> {
-    let mut report = request_pass(data, None).await?;
+    let mut report = tokio::select! {
+        report = request_pass(data, None) => report?,
+        failure = await_hung_disk(data) => return Err(failure),
+    };
     let (since_ms, deadline) = (report.pass.started_ms, Instant::now() + RESTART_TIMEOUT);
     while report.restarting && Instant::now() < deadline {
         sleep(RESTART_POLL).await;
@@ -41,6 +46,22 @@ pub(super) async fn run(data: &Path, output: &mut Output) -> Result<(), Failure>
         _ => {
             let message = format!("files that are still damaged: {left}; the node keeps trying");
             Err(Failure::new(Code::Storage, message))
+        }
+    }
+}
+
+/// Returns once the node says that its disk hangs, in which case the pass would never end.
+async fn await_hung_disk(data: &Path) -> Failure {
+    loop {
+        sleep(DISK_POLL).await;
+        let ask = async {
+            let mut session = Session::open_soon(data, true).await?;
+            session.ask(Request::Status { quick: true }).await?;
+            session.next().await
+        };
+        // The pass reports any other failure.
+        if let Err(failure @ Failure { code: Code::TimedOut, .. }) = ask.await {
+            return failure;
         }
     }
 }

@@ -258,7 +258,7 @@ impl BlobReconciler {
         let Some((content, fetched)) = ended else { return };
         self.under_way.remove(&content);
         match fetched {
-            Err(ContentError::Disk(_)) => self.unstored.insert(content),
+            Err(ContentError::Disk(_) | ContentError::Full) => self.unstored.insert(content),
             _ => self.unstored.remove(&content),
         };
         match fetched {
