@@ -112,7 +112,7 @@ async fn a_command_that_is_cut_short_does_not_look_complete() {
     assert_eq!(exec("true & wait").err, "");
     let restart = format!("'{}' app restart shop", env!("CARGO_BIN_EXE_quorate"));
     let interrupted = exec(&format!("trap 'exit 0' TERM; {restart}; sleep 999 & wait"));
-    assert!(interrupted.refused(5).contains("interrupted"));
+    assert!(interrupted.code == 5 && interrupted.err.contains("interrupted"), "{interrupted:?}");
 }
 
 #[cfg(target_os = "linux")]
