@@ -84,7 +84,7 @@ class Crate:
                     at = close(code, at + 2)
                     module.children.add(child)
                     self.read((*name, child), code[start + 3 : at - 1], file, folder / child)
-                case ["use", _, _]:
+                case ["use", first, _] if first != "<":
                     at = code.index(";", at)
                     for path, alias in leaves(code[start + 1 : at]):
                         module.imports[alias] = path

@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::record::update::Update;
 use crate::words::Id;
 
 /// The time allowed for a release command, in milliseconds.
@@ -52,14 +51,10 @@ impl Releases {
         self.releases.iter().any(|it| it.version == version && it.is_done)
     }
 
-    /// Notes the application's last update. If it comes from another version, which may have served
-    /// since the last attempt, a release that did not succeed begins anew.
-    pub fn on_update(&mut self, update: &Update) {
-        let is_new_version =
-            update.previous.release_identity() != update.current.release_identity();
-        if is_new_version
-            && core::mem::replace(&mut self.deployed_build, update.build) != update.build
-        {
+    /// Notes the `build` that the last change of version has created. Another version may have served
+    /// since the last attempt, so a release that did not succeed begins anew.
+    pub fn on_new_version(&mut self, build: u64) {
+        if core::mem::replace(&mut self.deployed_build, build) != build {
             self.releases.pop_if(|last| !last.is_done);
         }
     }
@@ -142,6 +137,17 @@ mod tests {
     use super::*;
 
     const NODE: NodeId = NodeId([1; 32]);
+
+    #[test]
+    fn a_failed_release_gets_a_new_restore_point_after_another_version_has_served() {
+        let mut releases = Releases::default();
+        for (build, now_ms, restore_point) in [(7, 10, 10), (7, 20, 10), (9, 30, 30)] {
+            releases.on_new_version(build);
+            assert!(releases.begin("new", NODE, now_ms));
+            releases.fail("new", build, 1);
+            assert_eq!(releases.latest_ms(), Some(restore_point));
+        }
+    }
 
     #[test]
     fn a_restore_does_not_repeat_a_failed_release() {

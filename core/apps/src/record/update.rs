@@ -25,6 +25,14 @@ pub struct Update {
     pub failure: String,
 }
 
+impl Update {
+    /// Returns whether the change brought another version for `release`, and not only other settings.
+    #[must_use]
+    pub fn is_new_version(&self) -> bool {
+        self.previous.release_identity() != self.current.release_identity()
+    }
+}
+
 /// The state of an [`Update`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -34,6 +34,23 @@ fn an_inviter_can_remove_and_an_equal_cannot() {
 }
 
 #[test]
+fn a_member_is_beyond_removal_only_if_all_who_may_remove_it_are_unavailable() {
+    let mesh = mesh(&[
+        (0, 1, Act::Invite(node(1))),
+        (0, 2, Act::Invite(node(2))),
+        (1, 1, Act::Invite(node(3))),
+        (0, 3, Act::Mirror(node(4))),
+    ]);
+    let beyond = |available: &[u8]| -> Vec<u8> {
+        let is_available = |id: &NodeId| available.contains(&id.0[0]);
+        (0..=5).filter(|n| mesh.is_beyond_removal(&node(*n), is_available)).collect()
+    };
+    assert_eq!(beyond(&[0, 1, 2, 3]), [0; 0]);
+    assert_eq!(beyond(&[2, 3]), [0, 1, 2]);
+    assert_eq!(beyond(&[3]), [0, 1, 2, 3], "neither a mirror nor a stranger");
+}
+
+#[test]
 fn a_removal_invalidates_invitations_after_the_cut() {
     let acts = [
         (0, 1, Act::Invite(node(1))),

@@ -200,6 +200,12 @@ async fn the_cluster_removes_a_lost_founder_and_those_that_it_invited() {
     hosts.start(&mut third, 2);
     second.until("it is removed", |_| second.run(&["remove", &founder.id]).code == 0).await;
     third.until("it knows", |status| has_removed(status, &founder.id)).await;
+    for value in ["old", "new"] {
+        second.run(&["put", "k", value]).ok();
+    }
+    second
+        .until("it prunes without the founder", |_| second.run(&["store", "prune"]).code == 0)
+        .await;
     second.run(&["key", "revoke", &third.id]).ok();
     second.kill();
     hosts.start(&mut second, 1);

@@ -13,7 +13,7 @@ use serde_json::{Value as Json, json};
 use crate::cluster::three;
 use crate::process::{Done, TestNode};
 
-mod damage;
+pub(crate) mod damage;
 mod defaults;
 mod lifecycle;
 

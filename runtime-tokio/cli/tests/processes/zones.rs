@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
 
+use crate::databases::damage::{NEEDLE, damage_needle};
 use crate::databases::{TABLE, WAL, definition, python, until};
 use crate::process::{TestNode, founder};
 
@@ -294,19 +295,46 @@ async fn a_clean_shutdown_replicates_every_commit_to_the_standby_zone() {
     until(&notes, &nodes, "the program makes progress", started_on(&nodes[0])).await;
 }
 
-#[tokio::test]
-async fn a_witness_fails_over_automatically_without_split_brain() {
-    let home = tempfile::tempdir().unwrap();
-    let (mut nodes, notes) = ([founder(), founder(), founder()], home.path().join("notes"));
+/// Starts three zones of one node: the primary, a standby, and one that can become the witness with the
+/// returned ticket.
+async fn three_sites(home: &Path) -> ([TestNode; 3], String) {
+    let nodes = [founder(), founder(), founder()];
     nodes.iter().for_each(|member| drop(member.run(&["cluster", "init"]).ok()));
     let files = nodes[0].data.join("apps/shop/files");
     fs::create_dir_all(&files).unwrap();
-    python(TABLE, &files.join("main.db"));
-    python(WAL, &files.join("main.db"));
-    nodes[0].run(&["app", "apply", &definition(home.path(), 1)]).ok();
-    until(&notes, &nodes, "it commits", |notes| notes.acknowledged.len() > 20).await;
+    for script in [TABLE, NEEDLE, WAL] {
+        python(script, &files.join("main.db"));
+    }
+    nodes[0].run(&["app", "apply", &definition(home, 1)]).ok();
+    until(&home.join("notes"), &nodes, "it commits", |notes| notes.acknowledged.len() > 20).await;
     let ticket = nodes[0].run(&["zone", "invite", "shop"]).ok();
     nodes[1].run(&["zone", "follow", ticket.trim()]).ok();
+    (nodes, ticket)
+}
+
+fn may_stand(zone: &Json) -> bool {
+    zone["copies"][0]["whole"] == true && zone["witness"]["watches"] == true
+}
+
+#[tokio::test]
+async fn a_primary_zone_whose_only_replica_is_damaged_fails_over() {
+    let home = tempfile::tempdir().unwrap();
+    let (nodes, ticket) = three_sites(home.path()).await;
+    nodes[2].run(&["zone", "witness", ticket.trim(), "--ttl", "8s", "--lag", "5m"]).ok();
+    until_zone(&nodes[1], &nodes, "it is copied, and watched over", may_stand).await;
+    damage_needle(&nodes[0]);
+    nodes[0].run(&["scrub"]);
+    until_zone(&nodes[1], &nodes, "it has taken over", |zone| zone["state"] == "owns").await;
+    nodes[1].until_shop("it runs there", |shop| shop["ready"] == 1).await;
+    let served = fs::read(nodes[1].data.join("apps/shop/files/main.db")).unwrap();
+    assert!(served.windows(8).any(|it| it == b"a needle"), "the damage was replicated");
+}
+
+#[tokio::test]
+async fn a_witness_fails_over_automatically_without_split_brain() {
+    let home = tempfile::tempdir().unwrap();
+    let notes = home.path().join("notes");
+    let (mut nodes, ticket) = three_sites(home.path()).await;
     let witness =
         |ttl| nodes[2].run(&["zone", "witness", ticket.trim(), "--ttl", ttl, "--lag", "5m"]);
     assert!(witness("1s").refused(2).contains("5s to 1h"));
@@ -314,8 +342,6 @@ async fn a_witness_fails_over_automatically_without_split_brain() {
     assert!(nodes[2].run(&["zone", "promote", "shop"]).refused(4).contains("only the witness"));
     assert!(nodes[2].run(&["app", "restart", "shop"]).refused(4).contains("only the witness"));
     assert!(!nodes[2].data.join("apps/shop/files").exists(), "a witness copies nothing");
-    let may_stand =
-        |zone: &Json| zone["copies"][0]["whole"] == true && zone["witness"]["watches"] == true;
     until_zone(&nodes[1], &nodes, "it is copied, and watched over", may_stand).await;
 
     // The isolated primary zone stops its program when its lease expires. Only a manual promotion

@@ -195,7 +195,9 @@ pub(crate) async fn release(
     let view = registry.view().await?;
     let now_ms = wall().0;
     let begin = |all: &mut Releases| {
-        view.update(app).into_iter().for_each(|update| all.on_update(update));
+        if let Some(update) = view.update(app).filter(|it| it.is_new_version()) {
+            all.on_new_version(update.build);
+        }
         all.begin(version, node.id(), now_ms)
     };
     registry.update(&key, begin).await?;

@@ -391,6 +391,23 @@ mod tests {
     }
 
     #[test]
+    fn a_linked_journal_stays_on_its_disk_when_it_is_quarantined() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("node");
+        let disk = temp.path().join("disk");
+        vote(&path);
+        fs::rename(path.join(JOURNAL_DIR), &disk).unwrap();
+        std::os::unix::fs::symlink(&disk, path.join(JOURNAL_DIR)).unwrap();
+        damage(&path);
+        assert_eq!(opened(&path).1, (true, false, 0));
+        assert_eq!(fs::read_dir(disk.join("damaged-1")).unwrap().count(), 1);
+        trust_journal(&path).unwrap();
+        vote(&path);
+        assert_eq!(opened(&path).1, (false, false, 1));
+        assert_eq!(fs::read_link(path.join(JOURNAL_DIR)).unwrap(), disk);
+    }
+
+    #[test]
     fn a_journal_that_is_lost_before_the_first_restart_is_missed() {
         let temp = tempfile::tempdir().unwrap();
         for _ in 0..2 {

@@ -12,7 +12,7 @@ use crate::cluster::three;
 use crate::process::TestNode;
 
 /// A row that the program never touches.
-const NEEDLE: &str = "import sqlite3, sys
+pub(crate) const NEEDLE: &str = "import sqlite3, sys
 sqlite3.connect(sys.argv[1]).execute('CREATE TABLE other AS SELECT \\'a \\' || \\'needle\\'')";
 
 fn database(node: &TestNode) -> PathBuf {
@@ -29,6 +29,11 @@ fn rot(path: &Path, at: usize, bytes: &[u8]) {
 
 fn find_needle(node: &TestNode) -> Option<usize> {
     fs::read(database(node)).ok()?.windows(8).position(|it| it == b"a needle")
+}
+
+/// Damages the row that [`NEEDLE`] wrote.
+pub(crate) fn damage_needle(node: &TestNode) {
+    rot(&database(node), find_needle(node).unwrap(), b"c");
 }
 
 /// Starts the program on the first node, and returns the directory with its notes.
@@ -124,8 +129,7 @@ async fn the_only_copy_is_not_used_once_it_is_damaged() {
     nodes[0].run(&["app", "stop", "shop"]).ok();
     nodes[0].until_shop("it has stopped", |shop| shop["state"] == "stopped").await;
     nodes[0].kill();
-    let at = find_needle(&nodes[0]).unwrap();
-    rot(&database(&nodes[0]), at, b"c");
+    damage_needle(&nodes[0]);
     nodes[0].start();
     nodes[0].until_shop("the node is back", |shop| shop["state"] == "stopped").await;
     nodes[0].run(&["app", "start", "shop"]);
