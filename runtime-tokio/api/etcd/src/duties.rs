@@ -12,7 +12,7 @@ use quorate_etcd_admin::members::{Member, Members, Stage};
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Read, RegistrySnapshot, WriteOptions, kv,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tracing::debug;
 
@@ -26,14 +26,24 @@ use crate::removal;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The history's age limit while revisions are counted instead: ten years.
 const UNLIMITED_AGE_MS: u64 = 3_650 * 86_400_000;
+/// How often a few revisions are worth a compaction, since their values may be large.
+const COMPACTION_INTERVAL: Duration = Duration::from_mins(1);
+
+/// This member's last compaction by the number of revisions.
+struct Compaction {
+    at: Instant,
+    /// The revision that the compaction itself took.
+    revision: u64,
+}
 
 pub(crate) async fn run(backend: Arc<Backend>) {
     let mut evicted = BTreeSet::new();
+    let mut compaction = Compaction { at: Instant::now(), revision: 0 };
     loop {
         backend.catch_up().await;
         let state = backend.replica.current().filter(|it| it.registry().level() >= Level::V3);
         if let Some(state) = state
-            && let Err(status) = perform(&backend, &state).await
+            && let Err(status) = perform(&backend, &state, &mut compaction).await
         {
             debug!(why = status.message(), "a duty towards etcd clients is postponed");
         }
@@ -50,7 +60,11 @@ pub(crate) async fn run(backend: Arc<Backend>) {
     }
 }
 
-async fn perform(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Status> {
+async fn perform(
+    backend: &Backend,
+    state: &RegistrySnapshot,
+    compaction: &mut Compaction,
+) -> Result<(), Status> {
     report(backend, state).await?;
     if backend.condition.get(state)?.is_loading() {
         return Ok(());
@@ -58,7 +72,7 @@ async fn perform(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Stat
     // This comes first, because a full registry may need the new quota to take the URLs.
     let is_leader = backend.view.borrow().leading.is_some();
     if is_leader {
-        apply_limits(backend, state).await?;
+        apply_limits(backend, state, compaction).await?;
     }
     publish(backend).await
 }
@@ -106,16 +120,24 @@ pub(crate) async fn withdraw(cluster: Cluster, me: NodeId) -> Result<(), Cluster
     Ok(())
 }
 
-async fn apply_limits(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Status> {
+async fn apply_limits(
+    backend: &Backend,
+    state: &RegistrySnapshot,
+    last: &mut Compaction,
+) -> Result<(), Status> {
     let quota = state.registry().quota();
     let bytes = backend.options.quota_bytes.filter(|bytes| *bytes != quota.bytes);
     let history_ms = match backend.options.retention {
         Some(Retention::Period(period)) => Some(period.as_millis() as u64),
         Some(Retention::Revisions(kept)) => {
             let oldest = state.revision().saturating_sub(kept);
-            // The margin keeps each compaction, which takes a revision, from causing the next.
-            if oldest > state.registry().oldest() + kept / 10 + 100 {
+            // A compaction takes a revision, which must not cause the next one.
+            let is_due =
+                last.at.elapsed() >= COMPACTION_INTERVAL && state.revision() > last.revision;
+            let margin = if is_due { 0 } else { kept / 10 + 100 };
+            if oldest > state.registry().oldest() + margin {
                 backend.cluster.execute(kv::Command::Compact(oldest)).await.map_err(status)?;
+                *last = Compaction { at: Instant::now(), revision: state.revision() + 1 };
             }
             Some(UNLIMITED_AGE_MS)
         }

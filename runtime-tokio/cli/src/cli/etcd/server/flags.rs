@@ -229,7 +229,9 @@ impl Flags {
 
     pub(super) fn number(&self, name: &str) -> Result<Option<i64>, Failure> {
         let parse = |text: &str| {
-            text.parse().map_err(|_| usage(format!("--{name} `{text}`: expected a whole number")))
+            // Go and its YAML library accept `8_589_934_592`.
+            let number = text.replace('_', "").parse();
+            number.map_err(|_| usage(format!("--{name} `{text}`: expected a whole number")))
         };
         self.text(name).map(parse).transpose()
     }
