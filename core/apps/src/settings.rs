@@ -154,7 +154,7 @@ impl Definition {
         }
         Err(Wrong(format!(
             "`{key}` needs this version on every node, but {}: start these nodes with this version, \
-             or remove the setting",
+             or remove them from the cluster",
             causes.join(", ")
         )))
     }

@@ -39,6 +39,14 @@ def it_cannot_enter_another_applications_directory(node: Guarded) -> None:
     run(node, "second", f"! test -e {other} && {WRITE}", f'user = "nobody"\n{DATABASE}')
 
 
+def a_confined_one_does_not_start_in_another_applications_directory(node: Guarded) -> None:
+    definition = node.data.with_name("inside.toml")
+    settings = f'user = "nobody"\nconfine = {{}}\ndir = "{node.data}/apps/first/files"\n'
+    definition.write_text(f'name = "inside"\nrun = ["sleep", "600"]\n{settings}')
+    node.retry("app", "apply", definition)
+    until("it is refused", lambda: b"to reach its `dir`" in node.attempt("app", "status", "inside").stdout)
+
+
 def it_owns_a_directory_that_the_file_archive_has_created(node: Guarded) -> None:
     """Either replica may be the first to need that directory."""
     for number in range(8):
@@ -81,6 +89,7 @@ def main() -> int:
         for check in (
             it_inherits_no_credentials_and_can_open_its_output,
             it_cannot_enter_another_applications_directory,
+            a_confined_one_does_not_start_in_another_applications_directory,
             it_owns_a_directory_that_the_file_archive_has_created,
             it_may_change_its_own_user,
             it_can_report_readiness_after_it_has_changed_its_user,

@@ -6,8 +6,10 @@ mod restore;
 pub(super) mod snapshot;
 
 use std::ffi::OsString;
+use std::fs;
 use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -253,15 +255,23 @@ async fn create(
     report(created, output)
 }
 
-/// Switches from root to the node's user if `location` is the folder of its schedule, which could not
-/// read root's files.
+/// Switches from root to the node's user if `location` is the folder of its schedule, or can become it.
+/// The schedule could not read root's files.
 async fn act_as_scheduler(
     data: &Path,
     location: &Location,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    if !matches!(location, Location::Folder(_)) {
-        return Ok(());
+    let Location::Folder(folder) = location else { return Ok(()) };
+    let owner = |path: &Path| path.metadata().ok().map(|it| it.uid());
+    let user = owner(data);
+    let is_users = |mut entries: fs::ReadDir| {
+        entries.all(|entry| {
+            entry.is_ok_and(|it| it.file_name() == "lost+found" || owner(&it.path()) == user)
+        })
+    };
+    if owner(folder) == user && folder.read_dir().is_ok_and(is_users) {
+        return quorate_control::session::act_as_owner(data);
     }
     session.ask(Request::Backup { ask: BackupAsk::Status }).await?;
     while let Some(reply) = session.next().await? {

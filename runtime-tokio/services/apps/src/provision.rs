@@ -30,7 +30,7 @@ use crate::{RETRY, artifact, private, quoted};
 
 /// The directories of the extracted artifacts and of the secrets' files, in an application's directory.
 const ARTIFACTS: &str = "artifacts";
-const SECRETS: &str = "secrets";
+pub(crate) const SECRETS: &str = "secrets";
 /// The directory of the secrets' files in a container.
 const SECRETS_INSIDE: &str = "/run/secrets";
 /// Number of an application's artifacts that stay extracted, besides the one that runs.

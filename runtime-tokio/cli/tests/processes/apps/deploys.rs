@@ -140,7 +140,7 @@ async fn data_in_the_artifact_is_reported_and_a_new_application_is_released_agai
 }
 
 #[tokio::test]
-async fn a_secret_file_that_a_crash_has_left_is_deleted_at_the_next_start() {
+async fn a_secret_file_that_a_crash_has_left_is_deleted_by_the_watchdog_or_the_next_start() {
     let mut node = TestNode::new();
     node.start();
     node.run(&["cluster", "init"]).ok();
@@ -148,9 +148,16 @@ async fn a_secret_file_that_a_crash_has_left_is_deleted_at_the_next_start() {
     let shop = Shop::new();
     node.run(&["app", "apply", &shop.file("exec sleep 999", "secret_files = ['PASSWORD']")]).ok();
     node.until_shop("it is ready", |status| status["state"] == "ready").await;
-    node.kill();
     let file = node.data.join("apps/shop/secrets/PASSWORD");
     assert!(file.exists());
+    node.kill();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while file.exists() {
+        assert!(Instant::now() < deadline, "the watchdog has left the file");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    // A power failure ends the watchdog too.
+    fs::write(&file, "hunter2").unwrap();
     node.start_as(|mut up| {
         up.env_remove("QUORATE_APPS");
         up

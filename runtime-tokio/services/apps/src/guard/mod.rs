@@ -36,6 +36,7 @@ mod gate_socket;
 pub(crate) mod group;
 mod notify;
 mod processes;
+mod secret_files;
 mod syncs;
 mod usage;
 mod user;

@@ -29,6 +29,9 @@ pub(super) struct Account {
     databases: Vec<PathBuf>,
     /// The replicated directories that the user must be able to reach.
     directories: Vec<PathBuf>,
+    /// Whether the user must be able to reach the working directory, which root has entered for it.
+    #[serde(default)]
+    is_confined: bool,
 }
 
 impl Account {
@@ -42,7 +45,8 @@ impl Account {
         give(spec, (account.uid, account.gid))?;
         let directories = spec.files.iter().flat_map(|files| &files.directories);
         let directories = directories.map(|(_, path)| path.clone()).collect();
-        Ok(Some(Account { databases: spec.databases.clone(), directories, ..account }))
+        let is_confined = spec.confined_user.is_some();
+        Ok(Some(Account { databases: spec.databases.clone(), directories, is_confined, ..account }))
     }
 
     fn find(name: Option<&str>) -> Result<Option<Account>, String> {
@@ -66,6 +70,7 @@ impl Account {
             home,
             databases: Vec::new(),
             directories: Vec::new(),
+            is_confined: false,
         }))
     }
 
@@ -149,7 +154,9 @@ pub(super) fn assume(user: Option<&str>, command: &mut Command) -> Result<(), St
 /// Switching clears the parent-death signal.
 pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<(), String> {
     environment::apply(command, account.is_some());
-    let Some(Account { name, uid, gid, groups, home, databases, directories }) = account else {
+    let Some(Account { name, uid, gid, groups, home, databases, directories, is_confined }) =
+        account
+    else {
         return environment::correct_identity(command)
             .map_err(|error| format!("cannot look up the user that the node runs as: {error}"));
     };
@@ -171,6 +178,11 @@ pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<
         if command.get_envs().all(|(defined, _)| defined != variable) {
             command.env(variable, value);
         }
+    }
+    if is_confined {
+        let current =
+            env::current_dir().map_err(|error| format!("cannot find its `dir`: {error}"))?;
+        check_passage(&name, &current, "its `dir`")?;
     }
     for parent in directories.iter().filter_map(|directory| directory.parent()) {
         check_passage(&name, parent, "its `files`")?;

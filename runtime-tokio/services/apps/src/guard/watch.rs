@@ -28,6 +28,7 @@ use super::commands::SideCommand;
 use super::files::FileEvent;
 use super::notify::{Notify, receive_ready};
 use super::processes::Processes;
+use super::secret_files::SecretFiles;
 use super::syncs::{SyncEvent, Syncs};
 use super::user::Account;
 use super::{PROGRAM, Spec, WatchdogCommand, WatchdogEvent, boot_ns, group};
@@ -85,6 +86,7 @@ async fn guard() -> io::Result<()> {
     let _heeded = catch_signals()?;
     let mut children = signal(SignalKind::child())?;
     adopt_orphans()?;
+    let secret_files = SecretFiles::open();
     let Some(lock) = lock(&mut orders).await? else { return Ok(()) };
     let (mut program, mut syncs) = match launch(&spec, &lock) {
         Ok(launched) => launched,
@@ -208,6 +210,7 @@ async fn guard() -> io::Result<()> {
     };
     processes.kill_remaining().await;
     let why = finish(&program, &spec, reason).await;
+    secret_files.iter().filter(|_| !connected).for_each(SecretFiles::remove);
     if let Some(syncs) = &mut syncs {
         // A start that is cancelled has nothing to save.
         let until = until.filter(|_| connected && (program.has_begun || has_run_commands));
