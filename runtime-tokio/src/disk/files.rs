@@ -125,5 +125,12 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
 /// Fsyncs the parent directory of `path`, which makes the entry for `path` durable.
 pub(crate) fn sync_parent_dir(path: &Path) -> io::Result<()> {
     let above = path.parent().filter(|above| !above.as_os_str().is_empty());
-    sync_dir(above.unwrap_or(Path::new(".")))
+    match sync_dir(above.unwrap_or(Path::new("."))) {
+        // A directory with the mode 0711 cannot be opened, so its whole file system is synced.
+        #[cfg(target_os = "linux")]
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            Ok(nix::unistd::syncfs(File::open(path)?)?)
+        }
+        synced => synced,
+    }
 }

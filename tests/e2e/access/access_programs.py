@@ -3,12 +3,13 @@
 import argparse
 import json
 import os
+import shutil
 import sys
 import tempfile
 from pathlib import Path
 
 from access_site import Guarded, Request
-from quorate_harness import free_port, until
+from quorate_harness import Node, free_port, until
 
 SECRET = "hunter2"
 DATABASE = 'database.main = { path = "main.db", copies = 1 }\n'
@@ -77,6 +78,18 @@ def a_token_does_not_see_a_checks_query(node: Guarded) -> None:
     assert SECRET not in until("the check has failed", status) + node.log.read_text()
 
 
+def a_backup_by_root_belongs_to_the_nodes_user(node: Guarded) -> None:
+    """Otherwise the node could not use that folder for its schedule."""
+    other = Node(node.binary, node.data.with_name("service"))
+    folder = node.data.with_name("backups")
+    for directory in (other.data, folder):
+        directory.mkdir(0o700)
+        shutil.chown(directory, "daemon", "daemon")
+    with other:
+        other.start().run("backup", "create", f"{folder}/")
+    assert {path.owner() for path in folder.rglob("*")} == {"daemon"}
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
@@ -94,6 +107,7 @@ def main() -> int:
             it_may_change_its_own_user,
             it_can_report_readiness_after_it_has_changed_its_user,
             a_token_does_not_see_a_checks_query,
+            a_backup_by_root_belongs_to_the_nodes_user,
         ):
             check(node)
             print(f"{check.__name__}: ok", flush=True)

@@ -76,7 +76,7 @@ class CommandLine(Case):
             enable-pprof: no
             max-txn-ops: 2
             max-request-bytes: 1000
-            quota-backend-bytes: 5000000
+            quota-backend-bytes: 5_000_000
             auto-compaction-retention: "1"
             log-outputs: [stderr]"""
         file = self.servers.root / "etcd.yml"
@@ -88,6 +88,15 @@ class CommandLine(Case):
         self.refused(3, "request is too large", gateway.put, "a", "x" * 1000)
         self.refused(3, "too many operations", gateway.call, "kv/txn", compare=[{"key": b64("a")}] * 3)
         eventually(lambda: "etcd_server_quota_backend_bytes 5000000" in member.get("/metrics")[1])
+
+    def test_a_few_revisions_are_compacted_too(self):
+        member = self.servers.add(Member).start("--auto-compaction-mode=revision", "--auto-compaction-retention=5")
+        serving(member)
+        gateway = member.gateway()
+        revisions = [gateway.put("a", "x" * 1_000_000) for _ in range(25)]
+        read = ["etcdctl", "--endpoints", member.url, "get", "a", "--keys-only", "--rev"]
+        eventually(lambda: b"compacted" in attempt(*read, revisions[0]).stderr, 60 + TIMEOUT_S)
+        run(*read, revisions[-3])
 
     def test_etcds_own_data_directory_is_left_alone(self):
         etcd = self.servers.etcd()
