@@ -4,7 +4,7 @@
 use std::ffi::OsStr;
 use std::io;
 use std::ops::Deref;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::ExitStatus;
 
 pub use tokio::io::Empty as ChildOutput;
@@ -55,6 +55,8 @@ impl Command {
         env_remove(name: impl AsRef<OsStr>);
         env_clear();
         current_dir(folder: impl AsRef<std::path::Path>);
+        uid(id: u32);
+        gid(id: u32);
         stdin(stream: impl Into<std::process::Stdio>);
         stdout(stream: impl Into<std::process::Stdio>);
         stderr(stream: impl Into<std::process::Stdio>);
