@@ -143,8 +143,14 @@ impl Mirror {
             Change::Deleted { key } => (key, None),
             Change::Name { .. } => return None,
         };
-        if let Key::Database(app, database) = Key::read(key)? {
-            self.sets.entry(app).or_default().insert(database, registered(item));
+        // The agent lets a change wait for a running release.
+        let is_release = key.starts_with(APPS.as_bytes()) && key.ends_with(b"/release");
+        match Key::read(key) {
+            Some(Key::Database(app, database)) => {
+                self.sets.entry(app).or_default().insert(database, registered(item));
+            }
+            None if !is_release => return None,
+            _ => {}
         }
         Some((key.to_vec(), item.map(|item| item.value.to_vec())))
     }

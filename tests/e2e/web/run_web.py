@@ -191,11 +191,12 @@ def a_move_and_another_version_wait_for_the_release_command(site: Site) -> None:
     until("it runs", runs.exists, PATIENCE_S)
     ada.run("app", "restart", "notes")
     ada.attempt("app", "move", "notes", other_than(site, primary).id)
-    assert "waits for the running release" in ada.run("app", "apply", site.define("3"))
+    note = ada.attempt("app", "apply", site.define("3")).stderr
+    assert b"waits for the running release" in note, note
     time.sleep(2)
     runs.with_suffix(".go").touch()
     await_version(site, "3")
-    assert runs.read_text() == "start\nend\n"
+    assert runs.read_text() == "start\nend\n", runs.read_text()
 
 
 @case
