@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl};
 use nix::libc::O_DSYNC;
@@ -16,11 +17,15 @@ use crate::{
     latest_quarantine,
 };
 
-struct Pair(tempfile::TempDir);
+/// Tests take turns, because a child that one of them is starting holds the open files of all. That
+/// would delay the notification of a close.
+static TURN: Mutex<()> = Mutex::new(());
+
+struct Pair(tempfile::TempDir, #[expect(dead_code, reason = "a guard")] MutexGuard<'static, ()>);
 
 impl Pair {
     fn new() -> Pair {
-        Pair(tempfile::tempdir().unwrap())
+        Pair(tempfile::tempdir().unwrap(), TURN.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn config(&self, node: &str) -> Config {
