@@ -141,7 +141,8 @@ impl<'a> Toolchain<'a> {
             Ok(hosts.filter_map(|line| Some(line.split_once(' ')?.0.into())).collect())
         };
         let mut all = hosts(&[])?;
-        all.retain(|name| !PORTABLE.contains(&name.as_str()));
+        // The allocator only configures a C library, which supports Windows.
+        all.retain(|name| !PORTABLE.contains(&name.as_str()) && name != "quorate-allocator");
         let wrong = &all ^ &hosts(&["--invert", "quorate-platform"])?;
         ensure(
             wrong.is_empty(),
