@@ -52,7 +52,7 @@ impl Releases {
     }
 
     /// Notes the `build` that the last change of version has created. Another version may have served
-    /// since the last attempt, so a release that did not succeed begins anew.
+    /// since the last attempt, so an unfinished release gets a new restore point.
     pub fn on_new_version(&mut self, build: u64) {
         if core::mem::replace(&mut self.deployed_build, build) != build {
             self.releases.pop_if(|last| !last.is_done);

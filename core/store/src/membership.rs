@@ -544,8 +544,8 @@ impl Membership {
         }
     }
 
-    /// Returns whether nobody but `node` itself can remove it, given the members that `is_available`:
-    /// it is unavailable if it is the founder, and otherwise all members nearer the founder are.
+    /// Returns whether no available member has the authority to remove `node`. That authority belongs
+    /// to the founder, and to the members that are nearer the founder than `node` is.
     #[must_use]
     pub fn is_beyond_removal(&self, node: &NodeId, is_available: impl Fn(&NodeId) -> bool) -> bool {
         let Some(of) = self.get(node).filter(|it| !it.mirror) else { return false };

@@ -50,7 +50,7 @@ impl Probe {
         self.full_probes >= FULL_PROBES
     }
 
-    /// Returns what is wrong with a disk that is not stalled.
+    /// Returns the warning for a full or slow disk.
     pub(crate) fn warning(&self) -> Option<&'static str> {
         let slow = (self.slow_probes >= SLOW_PROBES).then_some(SLOW);
         self.is_full().then_some(FULL).or(slow)

@@ -50,7 +50,7 @@ pub(super) async fn run(data: &Path, output: &mut Output) -> Result<(), Failure>
     }
 }
 
-/// Returns once the node says that its disk hangs, in which case the pass would never end.
+/// Returns once the node reports a hung disk, on which the scrub would never finish.
 async fn await_hung_disk(data: &Path) -> Failure {
     loop {
         sleep(DISK_POLL).await;

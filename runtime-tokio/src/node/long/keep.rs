@@ -68,7 +68,7 @@ struct BlobReconciler {
     queue: VecDeque<(Hash, Shape, bool)>,
     /// Failed fetches: the time of the next retry, and the number of attempts so far.
     retries: SortedMap<Hash, (Instant, u32)>,
-    /// Those whose last fetch failed on this node's disk, which says nothing about the peers.
+    /// Blobs whose last fetch failed on a local disk error. Peers may still have them.
     unstored: SortedSet<Hash>,
     collector: Collector,
     clock: Clock,

@@ -2,8 +2,8 @@
 //! the founder.
 //!
 //! Hosts that joined unattended did not choose their founder, so among them the cluster's consensus
-//! takes its place. One registry key says where the member's chains end, and each host that reads it
-//! expels the member from its main store. Nodes that joined with a ticket ignore the key, because
+//! takes its place. A registry key holds the member's last valid sequence numbers, and each host that
+//! reads it expels the member from its main store. Nodes that joined with a ticket ignore the key, because
 //! they have granted the cluster no such authority.
 
 use std::collections::BTreeSet;
@@ -94,10 +94,12 @@ pub(super) async fn follow(hosted: &Hosted) -> Infallible {
         let page = hosted.node.cluster().list(all, Read::Local).await;
         let page = page.inspect_err(|error| debug!(%error, "cannot read the expulsions"));
         for item in page.into_iter().flat_map(|page| page.items) {
-            if applied.insert(item.key)
-                && let Err(failure) = apply(hosted, &item.value).await
-            {
-                warn!(%failure, "cannot expel a member");
+            if applied.contains(&item.key) {
+                continue;
+            }
+            match apply(hosted, &item.value).await {
+                Ok(_) => drop(applied.insert(item.key)),
+                Err(failure) => warn!(%failure, "cannot expel a member yet; retrying"),
             }
         }
         sleep(INTERVAL).await;

@@ -48,7 +48,7 @@ pub(super) struct Processes {
     commands: SortedMap<Pid, (u64, Ends)>,
     /// Those of them that have been sent SIGTERM. Many programs take a second one as an order to quit at once.
     stopping: SortedSet<Pid>,
-    /// The commands whose end the node has not been told of, each with whether it is recorded.
+    /// Exits not yet reported to the node: the command number, the exit, and whether it is a job or release.
     pub(super) ran: Vec<(u64, Exit, bool)>,
 }
 

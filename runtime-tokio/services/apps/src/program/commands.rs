@@ -108,7 +108,7 @@ impl RunningCommand {
         ended(self.progress.clone()).await
     }
 
-    /// Lets the command see the end of its input, once it has read what was sent.
+    /// Closes the command's stdin. It still reads the data that was already sent.
     #[cfg_attr(
         any(not(target_os = "linux"), madsim),
         allow(dead_code, reason = "only `app exec` has input")
