@@ -216,6 +216,8 @@ pub struct Cluster {
     level: u8,
     /// The highest level that each linked peer supports.
     peer_levels: SortedMap<NodeId, u8>,
+    /// The same for members whose link has closed, as it was then.
+    last_levels: SortedMap<NodeId, u8>,
     /// The cluster that each linked peer last claimed to be in.
     peer_clusters: SortedMap<NodeId, ClusterId>,
     /// Whether this node tells its peers when it joins or leaves a cluster.
@@ -259,7 +261,7 @@ pub struct Cluster {
     /// changed.
     reported_leader: Option<Ballot>,
     led_since: Time,
-    /// The time of the last step. `moved` is whether the registry's revision changed in that step.
+    /// The time of the last step. `moved` is whether that step applied an entry.
     now: Time,
     moved: bool,
     reported_health: Health,
@@ -312,6 +314,7 @@ impl Cluster {
             supported: Level::LATEST,
             level: Level::V1.number(),
             peer_levels: SortedMap::new(),
+            last_levels: SortedMap::new(),
             peer_clusters: SortedMap::new(),
             announces: false,
             suspension: None,
@@ -570,7 +573,7 @@ impl Machine for Cluster {
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
         let (bus, answers, forwards, executed) = Default::default();
         let mut step = Step { cx, fx, bus, answers, forwards, change_submitted: false, executed };
-        let (revision, id) = (self.registry.revision(), self.id);
+        let (index, id) = (self.registry.index(), self.id);
         self.now = cx.now;
         if let Input::Message { from, .. } = &input
             && let Some(last_heard) = self.links.get_mut(from)
@@ -578,7 +581,7 @@ impl Machine for Cluster {
             *last_heard = cx.now;
         }
         if let Input::Link { peer, up: false } = &input {
-            self.peer_levels.remove(peer);
+            self.retire_level(*peer);
             self.resilience.peers.remove(peer);
             self.peer_clusters.remove(peer);
         }
@@ -598,7 +601,7 @@ impl Machine for Cluster {
         if self.announces && self.id != id {
             self.announce(&mut step);
         }
-        self.moved = self.registry.revision() != revision;
+        self.moved = self.registry.index() != index;
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -621,7 +624,7 @@ impl Machine for Cluster {
     fn check_cheap(&self) {
         self.log.check();
         self.requests.check();
-        assert!(self.halted.is_some() || self.registry.revision() <= self.log.commit());
+        assert!(self.halted.is_some() || self.registry.index() <= self.log.commit());
         assert!(
             self.id.is_some() || self.leading.is_none(),
             "a node that is in no cluster has leader state"
@@ -632,7 +635,7 @@ impl Machine for Cluster {
         );
         let past = self.proposals.first_key_value().map(|(index, _)| *index);
         assert!(
-            past.is_none_or(|index| index > self.registry.revision()),
+            past.is_none_or(|index| index > self.registry.index()),
             "a proposal is still pending although its index has been applied"
         );
     }

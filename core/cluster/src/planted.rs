@@ -80,6 +80,8 @@ quorate_machine::bugs! {
     downloaded_files_not_synced in cluster: "a follower acknowledges a snapshot whose files are not durable"
     progress_overtakes_events in cluster: "a watch reports progress before the events up to that revision"
     past_reads_miss_the_next_change in cluster: "a read at a past revision sees the change of the revision after it"
+    reads_wait_only_for_the_revision in cluster: "a linearizable read misses a lease or a compaction that took no revision"
+    recovery_keeps_its_revision in cluster: "a cluster with dense revisions repeats the revisions of the lost majority after a recovery"
     damaged_voters_vote_at_once in cluster: "a voter that has lost acknowledged entries votes as if it had never had them"
     promise_lost_with_the_journal in cluster: "a voter whose journal was damaged forgets the ballot that it has promised"
     damaged_snapshot_stops_the_node in cluster: "a member whose snapshot file is damaged halts, although its peers have the state"

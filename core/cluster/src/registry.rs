@@ -4,11 +4,12 @@
 //! no clock, configuration or randomness, so all nodes that have applied the same entries have the
 //! same registry, with byte-identical snapshots.
 //!
-//! **Revisions.** The revision is the index of the last applied entry, whatever that entry
-//! contained. A key records the revisions at which it was created and last modified. A lease's id
-//! and a lock's *fencing token* are the revision at which they were granted. Tokens therefore
-//! increase across restarts, snapshots and leader changes, and there is no separate counter that
-//! could be reset.
+//! **Revisions.** Below feature level 4 every entry takes a revision, so the revision is the index
+//! of the last applied entry. From level 4 the leader's own entries, revocations and the commands of
+//! [`kv`] take one only if they change a key or a lock, because etcd's clients count on that. A key
+//! records the revisions at which it was created and last modified. A lease's id and a lock's
+//! *fencing token* are the revision at which they were granted. Tokens therefore increase across
+//! restarts, snapshots and leader changes.
 //!
 //! **Time.** Each entry carries the log clock as computed by its leader, and the registry advances
 //! its clock to that value if it is later. A lease expires at the first entry at or after its
@@ -99,6 +100,8 @@ quorate_machine::limit!(pub MAX_ITEMS: usize, 1..=8);
 /// The cluster's linearizable store of keys, leases and locks. See the [module](self).
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Registry {
+    /// The index of the last applied entry. It is never below the revision.
+    index: u64,
     revision: u64,
     clock_ms: u64,
     keys: CowMap<Bytes, Value>,
@@ -113,6 +116,9 @@ pub struct Registry {
     /// Learners to be promoted to voter once they have caught up.
     aspirants: BTreeSet<NodeId>,
     level: Level,
+    /// The free space when the quota last refused a command, in bytes, until there is more.
+    /// Always `None` below level 4.
+    refused_at_room: Option<u64>,
 }
 
 /// The effects accumulated while one entry is applied.
@@ -155,8 +161,7 @@ impl Registry {
         index: u64,
         proposal: &Proposal,
     ) -> Result<Reply, Refusal> {
-        quorate_machine::invariant!(index > self.revision, "entries are applied in order");
-        self.revision = index;
+        self.advance(index);
         self.clock_ms = self.clock_ms.max(proposal.at_ms);
         if let Act::Beat { renewals } = &proposal.act {
             renewals.iter().for_each(|lease| self.renew(*lease));
@@ -166,8 +171,8 @@ impl Registry {
         if !self.has_versions() || is_beat {
             self.expire(turn);
         }
-        let done = Ok(Reply::Done { revision: index });
-        let result = match &proposal.act {
+        let done = Ok(Reply::Done { revision: self.revision });
+        let mut result = match &proposal.act {
             Act::Beat { .. } => done,
             Act::Aspire { node } => {
                 self.aspirants.insert(*node);
@@ -178,8 +183,16 @@ impl Registry {
         bug!(refusals_end_the_entry_early => if let Err(refusal) = &result { return Err(*refusal) });
         self.fill_vacancies(turn);
         let changes = core::mem::take(&mut turn.changes);
+        if changes.is_empty() && self.has_dense_revisions() && proposal.act.can_skip_revision() {
+            self.revision -= 1;
+            result = result.map(|_| Reply::Done { revision: self.revision });
+            if let Some(Ok(reply)) = &mut turn.executed {
+                reply.revision = self.revision;
+            }
+        }
+        self.track_refusals(turn, result == Err(Refusal::Full));
         if self.has_versions() {
-            self.append_history(index, changes);
+            self.append_history(self.revision, changes);
             self.trim_history(self.versions.bytes.saturating_sub(history_bytes), is_beat);
         } else {
             self.history.push(index, changes);
@@ -193,10 +206,25 @@ impl Registry {
         }
     }
 
-    /// Applies an entry without a command, which only advances the revision.
+    /// Moves to the entry at `index`, and gives it a revision.
+    fn advance(&mut self, index: u64) {
+        quorate_machine::invariant!(index > self.index, "entries are applied in order");
+        self.revision = if self.has_dense_revisions() { self.revision + 1 } else { index };
+        self.index = index;
+    }
+
+    /// Applies an entry without a command. It takes a revision only below level 4.
     pub fn pass(&mut self, index: u64) {
-        quorate_machine::invariant!(index > self.revision, "entries are applied in order");
+        self.advance(index);
+        self.revision -= u64::from(self.has_dense_revisions());
+    }
+
+    /// Continues at `index` after a recovery from quorum loss, with revisions that start there.
+    pub(crate) fn recover(&mut self, index: u64) {
+        self.members(index, &Members::default());
+        bug!(recovery_keeps_its_revision => if self.has_dense_revisions() { return self.clear_history() });
         self.revision = index;
+        self.clear_history();
     }
 
     /// Applies a membership change.
@@ -243,6 +271,10 @@ impl Registry {
         self.level >= Level::V3
     }
 
+    fn has_dense_revisions(&self) -> bool {
+        self.level >= Level::V4
+    }
+
     fn command(&mut self, turn: &mut ApplyContext, command: &Command) -> Result<Reply, Refusal> {
         match command {
             Command::Put { key, value, lease, previous, fence } => {
@@ -285,6 +317,10 @@ impl Registry {
         let revision = self.revision;
         match query {
             Query::Get { key } => Ok(Reply::Value { revision, item: self.item(key) }),
+            Query::Index => {
+                bug!(reads_wait_only_for_the_revision => return Ok(Reply::Done { revision }));
+                Ok(Reply::Done { revision: self.index })
+            }
             Query::List { prefix, after, limit, keys_only } => {
                 Ok(self.list(prefix, after.as_ref(), *limit, *keys_only))
             }
@@ -304,6 +340,12 @@ impl Registry {
     }
 
     /// The index of the last entry applied.
+    #[must_use]
+    pub fn index(&self) -> u64 {
+        self.index
+    }
+
+    /// The latest revision. Below feature level 4 it is the [index](Self::index).
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.revision
@@ -371,6 +413,7 @@ impl Registry {
     /// Checks the registry's invariants, and returns a description of the first violation.
     fn validate(&self) -> Result<(), &'static str> {
         self.history.validate(self.revision)?;
+        ensure(self.revision <= self.index, "the revision is above the index")?;
         if self.revision == 0 {
             let nothing = self.keys.is_empty() && self.leases.is_empty() && self.names.is_empty();
             let nothing = nothing && self.timers.is_empty() && self.bytes == 0;

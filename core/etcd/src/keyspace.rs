@@ -98,7 +98,9 @@ pub(crate) fn reads(query: &Query) -> Vec<Op> {
             get_page(page(HOLDERS, prefix, after.as_ref()), *limit),
             Op::get_all(page(STEP_DOWNS, prefix, after.as_ref())),
         ],
-        Query::Lease { .. } | Query::Leases { .. } => vec![Op::get(records::CLUSTER)],
+        Query::Lease { .. } | Query::Leases { .. } | Query::Index => {
+            vec![Op::get(records::CLUSTER)]
+        }
     }
 }
 
@@ -185,8 +187,10 @@ impl Keyspace {
                 });
                 Reply::Names { revision, names, more }
             }
-            // They report the time left, which only etcd's leader knows.
-            Query::Lease { .. } | Query::Leases { .. } => return Err(Refusal::Undecodable),
+            // They report the time left, which only etcd's leader knows, or the index of a log.
+            Query::Lease { .. } | Query::Leases { .. } | Query::Index => {
+                return Err(Refusal::Undecodable);
+            }
         })
     }
 }

@@ -13,8 +13,11 @@ use quorate_store::membership::State;
 use super::{Node, PARTING_MS, Step};
 
 /// The handshake bit that advertises each feature level above the first, in ascending order.
-const LEVEL_BITS: [(Level, u64); Level::LATEST.number() as usize - 1] =
-    [(Level::V2, feature::CLUSTER_LEVEL_2), (Level::V3, feature::CLUSTER_LEVEL_3)];
+const LEVEL_BITS: [(Level, u64); Level::LATEST.number() as usize - 1] = [
+    (Level::V2, feature::CLUSTER_LEVEL_2),
+    (Level::V3, feature::CLUSTER_LEVEL_3),
+    (Level::V4, feature::CLUSTER_LEVEL_4),
+];
 
 impl Node {
     /// See [`Cluster::attach_snapshot_disk`](cluster::Cluster::attach_snapshot_disk).

@@ -4,7 +4,8 @@
 //! Properties: the history is linearizable in the order of revisions. That is, every result equals
 //! that of a sequential store, and no request is ordered before one that finished before it began.
 //! A watch that moves between nodes reports every change once and in order, and its progress never
-//! overtakes a change. An election has one leader. Only compacted revisions are refused. A node can always load its snapshot,
+//! overtakes a change. From level 4 only a change takes a revision, and a read still follows every
+//! applied entry. An election has one leader. Only compacted revisions are refused. A node can always load its snapshot,
 //! also after a forced recovery, and in the end has no files beyond it and the next one.
 
 use bytes::Bytes;
@@ -35,7 +36,7 @@ use workload::{Client, ELECTION};
 
 pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "cluster", Ranges;
     cluster_ranges "ranges, transactions and watches are linearizable while snapshot files are written and transferred"
-        ["keys deleted", "range cut off", "command refused", "keys imported", "past revision read", "read compacted", "watch event", "watch progress", "election won", "increment written", "restarted from files", "disk full"];
+        ["keys deleted", "range cut off", "command refused", "keys imported", "past revision read", "read compacted", "watch event", "watch progress", "election won", "increment written", "restarted from files", "disk full", "revision skipped"];
     cluster_files_recovery "a cluster with snapshot files is recovered by force, restarts and gains a member"
         ["recovered", "restarted from files"];
 };
@@ -66,6 +67,16 @@ struct Watcher {
     next: u64,
 }
 
+/// A command in the log.
+#[derive(Clone, Debug)]
+struct Logged {
+    ticket: u64,
+    /// The revisions before and after it.
+    before: u64,
+    after: u64,
+    verdict: Verdict,
+}
+
 /// The cluster under test.
 #[derive(Clone, Debug)]
 pub(crate) struct Ranges {
@@ -78,15 +89,19 @@ pub(crate) struct Ranges {
     model: Model,
     /// The number of ordinary keys.
     keys: u64,
-    /// The commands by ticket, those not yet in the log, and the revision and result of the others.
+    /// The feature level to which the cluster is raised.
+    level: Level,
+    /// The commands by ticket, those not yet in the log, and the others.
     commands: SortedMap<u64, kv::Command>,
     unlogged: Vec<u64>,
-    logged: Vec<(u64, u64, Verdict)>,
+    logged: Vec<Logged>,
     /// A forced recovery may lose writes, so the model ends with it.
     is_recovered: bool,
     /// The highest revision that any client has seen, and what that was when each request began.
     seen: u64,
     floors: Vec<u64>,
+    /// For each request for the index, the last entry that any node had applied when it began.
+    applied_before: SortedMap<u64, u64>,
     watcher: Watcher,
 }
 
@@ -134,32 +149,54 @@ impl Ranges {
             self.ask(Request::Upgrade { level: Level::V3.number() }, cx);
         } else if let Some(node) = missing {
             self.ask(Request::Add { node: self.id(node), seat: self.seats[node] }, cx);
+        } else if cluster.registry().level() < self.level {
+            self.ask(Request::Upgrade { level: self.level.number() }, cx);
         }
     }
 
     /// Applies the node's newly committed entries to the model.
     fn learn(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         let Some(Process { cluster, .. }) = view.machine(node) else { return Ok(()) };
-        if cluster.registry().revision() >= GENERATION {
+        let registry = cluster.registry();
+        if registry.index() >= GENERATION {
             view.mark("recovered");
             self.is_recovered = true;
+            let promise = "a recovered cluster never repeats a revision of the lost one";
+            return require(promise, &GENERATION, &registry.revision().min(GENERATION));
         }
-        while !self.is_recovered && self.model.revision < cluster.registry().revision() {
-            let entry = cluster.log().get(self.model.revision + 1);
+        while !self.is_recovered && self.model.index < registry.index() {
+            let entry = cluster.log().get(self.model.index + 1);
             let payload = &entry.ok_or("the first node to apply an entry must have it")?.payload;
-            self.model.revision += 1;
-            if let Payload::Data(data) = payload
-                && let Ok(Proposal { act: Act::Command(registry::Command::Kv(command)), .. }) =
-                    postcard::from_bytes(data)
-            {
-                let at = self.unlogged.iter().position(|it| self.commands[it] == *command);
-                let at = at.ok_or_else(|| {
-                    let actual = format!("entry {} repeats it", self.model.revision);
-                    violated("a request takes effect at most once", "one log entry", actual)
-                })?;
-                let verdict = self.model.apply(&command);
-                self.logged.push((self.unlogged.remove(at), self.model.revision, verdict));
+            self.learn_entry(payload)?;
+        }
+        if self.model.index == registry.index() {
+            if registry.revision() < registry.index() {
+                view.mark("revision skipped");
             }
+            let is_witness = cluster.role() == Role::Witness;
+            let actual = if is_witness { self.model.revision } else { registry.revision() };
+            require("only a change takes a revision", &self.model.revision, &actual)?;
+        }
+        Ok(())
+    }
+
+    fn learn_entry(&mut self, payload: &Payload) -> Result<(), String> {
+        let before = self.model.revision;
+        if let Payload::Data(data) = payload
+            && let Ok(Proposal { act: Act::Command(registry::Command::Kv(command)), .. }) =
+                postcard::from_bytes(data)
+        {
+            let at = self.unlogged.iter().position(|it| self.commands[it] == *command);
+            let at = at.ok_or_else(|| {
+                let actual = format!("entry {} repeats it", self.model.index + 1);
+                violated("a request takes effect at most once", "one log entry", actual)
+            })?;
+            let ticket = self.unlogged.remove(at);
+            let verdict = self.model.apply(&command);
+            self.logged.push(Logged { ticket, before, after: self.model.revision, verdict });
+        } else {
+            self.model.pass();
+            self.model.is_dense |= *payload == Payload::Level(Level::V4.number());
         }
         Ok(())
     }
@@ -183,21 +220,24 @@ impl Ranges {
     ) -> Result<(), String> {
         // The log does not say which of two equal commands an entry is.
         let command = &self.commands[&ticket];
-        let mut entries = self.logged.iter().filter(|it| self.commands[&it.0] == *command);
+        let mut entries = self.logged.iter().filter(|it| self.commands[&it.ticket] == *command);
         let promise = "a request's result is that of a sequential store";
         let kv::Reply { revision, outcomes, .. } = match result {
             Ok(reply) => reply,
-            Err(_) if entries.any(|it| it.2.is_err()) => {
+            Err(_) if entries.any(|it| it.verdict.is_err()) => {
                 cx.mark("command refused");
                 return Ok(());
             }
             Err(why) => return Err(violated(promise, "it succeeds", format!("refused: {why}"))),
         };
-        let verdict = entries.find(|it| it.1 == revision).map(|it| it.2.as_ref());
+        let actual: Vec<Part> = outcomes.into_iter().map(Part::from).collect();
+        let entries = entries.filter(|it| it.after == revision);
+        let entry = entries.max_by_key(|it| it.verdict.as_ref() == Ok(&actual));
+        let before = entry.map_or(0, |it| it.before);
+        let verdict = entry.map(|it| it.verdict.as_ref());
         let expected = verdict.unwrap_or(Err(&"it is not in the log")).map_err(|why| {
             violated(promise, format!("it is refused, because {why}"), "it succeeded")
         })?;
-        let actual: Vec<Part> = outcomes.into_iter().map(Part::from).collect();
         require(promise, expected, &actual)?;
         cx.mark(match actual.last() {
             Some(Part::Deleted(1.., _)) => "keys deleted",
@@ -205,7 +245,7 @@ impl Ranges {
             _ if matches!(command, kv::Command::Import { .. }) => "keys imported",
             _ => "command executed",
         });
-        self.finish(ticket, revision - 1)?;
+        self.finish(ticket, before)?;
         self.seen = self.seen.max(revision);
         Ok(())
     }
@@ -349,6 +389,10 @@ impl Ranges {
                 self.finish(ticket, revision)?;
                 self.check_read(cx)?;
             }
+            Event::Answer { ticket, result: Ok(Reply::Done { revision: index }) } => {
+                let floor = self.applied_before.get(&ticket).copied().unwrap_or(0);
+                require("a read must follow every applied entry", &floor.max(index), &index)?;
+            }
             _ => {}
         }
         Ok(())
@@ -381,6 +425,10 @@ impl System for Ranges {
             Op::Read => {
                 let query = Query::Get { key: Bytes::new() };
                 self.ask(Request::Query { query, read: Read::Linearizable }, cx);
+                if self.model.is_dense {
+                    self.applied_before.insert(self.floors.len() as u64, self.model.index);
+                    self.ask(Request::Query { query: Query::Index, read: Read::Linearizable }, cx);
+                }
             }
             Op::Watch => {
                 self.watcher.node = node;
@@ -433,7 +481,7 @@ impl System for Ranges {
         for node in self.wanted() {
             let (own, stored) = (cluster(node)?, self.disks[node].file_count());
             let is_same = match own.role() {
-                Role::Witness => own.registry().revision() == first.registry().revision(),
+                Role::Witness => own.registry().index() == first.registry().index(),
                 _ => own.registry() == first.registry(),
             };
             if !is_same || !self.has_joined(node, first) {
@@ -477,12 +525,14 @@ fn with_workload(seed: u64, mut plan: Plan<Op>, late: SimTime) -> (Ranges, Plan<
         copies: Default::default(),
         model: Model::default(),
         keys,
+        level: if seed % 4 < 2 { Level::V3 } else { Level::V4 },
         commands: SortedMap::new(),
         unlogged: Vec::new(),
         logged: Vec::new(),
         is_recovered: false,
         seen: 0,
         floors: vec![0],
+        applied_before: SortedMap::new(),
         watcher: Watcher { node: 0, keys: watched, next: 1 },
     };
     (ranges, plan)

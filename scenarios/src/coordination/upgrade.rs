@@ -109,22 +109,22 @@ impl Upgrade {
     }
 
     fn check_level(&mut self, process: &Process) -> Result<(), &'static str> {
-        let (cluster, revision) = (&process.cluster, process.cluster.registry().revision());
+        let (cluster, applied) = (&process.cluster, process.cluster.registry().index());
         if self.proposed && self.raised_at.is_none() {
             let raises = |index: &u64| {
                 cluster.log().get(*index).is_some_and(|it| matches!(it.payload, Payload::Level(_)))
             };
-            self.raised_at = (cluster.log().base().index..=revision).find(raises);
+            self.raised_at = (cluster.log().base().index..=applied).find(raises);
         }
         let level = cluster.levels().cluster;
         match self.raised_at {
             None if level > 1 => Err(
                 "the feature level may rise only through a committed entry, but it rose without one",
             ),
-            Some(index) if revision >= index && process.is_old => Err(
+            Some(index) if applied >= index && process.is_old => Err(
                 "an old version must halt before the entry that raises the feature level, but it applied that entry",
             ),
-            Some(index) if revision >= index => {
+            Some(index) if applied >= index => {
                 let is_retained =
                     level == self.target.number() && cluster.registry().level() == self.target;
                 is_retained
@@ -232,7 +232,7 @@ impl System for Upgrade {
             .registry();
         for (node, Process { cluster, .. }) in view.machines() {
             let same = match cluster.role() {
-                Role::Witness => cluster.registry().revision() == first.revision(),
+                Role::Witness => cluster.registry().index() == first.index(),
                 _ => cluster.registry() == first,
             };
             if !same || cluster.levels().cluster != self.target.number() {
@@ -289,7 +289,7 @@ fn cluster_upgrade(seed: u64) -> (Upgrade, Plan<Op>) {
         old,
         ran_new: [false; NODES],
         seats: [Seat::Voter, Seat::Voter, Seat::Voter, extra, last],
-        target: if seed % 4 < 2 { Level::V2 } else { Level::V3 },
+        target: [Level::V2, Level::V3, Level::V4, Level::V2][(seed / 2 % 4) as usize],
         late: SimTime(secs(7) + rng.below(secs(6))),
         tickets: 0,
         requests: SortedMap::new(),

@@ -46,7 +46,7 @@ marks! {
         Outcome::Got(Some(_)) => "step got",
     }
     query(Query) in QUERIES {
-        Query::Get { .. } => "get",
+        Query::Get { .. } | Query::Index => "get",
         Query::List { keys_only: false, .. } => "list",
         Query::List { keys_only: true, .. } => "list of keys",
         Query::Lease { .. } => "get lease",

@@ -59,6 +59,7 @@ impl RegistryModel {
         let revision = self.revision;
         match query {
             Query::Get { key } => Ok(Reply::Value { revision, item: self.keys.get(key).cloned() }),
+            Query::Index => Ok(Reply::Done { revision }),
             Query::List { prefix, after, limit, keys_only } => {
                 let in_range = |item: &&Item| within(&item.key, prefix, after.as_ref());
                 let project = |item: &Item| match keys_only {

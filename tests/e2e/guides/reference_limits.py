@@ -154,5 +154,5 @@ def limit(root: Path, constant: str) -> str:
 def limit_rows(root: Path) -> Iterator[tuple[str, list[str], list[list[str]]]]:
     """Yields each table's title, header and rows."""
     for title, rows in LIMITS.items():
-        header = ["limit"] if len(rows[0]) == 2 else ["feature levels 1 and 2", "feature level 3"]
+        header = ["limit"] if len(rows[0]) == 2 else ["feature levels 1 and 2", "feature levels 3 and 4"]
         yield title, ["subject", *header], [[row[0], *(limit(root, it) for it in row[1:])] for row in rows]

@@ -167,7 +167,7 @@ class Limits(Case):
         self.refused(9, "cluster init", node.gateway().put, "key")
         node.run("cluster", "init")
         node.gateway().put("key")
-        self.assertIn("feature level 3, the highest", node.run("doctor"))
+        self.assertIn("feature level 4, the highest", node.run("doctor"))
 
     def test_bad_input(self):
         (node,) = self.servers.cluster()

@@ -1,9 +1,8 @@
-"""Sends the same random operations to etcd and to Quorate, and compares the answers after renumbering revisions.
+"""Sends the same random operations to etcd and to Quorate, and compares the answers, with their revisions.
 
 OPERATIONS sets their number, and SEED the seed.
 """
 
-import bisect
 import collections
 import os
 import random
@@ -12,20 +11,17 @@ import re
 from servers import Case, EtcdError, b64
 
 KEYS = ["a", "a/", "a/1", "a/2", "a0", "b", "b/1", "c", "\0", "\xff"]
-REVISIONS = {"revision", "create_revision", "mod_revision", "start_revision", "compact_revision"}
-REVISIONS |= {f"{bound}_{kind}_revision" for bound in ("min", "max") for kind in ("mod", "create")}
 FUTURE = 1 << 60
 # Identities differ, and the time that is left of a lease.
 IGNORED = {"cluster_id", "member_id", "raft_term"}
 
 
-def renumbered(document, convert):
+def comparable(document):
     if isinstance(document, list):
-        return [renumbered(it, convert) for it in document]
+        return [comparable(it) for it in document]
     if not isinstance(document, dict):
         return document
-    fields = ((name, value) for name, value in document.items() if name not in IGNORED)
-    return {name: convert(int(value)) if name in REVISIONS else renumbered(value, convert) for name, value in fields}
+    return {name: comparable(value) for name, value in document.items() if name not in IGNORED}
 
 
 class Generator(random.Random):
@@ -108,22 +104,13 @@ class Generator(random.Random):
 
 
 class Side:
-    """One server. `revisions` has its revision for each of etcd's."""
-
     def __init__(self, server):
-        self.gateway, self.revisions = server.gateway(), [0]
-        self.revisions.append(int(self.gateway.call("kv/range", key=b64("a"))["header"]["revision"]))
-        self.last = self.revisions[-1]
-
-    def own(self, revision):
-        return self.revisions[revision] if revision < len(self.revisions) else revision
-
-    def common(self, revision):
-        return bisect.bisect_right(self.revisions, revision) - 1
+        self.gateway = server.gateway()
+        self.last = 1
 
     def call(self, path, request):
         try:
-            response = self.gateway.call(path, **renumbered(request, self.own))
+            response = self.gateway.call(path, **request)
         except EtcdError as error:
             return {"error": list(error.args)}
         self.last = int(response["header"]["revision"])
@@ -136,11 +123,11 @@ class Side:
     def replay(self, request, marker):
         """Returns the events up to the put of `marker`, or why the watch ended."""
         events = []
-        for response in self.gateway.stream("watch", {"create_request": renumbered(request, self.own)}):
+        for response in self.gateway.stream("watch", {"create_request": request}):
             if response.get("canceled"):
                 return {name: response[name] for name in ("compact_revision", "cancel_reason") if name in response}
             events += response.get("events", [])
-            if events and int(events[-1]["kv"]["mod_revision"]) == self.own(marker):
+            if events and int(events[-1]["kv"]["mod_revision"]) == marker:
                 return events
         raise AssertionError("the watch ended")
 
@@ -148,19 +135,16 @@ class Side:
 class Differential(Case):
     def setUp(self):
         super().setUp()
-        self.sides = [Side(self.servers.etcd()), Side(self.servers.cluster()[0])]
+        self.sides = [Side(self.servers.etcd()), Side(*self.servers.members(1))]
         self.generator = Generator(int(os.environ.get("SEED", "1")))
 
     def same(self, answers, context):
-        expected, actual = (renumbered(answer, side.common) for side, answer in zip(self.sides, answers))
+        expected, actual = map(comparable, answers)
         self.assertEqual(actual, expected, context)
 
     def call(self, path, request):
         answers = [side.call(path, request) for side in self.sides]
-        if self.sides[0].last > self.generator.revision:
-            self.generator.revision += 1
-            for side in self.sides:
-                side.revisions.append(side.last)
+        self.generator.revision = self.sides[0].last
         self.same(answers, (path, request))
         return answers[0]
 

@@ -4,7 +4,7 @@ import re
 import time
 
 from quorate_harness import free_port
-from servers import Case, Member, eventually, serving
+from servers import Case, Member, b64, eventually, serving
 
 # What etcd's dashboard and alerts query.
 NAMES = [
@@ -35,6 +35,16 @@ def total(member, name, *labels):
 
 
 class Monitoring(Case):
+    def test_sizes_and_counts_are_those_of_the_clients_keys(self):
+        (member,) = self.servers.members(1, "--quota-backend-bytes=20000000")
+        self.assertEqual(total(member, "etcd_server_quota_backend_bytes"), 20_000_000)
+        gateway = member.gateway()
+        for _ in range(3):
+            gateway.call("kv/put", key=b64("a"), value=b64("x" * 10_000))
+        self.assertEqual(total(member, "etcd_debugging_mvcc_keys_total"), 1)
+        size = int(gateway.call("maintenance/status")["dbSize"])
+        self.assertEqual(size, total(member, "etcd_mvcc_db_total_size_in_bytes"))
+
     def test_the_probes_answer_as_etcds_do(self):
         etcd = self.servers.etcd()
         port = free_port()

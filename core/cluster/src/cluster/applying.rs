@@ -53,7 +53,7 @@ pub(super) enum FileStatus {
 impl Cluster {
     pub(super) fn on_committed(&mut self, step: &mut Step<'_>, from: u64, entries: &[Entry]) {
         for (index, Entry { ballot, payload }) in (from..).zip(entries) {
-            if self.halted.is_some() || index <= self.registry.revision() {
+            if self.halted.is_some() || index <= self.registry.index() {
                 continue;
             }
             self.apply(step, index, *ballot, payload);
@@ -98,18 +98,19 @@ impl Cluster {
             return Ok((self.registry.apply(index, &proposal), Some(proposal.origin)));
         };
         let result = self.registry.execute(index, &proposal).unwrap_or(Err(kv::Error::Malformed));
-        step.executed.push((ticket, index, result));
-        Ok((Ok(Reply::Done { revision: index }), None))
+        let revision = self.registry.revision();
+        step.executed.push((ticket, revision, result));
+        Ok((Ok(Reply::Done { revision }), None))
     }
 
     /// Gives the host the registry if it has changed, and then the results of level 3 commands. A
     /// client that has its result therefore finds its write in the host's copy.
     pub(super) fn publish(&mut self, step: &mut Step<'_>) {
-        let revision =
-            self.publishes.then(|| self.check_has_data().ok().map(|()| self.registry.revision()));
-        if let Some(revision) = revision.filter(|revision| *revision != self.published) {
-            self.published = revision;
-            step.emit_now(Event::Applied(revision.map(|_| Box::new(State(self.registry.clone())))));
+        let index =
+            self.publishes.then(|| self.check_has_data().ok().map(|()| self.registry.index()));
+        if let Some(index) = index.filter(|index| *index != self.published) {
+            self.published = index;
+            step.emit_now(Event::Applied(index.map(|_| Box::new(State(self.registry.clone())))));
         }
         for (ticket, revision, result) in core::mem::take(&mut step.executed) {
             step.emit_now(Event::Executed { ticket, result: Box::new(result) });
@@ -230,7 +231,7 @@ impl Cluster {
     /// Compacts the log into a snapshot once there are enough entries to justify it. The snapshot
     /// is of a slightly older state, so that followers that lag a little do not need it.
     pub(super) fn compact_if_due(&mut self, step: &mut Step<'_>) {
-        let (applied, base) = (self.registry.revision(), self.log.base().index);
+        let (applied, base) = (self.registry.index(), self.log.base().index);
         let (entries, (_, state)) = (applied.saturating_sub(base), self.registry.size());
         let most = self.config.compact_entries;
         match &self.compacting {
@@ -246,7 +247,7 @@ impl Cluster {
                 }
             }
             Some(Compacting::Marked { state, bytes }) => {
-                let (index, bytes) = (state.revision(), *bytes);
+                let (index, bytes) = (state.index(), *bytes);
                 let few = applied < index + self.config.keep_entries;
                 if few && self.bytes - bytes < KEEP_BYTES::get() {
                     return;
@@ -339,7 +340,7 @@ pub(super) fn apply(
             }
         },
     }
-    Ok((Ok(Reply::Done { revision: index }), None))
+    Ok((Ok(Reply::Done { revision: registry.revision() }), None))
 }
 
 /// The proposal in `data`, if it is valid at `level`. Trailing bytes would be a field that this version does not know.

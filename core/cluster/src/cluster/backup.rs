@@ -84,12 +84,32 @@ impl InitialState {
         items: impl IntoIterator<Item = Item>,
         revision: u64,
     ) -> Result<InitialState, InvalidState> {
-        if !(1..MAX_REVISION).contains(&revision) {
-            return Err(InvalidState("the first revision must be between 1 and 2^53"));
-        }
-        let registry = Registry::from_items(items, revision).map_err(InvalidState)?;
+        Ok(InitialState { revision, data: initial_registry(items, revision)?.encode() })
+    }
+
+    /// Like [`new`](Self::new), but at the latest feature level, so that raising it takes no revision.
+    ///
+    /// # Errors
+    ///
+    /// As for `new`.
+    #[doc(hidden)]
+    pub fn at_latest_level(
+        items: impl IntoIterator<Item = Item>,
+        revision: u64,
+    ) -> Result<InitialState, InvalidState> {
+        let registry = initial_registry(items, revision)?.at_latest_level();
         Ok(InitialState { revision, data: registry.encode() })
     }
+}
+
+fn initial_registry(
+    items: impl IntoIterator<Item = Item>,
+    revision: u64,
+) -> Result<Registry, InvalidState> {
+    if !(1..MAX_REVISION).contains(&revision) {
+        return Err(InvalidState("the first revision must be between 1 and 2^53"));
+    }
+    Registry::from_items(items, revision).map_err(InvalidState)
 }
 
 impl State {

@@ -135,7 +135,7 @@ impl Cluster {
         let mut registry = files.loaded.take().or(downloaded)?;
         files.swept_at = None;
         jobs::replay(&mut registry, &manifest.inline).ok()?;
-        (registry.revision() == index).then_some(registry)
+        (registry.index() == index).then_some(registry)
     }
 
     /// Encodes the snapshot of a cluster that is recovered from this node's whole log.
@@ -146,7 +146,7 @@ impl Cluster {
         let (mut data, base) = (manifest.encode(), self.log.base().index);
         BlockWriter::append_to(&mut data, |out| {
             jobs::write_entries(out, base, &self.log.pages(base, self.log.last().index))?;
-            out.record(&jobs::Increment::Recovery(registry.revision()))
+            out.record(&jobs::Increment::Recovery(registry.index()))
         });
         files.loaded = Some(registry);
         data.into()

@@ -546,10 +546,10 @@ impl Cluster {
 
     /// Answers the reads whose index has been applied.
     fn answer_reads(&mut self, step: &mut Step<'_>) {
-        let revision = self.registry.revision();
+        let applied = self.registry.index();
         loop {
             let Some(leading) = &mut self.leading else { return };
-            let ready = |(index, _): &(u64, Vec<_>)| *index <= revision;
+            let ready = |(index, _): &(u64, Vec<_>)| *index <= applied;
             let Some((_, queries)) = leading.reading.pop_front_if(|first| ready(first)) else {
                 return;
             };

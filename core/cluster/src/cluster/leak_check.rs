@@ -53,6 +53,8 @@ impl Cluster {
             expelled: _,
             links: _,
             peer_levels: _,
+            // Bounded by the number of members.
+            last_levels: _,
             // Bounded per node: see `served`.
             served: _,
             peer_clusters: _,
@@ -73,7 +75,7 @@ impl Cluster {
         leading.iter().for_each(super::Leading::check_at_rest);
         log.check_at_rest();
         files.iter().for_each(super::files::SnapshotFiles::check_at_rest);
-        let nothing = registry.revision() == 0 && *bytes == 0 && watches.len() == 0;
+        let nothing = registry.index() == 0 && *bytes == 0 && watches.len() == 0;
         assert!(id.is_some() || nothing, "the node is in no cluster but retains cluster state");
     }
 }

@@ -207,7 +207,7 @@ impl Cluster {
     pub(super) fn notify_if_removed(&mut self, step: &mut Step<'_>, from: NodeId) {
         let Some(cluster) = self.id else { return };
         if !self.members.1.has(&from) && !self.log.members().has(&from) {
-            let body = Body::Removed { at: self.registry.revision() };
+            let body = Body::Removed { at: self.registry.index() };
             step.fx.send(from, Message { cluster, body });
         }
     }

@@ -387,10 +387,10 @@ impl fmt::Debug for State {
     }
 }
 
-/// Hashes only the revision, which is the same for equal states.
+/// Hashes only the index, which is the same for equal states.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.0.revision().hash(hasher);
+        self.0.index().hash(hasher);
     }
 }
 

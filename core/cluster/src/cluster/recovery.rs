@@ -153,12 +153,11 @@ impl Cluster {
             Ok(registry) => registry,
             Err(error) => return step.emit_now(Event::Answer { ticket, result: Err(error) }),
         };
-        let last = registry.revision();
+        let last = registry.index();
         let since = next_generation(last.max(self.since));
         bug!(tokens_go_on_from_the_lost_log => let since = last + 1);
         let members = Members::of([step.cx.me]);
-        registry.members(since, &members);
-        registry.clear_history();
+        registry.recover(since);
         let promised = self.log.promised();
         let at = Position { ballot: promised, index: since };
         let snapshot = Snapshot { at, members, data: self.encode_recovered(registry) };
@@ -194,7 +193,7 @@ impl Cluster {
     pub(super) fn registry_with_uncommitted(&self) -> Result<Registry, Error> {
         let mut registry = self.registry.clone();
         bug!(only_the_committed_is_recovered => return Ok(registry));
-        for index in registry.revision() + 1..=self.log.last().index {
+        for index in registry.index() + 1..=self.log.last().index {
             let Some(entry) = self.log.get(index) else { break };
             let applied = apply(&mut registry, index, &entry.payload, self.supported);
             applied.map(drop).map_err(|_| Error::Halted)?;
@@ -212,7 +211,7 @@ impl Cluster {
         body: &Body,
     ) {
         if !matches!(body, Body::Removed { .. }) {
-            let body = Body::Removed { at: self.registry.revision() };
+            let body = Body::Removed { at: self.registry.index() };
             step.fx.send(from, Message { cluster: lost, body });
         }
     }

@@ -109,6 +109,7 @@ impl Cluster {
         Condition {
             repair: self.log.repair(),
             last_index: self.log.last().index,
+            applied_index: self.registry.index(),
             stranded: self.stranded().collect(),
             is_snapshot_damaged: self.is_snapshot_damaged(),
             returns_unattended: self.suspension.is_some() && self.resilience.returns_unattended,

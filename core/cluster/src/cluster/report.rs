@@ -30,7 +30,7 @@ pub struct Status {
     pub last: u64,
     /// The highest index that this node knows to be committed.
     pub commit: u64,
-    /// The last applied index, which is the registry's revision.
+    /// The registry's revision. Below feature level 4 it is also the last applied index.
     pub applied: u64,
     /// The oldest revision from which a watch can begin.
     pub oldest_revision: u64,
@@ -70,6 +70,8 @@ pub struct Condition {
     pub repair: Option<Repair>,
     /// The index of the last entry in this node's log.
     pub last_index: u64,
+    /// The index of the last entry that it has applied.
+    pub applied_index: u64,
     /// The connected members that cannot help to commit. Only the leader knows them.
     pub stranded: Vec<(NodeId, Stranded)>,
     /// Whether a snapshot file is damaged, and a new one is being written.

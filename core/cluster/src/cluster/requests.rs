@@ -565,7 +565,7 @@ fn query_bytes(query: &Query) -> usize {
         Query::List { prefix, after: last, .. } | Query::Names { prefix, after: last, .. } => {
             prefix.len() + after(last)
         }
-        Query::Lease { .. } | Query::Leases { .. } => 0,
+        Query::Lease { .. } | Query::Leases { .. } | Query::Index => 0,
     }
 }
 

@@ -34,7 +34,12 @@ impl Cluster {
             health: self.reported_health,
             last: self.log.last().index,
             commit: self.log.commit(),
-            applied: self.registry.revision(),
+            // A witness cannot tell which entries take a revision.
+            applied: if self.stores_data() {
+                self.registry.revision()
+            } else {
+                self.registry.index()
+            },
             oldest_revision: self.registry.oldest(),
             entries: self.log.len(),
             clock_ms: self.registry.clock_ms(),

@@ -598,3 +598,14 @@ fn promotion_waits_for_a_leadership_transfer() {
     net.run_ms(3_000);
     assert!(net.hosts[leader].cluster.log().members().voters.contains(&id(3)));
 }
+
+#[test]
+fn a_disconnected_member_is_unverified_unless_it_has_advertised_the_latest_level() {
+    for (level, is_unverified) in [(Level::LATEST, false), (Level::V3, true)] {
+        let mut net = Net::cluster(3);
+        let (leader, peer) = (net.leader(), id(net.follower()));
+        net.step(leader, Input::Command(Command::PeerLevel { peer, level: level.number() }));
+        net.step(leader, Input::Link { peer, up: false });
+        assert_eq!(net.hosts[leader].cluster.levels().unverified.contains(&peer), is_unverified);
+    }
+}

@@ -30,6 +30,9 @@ pub struct Levels {
     pub supported: u8,
     /// The highest level that each member supports, up to this node's own. `None` if there is no link to it.
     pub members: Vec<(NodeId, Option<u8>)>,
+    /// The members without a link that may support less than this node: the cluster's level does not
+    /// rule that out, nor did they advertise as much when they were last linked.
+    pub unverified: Vec<NodeId>,
 }
 
 impl Request {
@@ -61,7 +64,21 @@ impl Cluster {
     #[must_use]
     pub fn levels(&self) -> Levels {
         let members = self.log.members().all().map(|node| (node, self.level_of(&node))).collect();
-        Levels { cluster: self.level, supported: self.supported.number(), members }
+        let supported = self.supported.number();
+        let is_unverified = |node: &NodeId| {
+            let known = self.last_levels.get(node).map_or(self.level, |last| self.level.max(*last));
+            self.level_of(node).is_none() && known < supported
+        };
+        let unverified = self.log.members().all().filter(is_unverified).collect();
+        Levels { cluster: self.level, supported, members, unverified }
+    }
+
+    /// Remembers the level of a member whose link has closed.
+    pub(super) fn retire_level(&mut self, peer: NodeId) {
+        if let Some(level) = self.peer_levels.remove(&peer) {
+            self.last_levels.insert(peer, level);
+        }
+        self.last_levels.retain(|node, _| self.log.members().has(node));
     }
 
     /// Returns the highest level that `node` supports, or `None` if it is not connected.

@@ -419,16 +419,16 @@ impl fmt::Display for Refusal {
             Refusal::Holds { token } => {
                 return write!(f, "the lease holds the lock: release it with the token {token}");
             }
-            Refusal::BadKey => "a key must be 1 to 4,096 bytes long, or up to 65,536 at feature level 3",
+            Refusal::BadKey => "a key must be 1 to 4,096 bytes long, or up to 65,536 from feature level 3",
             Refusal::BadName => "a lock name must be 1 to 4,096 bytes long",
             Refusal::BadValue => {
-                "a value can have at most 524,288 bytes, or 1,572,864 at feature level 3, and a campaign's value at most 4,096"
+                "a value can have at most 524,288 bytes, or 1,572,864 from feature level 3, and a campaign's value at most 4,096"
             }
-            Refusal::BadTtl => "a lease's TTL must be between 500 milliseconds and one day, or 9,000,000,000 seconds at feature level 3",
+            Refusal::BadTtl => "a lease's TTL must be between 500 milliseconds and one day, or 9,000,000,000 seconds from feature level 3",
             Refusal::TooManyOps => {
                 "a transaction can have at most 128 comparisons and 128 operations per branch"
             }
-            Refusal::ReadsTooMuch => "a transaction can read at most 1,048,576 bytes, or twice that at feature level 3",
+            Refusal::ReadsTooMuch => "a transaction can read at most 1,048,576 bytes, or twice that from feature level 3",
             Refusal::DuplicateKey => "a transaction can write each key only once",
             Refusal::Full => "the registry is full: delete some keys, or raise its quota with `reg limits`",
             Refusal::TooManyLeases => "there are too many leases",

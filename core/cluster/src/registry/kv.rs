@@ -1,7 +1,7 @@
 //! Ranges, past revisions, nested transactions and compaction. Feature level 3.
 //!
-//! The semantics are those of etcd's v3 API, except that every log entry takes a revision. These
-//! requests never see or change the keys below [`RESERVED_PREFIX`].
+//! The semantics are those of etcd's v3 API, except that below level 4 every log entry takes a
+//! revision. These requests never see or change the keys below [`RESERVED_PREFIX`].
 //!
 //! **Reads do not use the machine's thread.** They run on a copy-on-write clone of the registry:
 //! see [`Registry::select`] and [`Watches`]. A read inside a transaction returns such a clone. It is
@@ -125,6 +125,28 @@ impl fmt::Display for Error {
 impl core::error::Error for Error {}
 
 impl Registry {
+    /// Returns whether the quota has refused a command and no space has been freed since, or hardly
+    /// any space is left. [`Command::SetQuota`] clears the former, even if it changes no limit.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        let little_bytes = (MAX_VALUE_BYTES as u64).min(self.quota().bytes / 20);
+        self.refused_at_room.is_some() || self.room_bytes() < little_bytes
+    }
+
+    fn room_bytes(&self) -> u64 {
+        self.quota().bytes.saturating_sub(self.bytes)
+    }
+
+    pub(super) fn track_refusals(&mut self, turn: &ApplyContext, is_refused: bool) {
+        let room = self.room_bytes();
+        let is_refused =
+            is_refused || matches!(turn.executed, Some(Err(Error::Refused(Refusal::Full))));
+        if is_refused && self.has_dense_revisions() {
+            self.refused_at_room = Some(room);
+        }
+        self.refused_at_room.take_if(|before| room > *before);
+    }
+
     pub(super) fn execute_kv(
         &mut self,
         turn: &mut ApplyContext,
@@ -142,6 +164,7 @@ impl Registry {
             }
             Command::Grant { lease, ttl_ms, node } => drop(self.grant_lease(lease, ttl_ms, node)?),
             Command::SetQuota { bytes, history_bytes, history_ms } => {
+                self.refused_at_room = None;
                 let quota = &mut self.versions.quota;
                 quota.bytes = bytes.unwrap_or(quota.bytes);
                 quota.history_bytes = history_bytes.unwrap_or(quota.history_bytes);

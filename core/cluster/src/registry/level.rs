@@ -7,6 +7,7 @@
 //! The matches below name every variant and every field, so a new one does not compile until it is given a level.
 
 use super::command::{Act, Command, Compare, Fence, Op, Relation, Subject};
+use super::kv;
 use super::query::Query;
 
 pub(super) mod v3;
@@ -66,6 +67,8 @@ pub enum Level {
     V2 = 2,
     /// [Ranges and history](super::kv), larger limits, and snapshots in files of their own.
     V3 = 3,
+    /// Revisions without gaps for [etcd's requests](super::kv), and one view of a full registry on all members.
+    V4 = 4,
 }
 
 /// The limits that decide whether a command is refused. Members that disagreed on one would diverge.
@@ -87,12 +90,14 @@ pub(super) struct Limits {
 
 impl Level {
     /// The highest level that this version supports.
-    pub const LATEST: Level = Level::V3;
+    pub const LATEST: Level = Level::V4;
 
     /// The level with this number, if this version knows it.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Level> {
-        [Level::V1, Level::V2, Level::V3].into_iter().find(|level| level.number() == number)
+        [Level::V1, Level::V2, Level::V3, Level::V4]
+            .into_iter()
+            .find(|level| level.number() == number)
     }
 
     /// The number that is stored, sent and shown.
@@ -118,7 +123,7 @@ impl Level {
                 names: MAX_NAMES,
                 candidates: MAX_CANDIDATES,
             },
-            Level::V3 => Limits {
+            Level::V3 | Level::V4 => Limits {
                 key_bytes: v3::MAX_KEY_BYTES,
                 value_bytes: v3::MAX_VALUE_BYTES,
                 keys: v3::MAX_KEYS,
@@ -141,6 +146,16 @@ impl Act {
         match self {
             Act::Command(command) => command.level(),
             Act::Beat { renewals: _ } | Act::Aspire { node: _ } => Level::V1,
+        }
+    }
+
+    /// Returns whether it takes no revision from level 4 if it changes no key or lock. The other commands
+    /// use their revision: as a lease's id, as a place in a queue, or as the start of the history.
+    pub(super) fn can_skip_revision(&self) -> bool {
+        match self {
+            Act::Beat { .. } | Act::Aspire { .. } | Act::Command(Command::Revoke { .. }) => true,
+            Act::Command(Command::Kv(command)) => !matches!(**command, kv::Command::Import { .. }),
+            Act::Command(_) => false,
         }
     }
 }
@@ -179,6 +194,7 @@ impl Query {
             | Query::Leases { after: _, limit: _ }
             | Query::Name { name: _ }
             | Query::Names { prefix: _, after: _, limit: _ } => Level::V1,
+            Query::Index => Level::V4,
         }
     }
 }

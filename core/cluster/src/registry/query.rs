@@ -52,6 +52,10 @@ pub enum Query {
         /// Maximum number of locks, capped at [`MAX_ITEMS`](super::MAX_ITEMS).
         limit: u32,
     },
+    /// Reads the [index](super::Registry::index), from feature level 4. Answered with
+    /// [`Reply::Done`], which has it in place of a revision. A copy of the registry that has reached
+    /// it also has the leases and compactions that took no revision.
+    Index,
 }
 
 /// The result of a successful command or query.

@@ -28,6 +28,7 @@ use super::keys::Value;
 use super::leases::{Lease, Timer};
 use super::names::Name;
 use super::query::{Holder, Item, SteppingDown};
+use super::versions::Versions;
 use super::{Candidate, Level, Registry, ensure};
 
 /// A restored registry is first written as one journal record, which has less than 4 GiB.
@@ -137,6 +138,7 @@ impl Registry {
         let mut read = Reader(rest);
         let head: Head = read.part()?;
         let mut registry = Registry {
+            index: head.revision,
             revision: head.revision,
             clock_ms: head.clock_ms,
             history: History::from(head.oldest),
@@ -171,7 +173,7 @@ impl Registry {
         items: impl IntoIterator<Item = Item>,
         revision: u64,
     ) -> Result<Registry, &'static str> {
-        let mut registry = Registry { revision, ..Registry::default() };
+        let mut registry = Registry { index: revision, revision, ..Registry::default() };
         for item in items.into_iter().filter(|item| item.lease.is_none()) {
             let (key_bytes, value_bytes) = (item.key.len(), item.value.len());
             ensure(item.version > 0 && item.create_revision > 0, "a version or a revision is 0")?;
@@ -194,6 +196,19 @@ impl Registry {
         }
         registry.clear_history();
         registry.validate().map(|()| registry)
+    }
+
+    /// Raises a registry that [`from_items`](Self::from_items) has built to the latest level.
+    pub(crate) fn at_latest_level(mut self) -> Registry {
+        self.level = Level::LATEST;
+        // Nothing precedes the first revision, so a watch may start there, as in etcd.
+        if self.revision == 1 {
+            self.history = History::default();
+            self.versions = Versions::default();
+        } else {
+            self.clear_history();
+        }
+        self
     }
 
     fn load_lease(&mut self, lease: LeaseEntry) -> Result<(), SnapshotError> {

@@ -193,7 +193,10 @@ impl Registry {
         }
         let age_ms = |at_ms: &u64| now_ms.saturating_sub(*at_ms);
         let last = schedule.ages.last_key_value();
-        if last.is_none_or(|(_, at_ms)| age_ms(at_ms) > quota.history_ms / AGE_SAMPLES) {
+        let is_due = |(revision, at_ms): (&u64, &u64)| {
+            *revision < self.revision && age_ms(at_ms) > quota.history_ms / AGE_SAMPLES
+        };
+        if last.is_none_or(is_due) {
             schedule.ages.insert(self.revision, now_ms);
         }
         while let Some((&revision, at_ms)) = schedule.ages.first_key_value()
@@ -214,10 +217,16 @@ impl Registry {
 
     /// Returns the log clock time at which an entry is needed to drop revisions.
     pub(super) fn next_trim_ms(&self) -> Option<u64> {
-        match self.has_versions() && self.must_trim() {
-            true => Some(self.clock_ms),
-            false => self.versions.schedule.next.map(|(at_ms, _)| at_ms),
+        if self.has_versions() && self.must_trim() {
+            return Some(self.clock_ms);
         }
+        let Versions { bytes, quota, schedule, .. } = &self.versions;
+        // Below level 4, the beats that pass the time would take revisions.
+        let may_expire = self.has_dense_revisions() && *bytes > MAX_HISTORY_BYTES::get();
+        let sampled_ms = schedule.ages.first_key_value().map_or(self.clock_ms, |(_, at_ms)| *at_ms);
+        let expiry_ms =
+            may_expire.then(|| sampled_ms.saturating_add(quota.history_ms).saturating_add(1));
+        schedule.next.map(|(at_ms, _)| at_ms).into_iter().chain(expiry_ms).min()
     }
 
     pub(super) fn validate_versions(&self) -> Result<(), &'static str> {

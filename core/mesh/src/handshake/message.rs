@@ -40,6 +40,8 @@ pub mod feature {
     /// The node decodes the consensus messages of adaptive timing and of repair. Only a host that
     /// stores the journal's seal advertises it, so it is not part of [`ALL`].
     pub const CLUSTER_EXTENSIONS: u64 = 1 << 12;
+    /// The node supports cluster feature level 4.
+    pub const CLUSTER_LEVEL_4: u64 = 1 << 13;
     /// All features that the state machines support.
     pub const ALL: u64 = SYNC_SKETCH
         | PUSH
@@ -51,7 +53,8 @@ pub mod feature {
         | CLUSTER_LEVEL_2
         | KEY_ROTATION
         | MIRRORED_BLOBS
-        | CLUSTER_LEVEL_3;
+        | CLUSTER_LEVEL_3
+        | CLUSTER_LEVEL_4;
 }
 
 /// The parameters that a node sends about itself in a handshake.

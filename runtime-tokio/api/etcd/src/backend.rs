@@ -12,7 +12,7 @@ use quorate_etcd_admin::condition::{Alarm, Condition, Effect};
 use quorate_etcd_admin::members::{Members, Stage};
 use quorate_etcd_admin::users::Users;
 use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, ClusterView, KvError, Read, Refusal, RegistrySnapshot, Replica, kv,
+    Cluster, ClusterError, ClusterView, Read, Refusal, RegistrySnapshot, Replica, kv,
 };
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::timeout;
@@ -51,8 +51,6 @@ pub(crate) struct Backend {
     pub(crate) is_leaving: watch::Sender<bool>,
     /// Whether this run of the node has written its entry in the table of members.
     pub(crate) has_published: AtomicBool,
-    /// The registry's free space when the quota last rejected a write, in bytes.
-    too_little_room: Mutex<Option<u64>>,
     pub(crate) authenticator: Authenticator,
     pub(crate) is_leaderless: watch::Sender<bool>,
     /// Cancelled when the listener closes.
@@ -86,11 +84,6 @@ pub(crate) fn short_id(id: &[u8]) -> u64 {
     id.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes)).max(1)
 }
 
-/// Returns by how many bytes the registry can still grow.
-pub(crate) fn room_bytes(state: &RegistrySnapshot) -> u64 {
-    state.registry().quota().bytes.saturating_sub(state.size().1)
-}
-
 impl Backend {
     pub(crate) async fn new(
         hosted: Hosted,
@@ -108,7 +101,6 @@ impl Backend {
             is_open: watch::Sender::new(options.peer.is_none()),
             is_leaving: watch::Sender::new(false),
             has_published: AtomicBool::new(false),
-            too_little_room: Mutex::default(),
             options,
             authenticator: Authenticator::new(hosted.node.clone(), hosted.apps.clone()),
             is_leaderless: watch::Sender::new(false),
@@ -221,15 +213,7 @@ impl Backend {
                 _ => return Err(status(ClusterError::TimedOut)),
             },
         };
-        let result = self.cluster.execute(command).await;
-        if matches!(result, Err(KvError::Refused(kv::Error::Refused(Refusal::Full)))) {
-            *self.too_little_room() = self.replica.current().as_deref().map(room_bytes);
-        }
-        result.map_err(status)
-    }
-
-    pub(crate) fn too_little_room(&self) -> MutexGuard<'_, Option<u64>> {
-        self.too_little_room.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cluster.execute(command).await.map_err(status)
     }
 
     fn hub(&self) -> MutexGuard<'_, Hub> {

@@ -32,7 +32,7 @@ const COMPACTION_INTERVAL: Duration = Duration::from_mins(1);
 /// This member's last compaction by the number of revisions.
 struct Compaction {
     at: Instant,
-    /// The revision that the compaction itself took.
+    /// The latest revision after it.
     revision: u64,
 }
 
@@ -70,10 +70,8 @@ async fn perform(
         return Ok(());
     }
     // This comes first, because a full registry may need the new quota to take the URLs.
-    let is_leader = backend.view.borrow().leading.is_some();
-    if is_leader {
-        apply_limits(backend, state, compaction).await?;
-    }
+    apply_limits(backend, state).await?;
+    compact(backend, state, compaction).await?;
     publish(backend).await
 }
 
@@ -120,33 +118,44 @@ pub(crate) async fn withdraw(cluster: Cluster, me: NodeId) -> Result<(), Cluster
     Ok(())
 }
 
-async fn apply_limits(
+/// Sets the registry's limits to those of this member's flags, if it leads.
+pub(crate) async fn apply_limits(
+    backend: &Backend,
+    state: &RegistrySnapshot,
+) -> Result<(), Status> {
+    let quota = state.registry().quota();
+    let bytes = backend.options.quota_bytes.filter(|bytes| *bytes != quota.bytes);
+    let history_ms = backend.options.retention.map(|retention| match retention {
+        Retention::Period(period) => period.as_millis() as u64,
+        Retention::Revisions(_) => UNLIMITED_AGE_MS,
+    });
+    let history_ms = history_ms.filter(|ms| *ms != quota.history_ms);
+    if is_leader(backend) && (bytes.is_some() || history_ms.is_some()) {
+        let set = kv::Command::SetQuota { bytes, history_bytes: None, history_ms };
+        backend.cluster.execute(set).await.map_err(status)?;
+    }
+    Ok(())
+}
+
+fn is_leader(backend: &Backend) -> bool {
+    backend.view.borrow().leading.is_some()
+}
+
+/// Discards the history beyond the number of revisions that the flags retain.
+async fn compact(
     backend: &Backend,
     state: &RegistrySnapshot,
     last: &mut Compaction,
 ) -> Result<(), Status> {
-    let quota = state.registry().quota();
-    let bytes = backend.options.quota_bytes.filter(|bytes| *bytes != quota.bytes);
-    let history_ms = match backend.options.retention {
-        Some(Retention::Period(period)) => Some(period.as_millis() as u64),
-        Some(Retention::Revisions(kept)) => {
-            let oldest = state.revision().saturating_sub(kept);
-            // A compaction takes a revision, which must not cause the next one.
-            let is_due =
-                last.at.elapsed() >= COMPACTION_INTERVAL && state.revision() > last.revision;
-            let margin = if is_due { 0 } else { kept / 10 + 100 };
-            if oldest > state.registry().oldest() + margin {
-                backend.cluster.execute(kv::Command::Compact(oldest)).await.map_err(status)?;
-                *last = Compaction { at: Instant::now(), revision: state.revision() + 1 };
-            }
-            Some(UNLIMITED_AGE_MS)
-        }
-        None => None,
-    };
-    let history_ms = history_ms.filter(|ms| *ms != quota.history_ms);
-    if bytes.is_some() || history_ms.is_some() {
-        let set = kv::Command::SetQuota { bytes, history_bytes: None, history_ms };
-        backend.cluster.execute(set).await.map_err(status)?;
+    let Some(Retention::Revisions(kept)) = backend.options.retention else { return Ok(()) };
+    let oldest = state.revision().saturating_sub(kept);
+    // Below level 4 a compaction takes a revision, which must not cause the next one.
+    let is_due = last.at.elapsed() >= COMPACTION_INTERVAL && state.revision() > last.revision;
+    let margin = if is_due { 0 } else { kept / 10 + 100 };
+    if is_leader(backend) && oldest > state.registry().oldest() + margin {
+        let compacted = backend.cluster.execute(kv::Command::Compact(oldest)).await;
+        let revision = compacted.map_err(status)?.revision;
+        *last = Compaction { at: Instant::now(), revision };
     }
     Ok(())
 }

@@ -67,8 +67,12 @@ pub(crate) async fn export(backend: &Backend) -> Result<String, Status> {
 }
 
 fn server(out: &mut Exposition, backend: &Backend, status: &cluster::Status) {
-    let quota =
-        backend.replica.current().map_or_else(kv::Quota::default, |it| it.registry().quota());
+    let state = backend.replica.current();
+    let quota = state.as_ref().map_or_else(kv::Quota::default, |it| it.registry().quota());
+    let all = kv::Select { limit: Some(0), ..kv::Select::new(kv::Keys::prefix("")) };
+    let keys = state.as_ref().and_then(|it| it.registry().select(all).ok());
+    let keys = keys.map_or(0, |read| read.run().count);
+    let applied = state.map_or(status.commit, |it| it.registry().index());
     let watches = backend.hosted.etcd.watches.load(Ordering::Relaxed);
     let size = "Size of the keys and values, which the quota limits";
     for (name, help, value) in [
@@ -76,12 +80,12 @@ fn server(out: &mut Exposition, backend: &Backend, status: &cluster::Status) {
         ("server_is_leader", "Whether this member leads", (status.role == Role::Leader).into()),
         ("server_is_learner", "Whether it is a learner", (status.role == Role::Learner).into()),
         ("server_proposals_committed_total", "Index of the last committed entry", status.commit),
-        ("server_proposals_applied_total", "Index of the last applied entry", status.applied),
+        ("server_proposals_applied_total", "Index of the last applied entry", applied),
         ("server_proposals_pending", "Requests that wait for the log", status.pending as u64),
         ("server_quota_backend_bytes", "Limit on the size of the keys and values", quota.bytes),
         ("mvcc_db_total_size_in_bytes", size, status.bytes),
         ("mvcc_db_total_size_in_use_in_bytes", size, status.bytes),
-        ("debugging_mvcc_keys_total", "Number of keys", status.keys as u64),
+        ("debugging_mvcc_keys_total", "Number of keys", keys),
         ("debugging_mvcc_current_revision", "The current revision", status.applied),
         ("debugging_mvcc_compact_revision", "The oldest revision", status.oldest_revision),
         ("debugging_mvcc_watcher_total", "Number of watches", watches),

@@ -18,7 +18,7 @@ use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::{Cluster, Item, KvError, Refusal, kv};
 use tokio::task::spawn_blocking;
 use tonic::Status;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::errors::{is_unknown_lease, status};
 use crate::kv::{blocking, lease_id};
@@ -40,7 +40,7 @@ pub(crate) async fn open(path: PathBuf) -> Result<SnapshotFile, Failure> {
 /// Creates a cluster that has `records`, and whose revisions are above those of `snapshot`.
 pub(crate) async fn found(
     node: &Node,
-    mut records: Vec<(&'static str, Vec<u8>)>,
+    mut records: Vec<(String, Vec<u8>)>,
     snapshot: Option<PathBuf>,
 ) -> Result<(), Failure> {
     let failed = |why: &dyn std::fmt::Display| {
@@ -49,7 +49,8 @@ pub(crate) async fn found(
     let mut revision = 1;
     if let Some(path) = snapshot {
         let snapshot = open(path).await?;
-        records.push((Condition::KEY, Condition::loading(snapshot.hash, node.id()).encode()));
+        let condition = Condition::loading(snapshot.hash, node.id());
+        records.push((Condition::KEY.into(), condition.encode()));
         revision = short_first_revision(snapshot.revision, wall(), wall()).ok_or_else(|| {
             failed(&"no revisions are left above the snapshot's: check the clock")
         })?;
@@ -62,12 +63,8 @@ pub(crate) async fn found(
         version: 1,
         lease: None,
     });
-    let cluster = node.cluster();
-    cluster.restore(items.collect(), revision).await.map_err(|error| failed(&error))?;
-    if let Err(error) = cluster.upgrade().await {
-        warn!(%error, "cannot raise the feature level yet");
-    }
-    Ok(())
+    let founded = node.cluster().found_at_latest_level(items.collect(), revision).await;
+    founded.map(drop).map_err(|error| failed(&error))
 }
 
 /// Copies a snapshot into the registry, and lets the members serve clients. It can be repeated.

@@ -52,6 +52,9 @@ async fn probe_read(backend: &Backend, read: Read) -> Result<(), Status> {
 
 async fn run_check(backend: &Backend, name: &str) -> Result<(), Status> {
     match name {
+        "serializable_read" if !backend.has_caught_up() => {
+            Err(Status::unavailable("quorate: this member has not caught up since it started"))
+        }
         "serializable_read" => probe_read(backend, Read::Local).await,
         "linearizable_read" => probe_read(backend, Read::Linearizable).await,
         "data_corruption" => match alarms(backend)?.iter().any(|(_, it)| *it == Alarm::Corrupt) {

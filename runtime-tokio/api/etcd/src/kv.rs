@@ -146,6 +146,10 @@ fn is_serializable(request: &TxnRequest) -> bool {
     ops.all(|op| op.request_range.as_ref().is_some_and(|range| range.serializable))
 }
 
+fn is_change(outcome: &kv::Outcome) -> bool {
+    matches!(outcome, kv::Outcome::Put(_) | kv::Outcome::Deleted { count: 1.., .. })
+}
+
 /// Builds the responses of a transaction from its outcomes.
 struct Responses {
     header: Option<ResponseHeader>,
@@ -192,7 +196,7 @@ impl Responses {
             return Ok(response);
         }
         let outcome = self.outcomes.next();
-        if matches!(outcome, Some(kv::Outcome::Put(_) | kv::Outcome::Deleted { count: 1.., .. })) {
+        if outcome.as_ref().is_some_and(is_change) {
             self.revision = self.header.as_ref().map_or(0, |it| it.revision);
         }
         let header = Some(ResponseHeader { revision: self.revision, ..ResponseHeader::default() });
@@ -235,8 +239,7 @@ pub(crate) async fn txn(
         return Err(status(kv::Error::Refused(Refusal::TooManyOps)));
     }
     access.executes(&txn)?;
-    let is_read_only = txn.is_read_only();
-    let reply = if is_read_only {
+    let reply = if txn.is_read_only() {
         let read = if is_serializable(&request) { Read::Local } else { Read::Linearizable };
         Box::pin(backend.read(read)).await?.registry().read_txn(&txn).map_err(status)?
     } else if request.encoded_len() > backend.options.max_request_bytes.min(MAX_REQUEST_BYTES) {
@@ -254,7 +257,7 @@ pub(crate) async fn txn(
         .iter()
         .any(|it| matches!(it, kv::Outcome::Select(read) if !read.is_single_key()));
     let header = Some(backend.header(reply.revision));
-    let revision = (reply.revision - u64::from(!is_read_only)).cast_signed();
+    let revision = (reply.revision - u64::from(reply.outcomes.iter().any(is_change))).cast_signed();
     let mut responses = Responses {
         header,
         revision,

@@ -189,6 +189,7 @@ async fn next_step(backend: &Backend, expected: Expected) -> Result<Start, Statu
     if start != Start::Serve {
         return Ok(start);
     }
+    duties::apply_limits(backend, &state).await?;
     match duties::publish(backend).await {
         // Clients must be able to read, and to make room. The URLs are then published.
         Err(status) if status.code() == tonic::Code::ResourceExhausted => {}

@@ -7,11 +7,11 @@ use quorate_control::access::Permission;
 use quorate_control::protocol::Reply as ControlReply;
 use quorate_control::protocol::cluster::Ask;
 use quorate_etcd_admin::condition::{Alarm, Condition};
-use quorate_runtime_tokio::node::cluster::{Read, RegistrySnapshot, Role, Seat, kv};
+use quorate_runtime_tokio::node::cluster::{Read, Role, Seat, kv};
 use tonic::Status;
 
 use crate::access::Access;
-use crate::backend::{Backend, room_bytes};
+use crate::backend::Backend;
 use crate::errors::{self, status};
 use crate::kv::{blocking, key_value};
 use crate::proto::{
@@ -35,20 +35,12 @@ pub(crate) fn alarm_name(alarm: Alarm) -> &'static str {
     if alarm == Alarm::NoSpace { "NOSPACE" } else { "CORRUPT" }
 }
 
-fn is_full(backend: &Backend, state: &RegistrySnapshot) -> bool {
-    let room = room_bytes(state);
-    let mut too_little = backend.too_little_room();
-    too_little.take_if(|too_little| room > *too_little);
-    let quota = state.registry().quota().bytes;
-    too_little.is_some() || room < (kv::MAX_VALUE_BYTES as u64).min(quota / 20)
-}
-
 /// Returns the alarms that were raised, and one for a full registry, which ends by itself.
 pub(crate) fn alarms(backend: &Backend) -> Result<Vec<(u64, Alarm)>, Status> {
     let Some(state) = backend.replica.current() else { return Ok(Vec::new()) };
     let mut alarms = backend.condition.get(&state)?.alarms().to_vec();
     let full = (backend.member_id(backend.me()), Alarm::NoSpace);
-    if is_full(backend, &state) && !alarms.contains(&full) {
+    if state.registry().is_full() && !alarms.contains(&full) {
         alarms.push(full);
     }
     Ok(alarms)
@@ -62,7 +54,7 @@ pub(crate) async fn member_status(
     let state = backend.read(Read::Local).await?;
     let (header, node) =
         (backend.header(state.revision()), backend.cluster.status().await.map_err(status)?);
-    let size = (node.bytes + state.registry().history_bytes()).cast_signed();
+    let size = node.bytes.cast_signed();
     let no_leader = node.leader.is_none().then(|| "etcdserver: no leader".to_owned());
     let alarms = alarms(backend)?.into_iter();
     let alarms = alarms.map(|(id, alarm)| format!("memberID:{id} alarm:{} ", alarm_name(alarm)));
@@ -72,7 +64,7 @@ pub(crate) async fn member_status(
         leader: node.leader.map_or(0, |leader| backend.member_id(leader)),
         raft_index: node.commit,
         raft_term: header.raft_term,
-        raft_applied_index: node.applied,
+        raft_applied_index: state.registry().index(),
         errors: no_leader.into_iter().chain(alarms).collect(),
         db_size_in_use: size,
         is_learner: node.role == Role::Learner,
@@ -107,8 +99,13 @@ pub(crate) async fn alarm(
             let update = records::update(&backend.cluster, change);
             let is_affected =
                 access.administer(backend, name, alarm_name(kind).into(), update).await?;
-            backend.changed().await?;
-            let was_refusing = action != RAISE && backend.too_little_room().take().is_some();
+            let is_full = backend.read(Read::Linearizable).await?.registry().is_full();
+            let was_refusing = is_full && action != RAISE && kind == Alarm::NoSpace;
+            if was_refusing {
+                let clear =
+                    kv::Command::SetQuota { bytes: None, history_bytes: None, history_ms: None };
+                backend.cluster.execute(clear).await.map_err(status)?;
+            }
             Vec::from_iter((is_affected || was_refusing).then_some((member_id, kind)))
         }
     };

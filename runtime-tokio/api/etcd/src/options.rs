@@ -21,6 +21,8 @@ pub struct Peer {
     pub name: String,
     /// Its advertised peer URLs. Other members dial the first.
     pub urls: Vec<Url>,
+    /// Its advertised client URLs, if they were given.
+    pub client_urls: Vec<String>,
     /// The peer URLs of each member with which a cluster would be founded.
     pub initial: Vec<Vec<Url>>,
     /// Its peer certificate, and the authorities of the others'.

@@ -103,7 +103,17 @@ impl JoinPolicy for Peer {
             }
             let claimed = table.claim(node.id(), &texts(&self.urls), &[]);
             claimed.map_err(|_| usage("this member is not in --initial-cluster"))?;
-            let records = vec![(Members::KEY, table.encode())];
+            let mut records = Vec::new();
+            // Publishing these later would take revisions, and clients expect the first to be 1.
+            if let Some(url) = self.client_urls.first() {
+                let mut own = Member::new(0, texts(&self.urls), Stage::Started);
+                own.name.clone_from(&self.name);
+                own.client_urls.clone_from(&self.client_urls);
+                let started = table.start(node.id(), &own, &[]);
+                started.map_err(|why| failure(&members::refused(why)))?;
+                records.push((members::url_key(node.id()), url.clone().into_bytes()));
+            }
+            records.push((Members::KEY.into(), table.encode()));
             founding::found(node, records, self.snapshot.clone()).await
         };
         found.boxed()

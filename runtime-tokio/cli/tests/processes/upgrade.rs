@@ -32,7 +32,7 @@ async fn the_level_is_raised_on_request_once_every_member_is_reachable() {
         nodes[0].run(&["cluster", "add", &node.id, seat]).ok();
     }
     let status = document(&nodes[0], &["cluster", "status"]);
-    assert_eq!((&status["feature_level"], &status["supported_level"]), (&json!(1), &json!(3)));
+    assert_eq!((&status["feature_level"], &status["supported_level"]), (&json!(1), &json!(4)));
     assert!(nodes[0].run(&["cluster", "status"]).ok().contains("quorate cluster upgrade"));
 
     nodes[2].kill();
@@ -51,10 +51,10 @@ async fn the_level_is_raised_on_request_once_every_member_is_reachable() {
     nodes[2].start();
     upgrade(&nodes[1]).await;
     for node in &mut nodes {
-        until_level(node, 3).await;
+        until_level(node, 4).await;
         node.kill();
         node.start();
-        until_level(node, 3).await;
+        until_level(node, 4).await;
     }
     assert!(nodes[0].run(&["cluster", "upgrade"]).ok().contains("already"));
 }
@@ -102,7 +102,7 @@ async fn a_rolling_upgrade_can_be_rolled_back_until_the_level_is_raised() {
     };
     nodes[0].until("the old node is refused by name", refused).await;
 
-    until_level(&nodes[2], 3).await;
+    until_level(&nodes[2], 4).await;
     nodes[2].terminate();
     let up = quorate(&nodes[2].data, &["up", "--listen", "127.0.0.1:0"]);
     let ended = with_old_binary(&up).output().unwrap();

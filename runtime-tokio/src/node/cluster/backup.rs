@@ -98,6 +98,21 @@ impl Cluster {
         Ok(self.found_from(state).await?)
     }
 
+    /// Like [`restore`](Self::restore), for a few items, and at the latest feature level.
+    ///
+    /// # Errors
+    ///
+    /// As for `restore`.
+    #[doc(hidden)]
+    pub async fn found_at_latest_level(
+        &self,
+        items: Vec<Item>,
+        first_revision: u64,
+    ) -> Result<ClusterId, RestoreError> {
+        self.require_own()?;
+        Ok(self.found_from(InitialState::at_latest_level(items, first_revision)?).await?)
+    }
+
     async fn found_from(&self, state: InitialState) -> Result<ClusterId, ClusterError> {
         let (tx, rx) = oneshot::channel();
         self.handle

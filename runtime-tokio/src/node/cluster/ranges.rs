@@ -14,7 +14,7 @@
 use std::sync::Arc;
 
 use quorate_cluster::cluster::Command;
-use quorate_cluster::registry::{Command as Change, Level, kv};
+use quorate_cluster::registry::{Command as Change, Level, Query, Reply, kv};
 use quorate_node::Command as NodeCommand;
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -47,6 +47,8 @@ pub struct Usage {
     pub snapshot_files: usize,
     /// Their total size, in bytes.
     pub snapshot_bytes: u64,
+    /// Whether the quota refuses writes, or is about to.
+    pub is_full: bool,
 }
 
 /// This node's copy of the registry, which is read without involving the node.
@@ -154,7 +156,8 @@ impl Cluster {
                 (machine.cluster().export().ok()?, machine.cluster().snapshot_files());
             let registry = Some(state.registry()).filter(|it| it.level() >= Level::V3)?;
             let (quota, history_bytes) = (registry.quota(), registry.history_bytes());
-            Some(Usage { quota, history_bytes, snapshot_files, snapshot_bytes })
+            let is_full = registry.is_full();
+            Some(Usage { quota, history_bytes, snapshot_files, snapshot_bytes, is_full })
         });
         Ok(usage.await?)
     }
@@ -211,11 +214,27 @@ impl Replica {
         if let Some(state) = local {
             return Ok(state);
         }
-        // No key is empty, so this read returns only the leader's revision.
-        let (revision, _) = self.cluster.get("", read).await?;
-        let is_ready = |state: &Option<Arc<RegistrySnapshot>>| {
-            state.as_ref().is_none_or(|it| it.revision() >= revision)
-        };
+        let has_index = |state: &RegistrySnapshot| state.registry().level() >= Level::V4;
+        if !self.current().as_deref().is_some_and(has_index) {
+            // No key is empty, so this read returns only the leader's revision.
+            let (revision, _) = self.cluster.get("", read).await?;
+            let state = self.wait_until(|it| it.revision() >= revision).await?;
+            if !has_index(&state) {
+                return Ok(state);
+            }
+        }
+        // Leases and compactions take no revision, so only the index shows whether they are here.
+        let reply = self.cluster.request(Request::Query { query: Query::Index, read }).await?;
+        let Reply::Done { revision: index } = reply else { return Err(ClusterError::Stopped) };
+        self.wait_until(|it| it.registry().index() >= index).await
+    }
+
+    async fn wait_until(
+        &self,
+        has_caught_up: impl Fn(&RegistrySnapshot) -> bool,
+    ) -> Result<Arc<RegistrySnapshot>, ClusterError> {
+        let is_ready =
+            |state: &Option<Arc<RegistrySnapshot>>| state.as_deref().is_none_or(&has_caught_up);
         let mut state = self.current();
         if !is_ready(&state) {
             let mut states = self.states.clone();

@@ -1,6 +1,6 @@
 //! Reading and raising the cluster's feature level.
 
-use quorate_cluster::registry::{Command, MAX_TTL_MS};
+use quorate_cluster::registry::{Command, Level, MAX_TTL_MS};
 use quorate_machine::NodeId;
 
 use super::{Cluster, ClusterError, Error, Halt, Levels, Refusal, Request};
@@ -49,6 +49,8 @@ impl Cluster {
             // An external registry has the features of the first level.
             let members = self.status().await?.members.into_iter();
             levels.members = members.map(|it| (it.node, it.reachable.then_some(1))).collect();
+            let unlinked = levels.members.iter().filter(|(_, level)| level.is_none());
+            levels.unverified = unlinked.map(|(node, _)| *node).collect();
             (levels.cluster, levels.supported) = (1, 1);
         }
         Ok(levels)
@@ -75,7 +77,7 @@ impl Cluster {
     pub(super) async fn has_made_room_for(&self, request: &Request, error: &ClusterError) -> bool {
         match error {
             ClusterError::Refused(Error::Refused(why)) if exceeds_first_limits(request, why) => {
-                self.levels().await.is_ok_and(|it| it.cluster < it.supported)
+                self.levels().await.is_ok_and(|it| it.cluster < Level::V3.number())
                     && self.has_raised_level().await
             }
             _ => self.has_raised_level_for(error).await,
@@ -101,13 +103,32 @@ impl Cluster {
     }
 
     /// Raises the cluster's feature level to the highest that this node supports, and returns it. This cannot be
-    /// undone: afterwards no member starts with an older version, and no such node can be added.
+    /// undone: afterwards no member starts with an older version, and no such node can be added. A cluster below
+    /// level 3 is raised to that if a member supports no more.
     ///
     /// # Errors
     ///
     /// [`UpgradeError::Lagging`] unless every voter, witness and learner is reachable and supports the level.
     pub async fn upgrade(&self) -> Result<u8, UpgradeError> {
-        let level = self.levels().await?.supported;
+        let Levels { cluster, supported, .. } = self.levels().await?;
+        let ranges = Level::V3.number();
+        match self.upgrade_to(supported).await {
+            Err(UpgradeError::Lagging { unreachable, .. })
+                if unreachable.is_empty() && cluster < ranges =>
+            {
+                self.upgrade_to(ranges).await
+            }
+            result => result,
+        }
+    }
+
+    /// Like [`upgrade`](Self::upgrade), but to `level`.
+    ///
+    /// # Errors
+    ///
+    /// As for `upgrade`.
+    #[doc(hidden)]
+    pub async fn upgrade_to(&self, level: u8) -> Result<u8, UpgradeError> {
         let (mut outdated, mut unreachable) = (Vec::new(), Vec::new());
         let named = match self.request_once(Request::Upgrade { level }).await {
             Ok(_) => return Ok(level),

@@ -345,7 +345,7 @@ impl Observer<Node> for Traces {
                 self.await_sync(Lane::Journal, position, context);
             }
         }
-        let applied = node.cluster().registry().revision();
+        let applied = node.cluster().registry().index();
         while let Some((_, span)) = self.commits.pop_front_if(|(index, _)| *index <= applied) {
             span.end();
         }

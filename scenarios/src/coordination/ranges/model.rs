@@ -51,7 +51,10 @@ fn refuse(condition: bool, why: &'static str) -> Result<(), &'static str> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     /// The last log entry that the model has applied.
+    pub(super) index: u64,
     pub(super) revision: u64,
+    /// Whether only changes take a revision.
+    pub(super) is_dense: bool,
     /// The oldest revision that can be read.
     pub(super) compacted: u64,
     quota_bytes: Option<u64>,
@@ -245,8 +248,27 @@ impl Model {
         self.changes.iter().filter(move |it| it.0 >= from && keys.contains(&it.1)).cloned()
     }
 
-    /// Applies the command of the entry at `self.revision`.
+    /// Applies an entry without a command.
+    pub(super) fn pass(&mut self) {
+        self.index += 1;
+        self.revision += u64::from(!self.is_dense);
+    }
+
+    /// Applies the command of the next entry.
     pub(super) fn apply(&mut self, command: &Command) -> Verdict {
+        self.index += 1;
+        self.revision += 1;
+        let changes = self.changes.len();
+        let verdict = self.execute(command);
+        let is_import = matches!(command, Command::Import { .. });
+        if self.is_dense && self.changes.len() == changes && !is_import {
+            self.states.remove(&self.revision);
+            self.revision -= 1;
+        }
+        verdict
+    }
+
+    fn execute(&mut self, command: &Command) -> Verdict {
         let (revision, state) = (self.revision, self.state(u64::MAX).clone());
         let (changes, parts) = Default::default();
         let mut draft = Draft { model: self, state, changes, growth: 0, parts };

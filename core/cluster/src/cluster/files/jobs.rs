@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Done, FileJob, FileJobDone, FileName, Job, SnapshotFile};
 use crate::cluster::applying::apply;
 use crate::cluster::{Command, State};
-use crate::log::{Members, Page, Payload};
+use crate::log::{Page, Payload};
 use crate::registry::blocks::{self, BlockWriter, HEADER_BYTES};
 use crate::registry::{Level, RecordLoader, Registry, SnapshotError};
 
@@ -66,7 +66,10 @@ impl FileJob {
                 });
                 let state =
                     synced.and_then(|()| load(disk, state.map(|it| it.0), &files)).map(State);
-                Done::Loaded { last: files.last().map(|file| file.name), state }
+                Done::Loaded {
+                    last: files.last().map(|file| file.name),
+                    state: state.map(Box::new),
+                }
             }
             Job::Delete(names) => {
                 names.into_iter().for_each(|name| disk.remove(name));
@@ -132,7 +135,7 @@ pub(super) fn load(
             let registry = state.as_mut()?;
             disk.scan(file.name, file.bytes, &mut |block| replay(registry, &block).ok())?;
         }
-        state = state.filter(|registry| registry.revision() >= file.revision);
+        state = state.filter(|registry| registry.index() >= file.revision);
     }
     state
 }
@@ -184,18 +187,17 @@ pub fn verify_blocks(
 /// Applies the blocks of an increment, except for what the registry has already.
 pub(super) fn replay(registry: &mut Registry, blocks: &[u8]) -> Result<(), SnapshotError> {
     blocks::read(blocks, |record| match record {
-        Increment::Entry(index, _) | Increment::Recovery(index) if index <= registry.revision() => {
+        Increment::Entry(index, _) | Increment::Recovery(index) if index <= registry.index() => {
             Ok(())
         }
-        Increment::Entry(index, payload) if index - 1 == registry.revision() => {
+        Increment::Entry(index, payload) if index - 1 == registry.index() => {
             apply(registry, index, &payload, Level::LATEST)
                 .map(drop)
                 .map_err(|_| SnapshotError::Malformed)
         }
         Increment::Entry(..) | Increment::Recovery(u64::MAX) => Err(SnapshotError::Malformed),
-        Increment::Recovery(revision) => {
-            registry.members(revision, &Members::default());
-            registry.clear_history();
+        Increment::Recovery(index) => {
+            registry.recover(index);
             Ok(())
         }
     })

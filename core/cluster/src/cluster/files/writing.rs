@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     pub(in crate::cluster) fn start_file_compaction(&mut self, step: &mut Step<'_>) {
-        let (applied, base) = (self.registry.revision(), self.log.base().index);
+        let (applied, base) = (self.registry.index(), self.log.base().index);
         let due = self.config.compact_entries.saturating_add(self.config.keep_entries);
         let is_damaged = self.is_snapshot_damaged();
         if applied.saturating_sub(base) < due.max(1)
@@ -115,7 +115,7 @@ impl Cluster {
     /// Returns the index after which entries are retained for lagging followers, and the size of
     /// the entries up to it.
     fn compactable(&self) -> (u64, u64) {
-        let (mut index, mut kept) = (self.registry.revision(), 0);
+        let (mut index, mut kept) = (self.registry.index(), 0);
         let first = index.saturating_sub(self.config.keep_entries).max(self.log.base().index);
         while index > first && kept < KEEP_BYTES::get() {
             if let Some(Payload::Data(data)) = self.log.get(index).map(|entry| &entry.payload) {
@@ -154,7 +154,7 @@ impl Cluster {
         match bytes {
             Some(bytes) => (last.bytes, compaction.status) = (bytes, FileStatus::Written),
             None => {
-                last.revision = self.registry.revision();
+                last.revision = self.registry.index();
                 (compaction.status, compaction.replaced_bytes) = (FileStatus::Failed, self.bytes);
             }
         }
@@ -169,7 +169,7 @@ impl Cluster {
         };
         let Some(&last) = files.last().filter(|_| *status != FileStatus::Writing) else { return };
         let is_short =
-            self.registry.revision() < last.revision.saturating_add(self.config.keep_entries);
+            self.registry.index() < last.revision.saturating_add(self.config.keep_entries);
         let is_urgent = *status == FileStatus::Written && self.is_snapshot_damaged();
         if is_short && self.bytes - replaced_bytes < KEEP_BYTES::get() && !is_urgent {
             return;

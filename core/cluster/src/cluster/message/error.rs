@@ -113,7 +113,7 @@ impl fmt::Display for Error {
             ),
             Error::Refused(refusal) => refusal.fmt(f),
             Error::Busy => f.write_str("too many requests are pending: try again later"),
-            Error::TooLarge => f.write_str("the request exceeds the limit of 1,048,576 bytes, or three times that at feature level 3"),
+            Error::TooLarge => f.write_str("the request exceeds the limit of 1,048,576 bytes, or three times that from feature level 3"),
             Error::NotAMember(node) => write!(f, "{node:?} is not a member of the cluster"),
             Error::Unreachable(node) => write!(f, "the leader cannot reach {node:?}"),
             Error::Halted => {

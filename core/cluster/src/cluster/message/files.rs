@@ -1,5 +1,6 @@
 //! The manifest, messages and jobs of [snapshot files](crate::cluster::files).
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -158,7 +159,7 @@ pub(in crate::cluster) enum Done {
     },
     Loaded {
         last: Option<FileName>,
-        state: Option<State>,
+        state: Option<Box<State>>,
     },
     Deleted,
     Verified {

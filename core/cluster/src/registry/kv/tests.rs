@@ -43,7 +43,7 @@ impl Replicas {
 
     fn act(&mut self, act: Act) -> Option<Executed> {
         let proposal = Proposal { at_ms: self.now_ms, origin: Origin::default(), act };
-        let index = self.registry.revision() + 1;
+        let index = self.registry.index() + 1;
         let _ = self.follower.apply(index, &proposal);
         let result = self.registry.execute(index, &proposal);
         assert_eq!(self.registry, self.follower);
@@ -316,4 +316,69 @@ proptest! {
             prop_assert_eq!(Vec::from_iter(found), items);
         }
     }
+}
+
+/// A registry at level 4 with one key, and its revision.
+fn dense() -> (Replicas, u64) {
+    let mut replicas = Replicas::new();
+    replicas.registry.raise(2, Level::V4);
+    replicas.follower.raise(2, Level::V4);
+    let revision = replicas.write(vec![put("a", "1")]);
+    (replicas, revision)
+}
+
+#[test]
+fn from_level_4_only_changes_take_a_revision() {
+    let (mut replicas, first) = dense();
+    let lease = CHOSEN_LEASES + 1;
+    let grant = Command::Grant { lease, ttl_ms: 60_000, node: NodeId([1; 32]) };
+    let nothing = Command::Txn(Txn::of(vec![delete(Keys::prefix("none"))]));
+    for command in [grant, nothing, Command::Compact(first)] {
+        assert_eq!(replicas.execute(command).unwrap().revision, first);
+    }
+    assert!(replicas.execute(Command::Compact(first + 1)).is_err());
+    replicas.act(Act::Command(registry::Command::Revoke { lease }));
+    replicas.settle();
+    assert_eq!(replicas.write(vec![put("a", "2")]), first + 1);
+    assert_eq!(Registry::decode(&replicas.registry.encode()).as_ref(), Ok(&replicas.registry));
+}
+
+#[test]
+fn a_new_watch_sees_a_compaction_that_took_no_revision() {
+    let (mut replicas, first) = dense();
+    let second = replicas.write(vec![put("a", "2")]);
+    let mut watches = Watches::default();
+    watches.advance(&replicas.registry);
+    replicas.execute(Command::Compact(second)).unwrap();
+    watches.advance(&replicas.registry);
+    let added = watches.add(0, 0, Watch { from: Some(first), ..Watch::new(all()) });
+    assert_eq!(added, Err(WatchError::Compacted { oldest: second }));
+}
+
+#[test]
+fn every_member_is_full_after_a_refusal_until_space_is_freed() {
+    let (mut replicas, _) = dense();
+    let quota = Command::SetQuota { bytes: Some(100), history_bytes: None, history_ms: None };
+    replicas.execute(quota).unwrap();
+    assert!(!replicas.follower.is_full());
+    let large = Command::Txn(Txn::of(vec![put("b", &"x".repeat(200))]));
+    assert_eq!(replicas.execute(large), Err(Refusal::Full.into()));
+    assert!(Registry::decode(&replicas.follower.encode()).unwrap().is_full());
+    replicas.write(vec![delete(all())]);
+    assert!(!replicas.follower.is_full());
+}
+
+#[test]
+fn old_history_is_dropped_without_further_writes() {
+    let (mut replicas, first) = dense();
+    for _ in 0..20 {
+        replicas.write(vec![put("a", &"x".repeat(1 << 20))]);
+    }
+    while let Some(deadline_ms) = replicas.registry.next_deadline_ms() {
+        assert!(deadline_ms < 4 * Quota::default().history_ms, "the beats never end");
+        replicas.now_ms = deadline_ms;
+        replicas.act(Act::Beat { renewals: Vec::new() });
+    }
+    assert!(replicas.registry.oldest() > first + 1);
+    assert!(replicas.registry.history_bytes() <= registry::MAX_HISTORY_BYTES);
 }

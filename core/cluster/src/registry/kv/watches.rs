@@ -183,7 +183,7 @@ impl Watches {
     /// Moves on to a later state of the same cluster. Returns the streams that may have updates.
     pub fn advance(&mut self, registry: &Registry) -> BTreeSet<u64> {
         let next = self.revision() + 1;
-        if registry.revision() < next {
+        if registry.index() <= self.registry.index() {
             return BTreeSet::new();
         }
         self.registry = registry.clone();

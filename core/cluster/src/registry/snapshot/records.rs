@@ -18,7 +18,7 @@ use crate::registry::names::Name;
 use crate::registry::versions::{TrimSchedule, Versions};
 use crate::registry::{Candidate, Change, Holder, Item, Level, Registry};
 
-/// The records are in the order of these variants.
+/// The records are in the order of these variants, except where noted.
 #[derive(Serialize, Deserialize)]
 enum Record {
     Head(Head),
@@ -28,6 +28,11 @@ enum Record {
     Superseded(Bytes, u64, Option<Value>),
     Revision(u64, Vec<StoredChange>),
     End,
+    /// Follows the head from level 4.
+    Progress {
+        index: u64,
+        refused_at_room: Option<u64>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -69,6 +74,10 @@ impl Registry {
             expired,
             ages: ages.iter().map(|(revision, at_ms)| (*revision, *at_ms)).collect(),
         }))?;
+        if self.has_dense_revisions() {
+            let Registry { index, refused_at_room, .. } = *self;
+            out.record(&Record::Progress { index, refused_at_room })?;
+        }
         for (&id, &Lease { node, ttl_ms, deadline_ms, .. }) in &self.leases {
             out.record(&Record::Lease(LeaseEntry { id, node, ttl_ms, deadline_ms }))?;
         }
@@ -137,6 +146,11 @@ impl RecordLoader {
                 );
             }
             Record::End => self.has_ended = true,
+            Record::Progress { index, refused_at_room } if registry.has_dense_revisions() => {
+                registry.index = index;
+                registry.refused_at_room = refused_at_room;
+            }
+            Record::Progress { .. } => return Err(SnapshotError::Malformed),
         }
         Ok(())
     }
@@ -160,6 +174,8 @@ impl Head {
         let versions = Versions { schedule, ..Versions::empty_from(compacted, quota) };
         let history = History::from(oldest);
         Ok(Registry {
+            // From level 4, validation fails unless a later record has the index.
+            index: if level < Level::V4 { revision } else { 0 },
             revision,
             clock_ms,
             history,

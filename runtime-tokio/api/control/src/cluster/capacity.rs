@@ -29,6 +29,13 @@ pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
 fn check_quota(bytes: u64, usage: Usage) -> CheckDoc {
     let percent = bytes.saturating_mul(100) / usage.quota.bytes.max(1);
     let finding = format!("the registry uses {percent} % of its quota");
+    let remedy = "delete keys, or raise it with `quorate reg limits --quota SIZE`";
+    if usage.is_full {
+        return CheckDoc::fail(
+            "quota",
+            format!("{finding}, and refuses writes that do not fit: {remedy}"),
+        );
+    }
     let held = bytes.saturating_add(usage.history_bytes);
     if let Some(memory) = memory_bytes().filter(|memory| held > memory / 2) {
         let (held, memory) = (held >> 20, memory >> 20);
@@ -50,10 +57,7 @@ fn check_quota(bytes: u64, usage: Usage) -> CheckDoc {
     if percent < WARN_PERCENT {
         return CheckDoc::pass("quota", finding);
     }
-    CheckDoc::warn(
-        "quota",
-        format!("{finding}: delete keys, or raise it with `quorate reg limits --quota SIZE`"),
-    )
+    CheckDoc::warn("quota", format!("{finding}: {remedy}"))
 }
 
 fn check_etcd(etcd: &EtcdDoc, status: &Status, level: u8) -> CheckDoc {

@@ -21,6 +21,7 @@ const WAITING_PERCENT: u64 = 100 - 34 - 10 - PARTING_PERCENT as u64;
 pub(super) fn annotate(doc: &mut ClusterDoc, condition: &Condition) {
     let Condition { election_timeout_us, heartbeat_us, round_trip_us, .. } = *condition;
     doc.timing = Some(TimingDoc { election_timeout_us, heartbeat_us, round_trip_us });
+    doc.applied = Some(condition.applied_index);
     doc.repair = condition.repair.map(|repair| repair.as_str().to_owned());
     for (node, why) in &condition.stranded {
         let member = doc.members.iter_mut().find(|member| member.node == node.to_string());

@@ -272,7 +272,7 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
     };
     row("leader", leader);
     condition_rows(status, &mut row);
-    let behind = status.commit.saturating_sub(status.revision);
+    let behind = status.commit.saturating_sub(status.applied.unwrap_or(status.revision));
     let behind = if behind > 0 { format!(", {behind} behind") } else { String::new() };
     row(
         "revision",

@@ -40,7 +40,7 @@ pub(in crate::cli) fn read(args: &[OsString], data: Option<&Path>) -> Result<Inv
     let listen = peer_address(&mut flags)?;
     let mut options = client_options(&flags)?;
     set_limits(&mut flags, &mut options)?;
-    let (peer, join) = membership(&flags, name, &data)?;
+    let (peer, join) = membership(&flags, name, &options.urls, &data)?;
     let advertise = peer.urls[0].address.clone();
     options.snapshot.clone_from(&peer.snapshot);
     let has_certificate = peer.tls.is_some();
@@ -242,8 +242,14 @@ fn initial_cluster(flags: &Flags) -> Result<Vec<(&str, Vec<Url>)>, Failure> {
 }
 
 /// As in etcd, the initial cluster is checked only at the first start.
-fn membership(flags: &Flags, name: String, data: &Path) -> Result<(Peer, JoinConfig), Failure> {
+fn membership(
+    flags: &Flags,
+    name: String,
+    client_urls: &[String],
+    data: &Path,
+) -> Result<(Peer, JoinConfig), Failure> {
     let mut peer = Peer::default();
+    peer.client_urls = client_urls.to_vec();
     let is_first = node_id(data).is_err();
     // Operators remove the `initial` flags once a member has started.
     let before = address::read(data).map(|address| format!("http://{address}"));

@@ -14,6 +14,7 @@ use quorate_core::apps::restore::{Hold, Plan, Target, plan, replacements};
 use quorate_core::apps::words::Id;
 use quorate_core::cluster::{InitialState, short_first_revision};
 use quorate_core::machine::WallTime;
+use quorate_core::registry::Level;
 use quorate_runtime_tokio::node::cluster::{Item, Read, first_revision_after_restore};
 use quorate_runtime_tokio::node::read::Value;
 use quorate_runtime_tokio::node::stores::declared::MAX_NAME_BYTES;
@@ -101,12 +102,10 @@ pub(super) async fn restore(
     Ok(todo)
 }
 
-/// Raises the new cluster's feature level if that of the backup was above the first.
+/// Raises the new cluster's feature level to that of the backup.
 async fn raise_level(hosted: &Hosted, saved: Option<u8>) -> Result<(), Failure> {
-    if saved.is_none_or(|level| level <= 1) {
-        return Ok(());
-    }
-    let raised = hosted.node.cluster().upgrade().await;
+    let Some(level) = saved.filter(|level| *level > 1) else { return Ok(()) };
+    let raised = hosted.node.cluster().upgrade_to(level.min(Level::LATEST.number())).await;
     raised
         .map(drop)
         .map_err(|error| refused(format!("the feature level could not be raised: {error}")))

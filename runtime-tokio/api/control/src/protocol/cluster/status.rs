@@ -53,6 +53,9 @@ pub struct ClusterDoc {
     pub revision: u64,
     pub oldest_revision: u64,
     pub commit: u64,
+    /// The index of the last applied entry. From feature level 4 it is ahead of `revision`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied: Option<u64>,
     pub last: u64,
     pub entries: u64,
     pub clock_ms: u64,
@@ -198,6 +201,7 @@ impl ClusterDoc {
             revision: status.applied,
             oldest_revision: status.oldest_revision,
             commit: status.commit,
+            applied: None,
             last: status.last,
             entries: status.entries as u64,
             clock_ms: status.clock_ms,
