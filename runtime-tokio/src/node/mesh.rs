@@ -282,15 +282,14 @@ impl Node {
         Ok(self.handle.query(move |machine, _| plan(machine)).await?)
     }
 
-    /// Ends the chains of a member that its cluster has expelled. Returns whether the store is encrypted.
+    /// Ends the chains of a member that its cluster has expelled.
     #[doc(hidden)]
-    pub async fn expel(&self, ends: Vec<(NodeId, u64)>) -> Result<bool, NodeError> {
+    pub async fn expel(&self, ends: Vec<(NodeId, u64)>) -> Result<(), NodeError> {
         for (node, height) in ends {
             self.handle.command(Command::Expel { node, height }).await?;
         }
-        let is_sealed =
-            |machine: &Machine| machine.store().is_some_and(|it| it.sealing().is_some());
-        Ok(self.handle.query(move |machine, _| is_sealed(machine)).await?)
+        // The answer comes after the commands have run.
+        Ok(self.handle.query(|_, _| ()).await?)
     }
 
     /// Syncs with `peer`, or with all connected peers if it is `None`. Waits until each has the

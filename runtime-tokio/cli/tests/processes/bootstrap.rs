@@ -215,6 +215,36 @@ async fn the_cluster_removes_a_lost_founder_and_those_that_it_invited() {
 }
 
 #[tokio::test]
+async fn every_encrypted_store_changes_its_key_once_a_host_knows_that_the_founder_is_removed() {
+    let hosts = Hosts::new();
+    let [mut founder, second, third] = hosts.bootstrap().await;
+    roles(&second, [3, 0]).await;
+    founder.run(&["store", "create", "orders"]).ok();
+    let stores = ["main", "orders"];
+    let run = |node: &TestNode, store: &str, args: &[&str]| {
+        node.run(&[&["--json", "--store", store], args].concat())
+    };
+    for store in stores {
+        run(&founder, store, &["store", "seal"]).ok();
+        run(&founder, store, &["put", "before", "1"]).ok();
+        for node in [&second, &third] {
+            node.until("it can read", |_| run(node, store, &["get", "before"]).code == 0).await;
+        }
+    }
+    founder.kill();
+    second.until("it is removed", |_| second.run(&["remove", &founder.id]).code == 0).await;
+    for store in stores {
+        let has_new_key = |_: &Json| {
+            let status = run(&third, store, &["store", "status"]).document();
+            run(&third, store, &["put", "after", "1"]).code == 0
+                && status["sealing"]["epochs"].as_u64() > Some(1)
+        };
+        third.until("it writes under a new key", has_new_key).await;
+        second.until("it can read", |_| run(&second, store, &["get", "after"]).code == 0).await;
+    }
+}
+
+#[tokio::test]
 async fn doctor_reports_a_host_that_is_in_another_mesh() {
     let (hosts, mut nodes) = (Hosts::new(), [(); 2].map(|()| TestNode::new()));
     for (host, node) in nodes.iter_mut().enumerate() {

@@ -5,13 +5,15 @@
 //! takes its place. A registry key holds the member's last valid sequence numbers, and each host that
 //! reads it expels the member from its main store. Nodes that joined with a ticket ignore the key, because
 //! they have granted the cluster no such authority.
+//!
+//! The stores do the rest, as after any removal: the secondary ones follow the main one, and a writer
+//! replaces an encryption key that a non-member may have.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_core::machine::NodeId;
-use quorate_core::store::Change;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error, List, Read, WriteOptions};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
@@ -59,28 +61,20 @@ pub(crate) async fn expel(hosted: &Hosted, node: NodeId, ends: Ends) -> Result<(
     let Some(item) = cluster.get(key, Read::Linearizable).await.map_err(failed)?.1 else {
         return written.map(drop).map_err(failed);
     };
-    let is_encrypted = apply(hosted, &item.value).await?;
+    apply(hosted, &item.value).await?;
     // No entry of the store records the removal, so a backup would keep the name.
     let freed = hosted.node.delete(format!("{NAMES}{node}").as_bytes()).await;
-    freed.map_err(|error| write_failure(hosted, error))?;
-    if is_encrypted {
-        // A host that has not expelled the member yet would pass the new key on to it.
-        sleep(2 * INTERVAL).await;
-        let rotated = hosted.node.write(vec![Change::RotateKey]).await;
-        rotated.map_err(|error| write_failure(hosted, error))?;
-    }
-    Ok(())
+    freed.map(drop).map_err(|error| write_failure(hosted, error))
 }
 
-/// Returns whether the store is encrypted.
-async fn apply(hosted: &Hosted, record: &[u8]) -> Result<bool, Failure> {
+async fn apply(hosted: &Hosted, record: &[u8]) -> Result<(), Failure> {
     let ends: Ends = serde_json::from_slice(record).unwrap_or_else(|error| {
         warn!(%error, "ignoring a malformed expulsion in the registry");
         Ends::new()
     });
     // A member's first key is its ID.
     let Some(&(node, _)) = ends.first().filter(|(node, _)| *node != hosted.node.id()) else {
-        return Ok(false);
+        return Ok(());
     };
     info!(node = %node.short(), "the cluster has removed a member from the mesh");
     hosted.node.expel(ends).await.map_err(node_failure)
@@ -98,7 +92,7 @@ pub(super) async fn follow(hosted: &Hosted) -> Infallible {
                 continue;
             }
             match apply(hosted, &item.value).await {
-                Ok(_) => drop(applied.insert(item.key)),
+                Ok(()) => drop(applied.insert(item.key)),
                 Err(failure) => warn!(%failure, "cannot expel a member yet; retrying"),
             }
         }
