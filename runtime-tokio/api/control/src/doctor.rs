@@ -62,8 +62,11 @@ pub(super) async fn checks(hosted: &Hosted, trust_disk: bool) -> Result<Vec<Chec
         return Ok(vec![CheckDoc::fail("disk", failure.message)]);
     }
     let untrusted = if trust_disk { super::stores::trust_disk(hosted).await? } else { Vec::new() };
-    let status = hosted.node.quick_status().await.map_err(node_failure)?;
     let names = names::all(hosted.first.as_ref().unwrap_or(&hosted.node)).await?;
+    // This may wait for a frozen node, which the other checks then already know of.
+    let asks_peers = hosted.running && !hosted.node.cluster().is_external();
+    let of_peers = if asks_peers { peers::examine(hosted, &names).await } else { None };
+    let status = hosted.node.quick_status().await.map_err(node_failure)?;
     let mut checks = store_checks(Store::addressed(hosted), &names).await?;
     if let Some(progress) = hosted.joining.as_ref().and_then(|joining| joining.progress()) {
         checks.insert(0, CheckDoc::fail("join", progress));
@@ -96,7 +99,7 @@ pub(super) async fn checks(hosted: &Hosted, trust_disk: bool) -> Result<Vec<Chec
             checks.extend(crate::cluster::examine(hosted).await);
             checks.extend(crate::cluster::condition::examine(hosted).await);
             checks.push(crate::cluster::split::examine(hosted).await);
-            checks.extend(peers::examine(hosted, &names).await);
+            checks.extend(of_peers);
         }
         checks.extend(crate::cluster::capacity::examine(hosted).await);
         checks.extend(app::examine(hosted).await);
@@ -548,9 +551,10 @@ async fn quorum(hosted: &Hosted, status: &Status, names: &BTreeMap<String, Strin
     let has_majority = status.voters.1 > status.voters.0 / 2;
     let has_leader = has_majority && crate::cluster::has_leader(hosted, LEADER_TIMEOUT).await;
     let mut away = status.voters_away.clone();
-    // The wait may have shown that voters are unreachable, which the cluster notices first.
-    if !has_leader && let Ok(cluster) = hosted.node.cluster().status().await {
-        let silent = cluster.members.iter().filter(|it| it.seat != Seat::Learner && !it.reachable);
+    // The wait may have shown that more voters are unreachable.
+    if let Ok(cluster) = hosted.node.cluster().status().await {
+        let members = report::cluster_members(hosted, cluster).await;
+        let silent = members.iter().filter(|it| it.seat != Seat::Learner && !it.reachable);
         away.extend(silent.map(|it| it.node).filter(|it| !status.voters_away.contains(it)));
     }
     let voters = status.voters.0;

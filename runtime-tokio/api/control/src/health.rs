@@ -55,9 +55,15 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
     });
     let quorum = sources.cluster.as_ref().map(|cluster| {
         let voters = cluster.members.iter().filter(|member| member.seat != Seat::Learner);
+        let is_up = |voter: &&quorate_core::cluster::MemberStatus| {
+            let id = voter.node.to_string();
+            let is_silent =
+                |it: &NodeHealthDoc| it.node == id && it.state == NodeState::Unreachable;
+            voter.reachable && !nodes.iter().any(is_silent)
+        };
         QuorumDoc {
             voters: voters.clone().count() as u64,
-            up: voters.filter(|voter| voter.reachable).count() as u64,
+            up: voters.filter(is_up).count() as u64,
             leader: cluster.leader.map(|leader| leader.to_string()),
         }
     });

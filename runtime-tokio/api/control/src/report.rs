@@ -232,6 +232,22 @@ fn offences(connection: &ConnectionMetrics, unkept: u64) -> BTreeMap<String, u64
     all.map(|(what, times)| (what.to_owned(), times)).collect()
 }
 
+/// Returns the cluster's members, of which those that the mesh finds silent are unreachable too. A follower
+/// expects no messages from another one, so the cluster would notice that only when the connection closes.
+pub(crate) async fn cluster_members(
+    hosted: &Hosted,
+    mut cluster: quorate_core::cluster::Status,
+) -> Vec<quorate_core::cluster::MemberStatus> {
+    let peers = hosted.node.peers().await.map(|(peers, _)| peers).unwrap_or_default();
+    for member in &mut cluster.members {
+        let is_silent = |peer: &PeerStatus| {
+            peer.node == member.node && peer.health == Some(detector::Status::Suspect)
+        };
+        member.reachable &= !peers.iter().any(is_silent);
+    }
+    cluster.members
+}
+
 fn peer(peer: PeerStatus, let_go: Option<&Disconnect>, metrics: &Metrics) -> PeerDoc {
     let state = match (peer.open, peer.health) {
         (true, Some(detector::Status::Suspect)) => "silent",

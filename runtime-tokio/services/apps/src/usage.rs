@@ -50,20 +50,20 @@ pub(crate) async fn record(main: i32, history: watch::Sender<History>) {
     }
 }
 
-/// Returns the processor time in milliseconds and the memory of a process and its descendants, or
-/// `None` if it has ended or the system has no `/proc`.
+/// Returns the processor time in milliseconds and the memory of a program's processes, or `None` if it
+/// has ended or the system has no `/proc`. They all descend from its watchdog, which adopts the orphans.
 fn measure(main: i32) -> Option<(u64, u64)> {
     let setting = |name| u64::try_from(sysconf(name).ok()??).ok();
     let page_bytes = setting(SysconfVar::PAGE_SIZE)?;
-    counters(main)?;
-    let others = descendants(Pid::from_raw(main));
-    let mut ticks = 0;
+    let watchdog = counters(main)?.parent;
+    let all = descendants(Pid::from_raw(watchdog));
+    let mut ticks = counters(watchdog)?.exited_ticks;
     let mut bytes = 0;
-    for process in others.iter().map(|it| it.as_raw()).chain([main]) {
-        let (own_ticks, pages) = counters(process).unwrap_or_default();
-        ticks += own_ticks;
+    for process in all.iter().map(|it| it.as_raw()) {
+        let Counters { own_ticks, exited_ticks, pages, .. } = counters(process).unwrap_or_default();
+        ticks += own_ticks + exited_ticks;
         // That figure costs a walk of the page tables, so a single process does without it.
-        let shared = (!others.is_empty()).then(|| share(process));
+        let shared = (all.len() > 1).then(|| share(process));
         bytes += shared.flatten().unwrap_or(pages * page_bytes);
     }
     Some((ticks * 1_000 / setting(SysconfVar::CLK_TCK)?, bytes))
@@ -76,13 +76,26 @@ fn share(process: i32) -> Option<u64> {
     Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
 }
 
-/// Returns the clock ticks of a process, with those of its exited children, and its resident pages.
-fn counters(process: i32) -> Option<(u64, u64)> {
+#[derive(Default)]
+struct Counters {
+    parent: i32,
+    own_ticks: u64,
+    /// The clock ticks of the children that it has waited for.
+    exited_ticks: u64,
+    pages: u64,
+}
+
+fn counters(process: i32) -> Option<Counters> {
     let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
     let stat = String::from_utf8_lossy(&stat);
     // The name before the fields may contain anything.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     // The numbers are those of proc_pid_stat(5).
     let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-    Some(((14..=17).map(field).sum::<Option<u64>>()?, field(24)?))
+    Some(Counters {
+        parent: field(4)?.try_into().ok()?,
+        own_ticks: field(14)? + field(15)?,
+        exited_ticks: field(16)? + field(17)?,
+        pages: field(24)?,
+    })
 }

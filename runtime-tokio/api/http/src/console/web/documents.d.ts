@@ -242,6 +242,7 @@ interface ServiceInstance {
   meta: Record<string, string>;
   app?: string;
   why?: string;
+  ttl?: string;
 }
 
 interface Zone {

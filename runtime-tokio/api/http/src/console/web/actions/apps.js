@@ -68,18 +68,6 @@ export function move({ name }, targets) {
   });
 }
 
-/** @param {App} app */
-export function rollBack({ name }) {
-  ask({
-    title: `Roll back ${name}?`,
-    text: 'It returns to the definition from before the last change, and restarts if that affects it. Its data is not rolled back.',
-    verb: 'Roll back',
-    isDestructive: true,
-    command: () => quorate('app', 'rollback', name),
-    run: () => perform('POST', url`/v1/apps/${name}/rollback`, `${name} has its previous definition.`),
-  });
-}
-
 /** @param {string} name */
 export function remove(name) {
   ask({

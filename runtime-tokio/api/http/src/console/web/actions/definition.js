@@ -69,6 +69,27 @@ export function edit(name, before) {
   });
 }
 
+/** @param {App} app */
+export function rollBack({ name }) {
+  // A second rollback would return to the version that the first one has undone.
+  const before = readDefinition(name).catch(() => null);
+  ask({
+    title: `Roll back ${name}?`,
+    text: 'It returns to the definition from before the last change, and restarts if that affects it. Its data is not rolled back.',
+    verb: 'Roll back',
+    isDestructive: true,
+    command: () => quorate('app', 'rollback', name),
+    run: async () => {
+      if ((await readDefinition(name)) !== (await before)) {
+        throw new Error(
+          'the definition has changed since you opened this: close it, and look at the application again',
+        );
+      }
+      return perform('POST', url`/v1/apps/${name}/rollback`, `${name} has its previous definition.`);
+    },
+  });
+}
+
 /**
  * @param {string} before
  * @param {string} after

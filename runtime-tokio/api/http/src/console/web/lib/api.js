@@ -6,6 +6,15 @@ export const ROOT = location.pathname.replace(/\/console\/?$/, '');
 const TOKEN_KEY = `quorate-token${ROOT}`;
 /** Longer than the node waits for a leader, so that its explanation arrives. */
 const READ_TIMEOUT_MS = 15_000;
+/** The `Date` header has whole seconds, and arrives late. */
+const MIN_CLOCK_OFFSET_MS = 3000;
+
+let clockOffsetMs = 0;
+
+/** Returns the time on the node's clock, because the browser's may be wrong. */
+export function now() {
+  return Date.now() + clockOffsetMs;
+}
 
 export class ApiError extends Error {
   /**
@@ -62,6 +71,8 @@ export async function request(method, path, options = {}) {
   const response = await fetch(ROOT + path, { ...options, method, headers }).catch(() => {
     throw new ApiError(`the node is not responding${doubt}`, 0);
   });
+  const offsetMs = Date.parse(response.headers.get('Date') ?? '') - Date.now();
+  if (Math.abs(offsetMs - clockOffsetMs) > MIN_CLOCK_OFFSET_MS) clockOffsetMs = offsetMs;
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
   const fallback = `HTTP ${response.status}${response.status >= 500 ? doubt : ''}`;

@@ -1,5 +1,7 @@
 // Numbers, times and commands as text. Times are in UTC, as on the command line.
 
+import { now } from './api.js';
+
 /** @type {[string, number][]} */
 const TIME_UNITS = [
   ['d', 86_400_000],
@@ -7,7 +9,7 @@ const TIME_UNITS = [
   ['min', 60_000],
   ['s', 1000],
 ];
-const SIZE_UNITS = ['B', 'kB', 'MB', 'GB', 'TB'];
+const SIZE_UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
 const SHORT_ID_CHARS = 10;
 
 /** @param {number} value */
@@ -25,8 +27,8 @@ export function counted(count, noun) {
 
 /** @param {number} bytes */
 export function size(bytes) {
-  const power = Math.min(Math.floor(Math.log10(Math.max(bytes, 1)) / 3), SIZE_UNITS.length - 1);
-  return `${number(bytes / 1000 ** power)} ${SIZE_UNITS[power]}`;
+  const power = Math.min(Math.floor(Math.log2(Math.max(bytes, 1)) / 10), SIZE_UNITS.length - 1);
+  return `${number(bytes / 1024 ** power)} ${SIZE_UNITS[power]}`;
 }
 
 /** @param {number} ms */
@@ -37,11 +39,11 @@ export function duration(ms) {
 
 /** @param {number} atMs */
 export function relative(atMs) {
-  const distance = Math.abs(Date.now() - atMs);
+  const distance = Math.abs(now() - atMs);
   const unit = TIME_UNITS.find(([, length]) => distance >= length);
   if (!unit) return 'now';
   const text = `${Math.round(distance / unit[1])} ${unit[0]}`;
-  return atMs < Date.now() ? `${text} ago` : `in ${text}`;
+  return atMs < now() ? `${text} ago` : `in ${text}`;
 }
 
 /** @param {number} atMs */

@@ -84,6 +84,8 @@ export function poll(key, load, everyMs = POLL_MS) {
       } catch (error) {
         state.error = /** @type {Error} */ (error);
         if (hasStatus(error, 401, 403, 404)) state.data = undefined;
+        // The token has ended. The session then shows the sign-in form, which stops this source.
+        if (hasStatus(error, 401) && key !== 'session' && !isForced) refresh();
       }
       redraw();
       if (served === refreshCount) await pause(state.error ? Math.min(everyMs, POLL_MS) : everyMs, signal);

@@ -38,7 +38,7 @@ function details({ location, every_ms, failures, error, last }) {
       ['Failures', number(failures)],
     ]);
   return [
-    error ? notice('bad', html`The last scheduled backup failed: ${sentence(error)}`) : nothing,
+    error ? notice('bad', html`At the last scheduled attempt, ${sentence(error)}`) : nothing,
     panel('Latest backup', latest ?? empty('This node has made none.', 'quorate backup create /var/backups/quorate/')),
     panel('Schedule', schedule ?? empty(sentence('There is none. The setting `backup` names a folder or a bucket.'))),
   ];

@@ -13,7 +13,7 @@ import { html, nothing } from '../vendor/lit-html/lit-html.js';
 import { OUTDATED } from './services.js';
 
 /** @param {Context} context */
-export function serviceView({ session, hasLeader, path }) {
+export function serviceView({ session, status, hasLeader, path }) {
   const [name] = path;
   const labels = (/** @type {ServiceInstance} */ it) => [
     ...it.tags,
@@ -21,6 +21,10 @@ export function serviceView({ session, hasLeader, path }) {
   ];
   const address = (/** @type {ServiceInstance} */ it) =>
     `${it.address.includes(':') ? `[${it.address}]` : it.address}:${it.port}`;
+  const action = (/** @type {ServiceInstance} */ it) =>
+    it.ttl || it.node === status.node
+      ? button('Deregister', () => deregister(it), 'danger')
+      : html`<small>Deregister it on ${nodeName(it.node)}, which checks it.</small>`;
   const list = (/** @type {{ instances: ServiceInstance[] }} */ { instances }) => {
     if (instances.length === 0) return empty('This service has no instances.');
     return pagedTable({
@@ -33,8 +37,7 @@ export function serviceView({ session, hasLeader, path }) {
         ['Node', (it) => nodeLink(it.node)],
         ['Application', (it) => (it.app ? appLink(it.app) : NONE)],
         ['Tags', (it) => tags(labels(it))],
-        session.writes &&
-          hasLeader && ['Actions', (it) => !it.app && button('Deregister', () => deregister(it), 'danger')],
+        session.writes && hasLeader && ['Actions', (it) => !it.app && action(it)],
       ],
     });
   };

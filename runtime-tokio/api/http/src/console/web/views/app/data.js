@@ -2,7 +2,7 @@
 
 import { restore, snapshot } from '../../actions/apps.js';
 import { replaceQuery } from '../../lib/address.js';
-import { hasStatus, url } from '../../lib/api.js';
+import { hasStatus, now, url } from '../../lib/api.js';
 import { capitalized, clock, number, relative, size, utc } from '../../lib/format.js';
 import { redraw, watch } from '../../lib/live.js';
 import { nodeName } from '../../lib/status.js';
@@ -53,7 +53,7 @@ function parseTime(text) {
  * @param {Context} context
  */
 function restoreForm({ name, databases = [], moves = [] }, { status, query }) {
-  const atMs = parseTime(query.get('at')) || Date.now() - DEFAULT_AGE_MS;
+  const atMs = parseTime(query.get('at')) || now() - DEFAULT_AGE_MS;
   if (!query.has('at')) choose(atMs);
   const database = databases.find((it) => it.name === query.get('database')) ?? databases[0];
   const primary = database.copies.find((it) => it.state === 'writes')?.node;
@@ -80,7 +80,7 @@ function restoreForm({ name, databases = [], moves = [] }, { status, query }) {
   return html`<form class="padded" @submit=${submit}>
     ${elsewhere ? notice('idle', `A running application is restored on its primary, ${nodeName(primary)}. Use that node's console, or first move the application to ${nodeName(status.node)}.`) : nothing}
     ${timeline(atMs, moves)}
-    <div class="actions">${PRESETS.map(([label, ageMs]) => button(label, () => choose(Date.now() - ageMs)))}</div>
+    <div class="actions">${PRESETS.map(([label, ageMs]) => button(label, () => choose(now() - ageMs)))}</div>
     <div class="row">
       ${databases.length > 1 ? choice : nothing}
       <label class="field"><span>Time (UTC)</span>
@@ -99,7 +99,7 @@ function restoreForm({ name, databases = [], moves = [] }, { status, query }) {
 function timeline(atMs, moves) {
   const isDragged = document.activeElement?.matches('.timeline input');
   if (!isDragged) {
-    const endMs = Date.now();
+    const endMs = now();
     range = { startMs: endMs - Math.max(MIN_SPAN_MS, 2 * (endMs - atMs)), endMs };
   }
   const { startMs, endMs } = range;

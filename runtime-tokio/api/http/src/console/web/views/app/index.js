@@ -1,6 +1,7 @@
 // One application: its heading, actions and tabs. A new tab is a file in this folder and a row in `TABS`.
 
-import { move, restart, rollBack, start, stop } from '../../actions/apps.js';
+import { move, restart, start, stop } from '../../actions/apps.js';
+import { rollBack } from '../../actions/definition.js';
 import { href } from '../../lib/address.js';
 import { get, url } from '../../lib/api.js';
 import { poll } from '../../lib/live.js';
