@@ -7,6 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::definition::{ARTIFACT_TIMEOUT_MS, Definition};
+use crate::record::App;
 use crate::words::{Name, Wrong};
 
 /// The prefix of the keys under which the main store has artifacts.
@@ -83,6 +84,17 @@ impl Definition {
         let digest = self.artifact.as_ref()?.strip_prefix(DIGEST_PREFIX)?;
         let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         (digest.len() == 64 && digest.bytes().all(is_digit)).then_some(digest)
+    }
+
+    /// Returns whether the nodes must confirm that they can run this before it replaces `current`. A
+    /// definition that version 0.1 accepts is never checked, since its program may be installed later.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_staging(&self, current: Option<&App>) -> bool {
+        let has_other_commands =
+            |app: &&App| app.definition.run != self.run || app.definition.release != self.release;
+        let interrupts = current.filter(has_other_commands).is_some_and(App::runs);
+        self.artifact.is_some() || (interrupts && self.deploy_setting().is_some())
     }
 
     /// Returns the definition for a node that has extracted its artifact into `directory`. Relative

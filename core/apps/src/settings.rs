@@ -96,7 +96,7 @@ impl Definition {
     }
 
     /// Returns the key of a setting that needs the feature [`DEPLOYS`], if one is used.
-    fn deploy_setting(&self) -> Option<&'static str> {
+    pub(crate) fn deploy_setting(&self) -> Option<&'static str> {
         let used = [
             ("artifact", self.artifact.is_some()),
             ("release", !self.release.is_empty()),
@@ -113,7 +113,7 @@ impl Definition {
     }
 
     /// Checks that all nodes can decode this definition. `unreachable` are the members of the
-    /// cluster that do not respond.
+    /// cluster that do not respond, and whose version is unknown.
     ///
     /// # Errors
     ///

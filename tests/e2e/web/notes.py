@@ -35,6 +35,12 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
+    def handle_expect_100(self) -> bool:
+        if self.path == "/private":
+            self.send_error(401)
+            return False
+        return super().handle_expect_100()
+
     def do_POST(self) -> None:
         if self.path == "/too-large":
             self.send_error(413)

@@ -151,6 +151,10 @@ def unusual_bodies_arrive_and_early_responses_return(site: Site) -> None:
                     connection.request("POST", "/too-large", bytes(8 << 20))
                 response = connection.getresponse()
                 assert response.status == 413, (response.status, response.read())
+        for path, first in (("/private", b"HTTP/1.1 401"), ("/notes", b"HTTP/1.1 100")):
+            with closing(site.connect(node)) as connection:
+                connection.request("POST", path, headers={"Expect": "100-continue", "Content-Length": "1"})
+                assert connection.sock.recv(len(first)) == first
 
 
 @case
@@ -208,6 +212,7 @@ def bad_input_leaves_the_old_version_serving(site: Site) -> None:
         assert "`notes` already has the host name" in refusal(ada, "app", "apply", site.define("2", name="other"))
         job = 'job.a = { schedule = "@daily", time_zone = "Europe/Berln", run = ["true"] }'
         assert "Europe/Berln" in refusal(ada, "app", "apply", site.define("2", job))
+        assert "`migrate` is missing" in refusal(ada, "app", "apply", site.define("2", 'release = ["migrate"]'))
         definition = site.define("2")
         (site.directory / "files/notes.py").write_bytes(b"\x7fELF" + bytes(14) + b"\xf3\0" + bytes(44))
         assert "built for riscv64" in refusal(ada, "app", "apply", definition)
@@ -215,6 +220,17 @@ def bad_input_leaves_the_old_version_serving(site: Site) -> None:
         assert "chmod +x" in refusal(ada, "app", "apply", definition)
         load.await_progress()
     assert not load.failed and site.ask(ada)["version"] == "1"
+
+
+@case
+def a_damaged_artifact_is_extracted_again(site: Site) -> None:
+    site.deploy("1")
+    standby = other_than(site, site.await_primary())
+    version = until("the standby has extracted it", lambda: next(standby.data.glob("apps/*/artifacts/*/version"), None))
+    version.unlink()
+    standby.run("app", "move", "notes", standby.id)
+    until("it has moved", lambda: site.await_primary() is standby)
+    assert site.ask(standby)["version"] == "1"
 
 
 @case

@@ -119,7 +119,7 @@ impl FromStr for Schedule {
         };
         let field = |name: &str, text: &str, range: RangeInclusive<u32>, names: &[&str]| {
             let why = format!(
-                "the {name} must be in {} to {}, and a range must ascend",
+                "the {name} and its step must be in {} to {}, and a range must ascend",
                 range.start(),
                 range.end()
             );

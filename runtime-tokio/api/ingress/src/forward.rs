@@ -188,7 +188,7 @@ pub(crate) async fn forward(
     let has_body = !request.body().is_end_stream();
     let mut delivery = Delivery::new(request.method().as_str(), has_body);
     let is_get = request.method() == hyper::Method::GET;
-    let mut request = request.map(Upload::new);
+    let mut request = Upload::wrap(request);
     // Without either header, hyper drops the body of a GET.
     if has_body && !request.headers().contains_key(header::CONTENT_LENGTH) {
         let chunked = header::HeaderValue::from_static("chunked");

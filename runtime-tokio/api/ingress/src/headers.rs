@@ -86,8 +86,6 @@ pub(crate) fn describe_client(
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
     headers.insert(FORWARDED_HOST, host.clone());
     headers.insert(header::HOST, host);
-    // The ingress answers this itself, when it begins to read the body.
-    headers.remove(header::EXPECT);
     join_cookies(headers);
 }
 

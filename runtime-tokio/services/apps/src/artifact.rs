@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path};
+use std::time::SystemTime;
 
 use tar::{Archive, Builder, EntryType, Header};
 
@@ -128,4 +129,70 @@ pub(crate) fn unpack(archive: impl Read, into: &Path) -> io::Result<()> {
     let mut archive = Archive::new(archive);
     archive.set_preserve_mtime(false);
     archive.unpack(into)
+}
+
+/// A summary of an extracted artifact that shows whether a file was changed or deleted. Files that the
+/// program adds, such as caches, do not count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Census {
+    files: u64,
+    bytes: u64,
+    newest: SystemTime,
+}
+
+impl Census {
+    pub(crate) fn of(directory: &Path) -> io::Result<Census> {
+        Census::take(directory, None)
+    }
+
+    pub(crate) fn matches(self, directory: &Path) -> bool {
+        Census::take(directory, Some(self.newest)).is_ok_and(|now| now == self)
+    }
+
+    /// Counts the files and links that were last modified at or before `until`.
+    fn take(directory: &Path, until: Option<SystemTime>) -> io::Result<Census> {
+        let mut census = Census { files: 0, bytes: 0, newest: SystemTime::UNIX_EPOCH };
+        let mut left = vec![directory.to_owned()];
+        while let Some(directory) = left.pop() {
+            for entry in fs::read_dir(directory)? {
+                let entry = entry?;
+                let metadata = entry.metadata()?;
+                let modified = metadata.modified()?;
+                if metadata.is_dir() {
+                    left.push(entry.path());
+                } else if until.is_none_or(|until| modified <= until) {
+                    census.files += 1;
+                    census.bytes += metadata.len();
+                    census.newest = census.newest.max(modified);
+                }
+            }
+        }
+        Ok(census)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_census_notices_changed_and_deleted_files_but_not_new_ones() {
+        let home = tempfile::tempdir().unwrap();
+        let write = |name: &str, at_s: u64| {
+            let file = File::create(home.path().join(name)).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(at_s)).unwrap();
+        };
+        fs::create_dir(home.path().join("lib")).unwrap();
+        write("main", 2);
+        write("lib/module", 1);
+        let census = Census::of(home.path()).unwrap();
+        write("lib/cache", 3);
+        assert!(census.matches(home.path()));
+        write("lib/module", 3);
+        assert!(!census.matches(home.path()));
+        fs::remove_file(home.path().join("lib/module")).unwrap();
+        assert!(!census.matches(home.path()));
+    }
 }

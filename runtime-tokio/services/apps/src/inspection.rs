@@ -107,14 +107,23 @@ impl Inspector {
         obstacles
     }
 
+    fn own_commands(&self) -> impl Iterator<Item = &Vec<String>> {
+        let Definition { run, release, job, .. } = &self.definition;
+        [run, release].into_iter().chain(job.values().map(|job| &job.run))
+    }
+
+    /// Checks that the programs and scripts of `run`, `release` and jobs exist.
+    pub(crate) fn check_own_commands(&self) -> Result<(), String> {
+        self.own_commands().try_for_each(|words| self.check_command(words))
+    }
+
     fn obstacles(&self, snapshots: Option<&Path>) -> Vec<String> {
         let definition = &self.definition;
         let hooks = definition.hooks.iter().map(|it| &it.after_move);
         let backend = definition.backend.iter().flat_map(|it| [&it.start, &it.stop, &it.status]);
         let checks = definition.health.values().map(|it| &it.run);
         let checks = checks.filter(|_| definition.image.is_none());
-        let commands = [&definition.run].into_iter().chain(hooks).chain(backend).chain(checks);
-        let commands = commands.chain(definition.job.values().map(|job| &job.run));
+        let commands = self.own_commands().chain(hooks).chain(backend).chain(checks);
         let results = [
             check_platform(definition),
             self.check_user(),
@@ -158,7 +167,10 @@ impl Inspector {
 
     fn check_command(&self, words: &[String]) -> Result<(), String> {
         let Some((program, arguments)) = words.split_first() else { return Ok(()) };
-        self.check_program(program)?;
+        // Its path is known only at the start.
+        if !program.contains("${") {
+            self.check_program(program)?;
+        }
         // Without `dir`, a relative path depends on the backend.
         let is_script = |it: &&String| {
             !it.contains(['$', ' '])

@@ -24,6 +24,7 @@ use quorate_runtime_tokio::{Node, task};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
@@ -32,6 +33,8 @@ use crate::Apps;
 use crate::backend::images;
 use crate::follow::{Update, follow};
 use crate::framing::{read_message, write_messages};
+use crate::inspection::Inspector;
+use crate::provision::Purpose;
 
 const ROOM: &str = "app-instances";
 /// Timeout for a request to arrive, and for a verdict that needs no work.
@@ -213,8 +216,21 @@ impl Instances {
 }
 
 async fn stage(apps: &Apps, definition: &Definition) -> Result<(), Refusal> {
-    let staged = apps.local.provisions.stage(definition, false).await;
-    staged.map_err(|error| Refusal::Failed(error.to_string()))
+    let provisions = &apps.local.provisions;
+    let staged = provisions.stage(definition, Purpose::Deploy).await;
+    staged.map_err(|error| Refusal::Failed(error.to_string()))?;
+    // Simulated programs are not files.
+    if cfg!(madsim) {
+        return Ok(());
+    }
+    let inspector = Inspector {
+        definition: provisions.locate(definition),
+        folder: provisions.folder.clone(),
+        me: provisions.node.id(),
+        provisions: provisions.clone(),
+    };
+    let checked = spawn_blocking(move || inspector.check_own_commands()).await;
+    checked.unwrap_or_else(|error| Err(error.to_string())).map_err(Refusal::Failed)
 }
 
 async fn find_image(image: &str, pulls: bool) -> Result<Presence, Refusal> {

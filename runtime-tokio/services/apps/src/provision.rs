@@ -1,7 +1,7 @@
 //! What a node provides before it starts a program: the artifact's files, and the secrets.
 //!
-//! An artifact is extracted anew once in each run of the node, from the blob that the store verifies. So
-//! the extracted files need neither an fsync nor a scrubber.
+//! An artifact is extracted anew once in each run of the node, from the blob that the store verifies, and
+//! again if its files have changed or its program keeps failing. So they need neither an fsync nor a scrubber.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -23,6 +23,7 @@ use quorate_secrets::Value;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use crate::artifact::Census;
 use crate::backend::find_user;
 use crate::executable::{self, Defect};
 use crate::secrets::{SecretError, Secrets};
@@ -37,6 +38,23 @@ const SECRETS_INSIDE: &str = "/run/secrets";
 const KEPT_ARTIFACTS: usize = 2;
 /// How long to wait for an artifact's key, which may arrive after the definition.
 const KEY_TIMEOUT: Duration = Duration::from_secs(10);
+/// A program that starts again within this time has failed, perhaps because a file is damaged.
+const RESTART_WINDOW: Duration = Duration::from_secs(60);
+/// Number of such restarts after which the artifact is extracted again.
+const SUSPICIOUS_RESTARTS: u32 = 2;
+/// A standby spends at most one part in this many of its time on comparing an artifact's files.
+const COMPARISON_DUTY_CYCLE: u32 = 100;
+
+/// Why an artifact is needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// The program is about to start.
+    Start,
+    /// The node is a standby.
+    Standby,
+    /// A definition is about to be applied, while the program may be running from the same files.
+    Deploy,
+}
 
 /// Why a node cannot provide what a program needs.
 #[derive(Debug, thiserror::Error)]
@@ -74,6 +92,40 @@ struct Extracted {
     digests: Vec<String>,
     /// The one that the program was last started from.
     started: Option<String>,
+    /// What each had after its extraction.
+    censuses: BTreeMap<String, Census>,
+    /// The time of the last start, and the number of quick restarts that led up to it.
+    restarts: Option<(Instant, u32)>,
+    /// When a standby may next compare the files with their census.
+    compare_at: Option<Instant>,
+}
+
+impl Extracted {
+    /// Notes a start, and returns whether the program has just begun to fail repeatedly.
+    fn note_start(&mut self) -> bool {
+        let recent = self.restarts.filter(|(at, _)| at.elapsed() < RESTART_WINDOW);
+        let count = recent.map_or(0, |(_, count)| count + 1);
+        self.restarts = Some((Instant::now(), count));
+        count == SUSPICIOUS_RESTARTS
+    }
+
+    /// Returns whether none of the artifact's files in `directory` was changed or deleted.
+    async fn is_intact(&mut self, digest: &str, directory: &Path, purpose: Purpose) -> bool {
+        let began = Instant::now();
+        if purpose == Purpose::Deploy
+            || (purpose == Purpose::Standby && self.compare_at > Some(began))
+        {
+            return true;
+        }
+        let Some(census) = self.censuses.get(digest).copied() else { return false };
+        let directory = directory.to_owned();
+        let is_intact = spawn_blocking(move || census.matches(&directory)).await.unwrap_or(false);
+        self.compare_at = Some(began + began.elapsed() * COMPARISON_DUTY_CYCLE);
+        if !is_intact {
+            tracing::warn!(digest, "an artifact's files have changed: extracting it again");
+        }
+        is_intact
+    }
 }
 
 /// The artifacts and secrets of a node's applications. Clones share the same state.
@@ -81,7 +133,7 @@ struct Extracted {
 pub(crate) struct Provisions {
     pub(crate) node: Node,
     /// The directory of all applications.
-    folder: PathBuf,
+    pub(crate) folder: PathBuf,
     artifacts: Arc<Mutex<BTreeMap<Name, Arc<tokio::sync::Mutex<Extracted>>>>>,
     /// The secrets with which each program was last started.
     secrets: Arc<Mutex<BTreeMap<Name, BTreeMap<SecretName, Value>>>>,
@@ -94,7 +146,7 @@ impl Provisions {
 
     /// Provides everything for a start of the program.
     pub(crate) async fn prepare(&self, definition: &Definition) -> Result<(), ProvisionError> {
-        self.stage(definition, true).await?;
+        self.stage(definition, Purpose::Start).await?;
         let secrets = self.open_secrets(definition).await?;
         lock(&self.secrets).insert(definition.name.clone(), secrets);
         Ok(())
@@ -102,7 +154,7 @@ impl Provisions {
 
     /// Checks that `prepare` would succeed, and extracts the artifact in advance.
     pub(crate) async fn check(&self, definition: &Definition) -> Result<(), ProvisionError> {
-        self.stage(definition, false).await?;
+        self.stage(definition, Purpose::Standby).await?;
         self.open_secrets(definition).await.map(drop)
     }
 
@@ -228,7 +280,7 @@ impl Provisions {
     pub(crate) async fn stage(
         &self,
         definition: &Definition,
-        starts: bool,
+        purpose: Purpose,
     ) -> Result<(), ProvisionError> {
         self.check_reachable(definition)?;
         if definition.artifact.is_none() {
@@ -246,7 +298,13 @@ impl Provisions {
             // A rollback extracts again, or clients would take the older files for unchanged.
             let is_current = extracted.digests.last() == Some(&digest)
                 || extracted.started.as_ref() == Some(&digest);
-            if !is_current || !into.exists() {
+            let starts = purpose == Purpose::Start;
+            let keeps_failing = starts && extracted.note_start();
+            let is_usable = is_current
+                && !keeps_failing
+                && into.exists()
+                && extracted.is_intact(&digest, &into, purpose).await;
+            if !is_usable {
                 this.extract(&app, &digest, &into, &mut extracted).await?;
             }
             extracted.digests.retain(|it| *it != digest);
@@ -281,6 +339,7 @@ impl Provisions {
         kept.extend(extracted.started.clone().filter(|it| !kept.contains(it)));
         kept.retain(|it| it != digest);
         extracted.digests.clone_from(&kept);
+        extracted.censuses.retain(|digest, _| kept.contains(digest));
         let archive = all.join("download");
         let path = archive.clone();
         let mut file = blocking(move || {
@@ -316,9 +375,11 @@ impl Provisions {
         let unpack = move || {
             create_open_directory(&into)?;
             artifact::unpack(BufReader::new(File::open(&archive)?), &into)?;
-            fs::remove_file(archive)
+            fs::remove_file(archive)?;
+            Census::of(&into)
         };
-        Ok(blocking(unpack).await?)
+        extracted.censuses.insert(digest.to_owned(), blocking(unpack).await?);
+        Ok(())
     }
 }
 

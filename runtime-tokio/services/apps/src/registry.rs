@@ -101,6 +101,16 @@ impl Registry {
         Ok(members.filter(|(_, level)| level.is_none()).map(|(node, _)| node).collect())
     }
 
+    /// Returns those of them that may run an older version.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node has stopped.
+    #[doc(hidden)]
+    pub async fn unverified(&self) -> Result<Vec<NodeId>, ClusterError> {
+        Ok(self.cluster.levels().await?.unverified)
+    }
+
     async fn read(&self, read: Read) -> Result<View, ClusterError> {
         let (_, all) = self.load(read).await?;
         let mut view = View::default();

@@ -277,13 +277,23 @@ impl Archiver {
 
     fn missing_warning(&self) -> String {
         let missing = self.missing.as_ref().filter(|(.., at)| at.elapsed() < REPORT_MISSING_FOR);
-        let Some((path, count, _)) = missing else { return String::new() };
+        let Some((path, count, _)) = missing else { return self.stray_warning() };
         let more = if *count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
         format!(
             "{}{more} disappeared while the application was stopped, and is now deleted on all nodes: \
              if that was not intended, go back with `quorate app restore --at`",
             self.local.real(path).display()
         )
+    }
+
+    fn stray_warning(&self) -> String {
+        self.local.config.find_stray_directory().map_or_else(String::new, |path| {
+            format!(
+                "{} is not replicated, so a failover or a restore leaves it behind: add `{}` to `files`, or delete it",
+                path.display(),
+                path.file_name().unwrap_or_default().display()
+            )
+        })
     }
 
     /// Commits the last changes of a program that has exited.

@@ -101,6 +101,24 @@ impl Config {
         None
     }
 
+    /// Returns a directory with files that the program has created beside the replicated ones, in the
+    /// node's data directory. The paths must be resolved.
+    pub(crate) fn find_stray_directory(&self) -> Option<PathBuf> {
+        let base = self.state.join("files").canonicalize().ok()?;
+        let directories = self.directories.iter().map(|(_, path)| path);
+        let known = directories.chain(&self.excluded).chain([&self.archive]);
+        let known: Vec<&Path> = known.filter_map(|it| it.strip_prefix(&base).ok()).collect();
+        let is_stray = |entry: &fs::DirEntry| {
+            let name = entry.file_name();
+            entry.file_type().is_ok_and(|kind| kind.is_dir())
+                && !name.as_encoded_bytes().starts_with(b".")
+                && !known.iter().any(|it| it.starts_with(&name) || it.as_os_str().is_empty())
+                && !self.excludes(&entry.path())
+                && fs::read_dir(entry.path()).is_ok_and(|mut inside| inside.next().is_some())
+        };
+        fs::read_dir(&base).ok()?.flatten().find(is_stray).map(|entry| entry.path())
+    }
+
     pub(crate) fn has_files_in(&self, directory: &Path) -> bool {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
         entries.filter(|it| !self.excludes(&it.path())).any(|it| {

@@ -467,3 +467,18 @@ fn damage_in_the_old_part_of_a_file_that_is_appended_to_is_not_replicated() {
     pair.run("c", "");
     assert_eq!(pair.sh("c", "tr -d a < log"), "cxxxxyyyy");
 }
+
+#[test]
+fn a_directory_beside_the_replicated_ones_is_reported() {
+    let pair = Pair::new();
+    let mut config = pair.config("a");
+    let base = config.state.join("files");
+    config.directories = vec![("data".into(), base.join("data"))];
+    config.excluded = vec![base.join("db/main.db")];
+    create_directory(&base.join("data")).unwrap();
+    let archiver = Archiver::start(&config, &mut |_, _| Ok(())).unwrap();
+    pair.sh("a", "cd ../files; mkdir db migrations; touch db/main.db data/upload");
+    assert_eq!(archiver.warning(), "");
+    pair.sh("a", "touch ../files/migrations/1.js");
+    assert!(archiver.warning().contains("add `migrations` to `files`"), "{}", archiver.warning());
+}

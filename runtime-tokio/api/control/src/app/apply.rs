@@ -144,8 +144,8 @@ impl Apps<'_> {
                 return Err(too_new(name));
             }
             let (app, update) = next(&view, revision)?;
-            let unreachable = self.registry.unreachable().await.map_err(failed)?;
-            app.definition.check_supported(&view, &unreachable).map_err(refused)?;
+            let unverified = self.registry.unverified().await.map_err(failed)?;
+            app.definition.check_supported(&view, &unverified).map_err(refused)?;
             check_platform(&app.definition).map_err(refused)?;
             change::check(&view, &app.definition).map_err(refused)?;
             update.iter().try_for_each(|update| check_spare_nodes(view.clone(), &app, update))?;

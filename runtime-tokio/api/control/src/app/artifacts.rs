@@ -23,11 +23,12 @@ impl Apps<'_> {
         self.hosted.instances.as_ref().ok_or_else(|| Failure::new(Code::Refused, message))
     }
 
-    /// Refuses an artifact that an eligible node cannot run. The old version is not touched before this has
-    /// succeeded, and the new one then starts without waiting for its files.
+    /// Refuses an artifact or a new command that an eligible node cannot run. The old version is not touched
+    /// before this has succeeded, and the new one then starts without waiting for its files.
     pub(super) async fn stage(&self, definition: &Definition) -> Result<(), Failure> {
-        let Some(artifact) = &definition.artifact else { return Ok(()) };
-        if definition.artifact_digest().is_none() {
+        if let Some(artifact) = &definition.artifact
+            && definition.artifact_digest().is_none()
+        {
             let message = format!(
                 "the artifact `{artifact}` is not uploaded: apply the file with `quorate app apply`"
             );
@@ -35,14 +36,14 @@ impl Apps<'_> {
         }
         let name = &definition.name;
         let view = self.view().await?;
-        let unreachable = self
-            .registry
-            .unreachable()
-            .await
-            .map_err(|error| self.failed(name.as_str(), &error))?;
+        if !definition.needs_staging(view.app(name)) {
+            return Ok(());
+        }
+        let unverified =
+            self.registry.unverified().await.map_err(|error| self.failed(name.as_str(), &error))?;
         let refused = |why: String| Failure::new(Code::Refused, why);
         definition
-            .check_supported(&view, &unreachable)
+            .check_supported(&view, &unverified)
             .map_err(|wrong| refused(wrong.to_string()))?;
         let mut all = JoinSet::new();
         for node in eligible_nodes(view, definition) {

@@ -198,7 +198,7 @@ impl StatusContext<'_> {
         }
         if let Some((node, report)) = first(State::Pausing) {
             let (node, why) = (self.called.node(*node), &report.why);
-            let why = format!("it failed on {node} and will be restarted shortly: {why}");
+            let why = format!("it failed on {node}, which tries again shortly: {why}");
             return verdict("failing", why, format!("`quorate app logs {name} --on {node}`"));
         }
         let is_steady = first(State::Starting).is_none() && first(State::Stopping).is_none();
