@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from console_failures import failures
 from console_features import FEATURES
 from console_site import Console, Site, running_site
 from console_tasks import TASKS
@@ -30,7 +31,7 @@ def main() -> None:
         check(site, console, inspector)
 
     steps: dict[str, Callable[[Site, Console], None]] = {it.__name__: it for it in TASKS}
-    steps |= {it.__name__: partial(inspecting, it) for it in CHECKS + FEATURES}
+    steps |= {it.__name__: partial(inspecting, it) for it in [*CHECKS, failures, *FEATURES]}
     if unknown := set(options.names) - steps.keys():
         parser.error(f"unknown: {', '.join(unknown)}; there are: {', '.join(steps)}")
 
