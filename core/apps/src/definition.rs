@@ -432,8 +432,8 @@ impl Definition {
     }
 
     /// Returns whether a program started from `other` also satisfies this definition without a
-    /// restart: the two differ only in placement, dependencies, services, ingress, jobs, hooks, snapshots,
-    /// zone settings, `discard_after` or update policy.
+    /// restart: the two differ only in placement, dependencies, services, jobs, hooks, snapshots, zone settings,
+    /// `discard_after`, update policy, or ingress settings other than `http.port`.
     #[must_use]
     pub fn runs_like(&self, other: &Definition) -> bool {
         let what = |of: &Definition| Definition {
@@ -455,7 +455,8 @@ impl Definition {
             job: BTreeMap::new(),
             ..of.clone()
         };
-        what(self) == what(other)
+        // Only a start checks that the program listens there, and only a start has a trial.
+        what(self) == what(other) && self.forwarded_port(None) == other.forwarded_port(None)
     }
 
     /// Returns the activation steps in order, with their timeouts.

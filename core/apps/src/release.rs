@@ -26,6 +26,9 @@ pub struct Releases {
     /// The build that the latest change of version has created.
     #[serde(default)]
     deployed_build: u64,
+    /// When the first unfinished attempt began that a later one has replaced, and no restore has undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    abandoned_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +42,9 @@ struct Release {
     /// Whether the next build comes from a restore, which is no request to try again.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     is_restored: bool,
+    /// Whether a restore has undone its changes.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    is_undone: bool,
     /// The node that has the exact state from before it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     node: Option<Id>,
@@ -55,7 +61,8 @@ impl Releases {
     /// since the last attempt, so an unfinished release gets a new restore point.
     pub fn on_new_version(&mut self, build: u64) {
         if core::mem::replace(&mut self.deployed_build, build) != build {
-            self.releases.pop_if(|last| !last.is_done);
+            let abandoned = self.releases.pop_if(|last| !last.is_done).filter(|it| !it.is_undone);
+            self.abandoned_ms = self.abandoned_ms.or(abandoned.map(|it| it.started_ms));
         }
     }
 
@@ -74,10 +81,14 @@ impl Releases {
                 is_done: false,
                 failed_build: None,
                 is_restored: false,
+                is_undone: false,
                 node: Some(Id(node)),
             });
         }
-        self.releases.last_mut().into_iter().for_each(|it| it.failed_build = None);
+        if let Some(last) = self.releases.last_mut() {
+            last.failed_build = None;
+            last.is_undone = false;
+        }
         true
     }
 
@@ -90,6 +101,7 @@ impl Releases {
     /// Records that the release of `version` has succeeded.
     pub fn finish(&mut self, version: &str) {
         self.releases.iter_mut().for_each(|it| it.is_done |= it.version == version);
+        self.abandoned_ms = None;
     }
 
     /// Records that the command of `version` has exited with `code` in this `build`. A code that reports
@@ -116,6 +128,24 @@ impl Releases {
         self.releases.last().map(|it| it.started_ms)
     }
 
+    /// Returns when an earlier attempt began that has failed too, and whose changes the data still has.
+    #[must_use]
+    pub fn abandoned_ms(&self) -> Option<u64> {
+        self.abandoned_ms
+    }
+
+    /// Returns whether the latest release has failed, and no restore has undone its changes.
+    #[must_use]
+    pub fn has_left_changes(&self) -> bool {
+        self.releases.last().is_some_and(|it| it.failed_build.is_some() && !it.is_undone)
+    }
+
+    /// Returns the node that can undo such changes exactly. A rollback returns the application there.
+    #[must_use]
+    pub fn undoing_node(&self) -> Option<NodeId> {
+        self.node_at(self.latest_ms()?).filter(|_| self.has_left_changes())
+    }
+
     /// Returns the node that has the exact state at `at_ms`, if the latest release began then.
     #[must_use]
     pub fn node_at(&self, at_ms: u64) -> Option<NodeId> {
@@ -128,7 +158,9 @@ impl Releases {
         for release in &mut self.releases {
             release.is_restored |= !release.is_done && release.failed_build == Some(build);
             release.is_done &= release.started_ms < at_ms;
+            release.is_undone |= release.started_ms >= at_ms;
         }
+        self.abandoned_ms.take_if(|started_ms| *started_ms >= at_ms);
     }
 }
 
@@ -147,6 +179,23 @@ mod tests {
             releases.fail("new", build, 1);
             assert_eq!(releases.latest_ms(), Some(restore_point));
         }
+    }
+
+    #[test]
+    fn an_earlier_failed_attempt_is_remembered_until_it_is_undone() {
+        let mut releases = Releases::default();
+        let attempt = |releases: &mut Releases, build, now_ms| {
+            releases.on_new_version(build);
+            releases.begin("new", NODE, now_ms);
+            releases.fail("new", build, 1);
+            releases.abandoned_ms()
+        };
+        assert_eq!(attempt(&mut releases, 7, 10), None);
+        assert_eq!(attempt(&mut releases, 9, 30), Some(10));
+        assert!(releases.has_left_changes());
+        releases.undo_since(10, 10);
+        assert!(!releases.has_left_changes());
+        assert_eq!(attempt(&mut releases, 11, 50), None);
     }
 
     #[test]

@@ -142,6 +142,8 @@ def edit_a_registry_key(site: Site, console: Console) -> None:
     expect(console.dialog.get_by_role("alert")).to_contain_text("has changed since it was shown")
     assert site.ada.text("reg", "get", "config/mode") == "theirs"
     console.page.keyboard.press("Escape")
+    expect(console.dialog.get_by_role("alert")).to_contain_text("not saved")
+    console.page.keyboard.press("Escape")
     expect(console.main.locator("pre")).to_have_text("theirs")
     console.press("Edit")
     console.dialog.get_by_label("Value").fill("mine")
@@ -203,13 +205,14 @@ def administer_a_node(site: Site, console: Console) -> None:
     def cai() -> Any:
         return next(it for it in site.ada.json("status")["health"]["nodes"] if it["node"] == site.nodes["cai"].id)
 
-    site.ada.run("node", "label", "cai", "old=yes")
+    site.ada.run("node", "label", "cai", "old=yes", "rack=b")
     console.go("Nodes", "cai")
     console.shows("old=yes")
     console.press("Edit labels")
-    console.dialog.get_by_role("textbox").fill("disk=ssd")
+    console.dialog.get_by_role("textbox").fill("rack=b disk=ssd")
+    site.ada.run("node", "label", "cai", "rack=c")
     console.confirm("Save", "quorate node label cai disk=ssd --remove old")
-    until("cai has the label", lambda: cai()["labels"] == ["disk=ssd"])
+    until("cai has both changes", lambda: cai()["labels"] == ["disk=ssd", "rack=c"])
     console.press("Cordon")
     console.confirm("Cordon", "quorate node cordon cai")
     until("cai is cordoned", lambda: cai()["restriction"] == "cordoned")

@@ -1,6 +1,6 @@
 """etcd's own alert rules fire in Prometheus when they should, and not on a healthy cluster.
 
-`ETCD_ALERT_RULES` is the path of the rules of etcd's `contrib/mixin` as YAML, such as `assets/etcd/alerts.yaml` of
+`ALERT_RULES` is the path of the rules of etcd's `contrib/mixin` as YAML, such as `assets/etcd/alerts.yaml` of
 github.com/monitoring-mixins/website.
 """
 
@@ -39,12 +39,12 @@ class Alerts(Case):
             self.skipTest(what)
 
     def setUp(self):
-        self.need(os.environ.get("ETCD_ALERT_RULES"), "etcd's alerts, which need their path in ETCD_ALERT_RULES")
+        self.need(os.environ.get("ALERT_RULES"), "etcd's alerts, which need their path in ALERT_RULES")
         self.need(shutil.which("prometheus"), "etcd's alerts, which need Prometheus")
         super().setUp()
 
     def monitor(self, members):
-        rules = Path(os.environ["ETCD_ALERT_RULES"]).read_text()
+        rules = Path(os.environ["ALERT_RULES"]).read_text()
         rules = re.sub(r"""(\bfor"?: )"?\d+[smh]"?""", rf"\g<1>{FOR_S}s", rules)
         rules = re.sub(r"\[\d+[smh]:\d+[smh]\]", f"[{WINDOW_S}s:1s]", rules)
         rules = re.sub(r"\[\d+[smh]\]", f"[{WINDOW_S}s]", rules)

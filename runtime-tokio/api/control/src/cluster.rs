@@ -21,7 +21,7 @@ use super::protocol::cluster::{
 };
 use super::protocol::properties::KeyChange;
 use super::protocol::{Blob, Code, Failure, Reply};
-use super::refusals::{failure, recovery_warning};
+use super::refusals::{failure, needed_for_quorum, recovery_warning};
 use super::token::is_reserved;
 
 pub(crate) mod capacity;
@@ -176,6 +176,11 @@ async fn execute_unchecked(
                 // Removing the node from the mesh has already removed it from the cluster.
                 Err(ClusterError::Refused(Error::NotAMember(_)))
                     if was_removed(hosted, node).await => {}
+                Err(ClusterError::Refused(Error::Unavailable(reach)))
+                    if let Some(failure) = needed_for_quorum(me, node, &reach) =>
+                {
+                    return Err(failure);
+                }
                 removed => removed.map_err(failed)?,
             }
             Ok(Answer::Unseated { node: node.to_string() })

@@ -63,6 +63,18 @@ pub(super) fn failure(
     }
 }
 
+/// Explains a refused removal of `node`, if the cluster has a quorum but would have none without it.
+pub(super) fn needed_for_quorum(me: NodeId, node: NodeId, reach: &Reach) -> Option<Failure> {
+    let up = reach.reachable.len();
+    let down = reach.unreachable.len();
+    let is_needed = reach.reachable.contains(&node) && up == down + 1 && down > 0;
+    let problem = format!(
+        "removing {} would leave no quorum: first start or remove the unreachable voters",
+        node.short()
+    );
+    (is_needed && reach.leader.is_some()).then(|| unreachable_failure(me, &problem, reach))
+}
+
 /// Converts a request's rejection by the cluster or by this node into a failure with a suggested
 /// fix.
 fn rejection(me: NodeId, error: &Error) -> Failure {

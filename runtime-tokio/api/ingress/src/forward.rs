@@ -8,7 +8,7 @@ use std::time::Duration;
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper::upgrade::{self, OnUpgrade};
-use hyper::{Request, Response, StatusCode, header};
+use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use quorate_app_host::instances::tunnel::{Duplex, Guard};
 use quorate_app_host::instances::{Instances, Refusal};
@@ -187,12 +187,17 @@ pub(crate) async fn forward(
 ) -> Result<Response<ResponseBody>, Undelivered> {
     let has_body = !request.body().is_end_stream();
     let mut delivery = Delivery::new(request.method().as_str(), has_body);
-    let is_get = request.method() == hyper::Method::GET;
+    let is_get = request.method() == Method::GET;
     let mut request = Upload::wrap(request);
     // Without either header, hyper drops the body of a GET.
     if has_body && !request.headers().contains_key(header::CONTENT_LENGTH) {
         let chunked = header::HeaderValue::from_static("chunked");
         request.headers_mut().insert(header::TRANSFER_ENCODING, chunked);
+    }
+    // HTTP/2 needs no length for an empty body, but some servers refuse a POST without one.
+    if !has_body && [Method::POST, Method::PUT, Method::PATCH].contains(request.method()) {
+        let length = request.headers_mut().entry(header::CONTENT_LENGTH);
+        length.or_insert(header::HeaderValue::from_static("0"));
     }
     let mut search = Search::new(shared, route);
     loop {

@@ -15,6 +15,7 @@ use quorate_core::apps::words::Name;
 use super::app::{self, wrap_request};
 use super::ask::ask;
 use super::output::Output;
+use super::text::utc;
 
 pub(super) async fn run(data: &Path, path: &Path, output: &mut Output) -> Result<(), Failure> {
     let mut definition = app::definition(path)?;
@@ -77,7 +78,15 @@ pub(super) async fn release_time(data: &Path, name: &Name) -> Result<u64, Failur
     session.close().await?;
     match status {
         Some(Reply::App(AppAnswer::App(app))) if let Some(at_ms) = app.deployment.release_ms => {
-            Ok(at_ms)
+            let Some(first_ms) = app.deployment.failed_release_ms else { return Ok(at_ms) };
+            let message = format!(
+                "the release of `{name}` has failed more than once. Use --at '{}' for the data from \
+                 before the first attempt, or --at '{}' to keep that attempt's changes and the writes \
+                 that followed it",
+                utc(first_ms),
+                utc(at_ms)
+            );
+            Err(Failure::new(Code::Refused, message))
         }
         _ => Err(Failure::new(
             Code::NotFound,

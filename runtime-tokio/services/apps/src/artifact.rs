@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
 use tar::{Archive, Builder, EntryType, Header};
@@ -20,6 +20,7 @@ pub fn pack(source: &Path, archive: impl Write) -> io::Result<String> {
         builder: Builder::new(Hashing(archive, blake3::Hasher::new())),
         bytes: 0,
         entries: 0,
+        root: source.canonicalize().map_err(|error| at(source, &error))?,
     };
     let metadata = fs::metadata(source).map_err(|error| at(source, &error))?;
     match source.file_name().filter(|_| !metadata.is_dir()) {
@@ -50,6 +51,7 @@ struct Packer<W: Write> {
     builder: Builder<W>,
     bytes: u64,
     entries: u64,
+    root: PathBuf,
 }
 
 impl<W: Write> Packer<W> {
@@ -60,6 +62,16 @@ impl<W: Write> Packer<W> {
         names.sort();
         let mut names = names.iter().filter(|name| *name != ".git");
         names.try_for_each(|name| self.add(&directory.join(name), &inside.join(name), false))
+    }
+
+    /// Makes an absolute link at `inside` relative if it leads to one of the artifact's own files, because
+    /// the other nodes do not have the directory from which it is packed.
+    fn portable(&self, inside: &Path, target: PathBuf) -> PathBuf {
+        let is_root = |it: &&Path| it.canonicalize().is_ok_and(|it| it == self.root);
+        let root = target.ancestors().filter(|_| target.is_absolute()).find(is_root);
+        let Some(own) = root.and_then(|root| target.strip_prefix(root).ok()) else { return target };
+        let up = inside.components().skip(1).map(|_| Component::ParentDir);
+        [Component::CurDir].into_iter().chain(up).chain(own.components()).collect()
     }
 
     fn add(&mut self, path: &Path, inside: &Path, is_program: bool) -> io::Result<()> {
@@ -80,7 +92,7 @@ impl<W: Write> Packer<W> {
             self.builder.append_data(&mut header, inside, io::empty()).map_err(failed)?;
             self.add_children(path, inside)
         } else if metadata.is_symlink() {
-            let target = fs::read_link(path).map_err(failed)?;
+            let target = self.portable(inside, fs::read_link(path).map_err(failed)?);
             if leaves(inside, &target) {
                 return Err(failed(io::Error::other(
                     "this link leads out of the artifact: copy its target",
@@ -176,6 +188,20 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn an_absolute_link_to_an_own_file_works_on_another_machine() {
+        let [build, node] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        fs::create_dir(build.path().join("bin")).unwrap();
+        fs::write(build.path().join("server"), "own").unwrap();
+        let link = build.path().join("bin/current");
+        std::os::unix::fs::symlink(build.path().join("server"), link).unwrap();
+        let mut archive = Vec::new();
+        pack(build.path(), &mut archive).unwrap();
+        drop(build);
+        unpack(&archive[..], node.path()).unwrap();
+        assert_eq!(fs::read(node.path().join("bin/current")).unwrap(), b"own");
+    }
 
     #[test]
     fn a_census_notices_changed_and_deleted_files_but_not_new_ones() {

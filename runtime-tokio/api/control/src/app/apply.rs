@@ -10,10 +10,11 @@ use quorate_core::apps::jobs::History;
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::deployment::{certificate_key, job_key};
 use quorate_core::apps::record::update::{Phase, Update};
-use quorate_core::apps::record::{App, Key, State, View, encode};
+use quorate_core::apps::record::{App, Key, Moved, State, View, encode};
+use quorate_core::apps::release::Releases;
 use quorate_core::apps::strategy::Strategy;
 use quorate_core::apps::update::{self, Trial};
-use quorate_core::apps::words::Name;
+use quorate_core::apps::words::{Id, Name};
 
 use super::{Apps, MAX_ATTEMPTS, missing, too_new};
 use crate::nodes::resolve_target;
@@ -108,7 +109,11 @@ impl Apps<'_> {
                 None => "has no earlier definition",
                 Some(update) if update.phase == Phase::Aborted => "is already rolled back",
                 Some(update) => {
-                    let (app, update) = update::roll_back(app, update, revision, String::new());
+                    let (mut app, update) = update::roll_back(app, update, revision, String::new());
+                    let to = view.deployments().releases.get(name).and_then(Releases::undoing_node);
+                    if let Some(to) = to.filter(|node| view.is_up(*node)) {
+                        app.moved = Some(Moved { to: Id(to), at: revision });
+                    }
                     return Ok((app, Some(update)));
                 }
             };

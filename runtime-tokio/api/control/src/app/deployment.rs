@@ -21,6 +21,7 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
     let port = |of: fn(&IngressNode) -> Option<u16>| records.ingress.values().find_map(of);
     let mut doc = DeploymentDoc {
         release_ms: records.releases.get(name).and_then(|it| it.latest_ms()),
+        failed_release_ms: records.releases.get(name).and_then(|it| it.abandoned_ms()),
         ..DeploymentDoc::default()
     };
     for (http, host) in

@@ -27,7 +27,10 @@ impl Apps<'_> {
         // A script may run this right after `app apply`.
         self.wait_while(is_starting).await?;
         let view = self.view().await?;
-        view.app(name).ok_or_else(|| missing(name))?;
+        if view.app(name).ok_or_else(|| missing(name))?.stopped {
+            let message = format!("`{name}` is stopped: run `quorate app start {name}` first");
+            return Err(Failure::new(Code::Refused, message));
+        }
         let ready = view.reports(name).filter(|(node, it)| {
             it.state == State::Ready && requested.is_none_or(|it| it == *node)
         });

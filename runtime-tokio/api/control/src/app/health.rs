@@ -256,9 +256,17 @@ fn trial(view: &View, name: &Name) -> Option<(&'static str, String)> {
         return Some(("trial", text));
     }
     let why = Some(&view.update(name)?.failure).filter(|why| !why.is_empty())?;
+    let data = match view.deployments().releases.get(name) {
+        Some(releases) if releases.has_left_changes() => {
+            format!(
+                " The data may be partly migrated: `quorate app restore {name} --before-release`."
+            )
+        }
+        _ => String::new(),
+    };
     let text = format!(
-        "the last update was rolled back: {why}. To clear this warning, apply a corrected definition \
-         or the current one"
+        "the last update was rolled back: {why}.{data} To clear this warning, apply a corrected \
+         definition or the current one"
     );
     Some(("rolled_back", text))
 }

@@ -55,7 +55,9 @@ export function label({ node, labels }) {
   const keyOf = (/** @type {string} */ it) => it.split('=')[0];
   const changes = (/** @type {string} */ text) => {
     const keys = words(text).map(keyOf);
-    return { add: words(text), remove: labels.map(keyOf).filter((it) => !keys.includes(it)) };
+    // Sending an unchanged label would undo what somebody else has done to it meanwhile.
+    const add = words(text).filter((it) => !labels.includes(it));
+    return { add, remove: labels.map(keyOf).filter((it) => !keys.includes(it)) };
   };
   ask({
     title: `Labels of ${name}`,

@@ -7,6 +7,8 @@ import { button, command, notice } from './layout.js';
 import { sentence } from './text.js';
 import { toast } from './toast.js';
 
+const DRAFT_WARNING = 'Your changes are not saved. Press Escape again to discard them.';
+
 /** @typedef {Record<string, string>} Values */
 
 /**
@@ -87,7 +89,22 @@ export function ask(action) {
     'wide',
     fields.some((it) => it.rows),
   );
-  dialog.addEventListener('close', () => dialog.remove());
+  const open = new AbortController();
+  const hasDraft = () => fields.some((it) => it.rows && values[it.name] !== (it.value ?? ''));
+  dialog.addEventListener('cancel', (event) => {
+    if (!hasDraft() || failure === DRAFT_WARNING) return;
+    event.preventDefault();
+    failure = DRAFT_WARNING;
+    draw();
+  });
+  addEventListener('beforeunload', (event) => hasDraft() && event.preventDefault(), { signal: open.signal });
+  addEventListener('hashchange', () => isRunning || hasDraft() || !action.run || dialog.close(), {
+    signal: open.signal,
+  });
+  dialog.addEventListener('close', () => {
+    open.abort();
+    dialog.remove();
+  });
   draw();
   document.body.append(dialog);
   dialog.showModal();

@@ -28,7 +28,7 @@ import { statusTab } from './status.js';
 /** @type {Tab[]} */
 const TABS = [
   { id: 'status', label: 'Status', view: statusTab },
-  { id: 'logs', label: 'Logs', view: (app) => logsTab(app.name), needsOwner: true },
+  { id: 'logs', label: 'Logs', view: logsOf, needsOwner: true },
   { id: 'jobs', label: 'Jobs', view: jobsTab, applies: ({ deployment: it }) => it?.jobs.length || it?.release_ms },
   { id: 'definition', label: 'Definition', view: definitionTab, needsOwner: true },
   { id: 'placement', label: 'Placement', view: placementTab },
@@ -44,7 +44,7 @@ export function appView(context) {
   if (!hasLeader) {
     return html`${heading({ title: name, parent, state: badge('unknown') })}
       ${needsLeader('The state of this application is unknown, and it cannot be changed.')}
-      ${session.owner ? logsTab(name, context.status.node) : nothing}`;
+      ${session.owner ? logsTab(name, [], context.status.node) : nothing}`;
   }
   const live = poll(`app ${name}`, (signal) => load(name, signal));
   const app = live.data;
@@ -64,6 +64,13 @@ export function appView(context) {
     summary: app && `${app.mode}, ${app.ready} of ${app.wanted} ready`,
     actions: app && session.owner && actions(app, context.status.health.nodes),
   })}${loaded(live, body)}`;
+}
+
+/** @param {App} app */
+function logsOf({ name, mode, instances }) {
+  const nodes = instances.map((it) => it.node);
+  // Only a singleton has one output that can be followed across moves.
+  return logsTab(name, nodes, mode === 'singleton' ? undefined : nodes[0]);
 }
 
 /**

@@ -1,9 +1,9 @@
 // An application's output, followed across moves.
 
-import { current } from '../../lib/address.js';
+import { current, replaceQuery } from '../../lib/address.js';
 import { events, url } from '../../lib/api.js';
 import { display, toArray } from '../../lib/bytes.js';
-import { clipped, clock } from '../../lib/format.js';
+import { clipped, clock, number } from '../../lib/format.js';
 import { POLL_MS, pause, redraw, subscribe } from '../../lib/live.js';
 import { nodeName } from '../../lib/status.js';
 import { loaded } from '../../parts/layout.js';
@@ -11,7 +11,6 @@ import { filter, toggle } from '../../parts/table.js';
 import { html, nothing } from '../../vendor/lit-html/lit-html.js';
 
 const MAX_LINES = 1000;
-const FIRST_LINES = 200;
 const MAX_LINE_CHARS = 4000;
 /** The escape sequences with which programs colour their output, as `display` shows them. */
 const COLOURS = /\\u\{1b\}\[[\d;]*m/g;
@@ -24,11 +23,13 @@ let frozen;
 
 /**
  * @param {string} name
- * @param {string} [node] By default, the node where the application runs.
+ * @param {string[]} nodes Those that can be chosen.
+ * @param {string} [preset] The node until one is chosen. By default, where the application runs.
  */
-export function logsTab(name, node) {
+export function logsTab(name, nodes, preset) {
   const { query } = current();
-  const path = url`/v1/apps/${name}/logs/watch?lines=${FIRST_LINES}` + (node ? url`&node=${node}` : '');
+  const node = query.get('node') ?? preset;
+  const path = url`/v1/apps/${name}/logs/watch?lines=${MAX_LINES}` + (node ? url`&node=${node}` : '');
   const live = subscribe(path, (/** @type {import('../../lib/live.js').Live<Line[]>} */ state, signal) => {
     frozen = undefined;
     return follow(path, state, signal);
@@ -37,12 +38,19 @@ export function logsTab(name, node) {
   const wanted = (query.get('q') ?? '').toLowerCase();
   const show = (/** @type {Line[]} */ latest) => {
     const lines = (frozen ?? latest).filter((it) => it.text.toLowerCase().includes(wanted));
+    const none = html`<p><small>No output${wanted && ' matches the filter'}.</small></p>`;
+    const limit = html`<p><small>These are the latest ${number(MAX_LINES)} lines. For older ones: quorate app logs --lines</small></p>`;
     return html`<div class="log" tabindex="0" role="region" aria-label="Output">
-      <div>${lines.length > 0 ? lines.map(line) : html`<p><small>No output${wanted && ' matches the filter'}.</small></p>`}</div>
+      <div>${latest.length < MAX_LINES ? nothing : limit}${lines.length > 0 ? lines.map(line) : none}</div>
     </div>`;
   };
+  const picked = (/** @type {{ target: HTMLSelectElement }} */ { target }) => replaceQuery({ node: target.value });
+  const choice = html`<select aria-label="Node" @change=${picked}>
+    ${preset ? nothing : html`<option value="">Where it runs</option>`}
+    ${nodes.map((it) => html`<option value=${it} ?selected=${it === node}>${nodeName(it)}</option>`)}
+  </select>`;
   return html`<div class="panel">
-    <header>${filter('Filter lines')}${toggle('Pause', 'paused')}</header>
+    <header>${filter('Filter lines')}${nodes.length > 1 ? choice : nothing}${toggle('Pause', 'paused')}</header>
     ${loaded(live, show)}
   </div>`;
 }
@@ -74,16 +82,21 @@ async function follow(path, state, signal) {
     // A new stream repeats the latest lines.
     /** @type {Line[]} */
     let lines = [];
+    // A browser opens only six connections to a node, which hidden tabs must not use up.
+    const hiding = new AbortController();
+    const wanted = AbortSignal.any([signal, hiding.signal]);
+    document.addEventListener('visibilitychange', () => document.hidden && hiding.abort(), { signal: wanted });
     try {
-      for await (const output of events(path, signal)) {
+      for await (const output of document.hidden ? [] : events(path, wanted)) {
         lines = appended(lines, output);
         Object.assign(state, { data: lines, error: undefined });
         redraw();
       }
     } catch (error) {
-      state.error = /** @type {Error} */ (error);
+      if (!wanted.aborted) state.error = /** @type {Error} */ (error);
       redraw();
     }
+    hiding.abort();
     await pause(POLL_MS, signal);
   }
 }
