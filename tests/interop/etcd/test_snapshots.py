@@ -52,13 +52,33 @@ class Snapshots(Case):
         etcdctl(server, *flags, "snapshot", "save", file, timeout=PATIENCE_S)
         return file
 
-    def etcd_from(self, file):
+    def etcd_from(self, file, *options):
         etcd = self.servers.add(Etcd)
         cluster = [f"--name={etcd.data.name}", f"--initial-cluster={etcd.data.name}={etcd.peer_url}"]
         flags = [*cluster, f"--initial-advertise-peer-urls={etcd.peer_url}", f"--data-dir={etcd.data}"]
-        run("etcdutl", "snapshot", "restore", file, *flags, timeout=PATIENCE_S)
+        run("etcdutl", "snapshot", "restore", file, *flags, *options, timeout=PATIENCE_S)
         serving(etcd.start("--unsafe-no-fsync", "--quota-backend-bytes=8000000000"))
         return etcd
+
+    def member_from(self, file):
+        member = self.servers.add(Member)
+        serving(member.start(f"--initial-snapshot={file}", members=[member]))
+        return member
+
+    def test_a_snapshot_of_an_etcd_whose_revision_was_bumped(self):
+        etcd = self.servers.etcd()
+        etcd.gateway().put("a", "1")
+        bumped = self.etcd_from(self.save(etcd), "--bump-revision=1000000000", "--mark-compacted")
+        gateway = self.member_from(self.save(bumped)).gateway()
+        self.assertEqual(gateway.items(), etcd.gateway().items())
+        self.assertGreater(gateway.put("b"), bumped.gateway().put("b"))
+
+    def test_a_second_restore_of_one_snapshot_repeats_no_revision(self):
+        migrated = self.member_from(self.save(self.servers.etcd()))
+        file = self.save(migrated)
+        first = self.member_from(file).gateway()
+        revisions = [first.put("a") for _ in range(20)]
+        self.assertGreater(self.member_from(file).gateway().put("a"), max(revisions))
 
     def test_there_and_back(self):
         etcd = self.servers.etcd()

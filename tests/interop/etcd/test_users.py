@@ -142,6 +142,7 @@ class Users(Case):
         root.put("secret", lease=lease)
         self.refused(7, "permission denied", ada.call, "lease/revoke", ID=lease)
         self.refused(7, "permission denied", ada.call, "maintenance/snapshot")
+        self.refused(7, "permission denied", ada.call, "maintenance/defragment")
         self.refused(7, "permission denied", ada.call, "maintenance/alarm", action="ACTIVATE", alarm="NOSPACE")
 
     def test_the_nodes_owner_recovers_from_a_lost_root_password(self):

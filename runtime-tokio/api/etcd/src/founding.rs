@@ -51,9 +51,9 @@ pub(crate) async fn found(
         let snapshot = open(path).await?;
         let condition = Condition::loading(snapshot.hash, node.id());
         records.push((Condition::KEY.into(), condition.encode()));
-        revision = short_first_revision(snapshot.revision, wall(), wall()).ok_or_else(|| {
-            failed(&"no revisions are left above the snapshot's: check the clock")
-        })?;
+        revision = short_first_revision(snapshot.revision, snapshot.saved_at, wall()).ok_or_else(
+            || failed(&"no revisions are left above the snapshot's: check the clock"),
+        )?;
     }
     let items = records.into_iter().map(|(key, value)| Item {
         key: key.into(),

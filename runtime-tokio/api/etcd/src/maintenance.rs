@@ -160,8 +160,11 @@ pub(crate) async fn move_leader(
 /// There is no file to defragment. Succeeding keeps operators' scheduled jobs working.
 pub(crate) async fn defragment(
     backend: &Arc<Backend>,
-    _: &Access,
+    access: &Access,
     _: Empty,
 ) -> Result<HeaderResponse, Status> {
+    if access.caller.rights().is_some_and(|user| !user.is_root) {
+        return Err(errors::permission_denied());
+    }
     Ok(HeaderResponse { header: Some(backend.header(backend.read(Read::Local).await?.revision())) })
 }

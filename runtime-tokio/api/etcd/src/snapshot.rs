@@ -22,6 +22,8 @@ const META: &[u8] = b"meta";
 const AUTH_ENABLED: &[u8] = b"authEnabled";
 /// The key in [`META`] with the revision up to which the history is compacted.
 const COMPACTED: &[u8] = b"finishedCompactRev";
+/// The key in [`META`] with the Unix time in milliseconds at which Quorate saved the snapshot. etcd ignores it.
+const SAVED_AT: &[u8] = b"quorateSavedAt";
 
 /// The length of a key in [`KEYS`]: a revision, `_`, and a number within it. A deletion has one more byte.
 const REVISION_BYTES: usize = 17;

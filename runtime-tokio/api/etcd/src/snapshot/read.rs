@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 use quorate_control::protocol::{Code, Failure};
+use quorate_core::machine::WallTime;
 use quorate_etcd_admin::Record;
 use quorate_etcd_admin::users::{Role, User, Users};
 use quorate_runtime_tokio::host::secret;
@@ -17,7 +18,7 @@ use tracing::warn;
 
 use super::pages::{Reader, malformed};
 use super::{
-    AUTH, AUTH_ENABLED, COMPACTED, HASH_BYTES, KEYS, LEASES, META, REVISION_BYTES, ROLES,
+    AUTH, AUTH_ENABLED, COMPACTED, HASH_BYTES, KEYS, LEASES, META, REVISION_BYTES, ROLES, SAVED_AT,
     StoredLease, StoredRole, StoredUser, USERS,
 };
 use crate::kv::lease_id;
@@ -29,6 +30,9 @@ use crate::users::mode;
 const SECTOR_BYTES: u64 = 512;
 /// Maximum length of a key in a message, in bytes.
 const MAX_QUOTED_BYTES: usize = 200;
+/// Stands in for the time of a snapshot that has none, so that a later restore still starts at a
+/// higher revision. It is the start of 2026, before Quorate wrote any snapshot.
+const EARLIEST_SAVED_AT: WallTime = WallTime(1_767_225_600_000);
 
 /// Where a key's latest [`KeyValue`] is in the file.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +51,8 @@ pub(crate) struct SnapshotFile {
     file: File,
     pub(crate) hash: [u8; HASH_BYTES],
     pub(crate) revision: u64,
+    /// It was saved at this time or later.
+    pub(crate) saved_at: WallTime,
     /// In the order of the keys.
     pub(crate) keys: Vec<Location>,
     /// An upper bound on the size of the keys and values.
@@ -121,15 +127,30 @@ impl SnapshotFile {
         let leases = read_leases(&reader)?;
         let (last_change, keys) = read_keys(&reader, &leases)?;
         let mut revision = last_change.max(1);
+        let mut saved_at = EARLIEST_SAVED_AT;
         reader.bucket(META, &mut |key, value, _| {
             if key == COMPACTED {
                 revision = revision.max(revision_of(value)?);
+            } else if key == SAVED_AT {
+                let time =
+                    value.try_into().map_err(|_| malformed("its time is not 8 bytes long"))?;
+                saved_at = saved_at.max(WallTime(u64::from_be_bytes(time)));
             }
             Ok(())
         })?;
         let users = read_users(&reader)?;
         let bytes = keys.iter().map(|key| key.length as u64).sum();
-        Ok(SnapshotFile { path: path.to_owned(), file, hash, revision, keys, bytes, leases, users })
+        Ok(SnapshotFile {
+            path: path.to_owned(),
+            file,
+            hash,
+            revision,
+            saved_at,
+            keys,
+            bytes,
+            leases,
+            users,
+        })
     }
 
     /// Reads some keys, and returns them in order.
@@ -185,6 +206,18 @@ fn read_leases(reader: &Reader<'_>) -> io::Result<BTreeMap<i64, u64>> {
     Ok(leases)
 }
 
+fn quoted(key: &[u8]) -> impl std::fmt::Display {
+    key[..key.len().min(MAX_QUOTED_BYTES)].escape_ascii()
+}
+
+/// The registry would refuse such a key too, but only after the cluster is founded.
+fn has_possible_revisions(stored: &KeyValue, revision: u64) -> bool {
+    let KeyValue { create_revision: created, mod_revision: modified, version, .. } = *stored;
+    (1..=modified).contains(&created)
+        && modified.cast_unsigned() <= revision
+        && (1..=modified - created + 1).contains(&version)
+}
+
 /// Returns the revision of the last change, and the keys that exist after it.
 fn read_keys(reader: &Reader<'_>, leases: &BTreeMap<i64, u64>) -> io::Result<(u64, Vec<Location>)> {
     let mut revision = 0;
@@ -196,6 +229,14 @@ fn read_keys(reader: &Reader<'_>, leases: &BTreeMap<i64, u64>) -> io::Result<(u6
         if change.len() > REVISION_BYTES {
             latest.remove(&stored.key[..]);
             return Ok(());
+        }
+        // `etcdutl snapshot restore --bump-revision` raises the revision with a record that has no key.
+        if stored.key.is_empty() {
+            return Ok(());
+        }
+        if !has_possible_revisions(&stored, revision) {
+            let key = quoted(&stored.key);
+            return Err(malformed(&format!("the revisions of `{key}` contradict each other")));
         }
         // etcd too keeps a key whose lease it does not find.
         let lease = if leases.contains_key(&stored.lease) { stored.lease } else { 0 };
@@ -209,7 +250,7 @@ fn read_keys(reader: &Reader<'_>, leases: &BTreeMap<i64, u64>) -> io::Result<(u6
     }
     let mut keys = Vec::with_capacity(latest.len());
     for (key, (location, value_bytes)) in latest {
-        let quoted = key[..key.len().min(MAX_QUOTED_BYTES)].escape_ascii();
+        let quoted = quoted(&key);
         if key.starts_with(kv::RESERVED_PREFIX) {
             warn!("the snapshot's key `{quoted}` is reserved, and is left out");
         } else if key.len() > kv::MAX_KEY_BYTES || value_bytes > kv::MAX_VALUE_BYTES {

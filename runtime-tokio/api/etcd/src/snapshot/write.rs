@@ -9,8 +9,10 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
 use quorate_control::access::Permission;
+use quorate_core::machine::WallTime;
 use quorate_core::registry::{LeaseView, Query, Registry, Reply as RegistryReply};
 use quorate_etcd_admin::users::Users;
+use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::{RegistrySnapshot, kv};
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
@@ -21,8 +23,8 @@ use tonic::Status;
 
 use super::pages::{Layout, Writer};
 use super::{
-    AUTH, AUTH_ENABLED, COMPACTED, KEYS, LEASES, META, ROLES, StoredLease, StoredRole, StoredUser,
-    USERS,
+    AUTH, AUTH_ENABLED, COMPACTED, KEYS, LEASES, META, ROLES, SAVED_AT, StoredLease, StoredRole,
+    StoredUser, USERS,
 };
 use crate::call::{Call, interrupted};
 use crate::kv::key_value;
@@ -114,11 +116,12 @@ fn send(
     chunks: mpsc::Sender<SnapshotResponse>,
     runtime: Handle,
 ) -> io::Result<()> {
-    let layout = write(state, users, Writer::new(&mut io::sink(), Layout::default())?)?;
+    let now = wall();
+    let layout = write(state, users, now, Writer::new(&mut io::sink(), Layout::default())?)?;
     let remaining_bytes = layout.bytes();
     let mut out =
         Sender { chunks, runtime, hasher: Sha256::new(), buffer: Vec::new(), remaining_bytes };
-    let written = write(state, users, Writer::new(&mut out, layout)?)?;
+    let written = write(state, users, now, Writer::new(&mut out, layout)?)?;
     assert_eq!(written, layout, "both passes write the same pages");
     if !out.buffer.is_empty() {
         out.flush()?;
@@ -136,7 +139,12 @@ fn etcd_lease(id: u64) -> i64 {
     id.checked_sub(kv::CHOSEN_LEASES).unwrap_or(id | 1 << 61).cast_signed()
 }
 
-fn write(state: &RegistrySnapshot, users: &Users, mut writer: Writer<'_>) -> io::Result<Layout> {
+fn write(
+    state: &RegistrySnapshot,
+    users: &Users,
+    now: WallTime,
+    mut writer: Writer<'_>,
+) -> io::Result<Layout> {
     let mut last = (0, 0);
     let mut keys = by_revision(state).filter_map(|key| records::item(state, key)).map(|item| {
         last = (item.mod_revision, if item.mod_revision == last.0 { last.1 + 1 } else { 0 });
@@ -152,6 +160,7 @@ fn write(state: &RegistrySnapshot, users: &Users, mut writer: Writer<'_>) -> io:
     let meta = [
         (b"consistent_index".to_vec(), revision.to_be_bytes().to_vec()),
         (COMPACTED.to_vec(), revision_key(revision, 0)),
+        (SAVED_AT.to_vec(), now.0.to_be_bytes().to_vec()),
         (b"scheduledCompactRev".to_vec(), revision_key(revision, 0)),
         (b"term".to_vec(), 1_u64.to_be_bytes().to_vec()),
     ];
