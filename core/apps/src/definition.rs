@@ -433,7 +433,7 @@ impl Definition {
 
     /// Returns whether a program started from `other` also satisfies this definition without a
     /// restart: the two differ only in placement, dependencies, services, jobs, hooks, snapshots, zone settings,
-    /// `discard_after`, update policy, or ingress settings other than `http.port`.
+    /// `discard_after`, update policy, or ingress settings other than the program's ports.
     #[must_use]
     pub fn runs_like(&self, other: &Definition) -> bool {
         let what = |of: &Definition| Definition {
@@ -456,7 +456,7 @@ impl Definition {
             ..of.clone()
         };
         // Only a start checks that the program listens there, and only a start has a trial.
-        what(self) == what(other) && self.forwarded_port(None) == other.forwarded_port(None)
+        what(self) == what(other) && self.program_ports() == other.program_ports()
     }
 
     /// Returns the activation steps in order, with their timeouts.

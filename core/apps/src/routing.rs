@@ -4,6 +4,7 @@
 //! That is safe, because the node of an instance admits a connection only while the instance is
 //! ready, and a request that was refused has not been sent.
 
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -38,13 +39,15 @@ impl Definition {
         }
     }
 
-    fn program_ports(&self) -> impl Iterator<Item = u16> {
-        self.http.iter().map(|http| http.port).chain(self.tcp.iter().map(|tcp| tcp.port))
+    /// Returns the program's ports to which the ingress forwards.
+    #[must_use]
+    pub fn program_ports(&self) -> BTreeSet<u16> {
+        self.http.iter().map(|http| http.port).chain(self.tcp.iter().map(|tcp| tcp.port)).collect()
     }
 
     pub(crate) fn check_ingress(&self) -> Result<(), Wrong> {
         let wrong = |why: &str| Err(Wrong(why.to_string()));
-        if self.program_ports().any(|port| port == 0) || self.tcp.iter().any(|it| it.listen == 0) {
+        if self.program_ports().contains(&0) || self.tcp.iter().any(|it| it.listen == 0) {
             return wrong("the ports in `http` and `tcp` must be 1 to 65535");
         }
         if self.tcp.len() > MAX_LISTED {
@@ -84,7 +87,7 @@ pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), W
     let own_hosts = hosts(definition);
     let ingresses = view.deployments().ingress.values().filter(|it| it.is_on_loopback);
     let mut taken = ingresses.flat_map(|it| [it.http, it.https]).flatten();
-    if let Some(port) = taken.find(|port| definition.program_ports().any(|it| it == *port)) {
+    if let Some(port) = taken.find(|port| definition.program_ports().contains(port)) {
         return Err(Wrong(format!(
             "an ingress listens on port {port}: `port` is the one on which the program itself listens"
         )));
@@ -118,13 +121,15 @@ pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), W
 /// Returns a port that one application forwards and the other could take on the same machine.
 fn shared_port(one: &Definition, other: &Definition) -> Option<u16> {
     let has_port = |of: &Definition, port: u16| {
-        of.ready == Ready::Tcp(port) || of.program_ports().any(|it| it == port)
+        of.ready == Ready::Tcp(port) || of.program_ports().contains(&port)
     };
     let conflict = |own: &Definition, other: &Definition| {
         let is_apart = are_apart(own, other) || are_apart(other, own);
         // The ingress listens on every node.
         let listened = own.tcp.iter().map(|tcp| tcp.listen);
-        listened.chain(own.program_ports().filter(|_| !is_apart)).find(|it| has_port(other, *it))
+        listened
+            .chain(own.program_ports().into_iter().filter(|_| !is_apart))
+            .find(|it| has_port(other, *it))
     };
     conflict(one, other).or_else(|| conflict(other, one))
 }

@@ -149,6 +149,12 @@ def edit_a_registry_key(site: Site, console: Console) -> None:
     console.dialog.get_by_label("Value").fill("mine")
     console.confirm("Save", "quorate reg put --prev-revision")
     assert site.ada.text("reg", "get", "config/mode") == "mine"
+    site.ada.run("reg", "put", "config/mode", "a=1\r\nb=2")
+    expect(console.main.locator("pre")).to_contain_text("b=2")
+    console.press("Edit")
+    console.dialog.get_by_label("Value").fill("a=1\nb=3")
+    console.confirm("Save", "quorate reg put --prev-revision")
+    assert site.ada.json("reg", "get", "config/mode")["value"] == "a=1\r\nb=3"
 
 
 def resolve_a_conflict(site: Site, console: Console) -> None:

@@ -50,11 +50,18 @@ pub(super) async fn examine(
         send(replies, Reply::Check(check)).await?;
     }
     // With `--trust-disk` the operator is about to start the node, so a stopped node is no error.
-    if well && !trust_disk && !hosted.running && address::read(&hosted.data).is_some() {
-        let message = "the node is not running: start it with `quorate up`. If it stopped by itself, its log has the cause";
-        return Err(Failure::new(Code::Unreachable, message));
+    match stopped(hosted).filter(|_| !trust_disk) {
+        Some(check) if well => Err(Failure::new(Code::Unreachable, check.finding)),
+        Some(check) => send(replies, Reply::Check(check)).await,
+        None => Ok(()),
     }
-    Ok(())
+}
+
+/// Returns a failed check if the node has run before, and is not running now.
+pub(super) fn stopped(hosted: &Hosted) -> Option<CheckDoc> {
+    let finding = "the node is not running: start it with `quorate up`. If it stopped by itself, its log has the cause";
+    let has_stopped = !hosted.running && address::read(&hosted.data).is_some();
+    has_stopped.then(|| CheckDoc::fail("node", finding))
 }
 
 pub(super) async fn checks(hosted: &Hosted, trust_disk: bool) -> Result<Vec<CheckDoc>, Failure> {
@@ -587,6 +594,7 @@ fn clock_finding(peers: &[PeerStatus], parked: usize) -> String {
         })
         .collect();
     match (far.is_empty(), parked) {
+        (true, 0) if peers.is_empty() => "no peer is connected to compare it with".into(),
         (true, 0) => "agrees with the peers' clocks".into(),
         (true, n) => {
             format!("{n} entries with future timestamps are held back: some node's clock is wrong")

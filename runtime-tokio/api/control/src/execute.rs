@@ -113,9 +113,11 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
             let mut status = stores::status(hosted, quick).await?;
             status.restoring = crate::backup::is_restoring(hosted);
             status.split = cluster::split::describe(hosted).await;
-            if hosted.running && !quick {
-                status.health = Some(Box::pin(crate::health::assess(hosted, &status)).await?);
-            }
+            status.health = match hosted.running {
+                true if quick => None,
+                true => Some(Box::pin(crate::health::assess(hosted, &status)).await?),
+                false => crate::health::of_stopped_node(hosted),
+            };
             send(replies, Reply::Status(Box::new(status))).await
         }
         Request::Peers => peers(node, replies).await,

@@ -122,6 +122,7 @@ pub fn data_dir_failure(error: &DataDirError) -> Failure {
 pub fn open_failure(data: &Path, error: &DataDirError) -> Failure {
     match error {
         DataDirError::Storage(error) if error.is_damage() => damaged_log(data, error),
+        DataDirError::Storage(error @ StorageError::DiskFull(_)) => full_disk(data, error),
         other => data_dir_failure(other),
     }
 }
@@ -132,8 +133,15 @@ pub fn store_failure(data: &Path, error: NodeError) -> Failure {
         NodeError::Host(HostError::Storage(error)) if error.is_damage() => {
             damaged_log(data, &error)
         }
+        NodeError::Host(HostError::Storage(error @ StorageError::DiskFull(_))) => {
+            full_disk(data, &error)
+        }
         other => node_failure(other),
     }
+}
+
+fn full_disk(data: &Path, error: &StorageError) -> Failure {
+    Failure::new(storage_code(error), format!("the disk of {} is full: {error}", data.display()))
 }
 
 fn damaged_log(data: &Path, error: &StorageError) -> Failure {

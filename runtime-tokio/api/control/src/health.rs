@@ -77,6 +77,13 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
     Ok(crate::concealment::filter(health))
 }
 
+/// Returns the health of a node that has run before. It knows nothing of the others' states.
+pub(crate) fn of_stopped_node(hosted: &Hosted) -> Option<HealthDoc> {
+    let problems = vec![doctor::stopped(hosted)?];
+    let verdict = Verdict::of(&problems);
+    Some(HealthDoc { verdict, problems, nodes: Vec::new(), quorum: None, apps: Vec::new() })
+}
+
 impl Sources<'_> {
     fn node(&self, member: &MemberDoc) -> NodeHealthDoc {
         let id = member.node.as_str();

@@ -155,6 +155,8 @@ impl<'a> Search<'a> {
         builder
             .title_case_headers(true)
             .preserve_header_case(true)
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .allow_spaces_after_header_name_in_responses(true)
             .max_headers(headers::MAX_HEADERS);
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.ok()?;
         task::spawn(async move {
@@ -249,6 +251,8 @@ fn relay(
     let has_framing = response.body().size_hint().exact().is_some()
         || response.headers().contains_key(header::TRANSFER_ENCODING);
     let drain = (!has_framing).then_some(route.drain);
+    let status = response.status();
+    headers::settle_length(status, response.headers_mut());
     headers::remove_hop_by_hop(response.headers_mut());
     // A client with HTTP/1.1 keeps its connection, even if the program speaks HTTP/1.0.
     *response.version_mut() = hyper::Version::HTTP_11;

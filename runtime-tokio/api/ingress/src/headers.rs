@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use hyper::StatusCode;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
 
@@ -54,6 +55,21 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) -> bool {
     headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
     headers.insert(header::UPGRADE, upgrade);
     true
+}
+
+/// Leaves a response at most one `Content-Length`, and none that contradicts its body. HTTP/2
+/// clients reject any other.
+pub(crate) fn settle_length(status: StatusCode, headers: &mut HeaderMap) {
+    // hyper has refused a response whose lengths differ.
+    let Some(lengths) = headers.get(header::CONTENT_LENGTH) else { return };
+    let first =
+        lengths.to_str().ok().and_then(|it| it.split(',').next()?.trim().parse::<u64>().ok());
+    let applies =
+        status != StatusCode::NO_CONTENT && !headers.contains_key(header::TRANSFER_ENCODING);
+    match first.filter(|_| applies) {
+        Some(length) => headers.insert(header::CONTENT_LENGTH, length.into()),
+        None => headers.remove(header::CONTENT_LENGTH),
+    };
 }
 
 /// Tells the program who has sent a request, and to which host.
@@ -149,6 +165,22 @@ mod tests {
             ["192.0.2.7, 10.0.0.1", "https"]
         );
         assert!(proxied[REAL_IP] == "192.0.2.7" && !proxied.contains_key("x_real_ip"));
+    }
+
+    #[test]
+    fn a_response_keeps_one_length_and_only_if_it_describes_the_body() {
+        let lengths = |status, sent: &[(&'static str, &'static str)]| {
+            let mut headers = HeaderMap::new();
+            for (name, value) in sent {
+                headers.append(*name, HeaderValue::from_static(value));
+            }
+            settle_length(status, &mut headers);
+            Vec::from_iter(headers.get_all(header::CONTENT_LENGTH).iter().cloned())
+        };
+        let length = ("content-length", "2");
+        assert_eq!(lengths(StatusCode::OK, &[length, length]), ["2"]);
+        assert!(lengths(StatusCode::OK, &[length, ("transfer-encoding", "chunked")]).is_empty());
+        assert!(lengths(StatusCode::NO_CONTENT, &[length]).is_empty());
     }
 
     #[test]

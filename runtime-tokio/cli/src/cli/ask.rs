@@ -10,7 +10,7 @@ use super::output::{Output, stdout_closed};
 use super::text::{has_id, show_names};
 use quorate_control::protocol::cluster::Ask;
 use quorate_control::protocol::event::EventAsk;
-use quorate_control::protocol::{Code, Failure, NameAsk, Reply, Request};
+use quorate_control::protocol::{CheckDoc, Code, Failure, NameAsk, Reply, Request};
 use quorate_control::session::Session;
 
 /// Extra time to wait for a reply after the request's own deadline.
@@ -36,7 +36,14 @@ pub(super) async fn ask(
         }
         _ => None,
     };
-    let mut session = Session::open_soon(data, must_run).await?;
+    let opened = Session::open_soon(data, must_run).await;
+    if let (Err(failure), Request::Doctor { .. }) = (&opened, &request)
+        && failure.code == Code::Storage
+    {
+        // Monitoring reads the checks, and no other can run without the log.
+        output.reply(&Reply::Check(CheckDoc::fail("disk", &failure.message)))?;
+    }
+    let mut session = opened?;
     let names = !output.is_json() && shows_ids(&request);
     if names {
         load_aliases(data, &mut session).await?;

@@ -14,7 +14,7 @@ use quorate_core::apps::words::Name;
 
 use super::app::{self, wrap_request};
 use super::ask::ask;
-use super::output::Output;
+use super::output::{Output, note};
 use super::text::utc;
 
 pub(super) async fn run(data: &Path, path: &Path, output: &mut Output) -> Result<(), Failure> {
@@ -22,9 +22,22 @@ pub(super) async fn run(data: &Path, path: &Path, output: &mut Output) -> Result
     if let Some(artifact) = definition.artifact.as_ref().filter(|it| !it.starts_with(DIGEST_PREFIX))
     {
         let source = path.parent().unwrap_or(path).join(artifact);
+        note_shadowed_paths(&source, &definition);
         upload(data, &source, &mut definition).await?;
     }
     ask(data, wrap_request(AppAsk::Apply { definition: Box::new(definition) }), output).await
+}
+
+/// A program that opens one of these by its relative path writes into the artifact.
+fn note_shadowed_paths(source: &Path, definition: &Definition) {
+    let files = definition.files.iter().zip(1..);
+    let relative = files.filter(|(path, _)| definition.dir.is_none() && !path.starts_with('/'));
+    for (path, number) in relative.filter(|(path, _)| source.join(path).exists()) {
+        note(&format!(
+            "warning: the artifact has its own `{path}`, which is not replicated, and which each \
+             deploy replaces. The program must write to the path in $QUORATE_FILES_{number}"
+        ));
+    }
 }
 
 /// Stores the files at `source`, unless the store has them, and puts their digest into the definition.

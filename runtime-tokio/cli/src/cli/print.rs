@@ -230,7 +230,10 @@ impl Show for StatusDoc {
     fn show(&self, output: &mut Output) -> io::Result<()> {
         let backup = self.backup.as_ref().map(super::backup::status_line);
         let mut rows: Vec<(&str, String)> = Vec::new();
-        if let Some(health) = &self.health {
+        let has_overview = self.health.as_ref().is_some_and(|it| !it.nodes.is_empty());
+        if let Some(health) = self.health.as_ref().filter(|_| !has_overview) {
+            health.show(output)?;
+        } else if let Some(health) = &self.health {
             super::health::overview(output, health, backup.as_deref())?;
             // The details would scroll the problems off the screen.
             if output.is_terminal() && !health.problems.is_empty() {
@@ -275,7 +278,7 @@ impl Show for StatusDoc {
         };
         row("members", format!("{active} active, {} connected{removed}", self.links));
         // The overview has the nodes, and says more about each.
-        for member in self.members.iter().filter(|_| self.health.is_none()) {
+        for member in self.members.iter().filter(|_| !has_overview) {
             let (node, state, entries) = (column(&member.node), &member.state, member.entries);
             let me = if member.node == self.node { "  (this node)" } else { "" };
             row("", format!("{node}  {state:<8} {entries:>8} entries{me}"));
@@ -283,7 +286,7 @@ impl Show for StatusDoc {
         for (n, store) in self.stores.iter().enumerate() {
             row(if n == 0 { "stores" } else { "" }, secondary_store(store));
         }
-        backup.into_iter().filter(|_| self.health.is_none()).for_each(|line| row("backup", line));
+        backup.into_iter().filter(|_| !has_overview).for_each(|line| row("backup", line));
         self.scrub.iter().for_each(|it| row("scrub", quorate_control::scrub::summary(it)));
         if let Some(limit) = self.flight_recorder_bytes.map(size) {
             row("recorder", format!("keeps up to {limit}: `quorate debug capture` saves it"));

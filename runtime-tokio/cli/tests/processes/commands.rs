@@ -51,6 +51,7 @@ async fn commands_work_beside_a_running_node_and_after_it() {
     assert!(!node.data.join("control.sock").exists());
     assert_eq!(node.run(&["get", "k"]).ok(), "v");
     assert_eq!(node.status()["running"], false);
+    assert_eq!(node.status()["health"]["verdict"], "failing");
     for args in [&["watch"][..], &["sync"]] {
         let refused = node.run(args).refused(5);
         assert!(refused.contains("no node is running"), "{refused}");

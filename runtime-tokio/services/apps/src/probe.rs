@@ -84,19 +84,20 @@ impl Probe {
         result
     }
 
-    /// Like [`check`](Self::check), but also requires that something listens on `port`.
-    pub(crate) async fn check_with_port(
+    /// Like [`check`](Self::check), but also requires that something listens on each of `ports`.
+    pub(crate) async fn check_with_ports(
         &mut self,
-        port: Option<u16>,
+        ports: impl IntoIterator<Item = u16>,
         within: Duration,
     ) -> Result<(), String> {
         self.check(within).await?;
-        let Some(port) = port.filter(|port| self.readiness != Ready::Tcp(*port)) else {
-            return Ok(());
-        };
-        let connected = timeout(within, self.connect_tcp(port)).await;
-        let connected = connected.unwrap_or_else(|_| Err("it did not answer in time".to_owned()));
-        connected.map(drop).map_err(|why| format!("`http.port`: {why}"))
+        for port in ports.into_iter().filter(|port| self.readiness != Ready::Tcp(*port)) {
+            let connected = timeout(within, self.connect_tcp(port)).await;
+            let connected =
+                connected.unwrap_or_else(|_| Err("it did not answer in time".to_owned()));
+            connected.map_err(|why| format!("the port {port} in `http` or `tcp`: {why}"))?;
+        }
+        Ok(())
     }
 
     async fn tcp(&mut self, port: u16, deadline: Instant, grace: Duration) -> Result<(), String> {

@@ -472,8 +472,7 @@ impl Steps {
                 }
             }
             let mut reported = None::<Instant>;
-            while let Err(cause) =
-                probe.check_with_port(definition.forwarded_port(None), within).await
+            while let Err(cause) = probe.check_with_ports(definition.program_ports(), within).await
             {
                 if reported.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
                     reported = Some(Instant::now());

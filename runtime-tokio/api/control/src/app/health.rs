@@ -394,17 +394,21 @@ async fn services(hosted: &Hosted) -> Option<CheckDoc> {
         format!("{service} on {node} is {state}: {}", instance.why)
     };
     let failing = all.iter().filter(|found| found.instance.state != ServiceState::Passing);
+    let first = failing.clone().next().map(|found| found.service);
     let failing: Vec<String> = failing.map(describe).collect();
-    match (all.len(), &failing[..]) {
+    match (all.len(), first) {
         (0, _) => None,
         _ if !has_leader => {
             let finding = "the cluster has no leader, so the catalogue may list dead instances";
             Some(CheckDoc::warn("services", finding))
         }
-        (count, []) => {
+        (count, None) => {
             Some(CheckDoc::pass("services", format!("{count} of {count} instances are passing")))
         }
-        _ => Some(CheckDoc::warn("services", summary(&failing, "quorate service find NAME --all"))),
+        (_, Some(service)) => {
+            let details = format!("quorate service find {service} --all");
+            Some(CheckDoc::warn("services", summary(&failing, &details)))
+        }
     }
 }
 

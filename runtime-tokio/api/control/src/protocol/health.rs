@@ -120,7 +120,8 @@ impl NodeState {
     }
 }
 
-/// What a running node knows about its own health and that of its cluster.
+/// What a node knows about its own health and that of its cluster. A stopped node has only the
+/// verdict and the problem that it is not running.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct HealthDoc {

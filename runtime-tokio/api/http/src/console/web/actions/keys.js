@@ -1,14 +1,14 @@
 // Writes to the registry and to stores. Each is conditional on the version that was on the screen.
 
 import { hasStatus, request } from '../lib/api.js';
-import { display, fromHex, toArray, toHex } from '../lib/bytes.js';
+import { display, fromHex, toArray, toHex, withLineEndsOf } from '../lib/bytes.js';
 import { clipped } from '../lib/format.js';
 import { ask } from '../parts/dialog.js';
 import { valueText } from '../parts/text.js';
 
 const VALUE_ROWS = 8;
 const MAX_TITLE_CHARS = 60;
-/** A longer value is shown as `-`, for standard input. */
+/** A longer value, or one with a carriage return, is shown as `-`, for standard input. */
 const MAX_COMMAND_CHARS = 200;
 
 /**
@@ -58,8 +58,9 @@ export function editKey(space, version, before) {
     text: space.guarantee,
     verb: 'Save',
     fields: [{ name: 'value', label: 'Value', value: before, rows: VALUE_ROWS, isOptional: true }],
-    command: ({ value }) => space.command('put', [fromHex(version.hex), operand(value)], version),
-    run: ({ value }) => change('PUT', space, version, value).then(() => 'The value was saved.'),
+    command: ({ value }) =>
+      space.command('put', [fromHex(version.hex), operand(withLineEndsOf(value, before))], version),
+    run: ({ value }) => change('PUT', space, version, withLineEndsOf(value, before)).then(() => 'The value was saved.'),
   });
 }
 
@@ -116,5 +117,5 @@ function title({ hex }) {
 
 /** @param {Bytes} value */
 function operand(value) {
-  return typeof value === 'string' && value.length <= MAX_COMMAND_CHARS ? value : '-';
+  return typeof value === 'string' && value.length <= MAX_COMMAND_CHARS && !value.includes('\r') ? value : '-';
 }

@@ -51,10 +51,19 @@ export function blobSize(value) {
 }
 
 /**
- * Whether a text area would return the value unchanged. It rewrites carriage returns.
+ * Gives the text of a text area, which has only line feeds, the line ends of the value that it was made from.
+ * @param {string} text
+ * @param {string} original
+ */
+export function withLineEndsOf(text, original) {
+  return text.replace(/\r\n?|\n/g, original.includes('\r') ? '\r\n' : '\n');
+}
+
+/**
+ * Whether the value would be saved from a text area unchanged.
  * @param {unknown} value
  * @returns {value is string}
  */
 export function isEditable(value) {
-  return typeof value === 'string' && !value.includes('\r') && blobSize(value) === undefined;
+  return typeof value === 'string' && withLineEndsOf(value, value) === value && blobSize(value) === undefined;
 }

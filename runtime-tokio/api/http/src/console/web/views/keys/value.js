@@ -4,7 +4,7 @@ import { deleteKey, editKey } from '../../actions/keys.js';
 import { isEditable } from '../../lib/bytes.js';
 import { button, empty, panel } from '../../parts/layout.js';
 import { valueText } from '../../parts/text.js';
-import { html, nothing } from '../../vendor/lit-html/lit-html.js';
+import { html } from '../../vendor/lit-html/lit-html.js';
 
 const MAX_VALUE_CHARS = 20_000;
 /** For a value in a table. */
@@ -22,7 +22,7 @@ export function valuePanel(space, version, { value, type = 'register' }, mayWrit
     button('Delete', () => deleteKey(space, version), 'danger'),
     type === 'register' && isEditable(value)
       ? button('Edit', () => editKey(space, version, value), 'primary')
-      : nothing,
+      : html`<small>Only text with one kind of line end can be edited here. Use the command line.</small>`,
   ];
   return panel(type === 'register' ? 'Value' : `Value of the ${type}`, content, mayWrite && actions);
 }
