@@ -308,6 +308,7 @@ impl System for Coordination {
                 | Event::Left(_)
                 | Event::LeaderChanged(_)
                 | Event::HealthChanged(_)
+                | Event::LinkNeeded(_)
                 | Event::FileJob(_)
                 | Event::Applied(_)
                 | Event::Executed { .. } => {}

@@ -118,6 +118,7 @@ impl Node {
             ChildEvent::Detector(event) => self.on_detector_event(step, event),
             ChildEvent::Sync(event) => self.on_sync_event(step, event),
             ChildEvent::Gap(event) => self.on_gap_event(step, event),
+            ChildEvent::Cluster(cluster::Event::LinkNeeded(node)) => self.dial_newcomer(step, node),
             ChildEvent::Cluster(event) if event.at_once() => {
                 let leads = matches!(event, cluster::Event::Leading(_));
                 step.fx.emit_now(Event::Cluster(event));

@@ -70,6 +70,15 @@ impl Node {
         }
     }
 
+    /// In a large mesh, dials a node that is to join this node's cluster, but is no neighbour.
+    pub(super) fn dial_newcomer(&self, step: &mut Step<'_>, node: NodeId) {
+        if self.children.overlay.is_large()
+            && let Some(contact) = self.contacts().find(|contact| contact.node == node)
+        {
+            step.fx.emit(Event::Dial { contact: contact.clone(), told_by: None });
+        }
+    }
+
     /// Notifies the overlay of a newly connected peer, if the overlay manages that link.
     pub(super) fn neighbour_opened(&mut self, step: &mut Step<'_>, peer: NodeId) {
         if self.is_neighbour(&peer) {

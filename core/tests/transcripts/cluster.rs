@@ -238,6 +238,7 @@ impl Formatter {
             | Event::FileJob(_)
             | Event::Applied(_)
             | Event::Executed { .. }
+            | Event::LinkNeeded(_)
             | Event::Covered => return None,
         })
     }

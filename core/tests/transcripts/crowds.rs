@@ -117,6 +117,21 @@ fn voters_are_always_dialled() {
 }
 
 #[test]
+fn the_leader_dials_a_newcomer_that_is_no_neighbour() {
+    let mut stage = without(&[(A, D)]);
+    stage.ask(A, Command::Cluster(cluster::Command::Init { ticket: 1 }));
+    stage.run_ms(1_000);
+    stage.follow(&[A]);
+    stage.count(&["cluster", "journal"]);
+    stage.show(&["Dial"]);
+    stage.say("A leads, and is asked to add D. It refuses, but dials D for the next attempt.");
+    let request = cluster::Request::Add { node: stage.id(D), seat: cluster::Seat::Learner };
+    let client_request = cluster::ClientRequest { ticket: 2, timeout_ms: 5_000, request };
+    stage.ask(A, Command::Cluster(cluster::Command::Ask(vec![client_request])));
+    insta::assert_snapshot!(stage.transcript());
+}
+
+#[test]
 fn neighbours_come_and_go() {
     let mut stage = large_mesh(11, 11);
     stage.follow(&[D]);

@@ -613,6 +613,7 @@ fn log_cluster_event(event: &cluster::Event) {
         | Event::Watched { .. }
         | Event::Encode { .. }
         | Event::Covered
+        | Event::LinkNeeded(_)
         | Event::FileJob(_)
         | Event::Applied(_)
         | Event::Executed { .. } => {}

@@ -222,6 +222,7 @@ impl Requests {
             | Event::Unsupported(_)
             | Event::StandsAside
             | Event::TakesPart
+            | Event::LinkNeeded(_)
             | Event::Encode { .. }
             | Event::FileJob(_) => {}
         }

@@ -92,6 +92,7 @@ marks! {
         Event::FileJob(_) => "said: file job",
         Event::Applied(_) => "said: applied",
         Event::Executed { .. } => "said: executed",
+        Event::LinkNeeded(_) => "said: link needed",
     }
     /// Returns the coverage mark of the reason for losing a lock.
     lost(Loss) in LOST {

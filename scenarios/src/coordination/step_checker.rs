@@ -280,6 +280,7 @@ impl ClusterChecker {
             | Event::Encode { .. }
             | Event::FileJob(_)
             | Event::Applied(_)
+            | Event::LinkNeeded(_)
             | Event::Executed { .. } => true,
         };
         self.holds(news, || format!("an event must report a change, and a request must not time out early: found {event:?}"));

@@ -20,6 +20,8 @@ enum Plan {
     /// The requested state has been reached.
     Done,
     Refuse(Error),
+    /// Refuse for now, and ask for a link to the node.
+    Connect(NodeId),
     Change(Members),
     /// First check that the node is available to join.
     Call(NodeId),
@@ -324,6 +326,10 @@ impl Cluster {
                 _ if over => None,
                 Plan::Done => Some(Ok(Reply::Done { revision: self.registry.revision() })),
                 Plan::Refuse(error) => Some(Err(error)),
+                Plan::Connect(node) => {
+                    step.emit_now(Event::LinkNeeded(node));
+                    Some(Err(Error::Unreachable(node)))
+                }
                 Plan::Await(node, seat) => {
                     self.await_newcomer(node, seat);
                     None
@@ -547,7 +553,7 @@ impl Cluster {
                 Plan::Refuse(Error::TooManyMembers)
             }
             (None, _) if !self.links.contains_key(&node) && node != step.cx.me => {
-                Plan::Refuse(Error::Unreachable(node))
+                Plan::Connect(node)
             }
             (None, _) if self.is_below_level(&node, self.level) => {
                 Plan::Refuse(Error::WrongSeat(node))

@@ -329,6 +329,9 @@ pub enum Event {
         /// The result.
         result: Box<Executed>,
     },
+    /// The leader could not add this node, because it has no link to it. A parent that does not
+    /// connect all nodes should connect this one, so that a second request succeeds.
+    LinkNeeded(NodeId),
 }
 
 impl Event {
@@ -349,6 +352,7 @@ impl Event {
             | Event::HealthChanged(_)
             | Event::Applied(_)
             | Event::Executed { .. }
+            | Event::LinkNeeded(_)
             | Event::StandsAside => true,
             Event::FileJob(job) => !job.waits_for_journal(),
             Event::Joined(_)

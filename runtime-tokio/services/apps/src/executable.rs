@@ -4,12 +4,8 @@ use std::env::consts::{ARCH, OS};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::Duration;
 
 use quorate_platform::fs;
-use tokio::process::Command;
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 
 /// Number of bytes at the start of a file that are examined. Linkers put the loader's name there.
 const HEAD_BYTES: u64 = 4_096;
@@ -18,8 +14,6 @@ const MACHINES: [(u16, &str); 5] =
     [(3, "x86"), (40, "arm"), (62, "x86_64"), (183, "aarch64"), (243, "riscv64")];
 /// The type of the ELF program header that names the dynamic loader.
 const PT_INTERP: u64 = 3;
-/// Time after which the loader is killed. A library may be on a network disk that hangs.
-const LOADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a file cannot be started. Each message follows the file's name.
 #[derive(Debug, thiserror::Error)]
@@ -72,36 +66,15 @@ fn read_head(program: &Path) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Runs the system's dynamic loader, as `ldd` does, and returns its error about a missing library.
-/// `prepare` sets the program's user and environment on the loader's command.
-pub(crate) async fn missing_library(
-    program: &Path,
-    prepare: impl FnOnce(&mut Command),
-) -> io::Result<Option<String>> {
-    let program = program.to_owned();
-    let read = move || io::Result::Ok((read_head(&program)?, fs::canonicalize(&program)?));
-    let (head, program) = spawn_blocking(read).await??;
+/// Returns the dynamic loader of `program`, if that is the system's.
+pub(crate) fn system_loader(program: &Path) -> io::Result<Option<String>> {
+    let head = read_head(program)?;
     // Any other loader is code that came with the program.
     let is_of_system = |it: &String| {
         ["/lib/", "/lib64/", "/usr/lib/"].iter().any(|directory| it.starts_with(directory))
             && !it.contains("..")
     };
-    let loader = head.starts_with(b"\x7fELF").then(|| loader(&head)).flatten();
-    let Some(loader) = loader.filter(is_of_system) else { return Ok(None) };
-    let mut command = Command::new(loader);
-    prepare(command.arg("--list").arg(&program).env_clear().kill_on_drop(true));
-    let Ok(output) = timeout(LOADER_TIMEOUT, command.output()).await else {
-        return Ok(Some("a library cannot be read in time".to_owned()));
-    };
-    let output = output?;
-    let name = program.to_string_lossy();
-    let complaints = String::from_utf8_lossy(&output.stderr);
-    let complaints = complaints.lines().map(|it| it.trim_start_matches(&format!("{name}: ")));
-    // The user gets access to the application's directory only when the program starts.
-    let mut complaints = complaints.filter(|it| !it.contains("Permission denied"));
-    // glibc exits with 0 if only a library's version is too old.
-    let complaint = complaints.find(|it| !output.status.success() || it.contains("not found"));
-    Ok(complaint.map(str::to_owned))
+    Ok(head.starts_with(b"\x7fELF").then(|| loader(&head)).flatten().filter(is_of_system))
 }
 
 fn script_interpreter(script: &[u8]) -> Result<Option<String>, Defect> {
@@ -143,8 +116,8 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn files_that_cannot_start_are_recognised() {
+    #[test]
+    fn files_that_cannot_start_are_recognised() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("program");
         let verdict = |contents: &[u8]| {
@@ -154,11 +127,6 @@ mod tests {
         };
         let mut binary = fs::read("/bin/sh").unwrap();
         assert_eq!([verdict(&binary), verdict(b"#!/bin/sh -e\n")], ["", ""]);
-        assert_eq!(missing_library(Path::new("/bin/sh"), |_| {}).await.unwrap(), None);
-        let at = binary.windows(8).position(|it| it == b"libc.so.").unwrap();
-        binary[at + 3] = b'x';
-        verdict(&binary);
-        assert!(missing_library(&path, |_| {}).await.unwrap().unwrap().contains("libx.so."));
         let at = binary.windows(4).position(|it| it == b"/ld-").unwrap();
         binary[at + 1] = b'x';
         assert!(verdict(&binary).contains("/xd-"));

@@ -23,6 +23,7 @@ use tracing::debug;
 use crate::backend::{self, find_user, images};
 use crate::databases::{directories, path_of};
 use crate::executable::{self, Defect};
+use crate::libraries::{LIBRARY_PATH, Loadable};
 use crate::probe::Probe;
 use crate::provision::Provisions;
 use crate::registry::Registry;
@@ -37,7 +38,6 @@ const FAST_INTERVAL: Duration = Duration::from_secs(2);
 const PULL_INTERVAL: Duration = Duration::from_secs(60);
 /// No entry takes less space in a file archive, in bytes.
 const MIN_ENTRY_BYTES: u64 = 16;
-const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
 /// A command's first argument with one of these extensions is taken for a script that it runs.
 const SCRIPT_EXTENSIONS: [&str; 9] = ["cjs", "jar", "js", "mjs", "php", "pl", "py", "rb", "sh"];
 
@@ -49,16 +49,6 @@ pub(crate) struct Inspector {
     pub(crate) folder: PathBuf,
     pub(crate) me: NodeId,
     pub(crate) provisions: Provisions,
-}
-
-/// A program whose libraries can be listed.
-struct Loadable {
-    name: String,
-    path: PathBuf,
-    /// The value of `LD_LIBRARY_PATH`.
-    search: String,
-    /// The user and group ids, if the definition has a `user`.
-    user: Option<(u32, u32)>,
 }
 
 impl Inspector {
@@ -254,17 +244,12 @@ impl Inspector {
         let user = definition.user.as_deref().map(find_user).transpose().ok()?;
         let user = user.map(|it| (it.uid, it.gid));
         let is_known = !is_unknown && !self.is_replicated(&path);
-        is_known.then(|| Loadable { name: name.clone(), path, search, user })
+        is_known.then(|| Loadable { path, directory: self.locate("."), search, user })
     }
 
     async fn check_libraries(&self, program: Loadable) -> Result<(), String> {
-        let Loadable { name, path, search, user } = program;
-        let missing = executable::missing_library(&path, |loader| {
-            loader.env(LIBRARY_PATH, &search).current_dir(self.locate("."));
-            if let Some((uid, gid)) = user {
-                loader.uid(uid).gid(gid);
-            }
-        });
+        let name = self.definition.run.first().map_or("", String::as_str);
+        let missing = self.provisions.libraries.missing(program);
         let missing =
             missing.await.inspect_err(|error| debug!(%error, name, "cannot list the libraries"));
         missing.ok().flatten().map_or(Ok(()), |why| {

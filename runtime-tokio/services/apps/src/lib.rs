@@ -63,6 +63,7 @@ mod handle;
 mod inspection;
 pub mod instances;
 pub mod jobs;
+mod libraries;
 pub mod logs;
 mod move_traces;
 pub mod output;

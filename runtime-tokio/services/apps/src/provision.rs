@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 use crate::artifact::Census;
 use crate::backend::find_user;
 use crate::executable::{self, Defect};
+use crate::libraries::Libraries;
 use crate::secrets::{SecretError, Secrets};
 use crate::{RETRY, artifact, private, quoted};
 
@@ -134,6 +135,7 @@ pub(crate) struct Provisions {
     pub(crate) node: Node,
     /// The directory of all applications.
     pub(crate) folder: PathBuf,
+    pub(crate) libraries: Libraries,
     artifacts: Arc<Mutex<BTreeMap<Name, Arc<tokio::sync::Mutex<Extracted>>>>>,
     /// The secrets with which each program was last started.
     secrets: Arc<Mutex<BTreeMap<Name, BTreeMap<SecretName, Value>>>>,
@@ -141,7 +143,13 @@ pub(crate) struct Provisions {
 
 impl Provisions {
     pub(crate) fn new(node: Node, folder: PathBuf) -> Provisions {
-        Provisions { node, folder, artifacts: Arc::default(), secrets: Arc::default() }
+        Provisions {
+            node,
+            folder,
+            libraries: Libraries::default(),
+            artifacts: Arc::default(),
+            secrets: Arc::default(),
+        }
     }
 
     /// Provides everything for a start of the program.
