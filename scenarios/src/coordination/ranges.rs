@@ -173,7 +173,8 @@ impl Ranges {
             if registry.revision() < registry.index() {
                 view.mark("revision skipped");
             }
-            let is_witness = cluster.role() == Role::Witness;
+            // A witness gets no commands, even before its log says that it is one.
+            let is_witness = self.seats[node] == Seat::Witness;
             let actual = if is_witness { self.model.revision } else { registry.revision() };
             require("only a change takes a revision", &self.model.revision, &actual)?;
         }

@@ -6,8 +6,7 @@
 //!
 //! The matches below name every variant and every field, so a new one does not compile until it is given a level.
 
-use super::command::{Act, Command, Compare, Fence, Op, Relation, Subject};
-use super::kv;
+use super::command::{Act, Command, Compare, Fence, Op, Relation, Subject, kv};
 use super::query::Query;
 
 pub(super) mod v3;
