@@ -235,7 +235,8 @@ async fn every_encrypted_store_changes_its_key_once_a_host_knows_that_the_founde
     second.until("it is removed", |_| second.run(&["remove", &founder.id]).code == 0).await;
     for store in stores {
         let has_new_key = |_: &Json| {
-            let status = run(&third, store, &["store", "status"]).document();
+            let status = run(&third, store, &["store", "status"]).ok();
+            let status: Json = serde_json::from_str(&status).unwrap();
             run(&third, store, &["put", "after", "1"]).code == 0
                 && status["sealing"]["epochs"].as_u64() > Some(1)
         };
