@@ -128,6 +128,7 @@ fn the_leader_dials_a_newcomer_that_is_no_neighbour() {
     let request = cluster::Request::Add { node: stage.id(D), seat: cluster::Seat::Learner };
     let client_request = cluster::ClientRequest { ticket: 2, timeout_ms: 5_000, request };
     stage.ask(A, Command::Cluster(cluster::Command::Ask(vec![client_request])));
+    stage.run_ms(100);
     insta::assert_snapshot!(stage.transcript());
 }
 

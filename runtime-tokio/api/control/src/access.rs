@@ -2,6 +2,7 @@
 //! and how much of the node it may occupy. The control socket admits only the owner.
 
 pub mod budget;
+pub mod certificates;
 pub mod connections;
 mod leases;
 mod rate;

@@ -119,6 +119,7 @@ pub(super) async fn checks(hosted: &Hosted, trust_disk: bool) -> Result<Vec<Chec
     checks.extend(super::audit::examine(hosted));
     checks.extend(super::traces::examine());
     checks.extend(super::access::connections::examine());
+    checks.extend(super::access::certificates::examine());
     Ok(checks)
 }
 

@@ -35,6 +35,7 @@ pub(crate) async fn export(backend: &Backend) -> Result<String, Status> {
     let status = backend.cluster.volatile_status().await.map_err(errors::status)?;
     server(out, backend, &status);
     calls(out, &backend.metrics);
+    probes(out, &backend.metrics);
     let host = backend.hosted.node.metrics().await.map_err(|_| errors::stopped())?;
     let id = |node: NodeId| format!("{:x}", backend.member_id(node));
     let links = lock(&backend.metrics.links).clone();
@@ -64,6 +65,25 @@ pub(crate) async fn export(backend: &Backend) -> Result<String, Status> {
     }
     process(out, &backend.metrics);
     Ok(std::mem::replace(out, Exposition::new(Format::Text)).end())
+}
+
+fn probes(out: &mut Exposition, metrics: &Metrics) {
+    let health = *lock(&metrics.health);
+    out.counter("etcd_server_health_success", "Passed requests to /health")
+        .sample(&[], health.passed);
+    out.counter("etcd_server_health_failures", "Failed requests to /health")
+        .sample(&[], health.failed);
+    let checks = lock(&metrics.checks).clone();
+    out.gauge("etcd_server_healthcheck", "Whether the check passed when it last ran");
+    for ((kind, name), probes) in &checks {
+        out.sample(&[("name", name), ("type", kind)], u64::from(probes.last_passed));
+    }
+    out.counter("etcd_server_healthchecks_total", "Results of the check");
+    for ((kind, name), probes) in &checks {
+        for (status, count) in [("success", probes.passed), ("error", probes.failed)] {
+            out.sample(&[("name", name), ("status", status), ("type", kind)], count);
+        }
+    }
 }
 
 fn server(out: &mut Exposition, backend: &Backend, status: &cluster::Status) {

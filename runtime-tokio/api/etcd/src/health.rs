@@ -13,6 +13,7 @@ use crate::backend::Backend;
 use crate::call::{Call, interrupted};
 use crate::errors;
 use crate::maintenance::{alarm_name, alarms};
+use crate::metrics::lock;
 use crate::proto::{HealthRequest, HealthResponse};
 use crate::reply::Reply;
 
@@ -76,9 +77,9 @@ fn has(query: &str, name: &str, value: &str) -> bool {
 pub(crate) async fn checks(backend: &Backend, path: &str, query: &str) -> Option<Verdict> {
     let path = path.strip_prefix('/')?;
     let (kind, only) = path.split_once('/').map_or((path, None), |(kind, only)| (kind, Some(only)));
-    let all = match kind {
-        "livez" => &CHECKS[..1],
-        "readyz" => &CHECKS[..],
+    let (kind, all) = match kind {
+        "livez" => ("livez", &CHECKS[..1]),
+        "readyz" => ("readyz", &CHECKS[..]),
         _ => return None,
     };
     if only.is_some_and(|only| !all.contains(&only)) {
@@ -94,6 +95,7 @@ pub(crate) async fn checks(backend: &Backend, path: &str, query: &str) -> Option
             _ => run_check(backend, name).await,
         };
         is_ok &= result.is_ok();
+        lock(&backend.metrics.checks).entry((kind, name)).or_default().record(result.is_ok());
         lines += &match result {
             Ok(()) => format!("[+]{name} ok\n"),
             Err(status) => format!("[-]{name} failed: {}\n", status.message()),
@@ -120,6 +122,7 @@ pub(crate) async fn health(backend: &Backend, query: &str) -> Verdict {
     };
     let reason = problem.await.unwrap_or_else(|status: Status| Some(status.message().to_owned()));
     let is_ok = reason.is_none();
+    lock(&backend.metrics.health).record(is_ok);
     let document = json!({ "health": is_ok.to_string(), "reason": reason.unwrap_or_default() });
     (is_ok, document.to_string())
 }

@@ -26,11 +26,31 @@ pub(crate) struct Link {
     pub(crate) failures: u64,
 }
 
+/// The results of one health check.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Probes {
+    pub(crate) passed: u64,
+    pub(crate) failed: u64,
+    pub(crate) last_passed: bool,
+}
+
+impl Probes {
+    pub(crate) fn record(&mut self, passed: bool) {
+        self.passed += u64::from(passed);
+        self.failed += u64::from(!passed);
+        self.last_passed = passed;
+    }
+}
+
 pub(crate) struct Metrics {
     pub(crate) started_ms: u64,
     /// By gRPC path. Only routes are recorded, so clients cannot make it grow.
     pub(crate) calls: Mutex<BTreeMap<&'static str, Calls>>,
     pub(crate) links: Mutex<BTreeMap<NodeId, Link>>,
+    /// Of `/health`.
+    pub(crate) health: Mutex<Probes>,
+    /// By the kind, `livez` or `readyz`, and the name of the check.
+    pub(crate) checks: Mutex<BTreeMap<(&'static str, &'static str), Probes>>,
     pub(crate) received_bytes: AtomicU64,
     pub(crate) sent_bytes: AtomicU64,
 }
@@ -55,6 +75,8 @@ impl Metrics {
             started_ms: now_ms(),
             calls: Mutex::default(),
             links: Mutex::default(),
+            health: Mutex::default(),
+            checks: Mutex::default(),
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
         })

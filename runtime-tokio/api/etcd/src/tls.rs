@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use der::asn1::AnyRef;
 use der::{Decode, SliceReader};
+use quorate_control::access::certificates::note_reload;
 use quorate_control::failures::pem_key_error;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
@@ -278,7 +279,9 @@ impl ServerTls {
     pub(crate) fn acceptor(&mut self) -> TlsAcceptor {
         let modified = self.files.modified(&self.policy);
         if std::mem::replace(&mut self.modified, modified) != modified {
-            match self.files.acceptor(&self.policy) {
+            let reloaded = self.files.acceptor(&self.policy);
+            note_reload(reloaded.as_ref().err().map(String::as_str));
+            match reloaded {
                 Ok(acceptor) => {
                     info!("reloaded the certificates for etcd clients");
                     self.acceptor = acceptor;

@@ -4,6 +4,8 @@
 //! top-level keys next to the message, and `node` is always present. Stored data is escaped, so it
 //! cannot forge a log line.
 
+mod stderr;
+
 use std::fmt::{self, Debug};
 use std::io::Write;
 use std::str::FromStr;
@@ -24,6 +26,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use quorate_control::protocol::{Code, Failure};
+use stderr::LogWriter;
 
 /// The id of the node that this process runs, once it is known.
 static NODE: OnceLock<String> = OnceLock::new();
@@ -89,20 +92,32 @@ pub(super) fn start(wanted: LogConfig) -> Result<(), Failure> {
             ("quorate_runtime_tokio", level),
         ]),
     };
+    let notice: fn(u64) -> String = match format {
+        Format::Text => |count| format!("WARN {}\n", dropped_message(count)),
+        Format::Json => |count| {
+            let message = ("message".to_owned(), dropped_message(count).into());
+            line(Fields(Map::from_iter([message])), "WARN", "")
+        },
+    };
+    let writer = LogWriter { may_drop: long_lived, notice };
     let for_people = (format == Format::Text).then(|| {
         let ansi = sys::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
         tracing_subscriber::fmt::layer()
-            .with_writer(sys::stderr)
+            .with_writer(move || writer)
             // The layer would report its own errors on stderr, and panic if stderr is closed.
             .log_internal_errors(false)
             .with_ansi(ansi)
             .with_target(verbose > 0)
     });
-    let for_programs = (format == Format::Json).then_some(JsonLines);
+    let for_programs = (format == Format::Json).then_some(JsonLines(writer));
     // Fails harmlessly in `quorate shell`, where the subscriber is already installed.
     let _ =
         tracing_subscriber::registry().with(for_people).with(for_programs).with(targets).try_init();
     Ok(())
+}
+
+fn dropped_message(count: u64) -> String {
+    format!("{count} log lines were dropped, because standard error was not read")
 }
 
 /// Sets the node id that all later JSON log lines include.
@@ -112,7 +127,7 @@ pub(super) fn set_node_id(node: NodeId) {
 }
 
 /// Writes each event as one line of JSON.
-struct JsonLines;
+struct JsonLines(LogWriter);
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for JsonLines {
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
@@ -141,7 +156,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for JsonLines {
         event.record(&mut fields);
         let line = line(fields, &event.metadata().level().to_string(), &within.join(":"));
         // Ignore the error: stderr may be closed.
-        let _ = sys::stderr().lock().write_all(line.as_bytes());
+        let mut writer = self.0;
+        let _ = writer.write_all(line.as_bytes());
     }
 }
 

@@ -67,8 +67,14 @@ pub(super) fn assess(
     let mut doc = app_status(view, names, name, app);
     doc.deployment = deployment::describe(view, &app.definition);
     // The registry lists a removed node as in sync until a running primary replaces it.
-    for copy in doc.databases.iter_mut().flat_map(|database| &mut database.copies) {
-        if copy.node.parse::<Id>().is_ok_and(|id| members.lacks(id.0)) {
+    let is_removed = |node: &str| node.parse::<Id>().is_ok_and(|id| members.lacks(id.0));
+    for DatabaseDoc { wanted, copies, .. } in &mut doc.databases {
+        let in_sync = copies.iter().filter(|it| it.state != "behind" && !is_removed(&it.node));
+        // The entry may stay until the next commit, which does not need that node.
+        if in_sync.count() as u64 >= *wanted {
+            copies.retain(|copy| !is_removed(&copy.node));
+        }
+        for copy in copies.iter_mut().filter(|copy| is_removed(&copy.node)) {
             "behind".clone_into(&mut copy.state);
             "the node was removed from the cluster".clone_into(&mut copy.why);
         }

@@ -4,6 +4,7 @@ import { current } from './lib/address.js';
 import { capitalized } from './lib/format.js';
 import { drawWith, refresh } from './lib/live.js';
 import { watchStatus } from './lib/status.js';
+import { suspendDialogs } from './parts/dialog.js';
 import { focusView, frame, setMenu } from './parts/frame.js';
 import { empty, heading, loaded } from './parts/layout.js';
 import { SECTIONS, usedSections } from './sections.js';
@@ -12,6 +13,7 @@ import { needsSignIn, signInView, watchSession } from './views/sign-in.js';
 
 function page() {
   const session = watchSession();
+  if (session.data || session.error) suspendDialogs(needsSignIn(session.error));
   if (needsSignIn(session.error)) {
     document.title = 'Sign in · Quorate';
     return signInView();

@@ -102,6 +102,7 @@ export function ask(action) {
     signal: open.signal,
   });
   dialog.addEventListener('close', () => {
+    if (dialog.open || dialog.hasAttribute('data-suspended')) return;
     open.abort();
     dialog.remove();
   });
@@ -111,6 +112,19 @@ export function ask(action) {
   dialog.querySelector('textarea')?.setSelectionRange(0, 0);
   // Without a field the focus is on Cancel, so that a stray Enter changes nothing.
   /** @type {HTMLElement} */ (dialog.querySelector('input, select, textarea, .actions button')).focus();
+}
+
+/**
+ * Hides the open dialogs, which would cover the sign-in form, or shows them again with what was typed.
+ * @param {boolean} isSuspended
+ */
+export function suspendDialogs(isSuspended) {
+  for (const dialog of document.querySelectorAll('dialog')) {
+    if (isSuspended === dialog.hasAttribute('data-suspended')) continue;
+    dialog.toggleAttribute('data-suspended', isSuspended);
+    if (isSuspended) dialog.close();
+    else dialog.showModal();
+  }
 }
 
 /** @param {Field} field */

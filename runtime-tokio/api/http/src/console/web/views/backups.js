@@ -16,7 +16,7 @@ export function backupsView({ session }) {
     title: 'Backups',
     summary:
       "A backup has all stores, the registry and the applications' data. These are the ones that this node makes.",
-    actions: session.owner && location && button('Back up now', () => backUp(location, live.data.encrypted), 'primary'),
+    actions: session.owner && location && button('Back up now', () => backUp(location), 'primary'),
   })}${loaded(live, details)}`;
 }
 
@@ -44,16 +44,13 @@ function details({ location, every_ms, failures, error, last }) {
   ];
 }
 
-/**
- * @param {string} location
- * @param {boolean} isEncrypted
- */
-function backUp(location, isEncrypted) {
+/** @param {string} location */
+function backUp(location) {
   ask({
     title: 'Back up now?',
     text: `The scheduled backup to ${location} runs now. Older backups beyond the retention are deleted, as after any other.`,
     verb: 'Back up',
-    command: () => quorate('backup', 'create', location, ...(isEncrypted ? ['--passphrase-file', 'FILE'] : [])),
+    command: () => quorate('backup', 'create'),
     run: async () => {
       const { bytes, complete, missing } = await send('POST', '/v1/backup/schedule');
       if (!complete) throw new Error(`the backup was written, but lacks: ${missing.join('; ')}`);
