@@ -559,11 +559,14 @@ async fn quorum(hosted: &Hosted, status: &Status, names: &BTreeMap<String, Strin
     let has_majority = status.voters.1 > status.voters.0 / 2;
     let has_leader = has_majority && crate::cluster::has_leader(hosted, LEADER_TIMEOUT).await;
     let mut away = status.voters_away.clone();
+    let mut learners_away = Vec::new();
     // The wait may have shown that more voters are unreachable.
     if let Ok(cluster) = hosted.node.cluster().status().await {
         let members = report::cluster_members(hosted, cluster).await;
         let silent = members.iter().filter(|it| it.seat != Seat::Learner && !it.reachable);
         away.extend(silent.map(|it| it.node).filter(|it| !status.voters_away.contains(it)));
+        let silent = members.iter().filter(|it| it.seat == Seat::Learner && !it.reachable);
+        learners_away.extend(silent.map(|it| it.node));
     }
     let voters = status.voters.0;
     let reached = voters.saturating_sub(away.len());
@@ -577,6 +580,10 @@ async fn quorum(hosted: &Hosted, status: &Status, names: &BTreeMap<String, Strin
     } else if reached < voters {
         let advice = "start each unreachable voter, or replace it (`quorate cluster remove`, `quorate cluster add`)";
         CheckDoc::warn("quorum", format!("{finding}: {advice}"))
+    } else if !learners_away.is_empty() {
+        let away = unreachable_suffix(&learners_away, names);
+        let advice = "start each, or remove it with `quorate cluster remove`";
+        CheckDoc::warn("quorum", format!("{finding}, but not every learner{away}: {advice}"))
     } else {
         CheckDoc::pass("quorum", finding)
     }

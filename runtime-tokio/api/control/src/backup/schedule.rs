@@ -24,13 +24,20 @@ const TICK: Duration = Duration::from_secs(1);
 /// Delay before the first retry of a failed backup. The delay doubles with each further failure, up
 /// to the backup interval.
 const FIRST_RETRY: Duration = Duration::from_secs(30);
+/// How often a folder is checked for its backups between two runs.
+const PRESENCE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(hosted: &Hosted) {
     let Ok(backups) = backups(hosted) else { return };
     let Some(schedule) = backups.schedule() else { return };
     let (mut retry, mut not_before) = (FIRST_RETRY, Instant::now());
+    let mut check_at = Instant::now();
     loop {
         sleep(TICK).await;
+        if check_at <= Instant::now() {
+            note_presence(hosted, schedule).await;
+            check_at = Instant::now() + PRESENCE_INTERVAL;
+        }
         // Use the absolute difference, so that a clock that was once ahead does not suspend the
         // schedule.
         let age = backups.status().last_scheduled_ms.map(|last| now_ms().abs_diff(last));
@@ -44,6 +51,19 @@ pub(super) async fn run(hosted: &Hosted) {
             not_before = Instant::now() + retry.min(schedule.every);
             retry = retry.saturating_mul(2).min(schedule.every);
         }
+    }
+}
+
+/// Shows in the status that the folder has lost its backups, without waiting for the next run.
+async fn note_presence(hosted: &Hosted, schedule: &Schedule) {
+    const PREFIX: &str = "the backups are missing";
+    let Ok(backups) = backups(hosted) else { return };
+    let Ok(_busy) = backups.busy().try_lock() else { return };
+    let error = check_mounted(hosted, schedule).await.err().map(|why| format!("{PREFIX}: {why}"));
+    let shown = backups.status().error;
+    // The error of a run stays until the next one.
+    if shown != error && shown.is_none_or(|it| it.starts_with(PREFIX)) {
+        backups.update(|status| status.error = error);
     }
 }
 

@@ -1,7 +1,7 @@
 // This node's backup schedule and latest backup.
 
 import { send } from '../lib/api.js';
-import { duration, number, quorate, size, utc } from '../lib/format.js';
+import { capitalized, duration, number, quorate, size, utc } from '../lib/format.js';
 import { watch } from '../lib/live.js';
 import { ask } from '../parts/dialog.js';
 import { button, empty, facts, heading, loaded, notice, panel } from '../parts/layout.js';
@@ -38,7 +38,7 @@ function details({ location, every_ms, failures, error, last }) {
       ['Failures', number(failures)],
     ]);
   return [
-    error ? notice('bad', html`At the last scheduled attempt, ${sentence(error)}`) : nothing,
+    error ? notice('bad', sentence(capitalized(error))) : nothing,
     panel('Latest backup', latest ?? empty('This node has made none.', 'quorate backup create /var/backups/quorate/')),
     panel('Schedule', schedule ?? empty(sentence('There is none. The setting `backup` names a folder or a bucket.'))),
   ];
