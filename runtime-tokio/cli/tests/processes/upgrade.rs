@@ -128,5 +128,5 @@ fn a_new_cluster_raises_its_level_for_a_large_value_but_not_for_a_mistake() {
     assert_ne!(node.run(&["reg", "lease", "grant", "--ttl", "1ms"]).code, 0);
     assert_eq!(level(), Some(1));
     node.run_with(&["reg", "put", "large", "-"], &vec![b'x'; 600_000]).ok();
-    assert_eq!(level(), Some(3));
+    assert_eq!(level(), Some(4));
 }
