@@ -59,6 +59,10 @@ class Upgrade(Case):
                 progress()
                 for node in nodes:
                     if node is not first and is_level_new():
+                        # A mixed cluster rises as far as its released members allow, and no further.
+                        if first.json("cluster", "status")["feature_level"] < released_level:
+                            raised_to = first.json("cluster", "upgrade")["feature_level"]
+                            self.assertEqual(raised_to, released_level)
                         with self.assertRaises(subprocess.CalledProcessError) as raised:
                             first.run("cluster", "upgrade")
                         self.assertRegex(raised.exception.stderr, f"older version: [^.]*{node.run('id')[:8]}")
@@ -85,7 +89,12 @@ class Upgrade(Case):
         def downgrade(node):
             node.stop()
             node.binary, offset = release, node.log.stat().st_size
-            if is_level_new():
+            if is_level_new() and released_level > 1:
+                node.start()
+                eventually(lambda: "not participat" in node.log.read_bytes()[offset:].decode())
+                self.assertNotEqual(node.attempt("reg", "put", "downgraded", "yes").returncode, 0)
+                node.stop()
+            elif is_level_new():
                 node.spawn(*node.up_command())
                 self.assertGreater(node.process.wait(TIMEOUT_S), 0)
                 self.assertIn("written by another version", node.log.read_bytes()[offset:].decode())
