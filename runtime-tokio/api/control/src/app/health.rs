@@ -66,19 +66,7 @@ pub(super) fn assess(
 ) -> AppDoc {
     let mut doc = app_status(view, names, name, app);
     doc.deployment = deployment::describe(view, &app.definition);
-    // The registry lists a removed node as in sync until a running primary replaces it.
-    let is_removed = |node: &str| node.parse::<Id>().is_ok_and(|id| members.lacks(id.0));
-    for DatabaseDoc { wanted, copies, .. } in &mut doc.databases {
-        let in_sync = copies.iter().filter(|it| it.state != "behind" && !is_removed(&it.node));
-        // The entry may stay until the next commit, which does not need that node.
-        if in_sync.count() as u64 >= *wanted {
-            copies.retain(|copy| !is_removed(&copy.node));
-        }
-        for copy in copies.iter_mut().filter(|copy| is_removed(&copy.node)) {
-            "behind".clone_into(&mut copy.state);
-            "the node was removed from the cluster".clone_into(&mut copy.why);
-        }
-    }
+    doc.databases.iter_mut().for_each(|database| settle_removed(database, members));
     if !app.runs() {
         return doc;
     }
@@ -138,6 +126,20 @@ pub(super) fn assess(
     warnings.extend(deployment::warnings(view, names, &app.definition, &doc.deployment));
     doc.warnings = warnings;
     doc
+}
+
+/// Corrects the replicas of removed nodes, which the registry lists until a primary replaces them.
+fn settle_removed(DatabaseDoc { wanted, copies, .. }: &mut DatabaseDoc, members: &Members) {
+    let is_removed = |node: &str| node.parse::<Id>().is_ok_and(|id| members.lacks(id.0));
+    let in_sync = copies.iter().filter(|it| it.state != "behind" && !is_removed(&it.node));
+    // The entry may stay until the next commit, which does not need that node.
+    if in_sync.count() as u64 >= *wanted {
+        copies.retain(|copy| !is_removed(&copy.node));
+    }
+    for copy in copies.iter_mut().filter(|copy| is_removed(&copy.node)) {
+        "behind".clone_into(&mut copy.state);
+        "the node was removed from the cluster".clone_into(&mut copy.why);
+    }
 }
 
 /// Describes the nodes in `place.nodes` that have left the cluster. A successor has another ID.
