@@ -1,4 +1,4 @@
-//! Tells `doctor` that the etcd listener cannot use its changed certificate files.
+//! The `tls` check of `doctor`, which fails if the etcd listener could not reload its certificate files.
 
 use std::sync::{Mutex, PoisonError};
 

@@ -55,10 +55,10 @@ pub(super) async fn run(hosted: &Hosted) {
 }
 
 /// Shows in the status that the folder has lost its backups, without waiting for the next run.
+/// It does not take the backup lock, because a restore is refused while that is held.
 async fn note_presence(hosted: &Hosted, schedule: &Schedule) {
     const PREFIX: &str = "the backups are missing";
     let Ok(backups) = backups(hosted) else { return };
-    let Ok(_busy) = backups.busy().try_lock() else { return };
     let error = check_mounted(hosted, schedule).await.err().map(|why| format!("{PREFIX}: {why}"));
     let shown = backups.status().error;
     // The error of a run stays until the next one.

@@ -19,7 +19,7 @@ static DROPPED: Mutex<u64> = Mutex::new(0);
 #[derive(Clone, Copy)]
 pub(super) struct LogWriter {
     pub(super) may_drop: bool,
-    /// Formats the line that says how many were dropped.
+    /// Formats the warning with the number of dropped lines.
     pub(super) notice: fn(u64) -> String,
 }
 
@@ -60,7 +60,7 @@ fn has_room(wait_ms: u8) -> bool {
     use std::os::fd::AsFd;
 
     let stderr = sys::stderr();
-    // After any other result, the write reports what is wrong.
+    // Only a timeout means that it is full. If `poll` fails, the write returns the error.
     poll(&mut [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)], wait_ms) != Ok(0)
 }
 
