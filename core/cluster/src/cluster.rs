@@ -500,6 +500,7 @@ impl Cluster {
             self.lead(step);
             self.route_idle(step);
             self.flush(step);
+            self.announce_to_waiters(step);
             if step.bus.is_empty() {
                 break;
             }
@@ -511,6 +512,17 @@ impl Cluster {
         self.observe(step);
         self.send_batches(step);
         self.pump(step);
+    }
+
+    /// Sends the commit index along with the answers: a member's client is served from its own copy.
+    fn announce_to_waiters(&mut self, step: &mut Step<'_>) {
+        let mut is_due = false;
+        for (node, ..) in step.answers.keys() {
+            is_due |= self.log.note_waiter(*node);
+        }
+        if is_due {
+            self.drive_log(step, Input::Tick);
+        }
     }
 
     /// Sends the step's answers and forwarded requests, batched by destination.

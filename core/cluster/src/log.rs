@@ -563,7 +563,7 @@ impl Log {
             }
             Message::Appended { ballot, matched, sent } => {
                 // A late answer is what shows that the timeout was too short.
-                if ballot.node == step.cx.me {
+                if ballot.node == step.cx.me && sent != leading::UNANSWERED {
                     self.on_reply(from, sent, step.cx.now);
                 }
                 self.on_appended(step, from, ballot, matched, sent);

@@ -330,7 +330,6 @@ impl Cluster {
         if !self.log.members().has(&node) {
             return self.notify_if_removed(step, node);
         }
-        self.log.note_forwarder(node, step.cx.now);
         let ready = |leading: &Leading| leading.ballot == ballot && leading.is_ready();
         let serves = self.leading.as_ref().is_some_and(ready);
         // This node has been elected but is not serving yet. It must remember the requests that it

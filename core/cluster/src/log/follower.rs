@@ -34,8 +34,8 @@ pub(super) struct Follower {
     pub(super) chunk_sent_at: Option<Time>,
     /// The highest commit index sent to the follower, excluding heartbeats.
     pub(super) commit_sent: u64,
-    /// Until when the follower is notified of commits at once.
-    pub(super) prompt_until: Time,
+    /// The commit index for which a client of the follower waits.
+    pub(super) awaited: u64,
 }
 
 impl Follower {
@@ -55,7 +55,7 @@ impl Follower {
             is_repairing: false,
             chunk_sent_at: None,
             commit_sent: 0,
-            prompt_until: Time::ZERO,
+            awaited: 0,
         }
     }
 }

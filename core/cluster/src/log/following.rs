@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use quorate_machine::{NodeId, Time};
 
 use super::entry::{Ballot, Entry, Members, Payload, Position};
+use super::leading::UNANSWERED;
 use super::message::{Message, Piece, Snapshot};
 use super::page::Page;
 use super::window::{Flight, Window};
@@ -98,6 +99,7 @@ impl Log {
             return;
         }
         let entries = self.stop_before_data_role(step.cx.me, entries);
+        let needs_reply = sent != UNANSWERED || !entries.is_empty();
         let matched = if self.entries.holds(after) {
             let end = after.index + entries.len() as u64;
             if !self.merge(step, after.index, entries) {
@@ -116,6 +118,9 @@ impl Log {
             let end = self.entries.last_index();
             Err(if after.index > end { end } else { self.commit })
         };
+        if !needs_reply {
+            return;
+        }
         let appended = Message::Appended { ballot, matched, sent };
         bug!(appended_before_durable => {
             step.fx.send_now(from, appended);

@@ -27,12 +27,12 @@ const MAX_AWAITED_LAG: u64 = 1_024;
 quorate_machine::limit!(MAX_AWAITED_LAG: u64, 1..=32);
 
 /// Time for which a commit waits for an append to carry it to the followers, in microseconds. A
-/// message of its own, and the reply, would double the traffic of a sequential writer.
+/// message of its own would wake each of them twice for a write.
 const ANNOUNCE_DELAY_US: u64 = 2_000;
 
-/// Time after a forwarded request for which that follower is notified of commits without the delay,
-/// in microseconds. Its clients wait until it has applied them.
-const PROMPT_US: u64 = 1_000_000;
+/// The send time of an append that only announces a commit. It needs no reply, and an earlier version's
+/// reply measures nothing.
+pub(super) const UNANSWERED: Time = Time::ZERO;
 
 /// Maximum number of members for which quorum values are computed without allocating.
 const INLINE_MEMBERS: usize = 10;
@@ -302,12 +302,15 @@ impl Log {
         })
     }
 
-    /// Notes that `node` has forwarded a request of its clients.
-    pub(crate) fn note_forwarder(&mut self, node: NodeId, now: Time) {
-        let ElectionRole::Leading(leading) = &mut self.role else { return };
-        if let Some(follower) = leading.followers.iter_mut().find(|it| it.id == node) {
-            follower.prompt_until = now.after_us(PROMPT_US);
-        }
+    /// Notes that a client of `node` waits until that node has applied the current commit index.
+    /// Returns whether the next step may have to announce it.
+    pub(crate) fn note_waiter(&mut self, node: NodeId) -> bool {
+        let ElectionRole::Leading(leading) = &mut self.role else { return false };
+        let Some(follower) = leading.followers.iter_mut().find(|it| it.id == node) else {
+            return false;
+        };
+        follower.awaited = self.commit;
+        self.announces_commits && follower.commit_sent < follower.awaited
     }
 
     /// Sends the commit index to the followers that no append is about to bring it to.
@@ -325,11 +328,13 @@ impl Log {
             if commit.min(after) <= follower.commit_sent {
                 continue;
             }
-            if now < due && now >= follower.prompt_until {
+            if now < due && follower.awaited <= follower.commit_sent {
                 leading.announce_at = Some(due);
             } else {
                 follower.commit_sent = commit.min(after);
-                send_append(step, leading.ballot, &self.entries, to, after, Page::EMPTY, commit);
+                let notice =
+                    append(leading.ballot, &self.entries, after, Page::EMPTY, commit, UNANSWERED);
+                notice.into_iter().for_each(|message| step.fx.send_now(to, message));
             }
         }
     }
@@ -614,10 +619,23 @@ fn send_append(
     entries: Page,
     commit: u64,
 ) {
-    let Some(at) = log.ballot(after) else { return };
-    let after = RelativePosition::new(Position { ballot: at, index: after }, ballot);
-    let sent = step.cx.now;
-    step.fx.send_now(to, Message::Append { ballot, after, entries, commit, sent });
+    if let Some(message) = append(ballot, log, after, entries, commit, step.cx.now) {
+        step.fx.send_now(to, message);
+    }
+}
+
+/// Returns `None` if the entry `after` has been compacted.
+fn append(
+    ballot: Ballot,
+    log: &Entries,
+    after: u64,
+    entries: Page,
+    commit: u64,
+    sent: Time,
+) -> Option<Message> {
+    let position = Position { ballot: log.ballot(after)?, index: after };
+    let after = RelativePosition::new(position, ballot);
+    Some(Message::Append { ballot, after, entries, commit, sent })
 }
 
 /// Returns how many of the leading payloads fit in one message, and at least 1.

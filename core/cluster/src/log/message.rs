@@ -138,7 +138,8 @@ pub enum Message {
         entries: Page,
         /// The leader's commit index.
         commit: u64,
-        /// The send time on the leader's clock, echoed in the reply.
+        /// The send time on the leader's clock, echoed in the reply. Without entries, zero means
+        /// that no reply is needed.
         sent: Time,
     },
     /// A follower's reply to `Append`.
