@@ -31,7 +31,8 @@
 //! Giving new members their share counts as one move.
 //!
 //! **Standbys.** A singleton's table also lists the next [`STANDBYS`] nodes. They campaign for its
-//! lock, so failover needs no placer. Load does not affect the choice of standbys. Affinity leaves an
+//! lock, so failover needs no placer. Of equally suitable nodes, those in the table stay, because they
+//! have the replicas; then come those that stand by for the fewest others. Affinity leaves an
 //! application without any, unless it has a database: see `affinity`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -221,6 +222,8 @@ struct Node<'a> {
     card: Option<&'a Card>,
     /// The total size of the instances placed on the node.
     load: u64,
+    /// The number of singletons for which it is a standby.
+    standing_by: usize,
 }
 
 /// The working state of planning: the nodes that are up, and the placement so far.
@@ -274,7 +277,8 @@ type ReasonSink<'t> = dyn FnMut(Arguments<'_>, Option<i64>) + 't;
 
 impl<'a> Planner<'a> {
     fn new(view: &'a View) -> Planner<'a> {
-        let node = |id: &NodeId| Node { id: *id, card: view.cards.get(id), load: 0 };
+        let node =
+            |id: &NodeId| Node { id: *id, card: view.cards.get(id), load: 0, standing_by: 0 };
         let nodes: Vec<Node<'a>> = view.up.iter().map(node).collect();
         let mut labelled = SortedMap::<&str, Vec<bool>>::new();
         for (at, node) in nodes.iter().enumerate() {
@@ -300,8 +304,16 @@ impl<'a> Planner<'a> {
         for (name, app) in &view.apps {
             let now = field.now(name, app);
             field.assign(name, app, now);
+            field.standbys(name, app).into_iter().for_each(|at| field.nodes[at].standing_by += 1);
         }
         field
+    }
+
+    /// Returns the standbys in an application's table that are up.
+    fn standbys(&self, name: &Name, app: &App) -> Vec<usize> {
+        let is_singleton = app.definition.mode == Mode::Singleton;
+        let standbys = self.view.table(name).iter().skip(1).filter(|_| is_singleton);
+        standbys.filter_map(|id| self.index(id.0)).collect()
     }
 
     /// Among the closed maintenance windows of the application and of `nodes`, returns the one that
@@ -571,6 +583,7 @@ impl<'a> Planner<'a> {
         later: &mut Deferred,
     ) -> Table {
         let now = self.unassign(name, app);
+        self.standbys(name, app).into_iter().for_each(|at| self.nodes[at].standing_by -= 1);
         let kept = self.after_abort(name, app, &now);
         let is_updating = kept.is_some() || Trial::of(self.view, name).is_some();
         let now = kept.unwrap_or(now);
@@ -600,6 +613,7 @@ impl<'a> Planner<'a> {
                 false => Choice { scores: self.follower_scores(rules), ..choice }.standbys(&chosen),
             });
             from = self.holder(name).filter(|holder| !chosen.contains(holder));
+            table.iter().skip(1).for_each(|at| self.nodes[*at].standing_by += 1);
         }
         self.order_canaries(name, &mut table);
         let id = |at: usize| Id(self.nodes[at].id);

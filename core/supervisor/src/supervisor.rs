@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_apps::agent::{self, Agent};
-use quorate_apps::record::{Key, View, encode};
+use quorate_apps::record::{APPS, Key, View, encode};
 use quorate_apps::words::Name;
 use quorate_apps::zone::Zone;
 use quorate_cluster::client::{Port, Response, Session};
@@ -90,6 +90,23 @@ struct Arrival {
     response: Option<Response>,
     finished: Option<Finished>,
     event: Option<agent::Event>,
+}
+
+/// The applications that a change of the view concerns. Polling all of them for each report would take
+/// quadratic time on every node.
+enum Changed {
+    Some(BTreeSet<Name>),
+    All,
+}
+
+impl Changed {
+    fn by(entries: &[agent::Entry]) -> Changed {
+        let owner = |(key, _): &agent::Entry| {
+            let below = str::from_utf8(key).ok()?.strip_prefix(APPS)?;
+            below.split('/').next()?.parse().ok()
+        };
+        entries.iter().map(owner).collect::<Option<_>>().map_or(Changed::All, Changed::Some)
+    }
 }
 
 impl Supervisor {
@@ -261,7 +278,7 @@ impl Supervisor {
     }
 
     fn step_agent(&mut self, step: &mut Step, input: Input<Agent>) {
-        let mut view_changes = false;
+        let mut changed = Changed::Some(BTreeSet::new());
         if let Input::Command(command) = &input {
             match command {
                 agent::Command::Ended { app, .. } if self.applications.contains_key(app) => {
@@ -269,25 +286,29 @@ impl Supervisor {
                     // The databases may have to be reopened before the agent starts the program again.
                     self.poll_application(step, app, Arrival::default());
                 }
-                agent::Command::Loaded(_)
-                | agent::Command::Changed(_)
-                | agent::Command::Placed(_) => {
-                    view_changes = true;
-                }
+                agent::Command::Changed(entries) => changed = Changed::by(entries),
+                agent::Command::Loaded(_) | agent::Command::Placed(_) => changed = Changed::All,
                 _ => {}
             }
         }
         let mut events = Events::<Agent>::default();
         let was_placer = self.agent.is_placer();
         self.agent.handle(step.cx, input, &mut events);
-        if view_changes || was_placer != self.agent.is_placer() {
-            self.view_version += 1;
-            let names = self.view().apps().map(|(name, _)| name);
-            let new = names.filter(|name| !self.applications.contains_key(*name));
-            for name in new.cloned().collect::<Vec<_>>() {
-                self.application(step.cx, &name);
+        if was_placer != self.agent.is_placer() {
+            changed = Changed::All;
+        }
+        let names = match changed {
+            Changed::Some(names) => names,
+            Changed::All => {
+                let defined = self.view().apps().map(|(name, _)| name);
+                defined.chain(self.applications.keys()).cloned().collect()
             }
-            self.poll_applications(step, |_| true);
+        };
+        self.view_version += u64::from(!names.is_empty());
+        for name in names {
+            if self.view().app(&name).is_some() || self.applications.contains_key(&name) {
+                self.poll_application(step, &name, Arrival::default());
+            }
         }
         events.0.into_iter().for_each(|event| self.on_agent_event(step, event));
     }

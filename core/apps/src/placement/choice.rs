@@ -9,7 +9,7 @@ use quorate_machine::NodeId;
 
 use super::{Allowance, Deferred, GIVEN_UP, Planner, STANDBYS, Score};
 use crate::record::{App, Report};
-use crate::words::Name;
+use crate::words::{Id, Name};
 
 /// The inputs for choosing one application's nodes.
 pub(super) struct Choice<'c> {
@@ -159,13 +159,17 @@ impl Choice<'_> {
     }
 
     pub(super) fn standbys(&self, chosen: &[usize]) -> Vec<usize> {
-        let may = (0..self.scores.len()).filter(|at| !chosen.contains(at));
-        let may = may
-            .map(|at| (self.stable_score(at), at))
-            .filter(|(lasting, _)| *lasting > GIVEN_UP / 2);
-        let mut standbys = in_order(may);
+        let is_possible =
+            |at: &usize| !chosen.contains(at) && self.stable_score(*at) > GIVEN_UP / 2;
+        let mut standbys: Vec<usize> = (0..self.scores.len()).filter(is_possible).collect();
+        let table = self.planner.view.table(self.name);
+        standbys.sort_by_key(|at| {
+            let node = &self.planner.nodes[*at];
+            (Reverse(self.stable_score(*at)), !table.contains(&Id(node.id)), node.standing_by)
+        });
         standbys.truncate(STANDBYS);
-        standbys
+        // Their order is their priority, which must not change with other applications.
+        in_order(standbys.into_iter().map(|at| (self.stable_score(at), at)))
     }
 }
 

@@ -313,6 +313,23 @@ fn a_singleton_has_a_fixed_number_of_standbys() {
 }
 
 #[test]
+fn standbys_are_spread_over_the_nodes_and_stay_when_one_joins() {
+    let mut view = nodes(20);
+    view.up.remove(&node(0));
+    for number in 0..95 {
+        view = view.with(&format!("app{number}"), |_| {});
+    }
+    view.apply_plan(Allowance::ALL);
+    for n in 1..20 {
+        let stands_by = |table: &&Table| table.nodes[1..].contains(&Id(node(n)));
+        let count = view.tables.values().filter(stands_by).count();
+        assert!((9..=11).contains(&count), "node {n} stands by for {count} applications");
+    }
+    view.up.insert(node(0));
+    assert_eq!(plan(&view, Allowance::ALL).tables, BTreeMap::new());
+}
+
+#[test]
 fn a_pool_instance_leaves_an_ineligible_node_only_with_allowance() {
     let mut view = nodes(3).pool("web", 2);
     view.apply_plan(Allowance::ALL);

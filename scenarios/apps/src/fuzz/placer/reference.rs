@@ -231,8 +231,13 @@ impl<'a> Planner<'a> {
             };
             let others =
                 ranks.into_iter().filter(|(node, it)| it.is_sound && !chosen.contains(node));
-            let others = best(&others.map(lasting).collect());
-            table.nodes.extend(others.into_iter().take(STANDBYS).map(Id));
+            let mut others: Vec<_> = others.map(lasting).collect();
+            others.sort_by_key(|(node, rank)| {
+                let is_new = !self.view.table(name).contains(&Id(*node));
+                (Reverse(*rank), is_new, self.standing_by(*node, name))
+            });
+            let standbys = best(&others.into_iter().take(STANDBYS).collect());
+            table.nodes.extend(standbys.into_iter().map(Id));
             table.from = self.holder(name).filter(|node| !chosen.contains(node)).map(Id);
         }
         let is_over = |it: &Moved| match (mode == Mode::Singleton, chosen.contains(&it.to.0)) {
@@ -247,6 +252,18 @@ impl<'a> Planner<'a> {
         }
         self.at.insert(name, chosen);
         table
+    }
+
+    /// Counts the singletons for which `node` is a standby in the plan so far.
+    fn standing_by(&self, node: NodeId, except: &Name) -> usize {
+        let stands_by = |(name, app): &(&Name, &App)| {
+            let planned = self.plan.tables.get(*name).filter(|_| !app.rests());
+            let table = planned.map_or(self.view.placed(name), Option::as_ref);
+            table.is_some_and(|it| it.nodes.iter().skip(1).any(|id| id.0 == node))
+                && app.definition.mode == Mode::Singleton
+                && *name != except
+        };
+        self.view.apps().filter(stands_by).count()
     }
 
     /// Returns the target of a switchover in progress, unless it has become ineligible or a manual
