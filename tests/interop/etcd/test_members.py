@@ -210,13 +210,12 @@ class Membership(Case):
 
     def test_a_revoked_certificate_and_an_old_protocol_are_refused(self):
         root = self.servers.root
-        for name, authority in [("ca", None), ("server", "ca"), ("good", "ca"), ("revoked", "ca")]:
+        for name, authority in [("ca", None), ("server", "ca"), ("good", "ca"), ("revoked", "ca"), ("later", "ca")]:
             certificate(root, name, authority)
         (root / "index").touch()
         (root / "number").write_text("01\n")
-        (root / "ca.conf").write_text(
-            "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ncrlnumber=number\ndefault_md=sha256"
-        )
+        version_1 = "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\n"
+        (root / "ca.conf").write_text(version_1 + "crlnumber=number")
         ca = ["openssl", "ca", "-config", "ca.conf", "-cert", "ca.pem", "-keyfile", "ca.key"]
         run(*ca, "-revoke", "revoked.pem", cwd=root)
         run(*ca, "-gencrl", "-crldays", 1, "-out", "crl.pem", cwd=root)
@@ -232,3 +231,34 @@ class Membership(Case):
         eventually(lambda: curl("good"))
         self.assertRaises(subprocess.CalledProcessError, curl, "revoked")
         self.assertRaises(subprocess.CalledProcessError, curl, "good", "--tls-max", "1.2")
+
+        curl("later")
+        (root / "ca.conf").write_text(version_1)
+        run(*ca, "-revoke", "later.pem", cwd=root)
+        run(*ca, "-gencrl", "-crldays", 1, "-out", "crl.pem", cwd=root)
+        self.assertRaises(subprocess.CalledProcessError, curl, "later")
+        curl("good")
+
+        intact = (root / "crl.pem").read_text()
+        (root / "crl.pem").write_text(intact[:200])
+        self.assertRaises(subprocess.CalledProcessError, curl, "good")
+        self.assertIn(b"refuses new connections", attempt(BINARY, "--data", member.data, "doctor").stdout)
+        (root / "crl.pem").write_text(intact)
+        curl("good")
+        self.assertNotIn(b"refuses new connections", attempt(BINARY, "--data", member.data, "doctor").stdout)
+
+    def test_the_gateway_can_be_turned_off(self):
+        member = self.servers.add(Member)
+        member.start("--enable-grpc-gateway=false", members=[member])
+        eventually(lambda: etcdctl(member, "put", "a", "1"))
+        self.refused(5, "--enable-grpc-gateway", member.gateway().put, "a")
+        self.assertEqual(member.get("/health")[0], 200)
+
+    def test_the_log_goes_to_the_named_files(self):
+        file = self.servers.root / "etcd.log"
+        file.write_text("earlier\n")
+        (member,) = self.servers.members(1, f"--log-outputs=stderr,{file}")
+        eventually(lambda: all("ready to serve client requests" in it.read_text() for it in (file, member.log)))
+        self.assertTrue(file.read_text().startswith("earlier\n"))
+        member.stop()
+        self.assertEqual(member.start(f"--log-outputs={file}/below").exit_code(), 2)

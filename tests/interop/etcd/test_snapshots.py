@@ -73,6 +73,18 @@ class Snapshots(Case):
         self.assertEqual(gateway.items(), etcd.gateway().items())
         self.assertGreater(gateway.put("b"), bumped.gateway().put("b"))
 
+    def test_a_snapshot_has_the_clusters_revision_although_no_key_has_it(self):
+        member = self.member_from(self.save(self.servers.etcd()))
+        member.gateway().put("kept")
+        member.gateway().put("gone")
+        revision = int(member.gateway().call("kv/deleterange", key=b64("gone"))["header"]["revision"])
+        file = self.save(member)
+        self.assertEqual(json.loads(run("etcdutl", "snapshot", "status", file, "-w", "json"))["revision"], revision)
+        bumped = self.etcd_from(file, "--bump-revision=1000", "--mark-compacted").gateway()
+        self.assertEqual(bumped.items(), member.gateway().items())
+        self.assertEqual(bumped.put("new"), revision + 1001)
+        self.assertEqual(self.member_from(file).gateway().items(), member.gateway().items())
+
     def test_a_second_restore_of_one_snapshot_repeats_no_revision(self):
         migrated = self.member_from(self.save(self.servers.etcd()))
         file = self.save(migrated)

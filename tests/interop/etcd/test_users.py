@@ -145,6 +145,14 @@ class Users(Case):
         self.refused(7, "permission denied", ada.call, "maintenance/defragment")
         self.refused(7, "permission denied", ada.call, "maintenance/alarm", action="ACTIVATE", alarm="NOSPACE")
 
+    def test_only_a_user_with_all_keys_is_listed_the_leases_without_keys(self):
+        (node,) = self.servers.cluster()
+        enable(node)
+        lease = log_in(node, "ada", "first").call("lease/grant", TTL=60)["ID"]
+        self.assertNotIn("leases", log_in(node, "ada", "first").call("lease/leases"))
+        etcdctl(node, *ROOT.split(), "role", "grant-permission", "own", "readwrite", "", "--prefix")
+        self.assertEqual(log_in(node, "ada", "first").call("lease/leases")["leases"], [{"ID": lease}])
+
     def test_the_nodes_owner_recovers_from_a_lost_root_password(self):
         (member,) = self.servers.members(1)
         enable(member)

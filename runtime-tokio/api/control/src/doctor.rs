@@ -59,7 +59,7 @@ pub(super) async fn examine(
 
 /// Returns a failed check if the node has run before, and is not running now.
 pub(super) fn stopped(hosted: &Hosted) -> Option<CheckDoc> {
-    let finding = "the node is not running: start it with `quorate up`. If it stopped by itself, its log has the cause";
+    let finding = "the node is not running: start its service, or run `quorate up` or `etcd` as before. If it stopped by itself, its log has the cause";
     let has_stopped = !hosted.running && address::read(&hosted.data).is_some();
     has_stopped.then(|| CheckDoc::fail("node", finding))
 }
@@ -196,15 +196,28 @@ async fn node_checks(
             checks.push(quorum(hosted, status, names).await);
         }
     } else if expects_cluster(hosted) && status.stands_aside.is_none() {
-        let finding = format!(
-            "this node was started with --bootstrap, but is no longer in a cluster, so it has no \
-             registry and runs no applications. Restart it without --bootstrap, or run on a \
-             member: quorate cluster add {}",
-            hosted.node.id().short()
-        );
-        checks.push(CheckDoc::fail("cluster", finding));
+        checks.push(outside_cluster(hosted));
     }
     checks
+}
+
+fn outside_cluster(hosted: &Hosted) -> CheckDoc {
+    let is_etcd_member = hosted.joining.as_ref().is_some_and(|joining| joining.is_etcd_member());
+    let problem = match is_etcd_member {
+        true => {
+            "this member is no longer in a cluster, so it serves no clients. Replace it with an \
+             empty data directory and `etcdctl member add`"
+        }
+        false => {
+            "this node was started with --bootstrap, but is no longer in a cluster, so it has no \
+             registry and runs no applications. Restart it without --bootstrap"
+        }
+    };
+    let id = hosted.node.id();
+    CheckDoc::fail(
+        "cluster",
+        format!("{problem}, or run on a member: quorate cluster add {}", id.short()),
+    )
 }
 
 /// Returns why the node could not restart with the key file as it is now.

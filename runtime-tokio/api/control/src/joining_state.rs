@@ -178,6 +178,11 @@ impl Joining {
         self.0.config.bootstrap && self.joiner().stage() == Stage::Done
     }
 
+    /// Whether the node was started with etcd's flags.
+    pub(crate) fn is_etcd_member(&self) -> bool {
+        self.0.config.policy.is_some()
+    }
+
     /// Whether `quorate cluster init` cannot create a second cluster beside that of a seed.
     pub(crate) fn may_found_cluster(&self) -> bool {
         let joiner = self.joiner();

@@ -202,7 +202,9 @@ impl Access {
 
     /// Returns whether the sender may use only some keys.
     pub(crate) fn is_restricted(&self) -> bool {
-        !self.caller.prefix().is_empty() || self.caller.rights().is_some_and(|it| !it.is_root)
+        let is_user = self.caller.rights().is_some();
+        !self.caller.prefix().is_empty()
+            || is_user && self.check(Permission::WriteAll, &[]).is_err()
     }
 
     pub(crate) fn is_confined(&self) -> bool {

@@ -43,6 +43,7 @@ mod records;
 mod registry;
 mod removal;
 mod reply;
+mod revocations;
 mod routes;
 mod snapshot;
 mod tls;

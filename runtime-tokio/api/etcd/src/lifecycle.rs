@@ -52,7 +52,8 @@ pub(crate) async fn run(
     }
     let mut view = backend.view.clone();
     loop {
-        info!(urls = backend.options.urls.join(","), "ready to serve clients");
+        // Launchers of test servers wait for these words.
+        info!(urls = backend.options.urls.join(","), "ready to serve client requests");
         tokio::select! {
             _ = view.wait_for(|view| view.cluster.is_none()) => {}
             () = drain_when_leaving(backend) => {}

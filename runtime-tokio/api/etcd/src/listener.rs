@@ -24,7 +24,6 @@ use quorate_runtime_tokio::task;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
@@ -32,7 +31,7 @@ use crate::access::Client;
 use crate::authority::Masked;
 use crate::backend::Backend;
 use crate::options::{Config, Endpoint, Options, usage};
-use crate::tls::{ServerTls, TlsFiles, common_name};
+use crate::tls::{Acceptor, ServerTls, TlsFiles, common_name};
 use crate::{duties, lifecycle, probes, routes};
 
 /// Maximum number of calls in progress on one connection.
@@ -231,7 +230,7 @@ type Served = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
 async fn serve(
     stream: TcpStream,
-    tls: Option<TlsAcceptor>,
+    tls: Option<Acceptor>,
     backend: Arc<Backend>,
     client: Arc<Client>,
     serves_clients: bool,

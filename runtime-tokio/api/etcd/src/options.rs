@@ -89,6 +89,8 @@ pub struct Options {
     pub certificates_name_users: bool,
     /// See [`Config::needs_tokens`].
     pub needs_tokens: Option<bool>,
+    /// Whether the JSON gateway is served beside gRPC.
+    pub serves_gateway: bool,
     /// Maximum size of a write, in bytes. It can only lower the registry's limit.
     pub max_request_bytes: usize,
     /// Maximum number of operations in a branch of a transaction, likewise.
@@ -129,6 +131,7 @@ impl Default for Options {
             tls_policy: TlsPolicy::default(),
             certificates_name_users: true,
             needs_tokens: None,
+            serves_gateway: true,
             max_request_bytes: MAX_VALUE_BYTES,
             max_txn_ops: MAX_OPS,
             quota_bytes: None,

@@ -167,7 +167,10 @@ pub(crate) async fn respond(
         .get(CONTENT_TYPE)
         .is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
     let format = if is_grpc { Format::Grpc } else { Format::Json };
-    let route = find(format, request.uri().path());
+    let route = match is_grpc || backend.options.serves_gateway {
+        true => find(format, request.uri().path()),
+        false => Err(Status::not_found("quorate: --enable-grpc-gateway is false")),
+    };
     let mut meter = route.as_ref().ok().map(|route| backend.metrics.start(route.grpc));
     meter.iter_mut().for_each(|meter| meter.timeout = timeout_of(&request));
     let result = call(&backend, &client, format, route, request).await;

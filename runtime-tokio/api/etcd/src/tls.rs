@@ -1,6 +1,7 @@
 //! TLS with the operator's certificates. A server reads the files again when they change.
 
 use std::error::Error;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -14,14 +15,16 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{
-    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
-};
-use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::WebPkiClientVerifier;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme, SupportedCipherSuite};
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tracing::{info, warn};
+
+use crate::revocations::{Revocations, RevocationsError};
 
 /// The PEM files of one end of a TLS connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,14 +102,8 @@ impl TlsPolicy {
         Ok(provider)
     }
 
-    fn revoked(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
-        let Some(path) = &self.revocations else { return Ok(Vec::new()) };
-        let unreadable = |error: &dyn Error| format!("cannot read {}: {error}", path.display());
-        let bytes = std::fs::read(path).map_err(|error| unreadable(&error))?;
-        let lists: Result<Vec<_>, _> =
-            CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
-        let lists = lists.map_err(|error| unreadable(&error))?;
-        Ok(if lists.is_empty() { vec![bytes.into()] } else { lists })
+    fn revoked(&self) -> Result<Revocations, RevocationsError> {
+        self.revocations.as_deref().map_or_else(|| Ok(Revocations::default()), Revocations::read)
     }
 }
 
@@ -202,20 +199,11 @@ impl TlsFiles {
         let verifier = match self.roots()? {
             Some(roots) => {
                 WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
-                    .with_crls(policy.revoked()?)
-                    .allow_unknown_revocation_status()
                     .build()
             }
             None => Ok(WebPkiClientVerifier::no_client_auth()),
         };
-        let verifier = verifier.map_err(|error| match (&error, &policy.revocations) {
-            (VerifierBuilderError::InvalidCrl(_), Some(path)) => format!(
-                "cannot use {}: {error}. A revocation list must have version 2, which `openssl ca` \
-                 writes if its configuration has `crlnumber`",
-                path.display()
-            ),
-            _ => error.to_string(),
-        })?;
+        let verifier = verifier.map_err(|error| error.to_string())?;
         let mut versions: Vec<_> = provider.cipher_suites.iter().map(|it| it.version()).collect();
         versions.dedup();
         let builder =
@@ -265,33 +253,64 @@ pub(crate) struct ServerTls {
     files: TlsFiles,
     policy: TlsPolicy,
     modified: [Option<SystemTime>; 4],
-    acceptor: TlsAcceptor,
+    acceptor: Acceptor,
+}
+
+/// Performs the handshakes of a server.
+#[derive(Clone)]
+pub(crate) struct Acceptor {
+    tls: TlsAcceptor,
+    revoked: Arc<Result<Revocations, RevocationsError>>,
 }
 
 impl ServerTls {
     pub(crate) fn new(files: TlsFiles, policy: TlsPolicy) -> Result<ServerTls, String> {
         let modified = files.modified(&policy);
-        Ok(ServerTls { modified, acceptor: files.acceptor(&policy)?, files, policy })
+        let revoked = policy.revoked().map_err(|error| error.to_string())?;
+        let acceptor = Acceptor { tls: files.acceptor(&policy)?, revoked: Arc::new(Ok(revoked)) };
+        Ok(ServerTls { files, policy, modified, acceptor })
     }
 
-    /// Returns the acceptor for the next connection. If changed files are unusable, the previous
-    /// ones stay in use.
-    pub(crate) fn acceptor(&mut self) -> TlsAcceptor {
+    /// Returns the acceptor for the next connection.
+    pub(crate) fn acceptor(&mut self) -> Acceptor {
         let modified = self.files.modified(&self.policy);
-        if std::mem::replace(&mut self.modified, modified) != modified {
-            let reloaded = self.files.acceptor(&self.policy);
-            note_reload(reloaded.as_ref().err().map(String::as_str));
-            match reloaded {
-                Ok(acceptor) => {
-                    info!("reloaded the certificates for etcd clients");
-                    self.acceptor = acceptor;
-                }
-                Err(error) => warn!(
-                    error,
-                    "cannot reload the certificates for etcd clients; keeping the previous ones"
-                ),
+        let has_changed = std::mem::replace(&mut self.modified, modified) != modified;
+        // A repair of the file's owner or mode leaves its time.
+        if has_changed || self.acceptor.revoked.is_err() {
+            let problem = self.reload();
+            note_reload(problem.as_deref());
+            match problem {
+                None => info!("reloaded the certificates for etcd clients"),
+                Some(problem) if has_changed => warn!("{problem}"),
+                Some(_) => {}
             }
         }
         self.acceptor.clone()
+    }
+
+    /// Unusable certificates leave the previous ones in use, but unusable revocations admit nobody.
+    fn reload(&mut self) -> Option<String> {
+        self.acceptor.revoked = Arc::new(self.policy.revoked());
+        let reloaded = self.files.acceptor(&self.policy).map(|tls| self.acceptor.tls = tls);
+        match (&*self.acceptor.revoked, reloaded) {
+            (Err(error), _) => Some(format!("the etcd listener refuses new connections: {error}")),
+            (Ok(_), Err(error)) => Some(format!(
+                "the etcd listener still uses its previous certificates, and would not start again: {error}"
+            )),
+            (Ok(_), Ok(())) => None,
+        }
+    }
+}
+
+impl Acceptor {
+    pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let refused = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
+        let revoked = (*self.revoked).as_ref().map_err(|error| refused(error.to_string()))?;
+        let stream = self.tls.accept(stream).await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        if chain.iter().any(|certificate| revoked.contains(certificate)) {
+            return Err(refused("the client's certificate is revoked".into()));
+        }
+        Ok(stream)
     }
 }

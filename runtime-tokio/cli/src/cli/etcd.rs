@@ -74,6 +74,8 @@ pub(super) struct Member {
     pub(super) max_election_timeout: std::time::Duration,
     pub(super) is_verbose: bool,
     pub(super) logs_json: bool,
+    /// The files that get a copy of the log.
+    pub(super) log_files: Vec<PathBuf>,
     /// The lines to log about its flags.
     pub(super) notes: Vec<String>,
     pub(super) options: Options,

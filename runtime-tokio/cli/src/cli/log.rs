@@ -12,7 +12,6 @@ use std::str::FromStr;
 use std::sync::OnceLock;
 
 use quorate_core::machine::NodeId;
-use quorate_platform::sys::{self, IsTerminal};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -27,6 +26,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use quorate_control::protocol::{Code, Failure};
 use stderr::LogWriter;
+pub(super) use stderr::copy_to;
 
 /// The id of the node that this process runs, once it is known.
 static NODE: OnceLock<String> = OnceLock::new();
@@ -73,7 +73,7 @@ pub(super) struct LogConfig {
 /// error message rather than logged.
 pub(super) fn start(wanted: LogConfig) -> Result<(), Failure> {
     let LogConfig { format, verbose, long_lived, has_banner } = wanted;
-    let is_watched = has_banner && format == Format::Text && sys::stderr().is_terminal();
+    let is_watched = has_banner && format == Format::Text && stderr::is_only_terminal();
     let level = match (verbose, long_lived) {
         (0, true) if is_watched => LevelFilter::WARN,
         (1, true) if is_watched => LevelFilter::INFO,
@@ -101,7 +101,7 @@ pub(super) fn start(wanted: LogConfig) -> Result<(), Failure> {
     };
     let writer = LogWriter { may_drop: long_lived, notice };
     let for_people = (format == Format::Text).then(|| {
-        let ansi = sys::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+        let ansi = stderr::is_only_terminal() && std::env::var_os("NO_COLOR").is_none();
         tracing_subscriber::fmt::layer()
             .with_writer(move || writer)
             // The layer would report its own errors on stderr, and panic if stderr is closed.

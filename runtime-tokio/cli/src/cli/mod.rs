@@ -98,6 +98,9 @@ pub fn main() -> ExitCode {
     if let Command::Etcd { args } = &cli.command {
         match etcd::read(args, cli.global.data.as_deref()) {
             Ok(etcd::Invocation::Run(member)) => {
+                if let Err(failure) = log::copy_to(&member.log_files) {
+                    return exit(&failure, json);
+                }
                 cli.global.data = Some(member.data.clone());
                 cli.global.verbose = cli.global.verbose.max(member.is_verbose.into());
                 cli.command = Command::Up(settings::flags::Up::of_member(member));

@@ -6,16 +6,12 @@ use crate::protocol::CheckDoc;
 
 static RELOAD_ERROR: Mutex<Option<String>> = Mutex::new(None);
 
-/// Records the result of the latest attempt to reload the files.
+/// Records what went wrong in the latest attempt to reload the files.
 pub fn note_reload(error: Option<&str>) {
     *RELOAD_ERROR.lock().unwrap_or_else(PoisonError::into_inner) = error.map(str::to_owned);
 }
 
 pub(crate) fn examine() -> Option<CheckDoc> {
-    let error = RELOAD_ERROR.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
-    let finding = format!(
-        "the etcd listener still uses its previous certificates and revocations, and would not \
-         start again: {error}"
-    );
+    let finding = RELOAD_ERROR.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
     Some(CheckDoc::fail("tls", finding))
 }

@@ -13,7 +13,7 @@ use quorate_core::machine::WallTime;
 use quorate_core::registry::{LeaseView, Query, Registry, Reply as RegistryReply};
 use quorate_etcd_admin::users::Users;
 use quorate_runtime_tokio::host::wall;
-use quorate_runtime_tokio::node::cluster::{RegistrySnapshot, kv};
+use quorate_runtime_tokio::node::cluster::{Item, RegistrySnapshot, kv};
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -146,17 +146,22 @@ fn write(
     mut writer: Writer<'_>,
 ) -> io::Result<Layout> {
     let mut last = (0, 0);
-    let mut keys = by_revision(state).filter_map(|key| records::item(state, key)).map(|item| {
+    let keys = by_revision(state).filter_map(|key| records::item(state, key)).map(|item| {
         last = (item.mod_revision, if item.mod_revision == last.0 { last.1 + 1 } else { 0 });
         let lease = item.lease.map_or(0, etcd_lease);
         (revision_key(last.0, last.1), KeyValue { lease, ..key_value(item) }.encode_to_vec())
     });
-    writer.bucket(KEYS, &mut keys)?;
+    // etcd's tools take the last record's revision for the snapshot's, and bump from there. They too
+    // use a record without a key to raise it.
+    let revision = state.revision();
+    let is_current = |item: &Item| item.mod_revision == revision && is_visible(item);
+    let needs_marker = revision > 1 && !state.items().any(|item| is_current(&item));
+    let marker = needs_marker.then(|| (revision_key(revision, 0), Vec::new()));
+    writer.bucket(KEYS, &mut keys.chain(marker))?;
     let mut leases = leases(state.registry())
         .into_iter()
         .map(|(id, ttl)| (id.to_be_bytes().to_vec(), StoredLease { id, ttl }.encode_to_vec()));
     writer.bucket(LEASES, &mut leases)?;
-    let revision = state.revision();
     let meta = [
         (b"consistent_index".to_vec(), revision.to_be_bytes().to_vec()),
         (COMPACTED.to_vec(), revision_key(revision, 0)),
@@ -195,11 +200,15 @@ fn write_users(all: &Users, writer: &mut Writer<'_>) -> io::Result<()> {
     writer.bucket(ROLES, &mut roles)
 }
 
+fn is_visible(item: &Item) -> bool {
+    !item.key.starts_with(kv::RESERVED_PREFIX)
+}
+
 /// Iterates over the keys that clients can see, in the order in which they were last modified.
 fn by_revision(state: &RegistrySnapshot) -> impl Iterator<Item = Bytes> {
     let mut after = None;
     let passes = std::iter::from_fn(move || {
-        let visible = state.items().filter(|item| !item.key.starts_with(kv::RESERVED_PREFIX));
+        let visible = state.items().filter(is_visible);
         let all = visible.map(|item| (item.mod_revision, item.key));
         let mut lowest = BinaryHeap::new();
         for entry in all.filter(|entry| after.as_ref().is_none_or(|after| entry > after)) {

@@ -53,6 +53,7 @@ pub(in crate::cli) fn read(args: &[OsString], data: Option<&Path>) -> Result<Inv
         max_election_timeout: max_election_timeout(&flags)?,
         is_verbose: flags.text("log-level") == Some("debug"),
         logs_json: flags.text("log-format") == Some("json"),
+        log_files: log_files(&flags),
         notes: flags.notes,
         options,
         join,
@@ -64,6 +65,12 @@ pub(in crate::cli) fn read(args: &[OsString], data: Option<&Path>) -> Result<Inv
 fn max_election_timeout(flags: &Flags) -> Result<Duration, Failure> {
     let ms = flags.number("election-timeout")?.unwrap_or(1_000).clamp(1_000, 6_000);
     Ok(Duration::from_millis(10 * ms.cast_unsigned()))
+}
+
+/// Standard error always gets the log, and stands in for the other streams.
+fn log_files(flags: &Flags) -> Vec<PathBuf> {
+    let streams = ["default", "stderr", "stdout", "systemd/journal", "/dev/stderr", "/dev/stdout"];
+    flags.list("log-outputs").filter(|it| !streams.contains(it)).map(PathBuf::from).collect()
 }
 
 fn help() -> String {
@@ -127,6 +134,7 @@ fn client_options(flags: &Flags) -> Result<Options, Failure> {
     let mut options = Options::default();
     // etcd lets anyone connect until its operator enables authentication.
     options.needs_tokens = Some(false);
+    options.serves_gateway = flags.text("enable-grpc-gateway") != Some("false");
     let mut listened = urls(flags, "listen-client-urls", Some(CLIENT_URL))?;
     listened.extend(urls(flags, "listen-client-http-urls", None)?);
     let clients =

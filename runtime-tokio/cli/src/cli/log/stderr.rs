@@ -1,10 +1,14 @@
 //! Standard error for a node's log. A reader that has stalled must not stop the node, so lines are
 //! dropped and counted while a pipe or socket stays full.
 
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::sync::{Mutex, PoisonError};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
-use quorate_platform::sys;
+use quorate_control::protocol::{Code, Failure};
+use quorate_platform::sys::{self, IsTerminal};
 
 /// Time for which a write waits for room, unless lines are being dropped already. It is shorter
 /// than any election timeout.
@@ -14,6 +18,27 @@ const CHUNK_BYTES: usize = 4_096;
 
 /// The number of lines that were dropped since one was last written.
 static DROPPED: Mutex<u64> = Mutex::new(0);
+
+/// The files that get each line too.
+static COPIES: OnceLock<Vec<File>> = OnceLock::new();
+
+/// Appends the log to `paths` from now on. Only the first call has an effect.
+pub(in crate::cli) fn copy_to(paths: &[PathBuf]) -> Result<(), Failure> {
+    let open = |path: &PathBuf| {
+        let opened = OpenOptions::new().append(true).create(true).mode(0o640).open(path);
+        opened.map_err(|error| {
+            Failure::new(Code::Usage, format!("cannot log to {}: {error}", path.display()))
+        })
+    };
+    let files = paths.iter().map(open).collect::<Result<_, _>>()?;
+    COPIES.get_or_init(|| files);
+    Ok(())
+}
+
+/// Returns whether the log goes to a terminal, and to no file.
+pub(super) fn is_only_terminal() -> bool {
+    sys::stderr().is_terminal() && COPIES.get().is_none_or(Vec::is_empty)
+}
 
 /// Takes one whole line per write.
 #[derive(Clone, Copy)]
@@ -25,6 +50,10 @@ pub(super) struct LogWriter {
 
 impl Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        for mut file in COPIES.get().into_iter().flatten() {
+            // Standard error still gets the line, and logging this error would recurse.
+            let _ = file.write_all(line);
+        }
         if !self.may_drop {
             return sys::stderr().write(line);
         }
