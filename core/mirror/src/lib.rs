@@ -27,7 +27,7 @@
 //! - [`statement`]: the statements that mirrors sign. [`tokens`]: admission by mirror token.
 //!   [`audit`]: proofs of storage.
 //! - [`inventory`]: the blobs that a mirror keeps for a store. [`bucket`]: what it replaces and
-//!   deletes in an object store.
+//!   deletes in an object store. `grants`: the trust and the leases that it keeps there.
 //! - `server` is the mirror's side of the protocol, and `client` is the owner's.
 //!
 //! **Two-phase removal.** A store is first marked for removal and is deleted after a grace period.
@@ -52,6 +52,8 @@ pub mod bucket;
 mod client;
 pub mod clock;
 pub mod collection;
+#[doc(hidden)]
+pub mod grants;
 pub mod inventory;
 mod ledger;
 mod message;
@@ -169,6 +171,33 @@ impl Mirror {
     #[must_use]
     pub fn lets_in(&self, owner: &NodeId) -> Option<Entitled> {
         self.server.as_ref().and_then(|server| server.lets_in(owner))
+    }
+
+    /// Returns whether nothing has ever been recorded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.ledger.next() == 0
+    }
+
+    /// Returns the owners that this mirror admits on its own grounds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admissions(&self) -> grants::Admissions {
+        self.server.as_ref().map(Server::admissions).unwrap_or_default()
+    }
+
+    /// Returns this mirror's active leases.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leases(&self) -> grants::Leases {
+        self.server.as_ref().map(|server| server.leases(self.ms())).unwrap_or_default()
+    }
+
+    /// Returns each owner that another mirror of the bucket admits, with that mirror.
+    #[doc(hidden)]
+    pub fn shared_owners(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
+        self.server.iter().flat_map(Server::shared_owners)
     }
 
     /// Returns the space that the blobs of a mirrored store use or have reserved, in bytes.
@@ -355,6 +384,8 @@ impl Command {
             | Command::Collect { .. }
             | Command::Evict(_)
             | Command::Blobs { .. }
+            | Command::TakeOver(_)
+            | Command::Shared(_)
             | Command::Keys(_) => false,
         }
     }

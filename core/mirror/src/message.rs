@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::audit::{EntryPosition, Proof, Verdict};
 use super::books::{Lease, Leaving, Reason, Refusal, Trust};
+use super::grants::{Admissions, Leases};
 use super::statement::{Notice, Receipt, Signed};
 use super::tokens::Tokens;
 
@@ -312,6 +313,12 @@ pub enum Command {
     },
     /// Gives the machine the node's identity after a key rotation.
     Keys(Identity),
+    /// Takes over the trust and the leases of the mirror that this one replaces. Ignored unless
+    /// [`Mirror::is_new`](crate::Mirror::is_new).
+    TakeOver(Box<(Admissions, Leases)>),
+    /// Sets the admissions of the other mirrors of the bucket. They are not persisted, and a token's
+    /// expiry is checked only now, so the host repeats this.
+    Shared(Vec<(NodeId, Admissions)>),
 }
 
 /// A request or notification for the host.

@@ -2,6 +2,7 @@
 //! stores.
 
 mod eviction;
+mod sharing;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -18,7 +19,7 @@ use quorate_store::store::Founding;
 
 use super::StepContext;
 use super::audit::{EntryPosition, PLACES, Proof};
-use super::books::{Books, Lease, Leaving, MAX_TRUSTED, Reason, Refusal, Terms};
+use super::books::{Books, Lease, Leaving, MAX_TRUSTED, Reason, Refusal, Terms, Trust};
 use super::clock::MirrorClock;
 use super::collection::Going;
 use super::message::{Body, Command, Event, Eviction, Message, MirrorNotification};
@@ -71,6 +72,8 @@ pub(super) struct Server {
     /// The members of the mirror's own mesh.
     members: BTreeSet<NodeId>,
     tokens: Tokens,
+    /// The owners that other mirrors of the bucket admit, each with one of those mirrors.
+    shared: SortedMap<NodeId, (NodeId, Trust)>,
     /// The store that this node is a member of.
     own: Option<Hash>,
     /// The connected peers. An unknown peer has a deadline, after which it is disconnected.
@@ -101,6 +104,7 @@ impl Server {
             books: Books::new(terms),
             members: BTreeSet::new(),
             tokens: Tokens::default(),
+            shared: SortedMap::new(),
             own: None,
             linked: SortedMap::new(),
             surveyed: false,
@@ -191,6 +195,7 @@ impl Server {
     fn knows(&self, peer: &NodeId) -> bool {
         self.members.contains(peer)
             || self.books.trusted().contains_key(peer)
+            || self.shared.contains_key(peer)
             || self.books.account(peer).is_some()
     }
 
@@ -320,12 +325,11 @@ impl Server {
         token: Option<&Signed>,
     ) -> Result<Option<u64>, Refusal> {
         let trusted = self.members.contains(owner) || self.books.trusted().contains_key(owner);
-        let Some(signed) = token else {
-            return if trusted { Ok(None) } else { Err(Refusal::NotTrusted) };
-        };
-        match granted_by(step, &self.tokens, owner, signed) {
+        let by_token = token.map(|signed| granted_by(step, &self.tokens, owner, signed));
+        match by_token.unwrap_or(Err(Refusal::NotTrusted)) {
             // A trusted owner is admitted even with an invalid or expired token.
             Err(_) if trusted => Ok(None),
+            Err(reason) => self.shared.get(owner).map(|(_, it)| it.quota_bytes).ok_or(reason),
             granted => granted,
         }
     }
@@ -336,7 +340,7 @@ impl Server {
         if self.members.contains(owner) {
             return Some(Entitled::Member);
         }
-        if self.books.trusted().contains_key(owner) {
+        if self.books.trusted().contains_key(owner) || self.shared.contains_key(owner) {
             return Some(Entitled::Trusted);
         }
         self.tokens.may_have(owner).then_some(Entitled::Token)
@@ -462,6 +466,10 @@ impl Server {
                 self.members.extend(members);
             }
             Command::Tokens(tokens) => self.tokens = tokens,
+            Command::TakeOver(grants) if step.ledger.next() == 0 => {
+                self.take_over(step, grants.0, grants.1);
+            }
+            Command::Shared(others) => self.share(step, &others),
             Command::Collect { low_bytes } => self.collect(step, low_bytes),
             Command::Evict(store) => {
                 let Some(mirrored) = self.books.get(&store) else { return };

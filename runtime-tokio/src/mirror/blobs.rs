@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use super::bucket::blobs::BlockCache;
-use super::bucket::{Behind, Bucket, decode, encode};
+use super::bucket::{Behind, Bucket, Reply, decode, encode};
 use super::host::MirrorEdge;
 use crate::clock::Clock;
 use crate::disk::damage::is_unreadable;
@@ -192,7 +192,7 @@ impl MirroredBlobs {
     }
 
     /// Returns the length of each intact blob on this disk or in the bucket.
-    fn stored(&self) -> BTreeMap<Hash, u64> {
+    pub(super) fn stored(&self) -> BTreeMap<Hash, u64> {
         let (state, mut all) = (self.state(), self.blob_store.kept());
         all.extend(&state.remote);
         all.retain(|content, _| !state.damaged.contains(content));
@@ -394,7 +394,14 @@ impl Reconciler {
                 .await
                 .map_err(io::Error::other)?;
             let uploaded = match blob {
-                Ok(Some(blob)) => bucket.upload_blob(&blobs.store, &content, blob).await,
+                Ok(Some(blob)) => {
+                    let read = |part| -> Reply<'_, Bytes> {
+                        let blob = Arc::clone(&blob);
+                        let read = spawn_blocking(move || blob.read(part));
+                        Box::pin(async { read.await.map_err(io::Error::other)? })
+                    };
+                    bucket.upload_blob((&blobs.store, &content, blob.shape()), &read).await
+                }
                 other => other.map(drop),
             };
             match uploaded {

@@ -1,6 +1,8 @@
 //! A mirror's stores in an object store, which several mirrors can share.
 //!
 //! ```text
+//! admissions/MIRROR           the owners that this mirror admits, and its tokens
+//! leases/MIRROR               its leases
 //! mirrors/MIRROR/STORE        the store's genesis record, and the list of this mirror's segments
 //! segments/STORE/MIRROR/HASH  consecutive records of this mirror's log
 //! inventories/STORE/MIRROR    the blobs that this mirror keeps
@@ -12,6 +14,8 @@
 //! writes are needed. Each is verified when it is read, by a checksum or by the blob's hash.
 
 pub(super) mod blobs;
+mod folder;
+mod grants;
 pub(super) mod log;
 
 use std::fmt::Debug;
@@ -27,6 +31,8 @@ use quorate_store::hash::Hash;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::warn;
+
+pub use folder::Folder;
 
 /// The format version of the objects that [`encode`] writes.
 const FORMAT: u8 = 1;

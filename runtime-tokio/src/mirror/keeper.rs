@@ -59,7 +59,9 @@ use crate::node::address::Addresses;
 use crate::node::keys::SharedKeys;
 use crate::node::{Node, NodeError, RunningNode};
 use crate::task;
-pub(crate) use repair::{Maintenance, MaintenanceRequest};
+pub(crate) use repair::Maintenance;
+pub(super) use repair::MaintenanceRequest;
+pub(super) use survey::check_bucket;
 
 /// Name of the directory of mirrored stores inside a mirror's data directory.
 pub const DIR: &str = "mirrored";
@@ -115,6 +117,13 @@ struct FailedStore {
     again: Instant,
 }
 
+/// The handles of an open store. It is not closed for idleness while another task has them.
+#[derive(Debug)]
+pub(super) struct OpenStore {
+    pub(super) node: Node,
+    pub(super) blobs: Arc<MirroredBlobs>,
+}
+
 /// A mirrored store that is open and being served.
 #[derive(Debug)]
 struct ServedStore {
@@ -128,7 +137,7 @@ struct ServedStore {
     loose: Arc<AtomicBool>,
     /// The store's disk usage as last counted against the mirror's quota, in bytes.
     reported_bytes: u64,
-    blobs: Arc<MirroredBlobs>,
+    open: Arc<OpenStore>,
     /// The number of entries applied and parts of blobs served at the last check.
     activity: Option<u64>,
     /// When a peer was last connected, or the bucket was last behind.
@@ -485,10 +494,11 @@ impl ServedStore {
             (applied, peers.iter().any(|it| it.open), peers.iter().any(|it| it.backlog > 0))
         };
         let (applied, has_peer, is_sending) = self.node.query(read).await.unwrap_or_default();
-        if has_peer || self.is_uploading.load(Ordering::Relaxed) {
+        let is_shared = Arc::strong_count(&self.open) > 1;
+        if has_peer || is_shared || self.is_uploading.load(Ordering::Relaxed) {
             self.busy_at = Instant::now();
         }
-        let activity = applied + self.blobs.reads.load(Ordering::Relaxed);
+        let activity = applied + self.open.blobs.reads.load(Ordering::Relaxed);
         self.activity.replace(activity).is_some_and(|before| before != activity) || is_sending
     }
 }

@@ -10,7 +10,8 @@
 //! - `wall`: enforces each store's disk quota.
 //! - `own`: reports the state of this node's own stores to the control plane.
 //! - `listing`: members tell a mirror which blobs to keep. `blobs`: the mirror fetches and serves them.
-//! - [`bucket`]: keeps the stores in an object store.
+//! - [`bucket`]: keeps the stores in an object store. `sharing`: the trust and the leases there.
+//! - `backup`: copies all of it to a folder.
 //!
 //! ```text
 //! DATA/reception/log.redb    leases, trusted owners, evictions, mirrors in use
@@ -19,12 +20,14 @@
 //! DATA/mirrored/             the mirrored stores (see keeper)
 //! ```
 
+mod backup;
 mod blobs;
 pub mod bucket;
 pub mod host;
 pub mod keeper;
 mod listing;
 mod own;
+mod sharing;
 mod tokens;
 mod wall;
 
@@ -60,13 +63,17 @@ use crate::net::{Net, TokioNet};
 use crate::node::Node;
 use crate::node::stores::Stores;
 use crate::task;
+pub use backup::{Backup, BackupError};
 pub use blobs::BlobStatus;
 use bucket::{Bucket, BucketStatus, ObjectStore};
 
 use host::{EdgeReceivers, MirrorCodec, MirrorEdge, ROOM};
 pub(crate) use keeper::Maintenance;
-use keeper::{MaintenanceRequest, MirrorContext, MirrorReconciler, OutdatedPeers, SurveyError};
+use keeper::{
+    MaintenanceRequest, MirrorContext, MirrorReconciler, OpenStore, OutdatedPeers, SurveyError,
+};
 use own::Owner;
+use sharing::Sharing;
 pub use tokens::TokenError;
 use tokens::TokenList;
 use wall::MirrorDisk;
@@ -89,6 +96,8 @@ pub struct Mirror {
     /// The control plane's log and its spare.
     pub(crate) probes: Vec<Probe>,
     maintenance: mpsc::Sender<MaintenanceRequest>,
+    /// The path of [`backup::ORIGIN_FILE`], locked while a backup runs.
+    backup_origin: Arc<tokio::sync::Mutex<PathBuf>>,
 }
 
 /// The running tasks of the mirroring component. Dropping this value stops them asynchronously;
@@ -154,7 +163,7 @@ impl Mirror {
     ///
     /// # Errors
     ///
-    /// Fails on a disk error, or if the disk has no stores and the bucket cannot be listed.
+    /// Fails on a disk error, or if the disk has no records and the bucket cannot be read.
     pub fn start_with_bucket(
         terms: Option<Terms>,
         bucket: Option<Arc<dyn ObjectStore>>,
@@ -202,16 +211,22 @@ impl Mirror {
             // Load the tokens before any owner is admitted. Admission starts only after the disk
             // scan.
             handle.command(Command::Tokens(tokens.get().await)).await.map_err(SurveyError::from)?;
-            let (dir, addresses, bucket) =
-                (data.join(keeper::DIR), node.addresses(), bucket.clone());
+            let dir = data.join(keeper::DIR);
+            let unusable = |error| SurveyError::Io { dir: dir.clone(), error };
+            keeper::check_bucket(&dir, bucket.as_deref()).await.map_err(unusable)?;
+            if let Some(bucket) = &bucket {
+                sharing::take_over(bucket, &handle, &tokens).await.map_err(unusable)?;
+                let sharing = Sharing::new(Arc::clone(bucket), handle.clone());
+                tasks.spawn(task::boxed(sharing.run(Arc::clone(&happened), stop.clone())));
+            }
             let disk = MirrorDisk::new(terms.quota_bytes, dir.clone());
             let context = MirrorContext {
                 rooms,
                 streams: streams.clone(),
                 keys,
-                addresses,
+                addresses: node.addresses(),
                 dir,
-                bucket,
+                bucket: bucket.clone(),
                 outdated: Arc::clone(&outdated),
             };
             let reconciler = MirrorReconciler::new(context, disk, handle.clone(), wishes);
@@ -220,20 +235,36 @@ impl Mirror {
             tasks.spawn(serving.instrument(info_span!("mirrored")));
         }
         let owner = Owner::new(node.clone(), handle.clone(), streams);
-        let mirror =
-            Mirror { handle, happened, node, owner, bucket, outdated, tokens, probes, maintenance };
-        let (this, until) = (mirror.clone(), stop.clone());
-        tasks.spawn(task::boxed(async move {
-            tokio::select! {
-                () = until.cancelled() => {}
-                _ = this.owner.watch() => {}
-                _ = this.dispatch(questions, sender) => {}
-                _ = this.follow_keys() => {}
-            }
-            // The stores' watchers end only when their last handle is dropped.
-            this.owner.stores.lock().unwrap_or_else(PoisonError::into_inner).take();
-        }));
+        let mirror = Mirror {
+            handle,
+            happened,
+            node,
+            owner,
+            bucket,
+            outdated,
+            tokens,
+            probes,
+            maintenance,
+            backup_origin: Arc::new(dir.join(backup::ORIGIN_FILE).into()),
+        };
+        tasks.spawn(task::boxed(mirror.clone().run(questions, sender, stop.clone())));
         Ok((mirror, RunningMirror { running, tasks, stop: stop.drop_guard() }))
+    }
+
+    async fn run(
+        self,
+        questions: mpsc::Receiver<Event>,
+        keeper: mpsc::Sender<Event>,
+        stop: CancellationToken,
+    ) {
+        tokio::select! {
+            () = stop.cancelled() => {}
+            _ = self.owner.watch() => {}
+            _ = self.dispatch(questions, keeper) => {}
+            _ = self.follow_keys() => {}
+        }
+        // The stores' watchers end only when their last handle is dropped.
+        self.owner.stores.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
     /// Passes the control plane's requests to the mirrored stores or to the owner's side.
@@ -264,6 +295,10 @@ impl Mirror {
 
     /// Does `work` on a store that this node mirrors, and returns its node if it is open.
     pub(crate) async fn maintain(&self, store: Hash, work: Maintenance) -> Option<Node> {
+        Some(self.maintain_open(store, work).await?.node.clone())
+    }
+
+    async fn maintain_open(&self, store: Hash, work: Maintenance) -> Option<Arc<OpenStore>> {
         let (sender, receiver) = oneshot::channel();
         self.maintenance.send((store, work, sender)).await.ok()?;
         receiver.await.ok()?
@@ -339,6 +374,7 @@ impl Mirror {
     pub async fn command(&self, command: Command) -> Result<(), Stopped> {
         self.handle.command(command).await?;
         self.owner.changed.notify_one();
+        self.happened.notify_waiters();
         Ok(())
     }
 
@@ -357,6 +393,7 @@ impl Mirror {
         let Some(signed) = self.token(owner, quota_bytes, lifetime) else { return Ok(None) };
         let add_token = |tokens: &mut Tokens| tokens.give(signed.clone(), crate::host::wall());
         self.tokens.change(&self.handle, add_token).await?;
+        self.happened.notify_waiters();
         Ok(Some(signed))
     }
 
@@ -367,7 +404,9 @@ impl Mirror {
     ///
     /// Fails if too many owners have revoked tokens, or if the list cannot be written.
     pub async fn take_tokens_back(&self, owner: NodeId) -> Result<(), TokenError> {
-        self.tokens.change(&self.handle, |tokens| tokens.take_back(owner)).await
+        self.tokens.change(&self.handle, |tokens| tokens.take_back(owner)).await?;
+        self.happened.notify_waiters();
+        Ok(())
     }
 
     /// Returns the issued tokens that are still valid.

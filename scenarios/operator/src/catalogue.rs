@@ -174,6 +174,7 @@ const CASUAL: &[&str] = &[
     "mirror list",
     "mirror renew",
     "mirror audit",
+    "mirror backup missing/",
     "mirror delete 00000000",
     "gc plan",
     "gc run",

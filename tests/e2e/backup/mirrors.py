@@ -1,8 +1,9 @@
 """A disaster drill for mirrors: mirrors.py QUORATE [RCLONE]
 
 Every owner goes away, and a new member reads each store and its blobs from the mirror: first from a mirror's disk,
-then, with rclone, from a replacement mirror that has only the bucket. The bucket fails, throttles and returns damaged
-objects meanwhile. BLOB_MB sets the size of the large blob, and KEEP a directory in which the files remain.
+then from its backup, and then, with rclone, from a replacement mirror that has only the bucket. The bucket fails,
+throttles and returns damaged objects meanwhile.
+BLOB_MB sets the size of the large blob, and KEEP a directory in which the files remain.
 """
 
 import hashlib
@@ -169,6 +170,62 @@ def on_disk(drill: Drill) -> None:
     assert_no_plaintext(mirror.data, BLOB_MB * 1_000_000)
 
 
+def lose_all_but_the_key(mirror: Node) -> None:
+    key = (mirror.data / "identity.key").read_bytes()
+    shutil.rmtree(mirror.data)
+    mirror.data.mkdir(mode=0o700)
+    (mirror.data / "identity.key").touch(mode=0o600)
+    (mirror.data / "identity.key").write_bytes(key)
+
+
+def grants_of(mirror: Node) -> object:
+    lines = mirror.documents("mirror", "status")
+    leases = {it["store"]: [lease["owner"] for lease in it["leases"] if lease["left_ms"]] for it in lines if "leases" in it}
+    return lines[0]["trusted"], mirror.documents("mirror", "token", "--list"), leases
+
+
+def from_a_backup(drill: Drill) -> None:
+    mirror = drill.use("mirror")
+    backup = drill.root / "backup"
+    assert not mirror.succeeds("mirror", "backup", backup), "the folder may be on a disk that is not mounted"
+    assert not mirror.succeeds("mirror", "backup", mirror.data / "mirrored")
+    backup.mkdir()
+    drill.until_mirrored(mirror)
+    mirror.run("mirror", "backup", backup)
+    for kind in ("segments", "blocks"):
+        for file in backup.glob(f"{kind}/*/*/*"):
+            os.truncate(file, file.stat().st_size // 2)
+    drill.put("orders", "after the first backup", MARKER * 300_000)
+    newcomer, ticket = drill.invite("newcomer")
+    stranger = drill.node("stranger").start()
+    revoked = mirror.text("mirror", "token", stranger.id)
+    mirror.run("mirror", "token", stranger.id, "--revoke")
+    mirror.run("mirror", "token", newcomer.text("id"))
+    drill.until_mirrored(mirror)
+    until("the backup has the new blob", lambda: mirror.json("mirror", "backup", backup)["blobs"] == 6)
+    grants = grants_of(mirror)
+    drill.owner.stop()
+    mirror.stop()
+    assert_no_plaintext(backup, BLOB_MB * 1_000_000)
+
+    lose_all_but_the_key(mirror)
+    mirror.start(*TERMS, subcommand="mirror serve")
+    assert b"another data directory" in mirror.attempt("mirror", "backup", backup).stderr
+    mirror.stop()
+
+    lose_all_but_the_key(mirror)
+    mirror.start(*TERMS, "--bucket", str(backup), subcommand="mirror serve")
+    mirror.stop()
+    refusal = mirror.attempt("mirror", "serve", "--listen", mirror.address, "--http", "off").stderr
+    assert f"keeps its blobs in {backup}".encode() in refusal, refusal
+    mirror.start(*TERMS, "--bucket", str(backup), subcommand="mirror serve")
+    assert grants_of(mirror) == grants, (grants_of(mirror), grants)
+    assert b"revoked" in stranger.attempt("mirror", "use", revoked).stderr
+    newcomer.start()
+    newcomer.run("join", ticket)
+    drill.read_everything(newcomer)
+
+
 def in_a_bucket(drill: Drill, bucket: Path) -> None:
     flags = ["--bucket", "s3://backups/mirrors"]
     FaultyProxy.fault = "throttle"
@@ -199,23 +256,28 @@ def in_a_bucket(drill: Drill, bucket: Path) -> None:
     FaultyProxy.fault = ""
 
     # A second mirror of the bucket stores no blob twice, as the size below shows.
-    second = drill.use("second", *flags)
+    second = drill.node("second")
+    second.start(*TERMS, *flags, subcommand="mirror serve")
+    shared = [{"owner": drill.owner.id, "mirror": mirror.id}]
+    until("the trust is shared", lambda: second.documents("mirror", "status")[0].get("shared") == shared)
+    drill.owner.run("mirror", "use", f"{second.id}@{second.address}", "--all-stores")
+    assert "is still admitted" in second.text("mirror", "trust", drill.owner.id, "--remove")
     drill.until_mirrored(second)
+    (drill.root / "backup").mkdir()
+    second.run("mirror", "backup", drill.root / "backup")
+    assert (drill.root / "backup/admissions" / mirror.id).exists(), "the backup lacks the shared trust"
     newcomer, ticket = drill.invite("newcomer")
     drill.until_mirrored(mirror)
     drill.owner.stop()
     second.stop()
+    grants = grants_of(mirror)
     mirror.stop()
     assert_no_plaintext(bucket, BLOB_MB * 1_000_000)
 
-    # Only the key survives the mirror's machine.
-    key = (mirror.data / "identity.key").read_bytes()
-    shutil.rmtree(mirror.data)
-    mirror.data.mkdir(mode=0o700)
-    (mirror.data / "identity.key").touch(mode=0o600)
-    (mirror.data / "identity.key").write_bytes(key)
+    lose_all_but_the_key(mirror)
     FaultyProxy.fault = "damage"
     mirror.start(*TERMS, *flags, subcommand="mirror serve")
+    assert grants_of(mirror) == grants, (grants_of(mirror), grants)
     newcomer.start()
     newcomer.run("join", ticket)
     until("the damage is reported", lambda: bucket_status()["damaged"])
@@ -231,6 +293,9 @@ def main() -> None:
         print("a mirror on disk")
         with ExitStack() as nodes:
             on_disk(Drill(binary, root / "disk", nodes))
+        print("a mirror from its backup")
+        with ExitStack() as nodes:
+            from_a_backup(Drill(binary, root / "backup", nodes))
         if len(sys.argv) < 3:
             print("NOT RUN: a mirror with a bucket, which needs rclone 1.65 or later")
             return

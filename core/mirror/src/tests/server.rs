@@ -372,3 +372,60 @@ fn a_size_limit_is_sent_whenever_it_changes() {
     [1, 3, 1].into_iter().for_each(|n| mirror.command(measured(n)));
     assert_eq!(sent_limits(&mirror), []);
 }
+
+#[test]
+fn a_replacement_honours_the_trust_and_the_leases_of_its_predecessor() {
+    let mut old = MirrorFixture::new();
+    let ticket = token(&mirror_identity(), &mirror_identity(), owner(3), u64::MAX);
+    old.advance(LEASE_MS);
+    assert_eq!(old.request_lease(owner(3), 1, Some(ticket)), None);
+    old.advance(LEASE_MS / 2);
+    old.command(Command::Surveyed);
+    let grants = (old.machine.admissions(), old.machine.leases());
+
+    let mut new = MirrorFixture::starting();
+    new.command(Command::TakeOver(grants.clone().into()));
+    new.command(Command::Surveyed);
+    assert!(new.events.iter().any(|event| matches!(event, Event::Keep { .. })));
+    assert_eq!(new.machine.books().unwrap().account(&owner(3)).unwrap().quota_bytes, 5 * UNIT);
+    new.advance(LEASE_MS / 2 - 1);
+    assert!(new.is_leased(3, 1));
+    new.advance(1);
+    assert!(!new.is_leased(3, 1));
+    assert_eq!(new.request_lease(owner(1), 2, None), None);
+
+    // A mirror with a history of its own knows better.
+    new.command(Command::Trust { node: owner(2), trust: None });
+    new.command(Command::TakeOver(grants.into()));
+    assert_eq!(new.request_lease(owner(2), 3, None), Some(Refusal::NotTrusted));
+}
+
+#[test]
+fn mirrors_of_one_bucket_admit_an_owner_only_while_one_has_grounds_of_its_own() {
+    let mut first = MirrorFixture::new();
+    let mut second = MirrorFixture::starting();
+    second.command(Command::Surveyed);
+    let mut tokens = Tokens::default();
+    let ticket = token(&mirror_identity(), &mirror_identity(), owner(3), 2_000);
+    assert!(tokens.give(ticket, WallTime(0)));
+    first.command(Command::Tokens(tokens));
+    first.command(Command::Members([owner(4), owner(5)].into()));
+    assert_eq!(first.request_lease(owner(4), 4, None), None);
+    let exchange = |first: &mut MirrorFixture, second: &mut MirrorFixture| {
+        second.command(Command::Shared([(owner(8), first.machine.admissions())].into()));
+        first.command(Command::Shared([(owner(9), second.machine.admissions())].into()));
+    };
+    exchange(&mut first, &mut second);
+    let shared: SortedSet<_> = second.machine.shared_owners().map(|(owner, _)| owner).collect();
+    assert!(shared.iter().copied().eq([1, 2, 3, 4].map(owner)));
+    assert_eq!(second.request_lease(owner(1), 1, None), None);
+    assert_eq!(second.request_lease(owner(5), 5, None), Some(Refusal::NotTrusted));
+
+    first.command(Command::Trust { node: owner(1), trust: None });
+    second.advance(1_000);
+    exchange(&mut first, &mut second);
+    for mirror in [&mut first, &mut second] {
+        assert_eq!(mirror.request_lease(owner(1), 1, None), Some(Refusal::NotTrusted));
+    }
+    assert_eq!(second.request_lease(owner(3), 3, None), Some(Refusal::NotTrusted));
+}

@@ -1,5 +1,6 @@
 //! Handles `quorate mirror` requests on a running node, both as a mirror and as a user of mirrors.
 
+mod backup;
 pub(crate) mod recovery;
 pub mod stores;
 
@@ -26,7 +27,7 @@ use super::ids::{check_prefix_length, full_id};
 use super::nodes::resolve_strictly;
 use super::protocol::mirror::{
     EvictionDoc, GivenDoc, GoingDoc, GoneDoc, HeldDoc, LeaseDoc, MirrorAnswer, MirrorAsk,
-    MirrorDoc, OwnerDoc, ReturnDoc, SideDoc,
+    MirrorDoc, OwnerDoc, ReturnDoc, SharedDoc, SideDoc,
 };
 use super::protocol::{Code, Failure, Reply};
 
@@ -62,7 +63,8 @@ pub(super) async fn answer(
                 let message = format!("the limit of {MAX_TRUSTED} trusted nodes has been reached");
                 return Err(Failure::new(Code::Refused, message));
             }
-            vec![MirrorAnswer::Trusted { node: node.to_string(), trusted }]
+            let shared_by = shared_by(mirror, node).await?;
+            vec![MirrorAnswer::Trusted { node: node.to_string(), trusted, shared_by }]
         }
         MirrorAsk::Token { node, quota_bytes, lifetime_ms } => {
             is_mirror(mirror).await?;
@@ -94,7 +96,9 @@ pub(super) async fn answer(
                 let stores = books.account(&node).map(|account| account.stores.iter());
                 stores.into_iter().flatten().map(ToString::to_string).collect()
             });
-            vec![MirrorAnswer::TakenBack { node: node.to_string(), stores: stores.await? }]
+            let stores = stores.await?;
+            let shared_by = shared_by(mirror, node).await?;
+            vec![MirrorAnswer::TakenBack { node: node.to_string(), stores, shared_by }]
         }
         MirrorAsk::Use { mirror: named, priority, stores, all_stores } => {
             let selection = stores::selection(hosted, &stores, all_stores)?;
@@ -129,11 +133,24 @@ pub(super) async fn answer(
             plan
         }
         MirrorAsk::History => history(mirror).await?,
+        MirrorAsk::Backup { folder } => {
+            is_mirror(mirror).await?;
+            vec![backup::run(&hosted.data, mirror, &folder).await?]
+        }
     };
     for answer in answers {
         send(replies, Reply::Mirror(answer)).await?;
     }
     Ok(())
+}
+
+fn shared_doc((owner, mirror): (NodeId, NodeId)) -> SharedDoc {
+    SharedDoc { owner: owner.to_string(), mirror: mirror.to_string() }
+}
+
+async fn shared_by(mirror: &Mirror, node: NodeId) -> Result<Option<String>, Failure> {
+    let found = mirror.look(move |it| it.shared_owners().find(|(owner, _)| *owner == node));
+    Ok(found.await.map_err(stopped)?.map(|(_, other)| other.to_string()))
 }
 
 /// Returns the status of each mirror that this node uses, including any problem.
@@ -320,6 +337,7 @@ fn overall(machine: &Machine, books: &Books) -> MirrorDoc {
         trusted: books.trusted().keys().map(ToString::to_string).collect(),
         gone: evicted.collect(),
         bucket: None,
+        shared: machine.shared_owners().map(shared_doc).collect(),
     }
 }
 

@@ -1,26 +1,45 @@
-//! The S3-compatible bucket of a mirror.
+//! The bucket of a mirror: in an S3-compatible store, or the folder of a backup.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use quorate_backup::Location;
 use quorate_control::protocol::{Code, Failure};
-use quorate_runtime_tokio::mirror::bucket::ObjectStore;
+use quorate_runtime_tokio::mirror::bucket::{Folder, ObjectStore};
 
-/// Checks that `text` has the form `s3://BUCKET/PREFIX`, and returns its two parts.
-pub(super) fn parse(text: &str) -> Result<(String, String), String> {
+/// Checks that `text` has the form of a bucket or of a folder.
+pub(super) fn check(text: &str) -> Result<(), String> {
+    if Path::new(text).is_absolute() { Ok(()) } else { parse(text).map(drop) }
+}
+
+pub(super) fn open(text: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
+    if !Path::new(text).is_absolute() {
+        return open_s3(text);
+    }
+    let missing = || {
+        let message = format!("{text} has no backup of a mirror: is its disk mounted?");
+        Failure::new(Code::NotFound, message)
+    };
+    Ok(Arc::new(Folder::of_backup(Path::new(text)).ok_or_else(missing)?))
+}
+
+/// Returns the two parts of `s3://BUCKET/PREFIX`.
+fn parse(text: &str) -> Result<(String, String), String> {
     match Location::parse(text.as_ref()) {
         Ok(Location::Bucket { bucket, prefix }) => Ok((bucket, prefix)),
-        _ => Err(format!("`{text}` is not of the form s3://BUCKET or s3://BUCKET/PREFIX")),
+        _ => {
+            Err(format!("`{text}` is neither s3://BUCKET/PREFIX nor the absolute path of a backup"))
+        }
     }
 }
 
 #[cfg(not(feature = "s3"))]
-pub(super) fn open(_: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
+fn open_s3(_: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
     Err(Failure::new(Code::Usage, "this build has no S3 support: build with the feature `s3`"))
 }
 
 #[cfg(feature = "s3")]
-pub(super) fn open(url: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
+fn open_s3(url: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
     let usage = |message: String| Failure::new(Code::Usage, message);
     let (bucket, prefix) = parse(url).map_err(usage)?;
     let bucket = quorate_backup::Bucket::with_patience(&bucket, &prefix, s3::PATIENCE);

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_content::shape::{
@@ -11,10 +10,9 @@ use quorate_content::shape::{
 use quorate_mirror::bucket::SharedBlobs;
 use quorate_mirror::inventory::Item;
 use quorate_store::hash::Hash;
-use tokio::task::spawn_blocking;
 
-use super::{Bucket, Fetched, decode};
-use crate::node::content::shelf::{StoredBlob, parse_hash};
+use super::{Bucket, Fetched, Reply, decode};
+use crate::node::content::shelf::parse_hash;
 
 pub(super) fn inventory_name(store: &Hash, mirror: &str) -> String {
     format!("inventories/{store}/{mirror}")
@@ -91,26 +89,21 @@ impl Bucket {
         Ok(self.list(&format!("blobs/{store}")).await?.iter().filter_map(parse).collect())
     }
 
-    pub(in crate::mirror) async fn upload_blob(
+    /// `read` returns a verified part of the blob.
+    pub(in crate::mirror) async fn upload_blob<'a>(
         &self,
-        store: &Hash,
-        content: &Hash,
-        blob: Arc<StoredBlob>,
+        (store, content, shape): (&Hash, &Hash, Shape),
+        read: &(dyn Fn(Part) -> Reply<'a, Bytes> + Sync),
     ) -> io::Result<()> {
-        let shape = blob.shape();
         for block in 0..shape.blocks() {
-            let blob = Arc::clone(&blob);
-            let read = move || {
-                let mut object = blob.read(Part::Groups(block))?.to_vec();
-                for run in runs(shape, block) {
-                    object.extend_from_slice(&blob.read(run)?);
-                }
-                io::Result::Ok(object)
-            };
-            let object = spawn_blocking(read).await.map_err(io::Error::other)??;
+            let mut object = read(Part::Groups(block)).await?.to_vec();
+            for run in runs(shape, block) {
+                object.extend_from_slice(&read(run).await?);
+            }
             self.put(&block_name(store, content, block), object).await?;
         }
-        self.put(&blob_name(store, content, shape.bytes()), blob.read(Part::Blocks)?.to_vec()).await
+        let hashes = read(Part::Blocks).await?.to_vec();
+        self.put(&blob_name(store, content, shape.bytes()), hashes).await
     }
 
     pub(in crate::mirror) async fn delete_blob(
@@ -151,6 +144,19 @@ impl Bucket {
             bytes.extend_from_slice(&object[from..object.len().min(from + GROUP_BYTES as usize)]);
         }
         Ok(Some(bytes.into()))
+    }
+
+    /// Reads a whole blob, and returns whether it is there and intact.
+    pub(in crate::mirror) async fn has_blob(
+        &self,
+        blob: (&Hash, &Hash, Shape),
+    ) -> io::Result<bool> {
+        for block in 0..blob.2.blocks() {
+            if self.block(&mut BlockCache::default(), blob, block).await?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     async fn block_hashes(

@@ -75,6 +75,21 @@ impl Bucket {
         Ok(self.get(&head_name(mirror, store), verify).await?.intact())
     }
 
+    /// Reads this mirror's copy of a log, and deletes its head if a segment is damaged or missing. The
+    /// next upload then writes all of it.
+    pub(in crate::mirror) async fn discard_damaged_log(&self, store: &Hash) -> io::Result<()> {
+        let me = self.me.to_string();
+        let Some(head) = self.head(&me, store).await? else { return Ok(()) };
+        for segment in &head.segments {
+            let verify = |bytes: Bytes| (Hash::of(&bytes) == *segment).then_some(());
+            let name = format!("{}/{segment}", segment_dir(&me, store));
+            if self.get(&name, verify).await?.intact().is_none() {
+                return self.delete(&head_name(&me, store)).await;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) async fn delete_log(&self, store: &Hash) -> io::Result<()> {
         self.delete_segments(store, &[]).await?;
         self.delete(&head_name(&self.me.to_string(), store)).await

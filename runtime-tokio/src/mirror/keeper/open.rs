@@ -15,7 +15,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, error, warn};
 
-use super::{FailedStore, KeepError, MirrorContext, MirrorReconciler, OpenParams, ServedStore};
+use super::{
+    FailedStore, KeepError, MirrorContext, MirrorReconciler, OpenParams, OpenStore, ServedStore,
+};
 use crate::disk::damage::{Finding, Repair};
 use crate::disk::open_files;
 use crate::disk::storage::FILE_NAME;
@@ -78,7 +80,7 @@ impl MirrorReconciler {
     ) {
         self.wake(&store).await;
         let Some(served) = self.served.get(&store) else { return };
-        let (node, blobs) = (served.node.clone(), Arc::clone(&served.blobs));
+        let (node, blobs) = (served.node.clone(), Arc::clone(&served.open.blobs));
         answers.spawn(task::boxed(async move {
             let is_member =
                 move |it: &Machine| it.store().is_some_and(|it| it.membership().is_active(&peer));
@@ -164,12 +166,12 @@ impl MirrorReconciler {
         let (reported_bytes, activity, busy_at) = (0, None, Instant::now());
         let served = ServedStore {
             plan,
+            open: Arc::new(OpenStore { node: node.clone(), blobs }),
             node,
             running,
             room,
             loose,
             reported_bytes,
-            blobs,
             activity,
             busy_at,
             is_uploading,

@@ -1,24 +1,25 @@
-//! Repairs the files of a mirrored store.
+//! Work on one mirrored store for the scrubber and for backups, and the repair of its files.
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use quorate_store::hash::Hash;
 use tokio::sync::oneshot;
 use tracing::warn;
 
 use super::{
-    FOUNDING_FILE, KeepError, MirrorReconciler, OpenParams, close, founding_at, in_thread, prepare,
+    ALWAYS_OPEN, FOUNDING_FILE, KeepError, MirrorReconciler, OpenParams, OpenStore, close,
+    founding_at, in_thread, prepare,
 };
 use crate::disk::damage::{self, Finding, Repair};
 use crate::disk::storage::{FILE_NAME, io_error};
 use crate::mirror::blobs::damaged_files;
 use crate::mirror::wall::{has_log, quarantine_log};
-use crate::node::Node;
 use crate::node::data_dir::rebuild::rebuild_with;
 use crate::node::data_dir::sources::Sources;
 
-/// What the scrubber wants done to a mirrored store.
+/// What the scrubber or a backup wants done to a mirrored store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Maintenance {
     /// Nothing: a dormant store stays closed.
@@ -27,10 +28,14 @@ pub(crate) enum Maintenance {
     VerifyFiles,
     RebuildLog,
     FetchBlob(Hash),
+    Open,
+    /// Closes it if more stores are open than usual, and no peer is connected to it.
+    Close,
 }
 
-/// A request, which is answered with the store's node if it is open.
-pub(crate) type MaintenanceRequest = (Hash, Maintenance, oneshot::Sender<Option<Node>>);
+/// A request, which is answered with the store if it is open.
+pub(in crate::mirror) type MaintenanceRequest =
+    (Hash, Maintenance, oneshot::Sender<Option<Arc<OpenStore>>>);
 
 impl MirrorReconciler {
     pub(super) async fn maintain(&mut self, (store, work, answer): MaintenanceRequest) {
@@ -47,15 +52,37 @@ impl MirrorReconciler {
             },
             Maintenance::FetchBlob(content) => {
                 self.wake(&store).await;
-                self.served.get(&store).into_iter().for_each(|it| it.blobs.fetch_again(content));
+                self.served
+                    .get(&store)
+                    .into_iter()
+                    .for_each(|it| it.open.blobs.fetch_again(content));
+                Ok(())
+            }
+            Maintenance::Open => {
+                self.wake(&store).await;
+                Ok(())
+            }
+            Maintenance::Close => {
+                self.close_if_unused(store).await;
                 Ok(())
             }
         };
         if let Err(error) = done {
             warn!(%store, %error, "cannot repair a mirrored store");
         }
-        // The scrubber may have stopped.
-        let _ = answer.send(self.served.get(&store).map(|served| served.node.clone()));
+        // The requester may have stopped.
+        let _ = answer.send(self.served.get(&store).map(|served| Arc::clone(&served.open)));
+    }
+
+    async fn close_if_unused(&mut self, store: Hash) {
+        let Some(served) = self.served.get(&store).filter(|_| self.served.len() > ALWAYS_OPEN)
+        else {
+            return;
+        };
+        let is_unused = served.node.has_open_peer().await.is_ok_and(|has_peer| !has_peer);
+        if is_unused && let Some(plan) = self.withdraw(&store).await {
+            self.dormant.insert(store, plan);
+        }
     }
 
     /// Closes a store, and returns what is needed to open it again.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -13,13 +14,40 @@ use tracing::{info, warn};
 use super::{LEAVING, MirrorReconciler, SurveyError, founding_at, prepare};
 use crate::disk::files;
 use crate::mirror::blobs::stored_bytes;
+use crate::mirror::bucket::Bucket;
 use crate::mirror::wall::{has_log, size_at};
 use crate::task;
 
-/// Name of the file that marks a disk as having a directory for each of the bucket's stores.
+/// Name of the file that marks a disk as having a directory for each of the bucket's stores. It has the
+/// bucket's location, or nothing if an earlier version wrote it.
 const ADOPTED_FILE: &str = "adopted";
 /// Number of concurrent reads from the bucket while its stores are adopted.
 const CONCURRENT_READS: usize = 32;
+
+/// Refuses to start a mirror without the bucket that has its blobs. `dir` has its stores.
+pub(in crate::mirror) async fn check_bucket(dir: &Path, bucket: Option<&Bucket>) -> io::Result<()> {
+    let marker = dir.join(ADOPTED_FILE);
+    if !marker.exists() {
+        return Ok(());
+    }
+    // The bucket itself decides if the marker is damaged.
+    let former = fs::read_to_string(&marker).unwrap_or_default();
+    if let Some(bucket) = bucket {
+        let location = bucket.status().location;
+        if former.is_empty() || former == location {
+            return Ok(());
+        }
+        if bucket.knows_me().await? {
+            return files::replace(&marker, |_| Ok(location.into_bytes()));
+        }
+    }
+    let former =
+        if former.is_empty() { "a bucket".into() } else { former.escape_debug().to_string() };
+    Err(io::Error::other(format!(
+        "this mirror keeps its blobs in {former}: give that as `--bucket`. To do without it, and fetch \
+         the blobs from the members again, delete the file `{ADOPTED_FILE}` here"
+    )))
+}
 
 impl MirrorReconciler {
     /// Scans the stores on disk and reports them to the accounting.
@@ -32,9 +60,10 @@ impl MirrorReconciler {
             stores.map(|(store, _)| store.to_string()).collect()
         };
         let known: BTreeSet<String> = self.books.query(move |mirror, _| known(mirror)).await?;
+        let was_in_use = fs::read_dir(dir).map_err(at)?.next().is_some();
         match self.adopt_from_bucket().await {
             // A disk that was in use does not depend on the bucket. The next start tries again.
-            Err(error) if !known.is_empty() => {
+            Err(error) if was_in_use => {
                 warn!(%error, "cannot look for stores in the bucket");
             }
             adopted => adopted.map_err(at)?,
@@ -104,6 +133,6 @@ impl MirrorReconciler {
                 }
             }
         }
-        files::replace(&marker, |_| Ok(Vec::new()))
+        files::replace(&marker, |_| Ok(bucket.status().location.into_bytes()))
     }
 }

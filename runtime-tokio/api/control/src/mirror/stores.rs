@@ -133,11 +133,15 @@ pub fn describe_bucket(bucket: &BucketDoc) -> String {
     let state = match (&bucket.error, bucket.behind) {
         (Some(error), _) => format!("failing, so new data is only on this disk: {error}"),
         (None, 0) => "up to date".to_owned(),
+        (None, 1) => "1 upload is pending".to_owned(),
         (None, behind) => format!("{behind} uploads are pending"),
     };
     match bucket.damaged {
         0 => state,
-        damaged => format!("{state}; {damaged} damaged objects were found"),
+        damaged => format!(
+            "{state}; {damaged} damaged objects were found since the start: have each owner connect \
+             and run `quorate mirror audit`, and then restart this mirror"
+        ),
     }
 }
 
@@ -178,8 +182,9 @@ pub(crate) fn examine(mirror: &Mirror, used: &[SideDoc]) -> Vec<CheckDoc> {
             checks.extend(finding.map(|finding| CheckDoc::fail("mirrors", finding)));
         }
     }
-    checks.extend(
-        bucket(mirror).map(|it| CheckDoc::new("bucket", it.error.is_none(), describe_bucket(&it))),
-    );
+    checks.extend(bucket(mirror).map(|it| match (&it.error, it.damaged) {
+        (None, 1..) => CheckDoc::warn("bucket", describe_bucket(&it)),
+        (error, _) => CheckDoc::new("bucket", error.is_none(), describe_bucket(&it)),
+    }));
     checks
 }

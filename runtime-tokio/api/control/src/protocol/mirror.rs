@@ -69,6 +69,10 @@ pub enum MirrorAsk {
     },
     /// Lists past evictions, oldest first.
     History,
+    /// Copies this mirror's stores, trust and leases to a folder on its machine.
+    Backup {
+        folder: std::path::PathBuf,
+    },
 }
 
 tagged! { "answer", JsonSchema
@@ -80,6 +84,9 @@ tagged! { "answer", JsonSchema
         Trusted {
             node: String,
             trusted: bool,
+            /// Another mirror of the bucket that admits the node, so that this one does too.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            shared_by: Option<String>,
         },
         Token {
             node: String,
@@ -90,6 +97,9 @@ tagged! { "answer", JsonSchema
         TakenBack {
             node: String,
             stores: Vec<String>,
+            /// Another mirror of the bucket that admits the node, so that this one does too.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            shared_by: Option<String>,
         },
         Deleted {
             store: String,
@@ -99,6 +109,13 @@ tagged! { "answer", JsonSchema
         },
         Going(GoingDoc),
         Evicted(EvictionDoc),
+        BackedUp {
+            folder: String,
+            stores: u64,
+            blobs: u64,
+            /// The blobs that the stores refer to, but that the mirror does not have.
+            missing_blobs: u64,
+        },
     }
 }
 
@@ -133,6 +150,17 @@ pub struct MirrorDoc {
     /// The bucket in which the mirror keeps its stores, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BucketDoc>,
+    /// The owners that are admitted because another mirror of the bucket admits them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared: Vec<SharedDoc>,
+}
+
+/// An owner that another mirror of the bucket admits.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SharedDoc {
+    pub owner: String,
+    pub mirror: String,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]

@@ -415,6 +415,7 @@ fn of_mirror(request: &MirrorAsk) -> Properties<'_> {
         | MirrorAsk::Plan { .. }
         | MirrorAsk::History => read(),
         MirrorAsk::Renew { .. } => change(),
+        MirrorAsk::Backup { .. } => change().audited("back up mirror", ""),
         MirrorAsk::Trust { node, trusted: true, .. } => change().audited("trust owner", node),
         MirrorAsk::Trust { node, trusted: false, .. } => change().audited("distrust owner", node),
         MirrorAsk::Token { node, .. } => change().audited("give mirror token", node),

@@ -53,6 +53,12 @@ pub(in crate::cli) enum MirrorCommand {
         #[arg(long, value_name = "TIME", default_value = "30d", value_parser = parse_duration)]
         expires: Duration,
     },
+    /// Copy this mirror's stores, blobs, trust and leases to a folder; a repeat writes only what is new
+    Backup {
+        /// An existing folder, which the mirror's user can write
+        #[arg(value_name = "FOLDER")]
+        folder: std::path::PathBuf,
+    },
     /// Replicate this node's main store, its blobs and any chosen stores to a mirror
     Use {
         /// A mirror token, or the mirror's address as ID@HOST:PORT

@@ -4,14 +4,15 @@
 pub(super) mod args;
 pub(super) mod print;
 
-use std::path::Path;
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
 
 use super::ask::ask;
 use super::output::Output;
 use super::up;
 use args::{GcCommand, MirrorCommand, Until};
 use quorate_control::protocol::mirror::MirrorAsk;
-use quorate_control::protocol::{Failure, Request};
+use quorate_control::protocol::{Code, Failure, Request};
 
 pub(super) async fn run(
     data: &Path,
@@ -33,12 +34,23 @@ pub(super) async fn run(
         MirrorCommand::Use { mirror, priority, stores, all_stores } => {
             MirrorAsk::Use { mirror, priority, stores, all_stores }
         }
+        MirrorCommand::Backup { folder } => MirrorAsk::Backup { folder: backup_folder(&folder)? },
         MirrorCommand::List => MirrorAsk::List,
         MirrorCommand::Renew { mirror } => MirrorAsk::Renew { mirror },
         MirrorCommand::Delete { store, at } => MirrorAsk::Delete { store, mirror: at },
         MirrorCommand::Audit { mirror } => MirrorAsk::Audit { mirror },
     };
     ask(data, Request::Mirror { ask: request }, output).await
+}
+
+/// The node has another working directory.
+fn backup_folder(folder: &Path) -> Result<PathBuf, Failure> {
+    let usage =
+        |why: &dyn Display| Failure::new(Code::Usage, format!("`{}` {why}", folder.display()));
+    quorate_backup::check_spelling(folder.as_os_str()).map_err(|why| usage(&why))?;
+    let absolute =
+        std::path::absolute(folder).map_err(|error| usage(&format!("is unusable: {error}")))?;
+    absolute.to_str().map(PathBuf::from).ok_or_else(|| usage(&"is not UTF-8"))
 }
 
 /// Converts a `quorate gc` command into its control request.

@@ -7,7 +7,7 @@ use crate::cli::text::{short, size, utc};
 use quorate_control::mirror::stores::{describe_blobs, describe_bucket};
 use quorate_control::protocol::mirror::{
     EvictionDoc, GivenDoc, GoingDoc, GoneDoc, HeldDoc, MirrorAnswer, MirrorDoc, OwnerDoc,
-    ReturnDoc, SideDoc,
+    ReturnDoc, SharedDoc, SideDoc,
 };
 use quorate_units::format_millis;
 
@@ -17,22 +17,42 @@ impl Show for MirrorAnswer {
             MirrorAnswer::Status(status) => print_summary(out, status),
             MirrorAnswer::Owner(owner) => print_owner(out, owner),
             MirrorAnswer::Store(store) => print_store(out, store),
-            MirrorAnswer::Trusted { node, trusted: true } => {
+            MirrorAnswer::Trusted { node, trusted: true, .. } => {
                 writeln!(out, "{} is trusted to keep stores on this mirror", short(node))
             }
-            MirrorAnswer::Trusted { node, trusted: false } => {
-                writeln!(out, "{} is no longer trusted on this mirror", short(node))
+            MirrorAnswer::Trusted { node, trusted: false, shared_by } => {
+                writeln!(out, "{} is no longer trusted on this mirror", short(node))?;
+                print_still_admitted(out, shared_by.as_deref())
             }
             MirrorAnswer::Token { token, .. } => writeln!(out, "{token}"),
             MirrorAnswer::Side(side) => print_mirror(out, side),
             MirrorAnswer::Given(token) => print_token(out, token),
-            MirrorAnswer::TakenBack { node, stores } => print_revoked(out, node, stores),
+            MirrorAnswer::TakenBack { node, stores, shared_by } => {
+                print_revoked(out, node, stores)?;
+                print_still_admitted(out, shared_by.as_deref())
+            }
             MirrorAnswer::Deleted { store, returns, .. } => {
                 writeln!(out, "deleted {}", short(store))?;
                 returns.iter().try_for_each(|owner| print_reupload_warning(out, owner))
             }
             MirrorAnswer::Going(going) => print_planned_eviction(out, going),
             MirrorAnswer::Evicted(eviction) => print_eviction(out, eviction),
+            MirrorAnswer::BackedUp { folder, stores, blobs, missing_blobs } => {
+                let contents =
+                    format!("{} and {}", counted(stores, "store"), counted(blobs, "blob"));
+                writeln!(
+                    out,
+                    "backed up {contents} to {folder}; a restore also needs identity.key"
+                )?;
+                match missing_blobs {
+                    0 => Ok(()),
+                    count => writeln!(
+                        out,
+                        "it lacks {} that the mirror has not fetched",
+                        counted(count, "blob")
+                    ),
+                }
+            }
         }
     }
 }
@@ -53,6 +73,14 @@ fn print_revoked(out: &mut impl Write, node: &str, stores: &[String]) -> io::Res
         )?;
     }
     Ok(())
+}
+
+fn print_still_admitted(out: &mut impl Write, shared_by: Option<&str>) -> io::Result<()> {
+    let Some(mirror) = shared_by.map(short) else { return Ok(()) };
+    writeln!(
+        out,
+        "it is still admitted, because the mirror {mirror} shares the bucket and admits it"
+    )
 }
 
 fn print_reupload_warning(out: &mut impl Write, owner: &ReturnDoc) -> io::Result<()> {
@@ -99,6 +127,9 @@ fn print_summary(out: &mut impl Write, status: &MirrorDoc) -> io::Result<()> {
     }
     for node in &status.trusted {
         row(out, "trusts", short(node))?;
+    }
+    for SharedDoc { owner, mirror, .. } in &status.shared {
+        row(out, "admits", &format!("{}, as the mirror {} does", short(owner), short(mirror)))?;
     }
     for (reason, GoneDoc { stores, bytes }) in &status.gone {
         row(out, "evicted", &format!("{}, {}: {reason}", counted(stores, "store"), size(*bytes)))?;

@@ -136,7 +136,7 @@ pub(super) fn origin(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn bucket(url: &str) -> Result<String, String> {
-    crate::cli::bucket::parse(url).map(|_| url.to_owned())
+    crate::cli::bucket::check(url).map(|()| url.to_owned())
 }
 
 pub(super) fn registry_url(text: &str) -> Result<(String, EtcdUrl), String> {

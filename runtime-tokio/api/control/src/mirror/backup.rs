@@ -1,0 +1,39 @@
+//! `quorate mirror backup`.
+
+use std::path::Path;
+
+use quorate_runtime_tokio::mirror::{Backup, BackupError, Mirror};
+
+use crate::protocol::mirror::MirrorAnswer;
+use crate::protocol::{Code, Failure};
+
+pub(super) async fn run(
+    data: &Path,
+    mirror: &Mirror,
+    folder: &Path,
+) -> Result<MirrorAnswer, Failure> {
+    let refused = |code, why: &str| {
+        Failure::new(code, format!("cannot back up to {}: {why}", folder.display()))
+    };
+    let folder = folder.canonicalize().map_err(|error| {
+        refused(Code::NotFound, &format!("{error}. Mount its disk, or create the folder"))
+    })?;
+    let is_inside = |other: &Path| other.canonicalize().is_ok_and(|it| folder.starts_with(it));
+    if !folder.is_dir() {
+        return Err(refused(Code::Usage, "it is not a folder"));
+    }
+    if is_inside(data) || mirror.bucket().is_some_and(|it| is_inside(it.location.as_ref())) {
+        return Err(refused(Code::Usage, "it is part of the mirror's own data"));
+    }
+    let backup = mirror.back_up(folder.clone()).await.map_err(|error| {
+        let code = match error {
+            BackupError::Running | BackupError::OtherOrigin => Code::Refused,
+            BackupError::Stopped(_) => Code::Unreachable,
+            _ => Code::Storage,
+        };
+        refused(code, &error.to_string())
+    })?;
+    let folder = folder.display().to_string();
+    let Backup { stores, blobs, missing_blobs, .. } = backup;
+    Ok(MirrorAnswer::BackedUp { folder, stores, blobs, missing_blobs })
+}
