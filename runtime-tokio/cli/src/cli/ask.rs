@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::consent::consent;
+use super::health;
 use super::output::{Output, stdout_closed};
 use super::text::{has_id, show_names};
 use quorate_control::protocol::cluster::Ask;
@@ -17,11 +18,22 @@ use quorate_control::session::Session;
 pub(super) const REPLY_GRACE: Duration = Duration::from_secs(1);
 
 /// Sends a request and prints the replies.
-pub(super) async fn ask(
-    data: &Path,
-    mut request: Request,
-    output: &mut Output,
-) -> Result<(), Failure> {
+pub(super) async fn ask(data: &Path, request: Request, output: &mut Output) -> Result<(), Failure> {
+    let is_doctor = matches!(request, Request::Doctor { .. });
+    let is_status = matches!(request, Request::Status { .. }) && !output.is_json();
+    let result = exchange(data, request, output).await;
+    // A node that hangs cannot give its own verdict.
+    match result.as_ref().err().filter(|failure| failure.is_unanswered()) {
+        Some(failure) if is_doctor => {
+            output.reply(&Reply::Check(CheckDoc::fail("node", &failure.message)))?;
+        }
+        Some(failure) if is_status => output.raw(health::unanswered(failure).as_bytes())?,
+        _ => {}
+    }
+    result
+}
+
+async fn exchange(data: &Path, mut request: Request, output: &mut Output) -> Result<(), Failure> {
     let must_run = request.properties().needs_running_node;
     // A suspended or overloaded node would miss the deadline, so enforce it here too. The limit
     // applies to each page of a list separately.

@@ -97,6 +97,11 @@ pub(super) fn overview(
     writeln!(output, "{:<13}{}\n", "backup", backup.unwrap_or(none))
 }
 
+/// Returns the verdict on a node that does not answer.
+pub(super) fn unanswered(failure: &Failure) -> String {
+    format!("{:<13}{}\n{:<13}node: {}\n", "health", Verdict::Failing.as_str(), "", failure.message)
+}
+
 fn details(node: &NodeHealthDoc) -> String {
     let joined = |all: &[String], by: &str| (!all.is_empty()).then(|| all.join(by));
     let rows = [

@@ -113,16 +113,20 @@ fn a_suspended_node_is_reported_as_unresponsive() {
         assert!(done.success());
     };
     signal("-STOP");
-    let silent = [&["status"][..], &["put", "k", "w"], &["sync"], &["watch"]];
+    let silent = [&["put", "k", "w"][..], &["sync"], &["watch"]];
     let start = |args: &&[&str]| {
         let mut command = quorate(&node.data, args);
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     };
+    let status = start(&&["status"][..]);
     let second = start(&&["up", "--listen", "127.0.0.1:0"][..]);
     for command in silent.iter().map(start).collect::<Vec<_>>() {
         let stderr = Done::of(&command.wait_with_output().unwrap()).refused(5);
         assert!(stderr.contains("is not responding: is it suspended"), "{stderr}");
     }
+    let verdict = Done::of(&status.wait_with_output().unwrap());
+    assert!(verdict.out.starts_with("health       failing"), "{verdict:?}");
+    assert!(verdict.refused(5).contains("is not responding: is it suspended"));
     let stderr = Done::of(&second.wait_with_output().unwrap()).refused(4);
     assert!(stderr.contains("in use by another quorate process"), "{stderr}");
     signal("-CONT");

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use quorate_app_host::registry::Registry;
+use quorate_core::apps::definition::STANDBYS;
 use quorate_core::apps::duty::has_failed;
 use quorate_core::apps::record::{App, Report, State, View};
 use quorate_core::apps::service::State as ServiceState;
@@ -70,7 +71,7 @@ pub(super) fn assess(
     if !app.runs() {
         return doc;
     }
-    let is_down = |node: &NodeId| !view.is_up(*node) && could_run(view, app, *node);
+    let is_down = |node: &NodeId| !view.is_up(*node) && is_missed(view, (name, app), *node);
     let down: Vec<NodeId> = members.unreachable.iter().copied().filter(is_down).collect();
     doc.down = down.iter().map(NodeId::to_string).collect();
     if doc.state == "ready"
@@ -168,6 +169,21 @@ fn details(report: &Report) -> impl Iterator<Item = String> {
     let obstacles = obstacles.map(|why| format!("a failover to this node would fail: {why}"));
     hook.chain(obstacles)
         .chain(failing.map(|(name, it)| format!("the health check `{name}` fails: {}", it.why)))
+}
+
+/// Returns whether a node that is down has some of an application's data, or a role that no other
+/// node has taken.
+fn is_missed(view: &View, (name, app): (&Name, &App), node: NodeId) -> bool {
+    let App { definition, moved, .. } = app;
+    let standbys = if definition.mode == Mode::Singleton { STANDBYS } else { 0 };
+    let placed = view.table(name).iter().filter(|id| view.is_up(id.0)).count();
+    let has_replica =
+        |database| view.synced(name, database).is_some_and(|it| it.members.contains(&Id(node)));
+    let is_concerned = placed < definition.instances() + standbys
+        || definition.mode == Mode::Ring
+        || definition.database.keys().any(has_replica)
+        || moved.is_some_and(|request| request.to.0 == node);
+    is_concerned && could_run(view, app, node)
 }
 
 /// Returns whether the placement constraints allow `node`, as far as that can be determined for a
@@ -509,6 +525,8 @@ mod tests {
         assert_is(&one(&[(Starting, 2, 0, "not ready yet: status 404")]), "warn", "status 404");
         assert_is(&one(&[(Starting, 2, 1, "took longer")]), "fail", "took longer");
         assert_is(&doctor(|_| {}, &[ready], true), "warn", "is unreachable");
+        let standby = (State::StandingBy, 2, 0, "");
+        assert_is(&doctor(|_| {}, &[ready, standby, standby], true), "pass", "1 of 1");
         assert!(verdict(&[], false).warning);
 
         let pool = |it: &mut Definition| it.mode = Mode::Pool;

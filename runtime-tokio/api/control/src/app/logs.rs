@@ -19,12 +19,39 @@ const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_FOLLOWED: usize = 5_000;
 /// Maximum number of log lines in one reply.
 const REPLY_LINES: usize = 5_000;
+/// Maximum length of an unfinished line in a note, in bytes.
+const MAX_QUOTED_BYTES: usize = 1_000;
 
 /// The last lines of an application's log, and the node that they came from.
 struct LogTail {
     node: NodeId,
     said: ProgramOutput,
     note: Option<String>,
+}
+
+/// The last line of a followed log, while it has no end. A prompt or a progress report may never get one.
+#[derive(Default)]
+struct Unfinished {
+    line: ProgramOutput,
+    is_noted: bool,
+}
+
+impl Unfinished {
+    /// Returns a note that quotes the line, once it has stayed the same between two polls.
+    fn note(&mut self, output: &ProgramOutput) -> Option<String> {
+        let line = output.tail(1);
+        if line != self.line {
+            *self = Unfinished { line, is_noted: false };
+            return None;
+        }
+        let is_open = line.text.last().is_some_and(|byte| *byte != b'\n');
+        if !is_open || std::mem::replace(&mut self.is_noted, true) {
+            return None;
+        }
+        let end = &line.text[line.text.len().saturating_sub(MAX_QUOTED_BYTES)..];
+        let text = String::from_utf8_lossy(end).replace(char::is_control, " ");
+        Some(format!("the last line has no end yet: {text}"))
+    }
 }
 
 impl Apps<'_> {
@@ -45,6 +72,7 @@ impl Apps<'_> {
         let found = self.fetch_log(name, lines.max(MAX_FOLLOWED), requested).await?;
         let (mut node, mut seen) = (found.node, found.said.whole());
         self.send_lines(node, seen.tail(lines), found.note).await?;
+        let mut unfinished = Unfinished::default();
         loop {
             tokio::select! {
                 () = self.replies.closed() => return Ok(()),
@@ -53,13 +81,14 @@ impl Apps<'_> {
             // The application's location may be unknown while it moves between nodes.
             let Ok(now) = self.fetch_log(name, MAX_FOLLOWED, requested).await else { continue };
             let (moved, last_ms) = (now.node != node, seen.times_ms.last().copied());
+            let note = unfinished.note(&now.said);
             let Ok(all) = self.fetch_log_since(name, now.node, now.said, last_ms).await else {
                 continue;
             };
             if moved {
                 // The new node's log may also contain lines from an earlier run.
                 let news = last_ms.map_or_else(|| all.clone(), |last_ms| all.after(last_ms));
-                if news.text.is_empty() {
+                if news.text.is_empty() && note.is_none() {
                     continue;
                 }
                 self.send_final_lines(name, node, &seen).await?;
@@ -68,6 +97,9 @@ impl Apps<'_> {
                 self.send_new_lines(node, &all, &seen).await?;
             }
             (node, seen) = (now.node, all.tail(MAX_FOLLOWED));
+            if note.is_some() {
+                self.send_lines(node, ProgramOutput::default(), note).await?;
+            }
         }
     }
 

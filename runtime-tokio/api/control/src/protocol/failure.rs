@@ -30,6 +30,12 @@ impl Failure {
         Failure { unanswered: true, ..self }
     }
 
+    /// Returns whether the node did not answer the request.
+    #[must_use]
+    pub fn is_unanswered(&self) -> bool {
+        self.unanswered
+    }
+
     /// Adapts the failure for a request that changes state. If no answer arrived, adds that the
     /// outcome is unknown: the change may have been made, or may still be.
     pub fn of_a_change(mut self) -> Failure {

@@ -87,6 +87,21 @@ async fn a_followed_log_has_every_line_of_a_burst() {
     assert_eq!((mismatch, is_alive), (None, true));
 }
 
+#[tokio::test]
+async fn a_followed_log_shows_a_line_that_has_no_end() {
+    let (node, shop) = cluster_of_one();
+    node.run(&["app", "apply", &shop.file("printf 'Password:'; exec sleep 1000", "")]).ok();
+    let has_asked = |_: &_| node.run(&["app", "logs", "shop"]).out.starts_with("Password:");
+    node.until_shop("it has asked", has_asked).await;
+    let mut follower = quorate(&node.data, &["app", "logs", "shop", "--follow"]);
+    let mut follower = follower.stderr(Stdio::piped()).spawn().unwrap();
+    let note = BufReader::new(follower.stderr.take().unwrap()).lines().next();
+    follower.kill().unwrap();
+    follower.wait().unwrap();
+    let note = note.unwrap().unwrap();
+    assert!(note.ends_with("no end yet: Password:"), "{note}");
+}
+
 #[test]
 fn a_shown_definition_is_applied_unchanged() {
     let (node, shop) = cluster_of_one();

@@ -1,10 +1,11 @@
 // Actions on an application.
 
 import { href } from '../lib/address.js';
-import { hasStatus, send, url } from '../lib/api.js';
+import { get, hasStatus, send, url } from '../lib/api.js';
 import { duration, quorate, utc } from '../lib/format.js';
 import { nodeName } from '../lib/status.js';
 import { ask } from '../parts/dialog.js';
+import { toast } from '../parts/toast.js';
 
 /**
  * Sends a request about an application, and returns `message` with the node's note.
@@ -55,9 +56,19 @@ export function start({ name }) {
 
 /**
  * @param {App} app
- * @param {NodeHealth[]} targets
+ * @param {NodeHealth[]} candidates
  */
-export function move({ name }, targets) {
+export async function move({ name }, candidates) {
+  // Without the ranking, the node still refuses an ineligible choice.
+  const ranked = /** @type {Placement[]} */ (await get(url`/v1/apps/${name}/placement`).catch(() => []));
+  const isBarred = (/** @type {string} */ node) =>
+    ranked.some((it) => it.node === node && it.reasons.some(({ bars }) => bars));
+  const targets = candidates.filter((it) => !isBarred(it.node));
+  if (targets.length === 0) {
+    location.hash = href(['apps', name, 'placement']);
+    toast('bad', `No other node is eligible to run ${name}.`);
+    return;
+  }
   ask({
     title: `Move ${name}`,
     text: 'It stops where it runs and starts on the chosen node. It is down in between.',

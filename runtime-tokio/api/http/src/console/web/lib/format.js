@@ -63,6 +63,8 @@ export function short(id) {
 
 /** @param {string} text */
 export function capitalized(text) {
+  // A message may begin with a node's id or name.
+  if (/^\S*\d/.test(text)) return text;
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
