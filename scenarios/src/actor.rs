@@ -129,6 +129,7 @@ impl Machine for Actor {
                     Message::Overlay(_)
                         | Message::Word(_)
                         | Message::Tree(_)
+                        | Message::Seek { .. }
                         | Message::Content(_)
                         | Message::Providers(_)
                 );

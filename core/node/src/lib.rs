@@ -459,6 +459,7 @@ impl Node {
             Message::Overlay(message) => self.on_overlay_message(step, from, message),
             Message::Word(ihave) => self.on_ihave(step, from, ihave),
             Message::Tree(message) => self.on_tree_message(step, from, message),
+            Message::Seek { node, by, hops } => self.on_seek(step, from, node, by, hops),
             Message::Content(message) => self.feed_content(step, Input::Message { from, message }),
             Message::Providers(message) => self.on_providers_message(step, from, message),
         }

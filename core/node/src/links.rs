@@ -56,6 +56,10 @@ pub(super) struct Peers {
     pub(super) rejected_as_removed_by: BTreeSet<NodeId>,
     /// The end of the grace period for removed members whose votes the cluster is still removing.
     pub(super) removal_grace_until: Option<Time>,
+    /// The node that this leader was last asked to add without having a link to it.
+    pub(super) newcomer: Option<NodeId>,
+    /// The time before which no further [`Message::Seek`] is sent. This also drops its duplicates.
+    pub(super) seeks_from: Time,
     /// Whether each admitted peer supported key rotation when it last connected.
     pub(super) supports_keys: CowMap<NodeId, bool>,
 }

@@ -61,6 +61,16 @@ pub enum Message {
     Providers(providers::Message),
     /// Maintenance of the per-author broadcast trees. Sent only to peers that support them.
     Tree(tree::Message),
+    /// Asks a node whose address is unknown to dial the sender. It is flooded through a large mesh,
+    /// to the peers that support it.
+    Seek {
+        /// The node that is to dial.
+        node: NodeId,
+        /// The node that it is to dial.
+        by: Contact,
+        /// How many more times the message is relayed.
+        hops: u8,
+    },
 }
 
 impl Message {

@@ -9,16 +9,23 @@
 use alloc::vec::Vec;
 
 use quorate_machine::{Input, NodeId};
-use quorate_mesh::handshake::feature;
+use quorate_mesh::handshake::{MAX_ADDRESS, feature};
 use quorate_mesh::overlay;
 use quorate_mesh::spread::distance::MANY;
 
-use super::{Contact, Event, Node, Step};
+use super::{Contact, Event, Message, Node, Step};
+
+/// Number of times that a [`Message::Seek`] is relayed, which exceeds the diameter of any mesh.
+const SEEK_HOPS: u8 = 16;
+/// Minimum time between two of them from one node, in milliseconds.
+const SEEK_PAUSE_MS: u64 = 500;
 
 impl Node {
     /// Returns whether the overlay manages the link to `peer`, and may therefore close it.
     fn is_neighbour(&self, peer: &NodeId) -> bool {
-        self.children.handshake.knows(*peer, feature::OVERLAY) && !self.always_connected(peer)
+        self.children.handshake.knows(*peer, feature::OVERLAY)
+            && !self.always_connected(peer)
+            && self.peers.newcomer != Some(*peer)
     }
 
     /// Returns whether this node always maintains a link to `peer`.
@@ -70,12 +77,59 @@ impl Node {
         }
     }
 
-    /// In a large mesh, dials a node that is to join this node's cluster, but is no neighbour.
-    pub(super) fn dial_newcomer(&self, step: &mut Step<'_>, node: NodeId) {
-        if self.children.overlay.is_large()
-            && let Some(contact) = self.contacts().find(|contact| contact.node == node)
-        {
+    /// In a large mesh, connects a node that is to join this node's cluster, but is no neighbour. Only
+    /// the nodes that it has been connected to know its address, so it may have to be asked to dial.
+    pub(super) fn dial_newcomer(&mut self, step: &mut Step<'_>, node: NodeId) {
+        if !self.children.overlay.is_large() {
+            return;
+        }
+        self.peers.newcomer = Some(node);
+        if let Some(contact) = self.contacts().find(|contact| contact.node == node) {
             step.fx.emit(Event::Dial { contact: contact.clone(), told_by: None });
+        } else if let Some(address) = self.config.address.clone() {
+            let by = Contact { node: self.id(), address };
+            self.flood_seek(step, by.node, node, by, SEEK_HOPS);
+        }
+    }
+
+    pub(super) fn on_seek(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        node: NodeId,
+        by: Contact,
+        hops: u8,
+    ) {
+        let is_member = self.store.as_ref().is_some_and(|it| it.membership().is_active(&by.node));
+        let is_usable = by.address.len() <= MAX_ADDRESS
+            && self.children.handshake.leads_there(from, &by.address);
+        if !is_member || !is_usable || by.node == self.id() {
+            return;
+        }
+        if node == self.id() {
+            step.fx.emit(Event::Dial { contact: by, told_by: Some(from) });
+        } else if let Some(hops) = hops.min(SEEK_HOPS).checked_sub(1) {
+            self.flood_seek(step, from, node, by, hops);
+        }
+    }
+
+    fn flood_seek(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        node: NodeId,
+        by: Contact,
+        hops: u8,
+    ) {
+        if step.cx.now < self.peers.seeks_from {
+            return;
+        }
+        self.peers.seeks_from = step.cx.now.after_ms(SEEK_PAUSE_MS);
+        let handshake = &self.children.handshake;
+        for &peer in self.peers.open.keys().filter(|peer| ![from, by.node].contains(peer)) {
+            if handshake.knows(peer, feature::SEEKING) && handshake.leads_there(peer, &by.address) {
+                step.fx.send(peer, Message::Seek { node, by: by.clone(), hops });
+            }
         }
     }
 

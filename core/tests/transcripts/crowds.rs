@@ -133,6 +133,29 @@ fn the_leader_dials_a_newcomer_that_is_no_neighbour() {
 }
 
 #[test]
+fn a_newcomer_whose_address_the_leader_lacks_is_asked_to_dial() {
+    let newcomer = 4;
+    let mut stage = large_mesh(4, 5);
+    stage.host.manual_links = true;
+    stage.count(&["Shuffle", "Shuffled", "Dial", "Undial", "contacts", "cluster", "journal"]);
+    stage.message_hook = |_, _, message| !matches!(message, Message::Overlay(_));
+    stage.ask(A, Command::Cluster(cluster::Command::Init { ticket: 1 }));
+    stage.invite(B, newcomer);
+    stage.run_ms(100);
+    stage.link(newcomer, B);
+    stage.run_ms(1_000);
+    let id = stage.id(newcomer);
+    assert!(stage.machine(A).contacts().all(|contact| contact.node != id));
+    stage.show(&["Dial"]);
+    stage.say("E joined through B. A leads, and is asked to add it. The request to dial reaches E through B.");
+    let request = cluster::Request::Add { node: id, seat: cluster::Seat::Learner };
+    let client_request = cluster::ClientRequest { ticket: 2, timeout_ms: 5_000, request };
+    stage.ask(A, Command::Cluster(cluster::Command::Ask(vec![client_request])));
+    stage.run_ms(100);
+    insta::assert_snapshot!(stage.transcript());
+}
+
+#[test]
 fn neighbours_come_and_go() {
     let mut stage = large_mesh(11, 11);
     stage.follow(&[D]);

@@ -77,6 +77,7 @@ impl Formatter {
                 format!("ihave: {}", list(heights.iter().map(one)))
             }
             Message::Tree(message) => format!("tree: {message:?}"),
+            Message::Seek { hops, .. } => format!("the leader seeks a node, {hops} hops left"),
             Message::Overlay(message) => format!("overlay: {message:?}"),
             Message::Content(message) => format!("content: {message:?}"),
             Message::Providers(message) => format!("providers: {message:?}"),

@@ -74,6 +74,8 @@ marks! {
         Command::Secondary { .. } => "asked: secondary",
         Command::Blobs { .. } => "asked: blobs",
         Command::Keys(_) => "asked: keys",
+        Command::TakeOver(_) => "asked: take over",
+        Command::Shared(_) => "asked: shared",
     }
     /// Returns the coverage mark of a received message.
     heard(Message) in HEARD {

@@ -202,6 +202,7 @@ impl Traffic {
             | Message::Gap(_)
             | Message::Word(_)
             | Message::Tree(_)
+            | Message::Seek { .. }
             | Message::Content(_)
             | Message::Providers(_)
             | Message::Hunt(_)

@@ -42,6 +42,8 @@ pub mod feature {
     pub const CLUSTER_EXTENSIONS: u64 = 1 << 12;
     /// The node supports cluster feature level 4.
     pub const CLUSTER_LEVEL_4: u64 = 1 << 13;
+    /// In a large mesh, the node relays a leader's search for a node that is to join its cluster.
+    pub const SEEKING: u64 = 1 << 14;
     /// All features that the state machines support.
     pub const ALL: u64 = SYNC_SKETCH
         | PUSH
@@ -54,7 +56,8 @@ pub mod feature {
         | KEY_ROTATION
         | MIRRORED_BLOBS
         | CLUSTER_LEVEL_3
-        | CLUSTER_LEVEL_4;
+        | CLUSTER_LEVEL_4
+        | SEEKING;
 }
 
 /// The parameters that a node sends about itself in a handshake.

@@ -38,6 +38,7 @@ impl ConnectionModel {
                 Message::Content(_) => feature::CONTENT,
                 Message::Providers(_) => feature::PROVIDERS,
                 Message::Tree(_) => feature::TREES,
+                Message::Seek { .. } => feature::SEEKING,
                 _ => 0,
             };
             let knows = self.life.open.get(to).is_none_or(|it| it.features & needs == needs);
