@@ -5,6 +5,7 @@ import os
 import shutil
 import socket
 import subprocess
+import urllib.request
 
 from quorate_harness import TIMEOUT_S, free_port, run
 from quorate_harness.process import attempt
@@ -88,6 +89,22 @@ class CommandLine(Case):
         self.refused(3, "request is too large", gateway.put, "a", "x" * 1000)
         self.refused(3, "too many operations", gateway.call, "kv/txn", compare=[{"key": b64("a")}] * 3)
         eventually(lambda: "etcd_server_quota_backend_bytes 5000000" in member.get("/metrics")[1])
+        for option, flag in (("--quota=10MB", b"--quota-backend-bytes"), ("--history-age=2h", b"--auto-compaction")):
+            self.assertIn(flag, attempt(BINARY, "--data", member.data, "reg", "limits", option).stderr)
+
+    def test_only_the_named_origins_may_use_the_gateway(self):
+        origin = "https://ui.example"
+        member = self.servers.add(Member).start("--cors", origin)
+        serving(member)
+        gateway = member.gateway()
+        gateway.headers["Origin"] = "https://other.example"
+        self.refused(7, "--cors", gateway.put, "a", "1")
+        gateway.headers["Origin"] = origin
+        gateway.put("a", "1")
+        for path, headers in (("/v3/kv/put", {"Origin": origin}), ("/health", {})):
+            request = urllib.request.Request(member.url + path, headers=headers, method="OPTIONS")
+            with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
+                self.assertEqual(response.headers["Access-Control-Allow-Origin"], headers.get("Origin"))
 
     def test_a_few_revisions_are_compacted_too(self):
         member = self.servers.add(Member).start("--auto-compaction-mode=revision", "--auto-compaction-retention=5")
@@ -235,7 +252,10 @@ class Membership(Case):
         curl("later")
         (root / "ca.conf").write_text(version_1)
         run(*ca, "-revoke", "later.pem", cwd=root)
-        run(*ca, "-gencrl", "-crldays", 1, "-out", "crl.pem", cwd=root)
+        written_ns = (root / "crl.pem").stat().st_mtime_ns
+        run(*ca, "-gencrl", "-crldays", 1, "-out", "new.pem", cwd=root)
+        os.utime(root / "new.pem", ns=(written_ns, written_ns))
+        (root / "new.pem").replace(root / "crl.pem")
         self.assertRaises(subprocess.CalledProcessError, curl, "later")
         curl("good")
 

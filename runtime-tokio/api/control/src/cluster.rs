@@ -243,7 +243,7 @@ async fn execute_unchecked(
             ranges::execute(&cluster, me, kv::Command::Import { items, deleted }).await
         }
         Ask::RevokeChosen => ranges::revoke_chosen(&cluster).await.map_err(failed),
-        Ask::Limits(limits) => ranges::limits(&cluster, me, limits).await,
+        Ask::Limits(limits) => ranges::limits(&cluster, me, limits, &hosted.etcd).await,
         Ask::InitAbove { revision } => ranges::init_above(&cluster, me, revision).await,
         other => {
             let reply = cluster.request(request(other)).await.map_err(failed)?;

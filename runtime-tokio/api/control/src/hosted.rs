@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use quorate_app_host::Apps;
@@ -78,6 +78,10 @@ pub struct EtcdStats {
     pub calls: AtomicU64,
     pub failures: AtomicU64,
     pub condition: Mutex<EtcdCondition>,
+    /// Whether `--quota-backend-bytes` was given, which the leader applies again after any change.
+    pub flag_sets_quota: AtomicBool,
+    /// Likewise for `--auto-compaction-retention`.
+    pub flag_sets_history_age: AtomicBool,
 }
 
 /// What the listener for etcd clients has last found in the registry.

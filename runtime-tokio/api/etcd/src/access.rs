@@ -28,6 +28,7 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use crate::backend::Backend;
+use crate::cors::permitted_origin;
 use crate::errors::{self, permission_denied, status};
 use crate::options::CALL_BYTES;
 
@@ -186,8 +187,8 @@ impl Access {
                 Caller::user(rights)
             }
             _ if backend.needs_tokens || has_users => return Ok(Access::anonymous(client)),
-            _ if is_page => {
-                let message = "quorate: a web page needs `etcd_auth = \"token\"`";
+            _ if is_page && permitted_origin(&backend.options, headers).is_none() => {
+                let message = "quorate: a web page needs `etcd_auth = \"token\"`, or its origin in etcd's flag --cors";
                 return Err(Status::permission_denied(message));
             }
             _ => client.identify(backend).await?,

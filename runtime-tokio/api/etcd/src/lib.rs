@@ -20,6 +20,7 @@ mod backend;
 mod call;
 pub mod client;
 mod codec;
+mod cors;
 mod decode;
 mod duties;
 mod election;

@@ -32,7 +32,7 @@ use crate::authority::Masked;
 use crate::backend::Backend;
 use crate::options::{Config, Endpoint, Options, usage};
 use crate::tls::{Acceptor, ServerTls, TlsFiles, common_name};
-use crate::{duties, lifecycle, probes, routes};
+use crate::{cors, duties, lifecycle, probes, routes};
 
 /// Maximum number of calls in progress on one connection.
 const MAX_STREAMS: u32 = 16_384;
@@ -127,6 +127,8 @@ impl Server {
             options.urls.push(default_url(address, first.tls.is_some(), hosted.node.address()));
         }
         let _ = hosted.etcd.url.set(options.urls[0].clone());
+        hosted.etcd.flag_sets_quota.store(options.quota_bytes.is_some(), Ordering::Relaxed);
+        hosted.etcd.flag_sets_history_age.store(options.retention.is_some(), Ordering::Relaxed);
         let backend = Backend::new(hosted, options).await;
         let backend = backend.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
         let tasks = TaskTracker::new();
@@ -264,7 +266,11 @@ async fn serve_calls(
         if !serves_clients {
             return async move { Ok(probes::respond(&backend, request.uri()).await) }.boxed();
         }
-        routes::respond(backend, Arc::clone(&client), request).map(Ok::<_, Infallible>).boxed()
+        let client = Arc::clone(&client);
+        match cors::permitted_origin(&backend.options, request.headers()) {
+            Some(origin) => cors::respond(backend, client, request, origin).map(Ok).boxed(),
+            None => routes::respond(backend, client, request).map(Ok::<_, Infallible>).boxed(),
+        }
     });
     let mut builder = Builder::new(TokioExecutor::new());
     builder

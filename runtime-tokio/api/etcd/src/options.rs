@@ -91,6 +91,8 @@ pub struct Options {
     pub needs_tokens: Option<bool>,
     /// Whether the JSON gateway is served beside gRPC.
     pub serves_gateway: bool,
+    /// The origins whose web pages may use the gateway. `*` stands for all.
+    pub origins: Vec<String>,
     /// Maximum size of a write, in bytes. It can only lower the registry's limit.
     pub max_request_bytes: usize,
     /// Maximum number of operations in a branch of a transaction, likewise.
@@ -132,6 +134,7 @@ impl Default for Options {
             certificates_name_users: true,
             needs_tokens: None,
             serves_gateway: true,
+            origins: Vec::new(),
             max_request_bytes: MAX_VALUE_BYTES,
             max_txn_ops: MAX_OPS,
             quota_bytes: None,

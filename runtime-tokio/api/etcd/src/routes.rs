@@ -158,7 +158,8 @@ pub(crate) async fn respond(
     client: Arc<Client>,
     request: Request<Incoming>,
 ) -> Response<ReplyBody> {
-    if matches!(*request.method(), Method::GET | Method::HEAD) {
+    // HAProxy's health checks use OPTIONS by default.
+    if matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) {
         // Each call copies this future several times, so its rare parts are boxed.
         return Box::pin(probes::respond(&backend, request.uri())).await;
     }

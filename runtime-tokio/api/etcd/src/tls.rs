@@ -4,11 +4,10 @@ use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use der::asn1::AnyRef;
 use der::{Decode, SliceReader};
-use quorate_control::access::certificates::note_reload;
+use quorate_control::access::certificates::{FileVersion, note_reload};
 use quorate_control::failures::pem_key_error;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
@@ -241,18 +240,18 @@ impl TlsFiles {
         self.connector().map(drop)
     }
 
-    fn modified(&self, policy: &TlsPolicy) -> [Option<SystemTime>; 4] {
+    fn versions(&self, policy: &TlsPolicy) -> [Option<FileVersion>; 4] {
         [&self.certificate, &self.key, &self.authorities, &policy.revocations]
-            .map(|path| path.as_ref()?.metadata().ok()?.modified().ok())
+            .map(|path| FileVersion::of(path.as_ref()?))
     }
 }
 
-/// A server's TLS configuration, with the times of the files that it was read from.
+/// A server's TLS configuration, with the versions of the files that it was read from.
 #[derive(Clone)]
 pub(crate) struct ServerTls {
     files: TlsFiles,
     policy: TlsPolicy,
-    modified: [Option<SystemTime>; 4],
+    versions: [Option<FileVersion>; 4],
     acceptor: Acceptor,
 }
 
@@ -265,17 +264,17 @@ pub(crate) struct Acceptor {
 
 impl ServerTls {
     pub(crate) fn new(files: TlsFiles, policy: TlsPolicy) -> Result<ServerTls, String> {
-        let modified = files.modified(&policy);
+        let versions = files.versions(&policy);
         let revoked = policy.revoked().map_err(|error| error.to_string())?;
         let acceptor = Acceptor { tls: files.acceptor(&policy)?, revoked: Arc::new(Ok(revoked)) };
-        Ok(ServerTls { files, policy, modified, acceptor })
+        Ok(ServerTls { files, policy, versions, acceptor })
     }
 
     /// Returns the acceptor for the next connection.
     pub(crate) fn acceptor(&mut self) -> Acceptor {
-        let modified = self.files.modified(&self.policy);
-        let has_changed = std::mem::replace(&mut self.modified, modified) != modified;
-        // A repair of the file's owner or mode leaves its time.
+        let versions = self.files.versions(&self.policy);
+        let has_changed = std::mem::replace(&mut self.versions, versions) != versions;
+        // An error in reading the revocations may pass without a change to their file.
         if has_changed || self.acceptor.revoked.is_err() {
             let problem = self.reload();
             note_reload(problem.as_deref());

@@ -1,11 +1,9 @@
 //! TLS with the operator's certificate. The files are reloaded when they change, so a renewed
 //! certificate takes effect immediately.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::SystemTime;
 
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
@@ -13,6 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 use tracing::{info, warn};
 
+use quorate_control::access::certificates::FileVersion;
 use quorate_control::failures::pem_key_error;
 use quorate_control::protocol::{Code, Failure};
 
@@ -30,15 +29,15 @@ impl Certificate {
     }
 }
 
-/// The current TLS configuration, with the modification times of the files that it was loaded from.
+/// The current TLS configuration, with the versions of the files that it was loaded from.
 pub(super) struct Tls {
     files: Certificate,
-    now: Mutex<(Option<[SystemTime; 2]>, TlsAcceptor)>,
+    now: Mutex<(Option<[FileVersion; 2]>, TlsAcceptor)>,
 }
 
 impl Tls {
     pub(super) fn new(files: Certificate) -> Result<Tls, Failure> {
-        let written = modified_times(&files);
+        let written = versions(&files);
         let acceptor = read(&files)?;
         Ok(Tls { files, now: Mutex::new((written, acceptor)) })
     }
@@ -47,7 +46,7 @@ impl Tls {
     /// loaded, the previous certificate stays in use.
     pub(super) fn acceptor(&self) -> TlsAcceptor {
         let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
-        let written = modified_times(&self.files);
+        let written = versions(&self.files);
         if written.is_some() && written != now.0 {
             now.0 = written;
             match read(&self.files) {
@@ -64,9 +63,8 @@ impl Tls {
     }
 }
 
-fn modified_times(files: &Certificate) -> Option<[SystemTime; 2]> {
-    let at = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
-    Some([at(&files.chain)?, at(&files.key)?])
+fn versions(files: &Certificate) -> Option<[FileVersion; 2]> {
+    Some([FileVersion::of(&files.chain)?, FileVersion::of(&files.key)?])
 }
 
 fn read(files: &Certificate) -> Result<TlsAcceptor, Failure> {

@@ -1,6 +1,7 @@
 //! The `doctor` checks of the registry's quota, and of the listener for etcd clients.
 
 use std::net::IpAddr;
+use std::sync::atomic::Ordering;
 
 use quorate_core::registry::Level;
 use quorate_platform::limits::memory_bytes;
@@ -21,15 +22,21 @@ pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
     let (Ok(status), Ok(levels)) = (cluster.status().await, cluster.levels().await) else {
         return Vec::new();
     };
-    let quota = cluster.usage().await.ok().flatten().map(|usage| check_quota(status.bytes, usage));
+    let setting = match hosted.etcd.flag_sets_quota.load(Ordering::Relaxed) {
+        true => "--quota-backend-bytes on every member",
+        false => "`quorate reg limits --quota SIZE`",
+    };
+    let usage = cluster.usage().await.ok().flatten();
+    let quota = usage.map(|usage| check_quota(status.bytes, usage, setting));
     let etcd = hosted.etcd.report().map(|etcd| check_etcd(&etcd, &status, levels.cluster));
     quota.into_iter().chain(etcd).collect()
 }
 
-fn check_quota(bytes: u64, usage: Usage) -> CheckDoc {
+/// `setting` says how the quota is changed.
+fn check_quota(bytes: u64, usage: Usage, setting: &str) -> CheckDoc {
     let percent = bytes.saturating_mul(100) / usage.quota.bytes.max(1);
     let finding = format!("the registry uses {percent} % of its quota");
-    let remedy = "delete keys, or raise it with `quorate reg limits --quota SIZE`";
+    let remedy = format!("delete keys, or raise it with {setting}");
     if usage.is_full {
         return CheckDoc::fail(
             "quota",
@@ -41,7 +48,7 @@ fn check_quota(bytes: u64, usage: Usage) -> CheckDoc {
         let (held, memory) = (held >> 20, memory >> 20);
         let finding = format!(
             "the registry and its history take {held} MiB of this node's {memory} MiB: add memory, \
-             or lower `quorate reg limits --quota SIZE --history-size SIZE`"
+             or lower the limits with {setting} and `quorate reg limits --history-size SIZE`"
         );
         return CheckDoc::warn("quota", finding);
     }

@@ -1,5 +1,6 @@
 //! Handles requests about the registry's ranges, history and limits.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_core::machine::NodeId;
@@ -10,7 +11,7 @@ use quorate_runtime_tokio::node::cluster::{
 };
 use tokio::time::timeout;
 
-use crate::hosted::{Replies, send};
+use crate::hosted::{EtcdStats, Replies, send};
 use crate::protocol::cluster::{Answer, FenceDoc, ReadDoc};
 use crate::protocol::ranges::{KeysDoc, LimitsDoc, SelectDoc};
 use crate::protocol::{Blob, Code, Failure, Reply};
@@ -142,6 +143,7 @@ pub(super) async fn limits(
     cluster: &Cluster,
     me: NodeId,
     limits: LimitsDoc,
+    etcd: &EtcdStats,
 ) -> Result<Answer, Failure> {
     let LimitsDoc {
         quota_bytes: bytes,
@@ -150,6 +152,18 @@ pub(super) async fn limits(
     } = limits;
     if bytes.into_iter().chain(history_bytes).any(|bytes| bytes < MIN_LIMIT_BYTES) {
         return Err(Failure::new(Code::Usage, "the quota and the history need at least 1MiB each"));
+    }
+    let flags = [
+        (bytes, &etcd.flag_sets_quota, "--quota-backend-bytes"),
+        (history_ms, &etcd.flag_sets_history_age, "--auto-compaction-retention"),
+    ];
+    for (wanted, is_given, flag) in flags {
+        if wanted.is_some() && is_given.load(Ordering::Relaxed) {
+            let message = format!(
+                "this member's {flag} would undo the change: change that flag, and restart the members one at a time"
+            );
+            return Err(Failure::new(Code::Usage, message));
+        }
     }
     if limits != LimitsDoc::default() {
         execute(cluster, me, kv::Command::SetQuota { bytes, history_bytes, history_ms }).await?;

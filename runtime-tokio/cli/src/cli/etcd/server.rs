@@ -135,6 +135,7 @@ fn client_options(flags: &Flags) -> Result<Options, Failure> {
     // etcd lets anyone connect until its operator enables authentication.
     options.needs_tokens = Some(false);
     options.serves_gateway = flags.text("enable-grpc-gateway") != Some("false");
+    options.origins = flags.list("cors").map(|it| it.trim_end_matches('/').to_owned()).collect();
     let mut listened = urls(flags, "listen-client-urls", Some(CLIENT_URL))?;
     listened.extend(urls(flags, "listen-client-http-urls", None)?);
     let clients =
