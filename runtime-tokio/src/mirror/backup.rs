@@ -20,8 +20,10 @@ use crate::disk::files;
 use crate::host::handle::Stopped;
 use crate::host::secret;
 
-/// Name of the file with the id of the data directory, beside the control plane's log.
+/// Name of the file with the ids of this data directory's backups, beside the control plane's log.
 pub(super) const ORIGIN_FILE: &str = "backup-origin";
+/// Number of ids that it retains. A folder whose last backup is older than these takes no more.
+const MAX_ORIGINS: usize = 10_000;
 
 /// What a backup of a mirror contains.
 #[doc(hidden)]
@@ -44,10 +46,10 @@ pub enum BackupError {
     Stores { failed: u64, store: Hash, error: io::Error },
     #[error("cannot write the trust and the leases: {0}")]
     Grants(io::Error),
-    /// An empty replacement must not overwrite the trust and the leases that it still needs.
+    /// An empty or rolled-back data directory must not overwrite what it still needs.
     #[error(
-        "it has a backup that another data directory of this mirror has made. Restore that with \
-         `--bucket`, or back up to an empty folder"
+        "it has a backup that another data directory of this mirror has made, or a newer state of \
+         this one. Restore that with `--bucket`, or back up to an empty folder"
     )]
     OtherOrigin,
     #[error("cannot compare the folder with this data directory: {0}")]
@@ -68,8 +70,7 @@ impl Mirror {
     pub async fn back_up(&self, folder: PathBuf) -> Result<Backup, BackupError> {
         let origin_file = self.backup_origin.try_lock().map_err(|_| BackupError::Running)?;
         let target = Bucket::new(Arc::new(Folder::new(folder)), self.node.id());
-        let origin = origin(&origin_file).map_err(BackupError::Origin)?;
-        if !target.claim(origin).await.map_err(BackupError::Origin)? {
+        if !claim(&target, &origin_file).await.map_err(BackupError::Origin)? {
             return Err(BackupError::OtherOrigin);
         }
         let read = |machine: &Machine| {
@@ -134,19 +135,21 @@ async fn copy(target: &Bucket, founding: Founding, open: Arc<OpenStore>) -> io::
     })
 }
 
-/// Returns the random id by which a backup knows this data directory, and creates it if necessary.
-fn origin(file: &Path) -> io::Result<Hash> {
-    let stored = match fs::read(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        read => decode(read?),
+/// Gives the backup a new id, unless this data directory does not know its current one. Each run has
+/// its own id, so that a directory that was rolled back is refused too.
+async fn claim(target: &Bucket, file: &Path) -> io::Result<bool> {
+    let mut origins: Vec<Hash> = match fs::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        read => decode(read?).unwrap_or_default(),
     };
-    stored.map_or_else(
-        || {
-            let new = Hash(secret());
-            files::replace(file, |_| Ok(encode(&new))).map(|()| new)
-        },
-        Ok,
-    )
+    if !target.has_origin(&origins).await? {
+        return Ok(false);
+    }
+    let new = Hash(secret());
+    origins.insert(0, new);
+    origins.truncate(MAX_ORIGINS);
+    files::replace(file, |_| Ok(encode(&origins)))?;
+    target.put_origin(new).await.map(|()| true)
 }
 
 fn read_part(

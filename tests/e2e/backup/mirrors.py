@@ -192,6 +192,9 @@ def from_a_backup(drill: Drill) -> None:
     backup.mkdir()
     drill.until_mirrored(mirror)
     mirror.run("mirror", "backup", backup)
+    mirror.stop()
+    earlier = shutil.copytree(mirror.data, backup.with_name("earlier"))
+    mirror.start(*TERMS, subcommand="mirror serve")
     for kind in ("segments", "blocks"):
         for file in backup.glob(f"{kind}/*/*/*"):
             os.truncate(file, file.stat().st_size // 2)
@@ -207,6 +210,12 @@ def from_a_backup(drill: Drill) -> None:
     drill.owner.stop()
     mirror.stop()
     assert_no_plaintext(backup, BLOB_MB * 1_000_000)
+
+    shutil.rmtree(mirror.data)
+    earlier.rename(mirror.data)
+    mirror.start(*TERMS, subcommand="mirror serve")
+    assert b"a newer state" in mirror.attempt("mirror", "backup", backup).stderr
+    mirror.stop()
 
     lose_all_but_the_key(mirror)
     mirror.start(*TERMS, subcommand="mirror serve")

@@ -43,16 +43,17 @@ impl Bucket {
         Ok(has_admissions || !self.stores().await?.is_empty())
     }
 
-    /// Reserves a backup for the data directory `origin`. Returns false if another one has written it.
-    pub(in crate::mirror) async fn claim(&self, origin: Hash) -> io::Result<bool> {
-        let name = format!("{ORIGINS}/{}", self.me);
-        match self.get(&name, decode::<Hash>).await? {
-            Fetched::Intact(found) => Ok(found == origin),
-            Fetched::Missing if !self.knows_me().await? => {
-                self.put(&name, encode(&origin)).await.map(|()| true)
-            }
-            Fetched::Missing | Fetched::Damaged => Ok(false),
+    /// Returns whether this backup is new, or was last written by a run that is among `origins`.
+    pub(in crate::mirror) async fn has_origin(&self, origins: &[Hash]) -> io::Result<bool> {
+        match self.get(&format!("{ORIGINS}/{}", self.me), decode::<Hash>).await? {
+            Fetched::Intact(found) => Ok(origins.contains(&found)),
+            Fetched::Missing => Ok(!self.knows_me().await?),
+            Fetched::Damaged => Ok(false),
         }
+    }
+
+    pub(in crate::mirror) async fn put_origin(&self, origin: Hash) -> io::Result<()> {
+        self.put(&format!("{ORIGINS}/{}", self.me), encode(&origin)).await
     }
 
     pub(in crate::mirror) async fn put_leases(&self, leases: &Leases) -> io::Result<()> {
