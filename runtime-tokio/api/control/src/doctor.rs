@@ -113,7 +113,7 @@ pub(super) async fn checks(hosted: &Hosted, trust_disk: bool) -> Result<Vec<Chec
         checks.extend(zone::examine(hosted).await);
     }
     checks.extend(super::scrub::examine(hosted));
-    checks.extend(super::backup::examine(hosted));
+    checks.extend(super::backup::examine(hosted).await);
     checks.extend(super::backup::examine_names(hosted).await?);
     checks.extend(super::recorder::examine(hosted));
     checks.extend(super::audit::examine(hosted));

@@ -12,7 +12,7 @@ use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Error, Item, R
 use tokio::time::timeout;
 
 use super::hosted::{Hosted, Replies, send};
-use super::protocol::service::{ServiceAnswer, ServiceAsk, ServiceChange};
+use super::protocol::service::{InstanceDoc, ServiceAnswer, ServiceAsk, ServiceChange};
 use super::protocol::{Code, Failure, Reply};
 use super::refusals::failure;
 
@@ -103,9 +103,15 @@ impl ServiceHandler<'_> {
         failure(self.hosted.node.id(), service.as_str(), None, error)
     }
 
+    /// Without a leader, no instance can be withdrawn from the catalogue.
+    async fn is_stale(&self) -> bool {
+        !self.cluster.status().await.is_ok_and(|status| status.has_leader())
+    }
+
     async fn list(&self) -> Result<(), Failure> {
         let catalog = known(self.hosted).await?;
-        let all = catalog.borrow().as_ref().map(listed).unwrap_or_default();
+        let stale = self.is_stale().await;
+        let all = catalog.borrow().as_ref().map(|all| listed(all, stale)).unwrap_or_default();
         for service in all {
             self.send(service).await?;
         }
@@ -114,7 +120,10 @@ impl ServiceHandler<'_> {
 
     async fn find(&self, wanted: &Filter) -> Result<(), Failure> {
         let catalog = known(self.hosted).await?;
-        let document = |found: Found<'_>| ServiceAnswer::Instance(Box::new(found.into()));
+        let stale = self.is_stale().await;
+        let document = |found: Found<'_>| {
+            ServiceAnswer::Instance(Box::new(InstanceDoc { stale, ..found.into() }))
+        };
         let found: Option<Vec<_>> =
             catalog.borrow().as_ref().map(|all| all.find(wanted).map(document).collect());
         let found = found.unwrap_or_default();
@@ -265,7 +274,7 @@ fn save_failure(error: &std::io::Error) -> Failure {
     Failure::new(Code::Storage, format!("cannot save this node's service registrations: {error}"))
 }
 
-fn listed(catalog: &Catalog) -> Vec<ServiceAnswer> {
+fn listed(catalog: &Catalog, stale: bool) -> Vec<ServiceAnswer> {
     let all = Filter::default();
     let mut services = BTreeMap::<&Name, (u64, u64, BTreeSet<String>)>::new();
     for Found { service, instance, .. } in catalog.find(&all) {
@@ -279,6 +288,7 @@ fn listed(catalog: &Catalog) -> Vec<ServiceAnswer> {
         instances,
         well,
         tags,
+        stale,
     };
     services.into_iter().map(document).collect()
 }

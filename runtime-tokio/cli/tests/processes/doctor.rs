@@ -143,6 +143,15 @@ fn a_copy_does_not_start_while_its_original_runs() {
     assert!(copy.run(&up).refused(4).contains("is a copy of the node that is running"));
 }
 
+#[test]
+fn a_backup_schedule_is_healthy_while_the_node_has_no_data() {
+    let mut node = TestNode::new();
+    let folder = node.data.with_extension("backups");
+    node.start_with(&["--backup", folder.to_str().unwrap()]);
+    let report = node.run(&["doctor"]).out;
+    assert!(report.contains("the schedule starts once this node has data"), "{report}");
+}
+
 #[tokio::test]
 async fn the_verdict_names_another_member_whose_backups_fail() {
     let mut nodes = crate::cluster::three();

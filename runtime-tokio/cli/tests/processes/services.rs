@@ -161,6 +161,23 @@ async fn an_application_is_found_wherever_it_runs_and_as_long_as_it_does() {
 }
 
 #[tokio::test]
+async fn answers_are_marked_as_stale_without_a_leader() {
+    if external_registry().is_some() {
+        return;
+    }
+    let [ada, mut ben, mut cai] = three();
+    ada.run(&["service", "register", "db", "--port", "5432", "--ttl", "1h"]).ok();
+    let answers =
+        || [&["service", "find", "db"][..], &["service", "list"]].map(|it| ada.run(it).out);
+    until("it is found", || answers().iter().all(|it| it.contains("db") || it.contains("5432")))
+        .await;
+    until("it is current", || answers().iter().all(|it| !it.contains("stale"))).await;
+    ben.kill();
+    cai.kill();
+    until("it is stale", || answers().iter().all(|it| it.contains("may be stale"))).await;
+}
+
+#[tokio::test]
 async fn a_registered_instance_is_discovered() {
     let [mut ada, ben, cai] = three();
     let program = TcpListener::bind(any_port()).unwrap();

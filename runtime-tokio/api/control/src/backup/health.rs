@@ -1,6 +1,7 @@
 //! The `backups` check of `quorate doctor`.
 
 use super::marker::Marker;
+use super::schedule::awaits_data;
 use crate::date::{now_ms, utc};
 use crate::hosted::Hosted;
 use crate::protocol::CheckDoc;
@@ -11,9 +12,17 @@ const NAME: &str = "backups";
 /// overdue.
 const OVERDUE_GRACE_MS: u64 = 3_600_000;
 
-pub(crate) fn examine(hosted: &Hosted) -> Option<CheckDoc> {
+pub(crate) async fn examine(hosted: &Hosted) -> Option<CheckDoc> {
     match Marker::read(&hosted.data) {
-        Ok(None) => judge(&hosted.backups.as_ref()?.status(), now_ms()),
+        Ok(None) => {
+            let status = hosted.backups.as_ref()?.status();
+            let check = judge(&status, now_ms())?;
+            let has_not_run = status.last_scheduled_ms.is_none() && status.error.is_none();
+            if has_not_run && awaits_data(hosted).await.unwrap_or(false) {
+                return Some(CheckDoc::pass(NAME, "the schedule starts once this node has data"));
+            }
+            Some(check)
+        }
         Ok(Some(marker)) => {
             let finding = format!(
                 "the restore of the backup from {} is unfinished. If it was interrupted, run \

@@ -69,7 +69,7 @@ async fn note_presence(hosted: &Hosted, schedule: &Schedule) {
 
 /// Returns whether the node is still empty or being restored. A rebuilt machine has the backup
 /// schedule of the lost one, and must not back up its empty state.
-async fn awaits_data(hosted: &Hosted) -> Result<bool, Failure> {
+pub(super) async fn awaits_data(hosted: &Hosted) -> Result<bool, Failure> {
     if Marker::read(&hosted.data)?.is_some() {
         return Ok(true);
     }

@@ -62,7 +62,7 @@ async fn own_failures(hosted: &Hosted) -> Vec<CheckDoc> {
         checks.push(CheckDoc::fail("writes", why));
     }
     checks.extend(crate::scrub::examine(hosted));
-    checks.extend(crate::backup::examine(hosted));
+    checks.extend(crate::backup::examine(hosted).await);
     checks.retain(|check| !check.ok);
     checks
 }

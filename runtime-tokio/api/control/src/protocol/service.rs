@@ -41,6 +41,9 @@ tagged! { "answer", JsonSchema
             /// The number of healthy instances, to which clients are directed.
             well: u64,
             tags: BTreeSet<String>,
+            /// Whether the cluster has no leader, so that dead instances may be counted.
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            stale: bool,
         },
         Instance(Box<InstanceDoc>),
         Change(ServiceChange),
@@ -91,6 +94,9 @@ pub struct InstanceDoc {
     /// The interval within which the instance must renew its registration, if it uses a TTL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<Span>,
+    /// Whether a search found the cluster without a leader, so that the instance may be dead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stale: bool,
 }
 
 impl From<Found<'_>> for InstanceDoc {
@@ -107,6 +113,7 @@ impl From<Found<'_>> for InstanceDoc {
             app: instance.app.as_ref().map(Name::to_string),
             why: instance.why.clone(),
             ttl: instance.ttl,
+            stale: false,
         }
     }
 }

@@ -9,13 +9,15 @@ use crate::cli::text::{column, line};
 use quorate_control::protocol::Blob;
 use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer, ServiceChange};
 
+const STALE: &str = "  (may be stale: the cluster has no leader)";
+
 impl Show for ServiceAnswer {
     fn show(&self, out: &mut Output) -> io::Result<()> {
         match self {
-            ServiceAnswer::Listed { service, instances, well, tags } => {
+            ServiceAnswer::Listed { service, instances, well, tags, stale } => {
                 write!(out, "{service:<20} {well} of {instances} healthy")?;
                 tags.iter().try_for_each(|tag| write!(out, "  {}", plain(tag)))?;
-                writeln!(out)
+                writeln!(out, "{}", if *stale { STALE } else { "" })
             }
             ServiceAnswer::Instance(it) if out.shows() == OutputKind::AllServices => {
                 writeln!(out, "{:<20} {}", it.service, instance_row(it))
@@ -58,6 +60,9 @@ fn instance_row(instance: &InstanceDoc) -> String {
         .for_each(|(name, value)| text += &format!("  {}", plain(&format!("{name}={value}"))));
     if !why.is_empty() {
         text += &format!("  ({})", plain(why));
+    }
+    if instance.stale {
+        text += STALE;
     }
     text
 }
