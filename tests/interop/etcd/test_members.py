@@ -79,6 +79,7 @@ class CommandLine(Case):
             max-request-bytes: 1000
             quota-backend-bytes: 5_000_000
             auto-compaction-retention: "1"
+            experimental-watch-progress-notify-interval: 5000000000
             log-outputs: [stderr]"""
         file = self.servers.root / "etcd.yml"
         file.write_text("\r\n".join(line.strip() for line in settings.splitlines()))
@@ -114,6 +115,17 @@ class CommandLine(Case):
         read = ["etcdctl", "--endpoints", member.url, "get", "a", "--keys-only", "--rev"]
         eventually(lambda: b"compacted" in attempt(*read, revisions[0]).stderr, 60 + TIMEOUT_S)
         run(*read, revisions[-3])
+        member.stop()
+        serving(member.start())
+        eventually(lambda: "kept for 15 min" in run(BINARY, "--data", member.data, "reg", "limits"))
+
+    def test_the_log_level_and_the_interval_of_progress_reports_apply(self):
+        member = self.servers.add(Member)
+        serving(member.start("--log-level=warn", "--experimental-watch-progress-notify-interval=100ms"))
+        watch = json.dumps({"create_request": {"key": b64("a"), "progress_notify": True}})
+        responses = attempt("curl", "-sN", "--max-time", 4, "-d", watch, f"{member.url}/v3/watch").stdout
+        self.assertGreater(len(responses.splitlines()), 2)
+        self.assertNotIn("INFO", member.log.read_text())
 
     def test_etcds_own_data_directory_is_left_alone(self):
         etcd = self.servers.etcd()
@@ -156,6 +168,14 @@ class Membership(Case):
         self.refused(9, "not enough started", fourth.gateway().call, "cluster/member/remove", ID=added["ID"])
         fourth.gateway().put("b", "2")
         self.assertEqual(leaving.start(members=[leaving, fourth]).exit_code(), 4)
+
+    def test_a_member_joins_while_another_has_not_started(self):
+        (first,) = self.servers.members(1)
+        absent, joiner = self.servers.add(Member), self.servers.add(Member)
+        for member in (absent, joiner):
+            etcdctl(first, "member", "add", member.data.name, "--learner", "--peer-urls", member.peer_url)
+        cluster = f"{first.data.name}={first.peer_url},={absent.peer_url},{joiner.data.name}={joiner.peer_url}"
+        serving(joiner.start("--initial-cluster-state=existing", f"--initial-cluster={cluster}"))
 
     def test_a_member_keeps_its_peer_url_without_the_initial_flags(self):
         first, second = self.servers.members(2)
@@ -281,4 +301,7 @@ class Membership(Case):
         eventually(lambda: all("ready to serve client requests" in it.read_text() for it in (file, member.log)))
         self.assertTrue(file.read_text().startswith("earlier\n"))
         member.stop()
+        with socket.create_server(("127.0.0.1", member.port)):
+            self.assertEqual(member.start(f"--log-outputs=file://{file}").exit_code(), 7)
+        self.assertIn("cannot listen for etcd clients", file.read_text())
         self.assertEqual(member.start(f"--log-outputs={file}/below").exit_code(), 2)

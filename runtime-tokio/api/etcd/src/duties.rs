@@ -14,7 +14,7 @@ use quorate_runtime_tokio::node::cluster::{
 };
 use tokio::time::{Instant, sleep};
 use tonic::Status;
-use tracing::debug;
+use tracing::{debug, info};
 
 use crate::backend::{Backend, short_id};
 use crate::errors::status;
@@ -129,10 +129,14 @@ pub(crate) async fn apply_limits(
         Retention::Period(period) => period.as_millis() as u64,
         Retention::Revisions(_) => UNLIMITED_AGE_MS,
     });
+    // Without the flags nobody counts revisions, so the age must bound the history again.
+    let is_abandoned = backend.options.peer.is_some() && quota.history_ms == UNLIMITED_AGE_MS;
+    let history_ms = history_ms.or(is_abandoned.then(|| kv::Quota::default().history_ms));
     let history_ms = history_ms.filter(|ms| *ms != quota.history_ms);
     if is_leader(backend) && (bytes.is_some() || history_ms.is_some()) {
         let set = kv::Command::SetQuota { bytes, history_bytes: None, history_ms };
         backend.cluster.execute(set).await.map_err(status)?;
+        info!(quota_bytes = bytes, history_ms, "set the registry's limits by this member's flags");
     }
     Ok(())
 }

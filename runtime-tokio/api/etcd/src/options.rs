@@ -101,6 +101,8 @@ pub struct Options {
     pub quota_bytes: Option<u64>,
     /// The retention that it applies while it is the leader.
     pub retention: Option<Retention>,
+    /// The interval at which idle watches report their progress, if they ask for it.
+    pub progress_interval: Duration,
     /// The cost of new password hashes.
     pub bcrypt_cost: u32,
     /// A snapshot from which the cluster is founded.
@@ -139,6 +141,7 @@ impl Default for Options {
             max_txn_ops: MAX_OPS,
             quota_bytes: None,
             retention: None,
+            progress_interval: Duration::from_secs(5),
             bcrypt_cost: 10,
             snapshot: None,
             peer: None,

@@ -18,8 +18,8 @@ use crate::kv::{key_value, keys};
 use crate::proto::{DELETE, Event, KeyValue, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::reply::{Format, List, Reply, STREAMED};
 
-/// Interval at which idle watches report progress if asked to, and a token is checked again.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which a token is checked again.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The name of a watch in the audit log.
 pub(crate) const OPERATION: &str = "watchRegistryRange";
@@ -39,6 +39,7 @@ struct WatchStream {
     is_open: bool,
     next_id: i64,
     progress_at: Instant,
+    check_at: Instant,
     /// The watches whose large revisions may be split.
     fragmented: SortedSet<i64>,
     /// The watches that begin at a compaction, with its revision. As in etcd, their first events have
@@ -50,8 +51,8 @@ struct WatchStream {
 
 pub(crate) async fn watch(call: Call) -> Result<Reply, Status> {
     call.backend.read(Read::Local).await?;
-    let (subscription, progress_at) =
-        (call.backend.subscribe(), Instant::now() + PROGRESS_INTERVAL);
+    let subscription = call.backend.subscribe();
+    let progress_at = Instant::now() + call.backend.options.progress_interval;
     let (fragmented, queue) = Default::default();
     let state = WatchStream {
         call,
@@ -59,6 +60,7 @@ pub(crate) async fn watch(call: Call) -> Result<Reply, Status> {
         is_open: true,
         next_id: 0,
         progress_at,
+        check_at: Instant::now() + CHECK_INTERVAL,
         fragmented,
         at_compaction: SortedMap::new(),
         queue,
@@ -111,13 +113,22 @@ impl WatchStream {
                     None => self.is_open = false,
                 },
                 update = self.subscription.next() => self.on_update(update?),
-                () = sleep_until(self.progress_at) => {
-                    self.progress_at = Instant::now() + PROGRESS_INTERVAL;
-                    self.call.access.revalidate(&backend).await?;
-                    self.subscription.with(kv::Watches::report_idle);
-                }
+                () = sleep_until(self.progress_at.min(self.check_at)) => self.on_timer().await?,
             }
         }
+    }
+
+    async fn on_timer(&mut self) -> Result<(), Status> {
+        let now = Instant::now();
+        if self.check_at <= now {
+            self.check_at = now + CHECK_INTERVAL;
+            self.call.access.revalidate(&self.call.backend).await?;
+        }
+        if self.progress_at <= now {
+            self.progress_at = now + self.call.backend.options.progress_interval;
+            self.subscription.with(kv::Watches::report_idle);
+        }
+        Ok(())
     }
 
     fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {

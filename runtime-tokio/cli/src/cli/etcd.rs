@@ -72,7 +72,7 @@ pub(super) struct Member {
     /// Whether joining needs a peer certificate.
     pub(super) has_certificate: bool,
     pub(super) max_election_timeout: std::time::Duration,
-    pub(super) is_verbose: bool,
+    pub(super) log_level: tracing::level_filters::LevelFilter,
     pub(super) logs_json: bool,
     /// The files that get a copy of the log.
     pub(super) log_files: Vec<PathBuf>,

@@ -62,6 +62,8 @@ pub(super) struct LogConfig {
     pub(super) format: Format,
     /// The number of `-v` flags.
     pub(super) verbose: u8,
+    /// The level that applies without them, if etcd's flags set one.
+    pub(super) level: Option<LevelFilter>,
     /// Whether the command runs a node, which by default logs peers connecting and disconnecting.
     pub(super) long_lived: bool,
     /// Whether it prints what a person at a terminal needs to know, who then gets only warnings.
@@ -72,9 +74,9 @@ pub(super) struct LogConfig {
 /// commands log nothing, and each `-v` raises the level. A command's own failure is printed as an
 /// error message rather than logged.
 pub(super) fn start(wanted: LogConfig) -> Result<(), Failure> {
-    let LogConfig { format, verbose, long_lived, has_banner } = wanted;
+    let LogConfig { format, verbose, level, long_lived, has_banner } = wanted;
     let is_watched = has_banner && format == Format::Text && stderr::is_only_terminal();
-    let level = match (verbose, long_lived) {
+    let usual = match (verbose, long_lived) {
         (0, true) if is_watched => LevelFilter::WARN,
         (1, true) if is_watched => LevelFilter::INFO,
         (0, false) => LevelFilter::OFF,
@@ -82,6 +84,7 @@ pub(super) fn start(wanted: LogConfig) -> Result<(), Failure> {
         (1, true) | (2, _) => LevelFilter::DEBUG,
         _ => LevelFilter::TRACE,
     };
+    let level = level.filter(|_| verbose == 0).unwrap_or(usual);
     let targets = match std::env::var("RUST_LOG") {
         Ok(text) if !text.is_empty() => text.parse::<Targets>().map_err(|error| {
             Failure::new(Code::Usage, format!("invalid RUST_LOG=`{text}`: {error}"))

@@ -102,7 +102,6 @@ pub fn main() -> ExitCode {
                     return exit(&failure, json);
                 }
                 cli.global.data = Some(member.data.clone());
-                cli.global.verbose = cli.global.verbose.max(member.is_verbose.into());
                 cli.command = Command::Up(settings::flags::Up::of_member(member));
             }
             Ok(etcd::Invocation::Print(text)) => {
@@ -129,10 +128,18 @@ pub fn main() -> ExitCode {
     if runs_another {
         signals::end_if_interrupted();
     }
-    match result {
-        Ok(code) => code,
-        Err(failure) => exit(&failure, json),
-    }
+    result.unwrap_or_else(|failure| {
+        if is_logged_elsewhere(&cli.command) {
+            tracing::error!("{failure}");
+        }
+        exit(&failure, json)
+    })
+}
+
+/// Returns whether a member's log is read from a file or by a collector, which miss a plain message.
+fn is_logged_elsewhere(command: &Command) -> bool {
+    let Command::Up(up) = command else { return false };
+    up.member.as_ref().is_some_and(|member| member.logs_json || !member.log_files.is_empty())
 }
 
 /// Returns the process's arguments. etcd's follow `etcd --`, so that none is taken for Quorate's.
@@ -235,6 +242,7 @@ fn log_config(cli: &Cli) -> Result<log::LogConfig, Failure> {
         format,
         verbose: cli.global.verbose,
         long_lived,
+        level: up.as_ref().and_then(|up| Some(up.member.as_ref()?.log_level)),
         has_banner: up.is_some_and(|up| up.member.is_none()),
     })
 }

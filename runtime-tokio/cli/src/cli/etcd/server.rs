@@ -11,6 +11,7 @@ use quorate_control::protocol::Failure;
 use quorate_core::bootstrap::MAX_SEEDS;
 use quorate_etcd::{Endpoint, Options, Peer, Retention, TlsFiles, TlsPolicy, Url, VERSION};
 use quorate_runtime_tokio::node::data_dir::node_id;
+use tracing::level_filters::LevelFilter;
 
 use super::{Invocation, Member};
 
@@ -20,6 +21,9 @@ use flags::{Flags, USED, usage};
 
 const CLIENT_URL: &str = "http://localhost:2379";
 const PEER_URL: &str = "http://localhost:2380";
+
+/// As in etcd.
+const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The most voters that a cluster can have.
 const MAX_INITIAL_MEMBERS: usize = 7;
@@ -51,7 +55,7 @@ pub(in crate::cli) fn read(args: &[OsString], data: Option<&Path>) -> Result<Inv
         advertise,
         has_certificate,
         max_election_timeout: max_election_timeout(&flags)?,
-        is_verbose: flags.text("log-level") == Some("debug"),
+        log_level: log_level(&flags)?,
         logs_json: flags.text("log-format") == Some("json"),
         log_files: log_files(&flags),
         notes: flags.notes,
@@ -67,10 +71,21 @@ fn max_election_timeout(flags: &Flags) -> Result<Duration, Failure> {
     Ok(Duration::from_millis(10 * ms.cast_unsigned()))
 }
 
+fn log_level(flags: &Flags) -> Result<LevelFilter, Failure> {
+    match &*flags.text("log-level").unwrap_or("info").to_ascii_lowercase() {
+        "debug" => Ok(LevelFilter::DEBUG),
+        "info" => Ok(LevelFilter::INFO),
+        "warn" => Ok(LevelFilter::WARN),
+        "error" | "dpanic" | "panic" | "fatal" => Ok(LevelFilter::ERROR),
+        other => Err(usage(format!("--log-level `{other}`: expected debug, info, warn or error"))),
+    }
+}
+
 /// Standard error always gets the log, and stands in for the other streams.
 fn log_files(flags: &Flags) -> Vec<PathBuf> {
     let streams = ["default", "stderr", "stdout", "systemd/journal", "/dev/stderr", "/dev/stdout"];
-    flags.list("log-outputs").filter(|it| !streams.contains(it)).map(PathBuf::from).collect()
+    let paths = flags.list("log-outputs").map(|it| it.strip_prefix("file://").unwrap_or(it));
+    paths.filter(|it| !streams.contains(it)).map(PathBuf::from).collect()
 }
 
 fn help() -> String {
@@ -199,6 +214,18 @@ fn set_limits(flags: &mut Flags, options: &mut Options) -> Result<(), Failure> {
         options.bcrypt_cost = valid.ok_or_else(|| usage("--bcrypt-cost must be from 4 to 31"))?;
     }
     options.retention = retention(flags)?;
+    for name in ["experimental-watch-progress-notify-interval", "watch-progress-notify-interval"] {
+        // etcd's YAML file has it in nanoseconds.
+        let parse = |text: &str| match text.parse() {
+            Ok(nanos) => Ok(Duration::from_nanos(nanos)),
+            Err(_) => quorate_units::parse_go_duration(text),
+        };
+        match flags.text(name).map(parse) {
+            None | Some(Ok(Duration::ZERO)) => {}
+            Some(Ok(interval)) => options.progress_interval = interval.max(MIN_PROGRESS_INTERVAL),
+            Some(Err(_)) => return Err(usage(format!("--{name}: expected a time such as 5s"))),
+        }
+    }
     Ok(())
 }
 
@@ -234,15 +261,15 @@ fn retention(flags: &Flags) -> Result<Option<Retention>, Failure> {
 fn initial_cluster(flags: &Flags) -> Result<Vec<(&str, Vec<Url>)>, Failure> {
     let mut members = Vec::<(&str, Vec<Url>)>::new();
     for entry in flags.list("initial-cluster") {
-        let (name, text) = entry.split_once('=').unwrap_or_default();
-        if name.is_empty() {
+        let Some((name, text)) = entry.split_once('=') else {
             return Err(usage("--initial-cluster: expected NAME=URL,NAME=URL…"));
-        }
+        };
         let url = url("initial-cluster", text)?;
         if members.iter().flat_map(|(_, urls)| urls).any(|other| other.address == url.address) {
             return Err(usage(format!("--initial-cluster has {url} twice")));
         }
-        match members.iter_mut().find(|(other, _)| *other == name) {
+        // `etcdctl member add` prints no name for the members that have not started yet.
+        match members.iter_mut().find(|(other, _)| *other == name && !name.is_empty()) {
             Some((_, urls)) => urls.push(url),
             None => members.push((name, vec![url])),
         }

@@ -20,7 +20,8 @@ pub(super) const USED: &str = "name data-dir config-file version? help? h? \
     tls-min-version tls-max-version peer-cert-file peer-key-file peer-trusted-ca-file \
     peer-client-cert-auth? peer-cert-allowed-cn peer-auto-tls? quota-backend-bytes \
     auto-compaction-mode auto-compaction-retention max-request-bytes max-txn-ops bcrypt-cost \
-    initial-cluster-token election-timeout log-level log-format log-outputs enable-grpc-gateway? cors";
+    initial-cluster-token election-timeout log-level log-format log-outputs enable-grpc-gateway? cors \
+    watch-progress-notify-interval experimental-watch-progress-notify-interval";
 
 /// The flags that tune what Quorate does not have, or decides by itself.
 const IGNORED: &str = "wal-dir max-wals max-snapshots snapshot-count snapshot-catchup-entries \
@@ -31,7 +32,7 @@ const IGNORED: &str = "wal-dir max-wals max-snapshots snapshot-count snapshot-ca
     compact-hash-check-time compaction-batch-limit compaction-sleep-interval downgrade-check-time \
     max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout \
     socket-reuse-port? socket-reuse-address? raft-read-timeout raft-write-timeout \
-    watch-progress-notify-interval warning-apply-duration warning-unary-request-duration \
+    warning-apply-duration warning-unary-request-duration \
     auth-token auth-token-ttl client-cert-file client-key-file \
     peer-client-cert-file peer-client-key-file peer-skip-client-san-verification? \
     self-signed-cert-validity enable-pprof? metrics logger log-output debug? \
