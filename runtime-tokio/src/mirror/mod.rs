@@ -181,12 +181,10 @@ impl Mirror {
         let (identity, keys, dir) = (node.tls_identity(), node.shared_keys(), data.join(DIR));
         let (edge, EdgeReceivers { wishes, questions, happened }) =
             MirrorEdge::new(Arc::clone(identity.peer_keys()));
-        let config =
-            Config { identity: node.identity(), verify, terms, audit_every_ms: AUDIT_EVERY_MS };
         let storage = open(&dir)?;
         let probes = storage.probes();
         let setup = Setup {
-            machine: Machine::new(config),
+            machine: machine(&node, terms),
             edge,
             net: TokioNet,
             rooms: rooms.clone(),
@@ -198,9 +196,7 @@ impl Mirror {
         };
         let running = crate::host::start(setup).instrument(info_span!("reception")).await?;
         let handle = running.handle();
-        let unread =
-            |error| MirrorError::Storage { dir: dir.clone(), error: StorageError::Io(error) };
-        let tokens = Arc::new(TokenList::open(&dir).map_err(unread)?);
+        let tokens = open_tokens(&dir)?;
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let bucket =
             bucket.filter(|_| terms.is_some()).map(|objects| Bucket::new(objects, node.id()));
@@ -235,6 +231,7 @@ impl Mirror {
             tasks.spawn(serving.instrument(info_span!("mirrored")));
         }
         let owner = Owner::new(node.clone(), handle.clone(), streams);
+        let backup_origin = Arc::new(dir.join(backup::ORIGIN_FILE).into());
         let mirror = Mirror {
             handle,
             happened,
@@ -245,7 +242,7 @@ impl Mirror {
             tokens,
             probes,
             maintenance,
-            backup_origin: Arc::new(dir.join(backup::ORIGIN_FILE).into()),
+            backup_origin,
         };
         tasks.spawn(task::boxed(mirror.clone().run(questions, sender, stop.clone())));
         Ok((mirror, RunningMirror { running, tasks, stop: stop.drop_guard() }))
@@ -454,6 +451,21 @@ impl RunningMirror {
         tasks.wait().await;
         running.stop().await
     }
+}
+
+fn machine(node: &Node, terms: Option<Terms>) -> Machine {
+    Machine::new(Config {
+        identity: node.identity(),
+        verify,
+        terms,
+        audit_every_ms: AUDIT_EVERY_MS,
+    })
+}
+
+fn open_tokens(dir: &Path) -> Result<Arc<TokenList>, MirrorError> {
+    let unread =
+        |error| MirrorError::Storage { dir: dir.to_owned(), error: StorageError::Io(error) };
+    TokenList::open(dir).map(Arc::new).map_err(unread)
 }
 
 fn open(dir: &Path) -> Result<Storage, MirrorError> {

@@ -180,7 +180,9 @@ def lose_all_but_the_key(mirror: Node) -> None:
 
 def grants_of(mirror: Node) -> object:
     lines = mirror.documents("mirror", "status")
-    leases = {it["store"]: [lease["owner"] for lease in it["leases"] if lease["left_ms"]] for it in lines if "leases" in it}
+    leases = {
+        it["store"]: [lease["owner"] for lease in it["leases"] if lease["left_ms"]] for it in lines if "leases" in it
+    }
     return lines[0]["trusted"], mirror.documents("mirror", "token", "--list"), leases
 
 

@@ -177,6 +177,20 @@ class Membership(Case):
         cluster = f"{first.data.name}={first.peer_url},={absent.peer_url},{joiner.data.name}={joiner.peer_url}"
         serving(joiner.start("--initial-cluster-state=existing", f"--initial-cluster={cluster}"))
 
+    def test_the_initial_cluster_may_have_host_names_and_another_order(self):
+        members = [self.servers.add(Member), self.servers.add(Member)]
+        ports = [(free_port(), free_port()) for _ in members]
+        entries = (
+            f"{it.data.name}=http://localhost:{port}"
+            for it, own in zip(members, ports, strict=True)
+            for port in own[::-1]
+        )
+        cluster = ",".join(entries)
+        for member, own in zip(members, ports, strict=True):
+            member.peer_url = ",".join(f"http://127.0.0.1:{port}" for port in own)
+            member.start(f"--initial-cluster={cluster}")
+        serving(*members)
+
     def test_a_member_keeps_its_peer_url_without_the_initial_flags(self):
         first, second = self.servers.members(2)
         second.stop()

@@ -89,7 +89,9 @@ impl Peer {
     pub fn check(&self) -> Result<(), Failure> {
         let any = NodeId([0; 32]);
         let verified = self.verify(&self.attest(any, any)?, any, any, None);
-        verified.map_err(|why| usage(&why.message))
+        let advice = "Other members check it, even with http URLs: correct --peer-cert-file and \
+                      --peer-trusted-ca-file, or remove the flags for peer TLS on all members";
+        verified.map_err(|why| usage(&format!("{}. {advice}", why.message)))
     }
 }
 
@@ -190,7 +192,10 @@ impl JoinPolicy for Peer {
                         "this member has started before, with another data directory: run \
                          `etcdctl member remove` for it, and then `etcdctl member add`"
                     }
-                    Err(_) => "its cluster expects no such member: run `etcdctl member add`",
+                    Err(_) => {
+                        "its cluster expects no such member: run `etcdctl member add` with this \
+                         member's peer URL, as --initial-cluster spells it"
+                    }
                 };
                 Err(Status::failed_precondition(advice))
             };

@@ -1,7 +1,7 @@
 //! The URLs of etcd's flags and of its members.
 
 use std::fmt;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 
 use socket2::{Domain, Socket, Type};
 
@@ -51,6 +51,16 @@ impl Url {
             return Err(InvalidUrl);
         }
         Ok(Url { is_secure, address: address.to_owned() })
+    }
+
+    /// Returns whether both are equal once their host names are resolved. It blocks for that.
+    #[must_use]
+    pub fn resolves_like(&self, other: &Url) -> bool {
+        let resolve =
+            |url: &Url| Vec::from_iter(url.address.to_socket_addrs().into_iter().flatten());
+        let overlap = |own: Vec<_>, others: Vec<_>| own.iter().any(|it| others.contains(it));
+        self == other
+            || (self.is_secure == other.is_secure && overlap(resolve(self), resolve(other)))
     }
 
     /// Returns the address to bind. For etcd, as for all programs in Go, `0.0.0.0` includes IPv6.

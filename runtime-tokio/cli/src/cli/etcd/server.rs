@@ -41,10 +41,10 @@ pub(in crate::cli) fn read(args: &[OsString], data: Option<&Path>) -> Result<Inv
     let name = flags.text("name").unwrap_or("default").to_owned();
     let data = path(&flags, "data-dir").or(data.map(Path::to_path_buf));
     let data = data.unwrap_or_else(|| format!("{name}.etcd").into());
-    let listen = peer_address(&mut flags)?;
     let mut options = client_options(&flags)?;
     set_limits(&mut flags, &mut options)?;
     let (peer, join) = membership(&flags, name, &options.urls, &data)?;
+    let listen = peer_address(&mut flags, &peer.urls[0])?;
     let advertise = peer.urls[0].address.clone();
     options.snapshot.clone_from(&peer.snapshot);
     let has_certificate = peer.tls.is_some();
@@ -122,16 +122,18 @@ fn urls(flags: &Flags, name: &str, default: Option<&str>) -> Result<Vec<Url>, Fa
 }
 
 /// A node has one listener for its peers. The advertised address, or a wildcard, is the one they use.
-fn peer_address(flags: &mut Flags) -> Result<String, Failure> {
+fn peer_address(flags: &mut Flags, advertised: &Url) -> Result<String, Failure> {
     let all = urls(flags, "listen-peer-urls", Some(PEER_URL))?;
-    let advertised = urls(flags, "initial-advertise-peer-urls", Some(PEER_URL))?;
     let is_local =
         |url: &&Url| ["127.", "localhost:", "[::1]"].iter().any(|it| url.address.starts_with(it));
-    let chosen = all.iter().find(|url| url.address == advertised[0].address);
-    let chosen = chosen.or_else(|| all.iter().find(|url| !is_local(url))).unwrap_or(&all[0]);
-    if all.len() > 1 {
-        flags.notes.push(format!("of --listen-peer-urls, only {chosen} is used"));
+    if let [only] = &all[..] {
+        return Ok(only.bind_address());
     }
+    let has_port =
+        |url: &Url| url.address.rsplit(':').next() == advertised.address.rsplit(':').next();
+    let rank = |url: &&Url| (url.address != advertised.address, is_local(url), !has_port(url));
+    let chosen = all.iter().min_by_key(rank).unwrap_or(&all[0]);
+    flags.notes.push(format!("of --listen-peer-urls, only {chosen} is used"));
     Ok(chosen.bind_address())
 }
 
@@ -295,8 +297,9 @@ fn membership(
     if initial.is_empty() {
         initial.push((&name, peer.urls.clone()));
     }
-    let is_same =
-        |own: &[Url]| own.len() == peer.urls.len() && own.iter().all(|it| peer.urls.contains(it));
+    let is_advertised =
+        |url: &Url| peer.urls.contains(url) || peer.urls.iter().any(|it| it.resolves_like(url));
+    let is_same = |own: &[Url]| own.len() == peer.urls.len() && own.iter().all(is_advertised);
     match initial.iter().find(|(other, _)| *other == name) {
         Some((_, own)) if is_same(own) => peer.urls.clone_from(own),
         _ if !is_first => {}
