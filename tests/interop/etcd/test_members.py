@@ -127,6 +127,15 @@ class CommandLine(Case):
         self.assertGreater(len(responses.splitlines()), 2)
         self.assertNotIn("INFO", member.log.read_text())
 
+    def test_a_member_restarts_on_a_volume_that_was_opened_to_its_group(self):
+        (member,) = self.servers.members(1)
+        member.stop()
+        run("chmod", "-R", "g+rwX", member.data)
+        self.assertNotEqual(member.start().exit_code(), 0)
+        run("chmod", "g+s", member.data)
+        serving(member.start())
+        self.assertEqual((member.data / "identity.key").stat().st_mode & 0o777, 0o600)
+
     def test_etcds_own_data_directory_is_left_alone(self):
         etcd = self.servers.etcd()
         etcd.stop()

@@ -218,7 +218,9 @@ impl Joining {
             let flag = self.0.config.flag();
             return Some(format!(
                 "these hosts of {flag} are not members of this node's mesh: {foreign}. Meshes are \
-                 never merged: restart one side with an empty data directory, or correct {flag}"
+                 never merged. If those hosts have lost their disks, this node may have the only copy of \
+                 the data: keep it, run `quorate cluster recover` here if no quorum is left, and add \
+                 them again. Otherwise correct {flag}, or empty the side whose data you do not need"
             ));
         }
         let why = self.0.config.missing_secret.as_ref().filter(|_| self.0.config.bootstrap)?;

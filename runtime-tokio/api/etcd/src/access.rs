@@ -28,7 +28,6 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use crate::backend::Backend;
-use crate::cors::permitted_origin;
 use crate::errors::{self, permission_denied, status};
 use crate::options::CALL_BYTES;
 
@@ -187,7 +186,7 @@ impl Access {
                 Caller::user(rights)
             }
             _ if backend.needs_tokens || has_users => return Ok(Access::anonymous(client)),
-            _ if is_page && permitted_origin(&backend.options, headers).is_none() => {
+            _ if is_page && backend.options.permitted_origin(headers).is_none() => {
                 let message = "quorate: a web page needs `etcd_auth = \"token\"`, or its origin in etcd's flag --cors";
                 return Err(Status::permission_denied(message));
             }

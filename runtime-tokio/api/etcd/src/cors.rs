@@ -3,20 +3,13 @@
 use std::sync::Arc;
 
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response};
 
 use crate::access::Client;
 use crate::backend::Backend;
-use crate::options::Options;
 use crate::reply::{Format, Reply, ReplyBody};
 use crate::routes;
-
-/// Returns the origin of the page that sent a request, if the operator permits it.
-pub(crate) fn permitted_origin(options: &Options, headers: &HeaderMap) -> Option<HeaderValue> {
-    let origin = headers.get(header::ORIGIN)?;
-    options.origins.iter().any(|it| it == "*" || origin == it).then(|| origin.clone())
-}
 
 /// Answers a request from a permitted `origin`, or the browser's preflight for one.
 pub(crate) async fn respond(

@@ -267,7 +267,7 @@ async fn serve_calls(
             return async move { Ok(probes::respond(&backend, request.uri()).await) }.boxed();
         }
         let client = Arc::clone(&client);
-        match cors::permitted_origin(&backend.options, request.headers()) {
+        match backend.options.permitted_origin(request.headers()) {
             Some(origin) => cors::respond(backend, client, request, origin).map(Ok).boxed(),
             None => routes::respond(backend, client, request).map(Ok::<_, Infallible>).boxed(),
         }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use hyper::header::{HeaderMap, HeaderValue, ORIGIN};
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::registry::MAX_OPS;
 use quorate_runtime_tokio::node::cluster::kv::MAX_VALUE_BYTES;
@@ -123,6 +124,14 @@ impl Endpoint {
     #[must_use]
     pub fn for_monitoring(address: String, is_secure: bool) -> Endpoint {
         Endpoint { address, is_secure, serves_clients: false }
+    }
+}
+
+impl Options {
+    /// Returns the origin of the page that sent a request, if it is among `origins`.
+    pub(crate) fn permitted_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+        let origin = headers.get(ORIGIN)?;
+        self.origins.iter().any(|it| it == "*" || origin == it).then(|| origin.clone())
     }
 }
 

@@ -16,6 +16,7 @@ use tracing::level_filters::LevelFilter;
 use super::{Invocation, Member};
 
 mod flags;
+mod volume;
 
 use flags::{Flags, USED, usage};
 
@@ -41,10 +42,16 @@ pub(in crate::cli) fn read(args: &[OsString], data: Option<&Path>) -> Result<Inv
     let name = flags.text("name").unwrap_or("default").to_owned();
     let data = path(&flags, "data-dir").or(data.map(Path::to_path_buf));
     let data = data.unwrap_or_else(|| format!("{name}.etcd").into());
+    flags.notes.extend(volume::restrict_keys(&data)?);
     let mut options = client_options(&flags)?;
     set_limits(&mut flags, &mut options)?;
     let (peer, join) = membership(&flags, name, &options.urls, &data)?;
     let listen = peer_address(&mut flags, &peer.urls[0])?;
+    if let [first, _, ..] = &peer.urls[..] {
+        flags
+            .notes
+            .push(format!("other members dial only {first}, and no other peer URL if it fails"));
+    }
     let advertise = peer.urls[0].address.clone();
     options.snapshot.clone_from(&peer.snapshot);
     let has_certificate = peer.tls.is_some();

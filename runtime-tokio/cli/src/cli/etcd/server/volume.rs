@@ -1,0 +1,32 @@
+//! Undoes what Kubernetes does to the key files on a volume of a pod with an `fsGroup`.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use quorate_control::protocol::{Code, Failure};
+
+const KEY_FILES: [&str; 2] = ["identity.key", "spare/identity"];
+const SETGID: u32 = 0o2000;
+
+fn mode(path: &Path) -> Option<u32> {
+    path.metadata().ok().map(|it| it.permissions().mode())
+}
+
+/// At each mount the kubelet gives the group all files, and sets the setgid bit of the directories. A
+/// key that is exposed in any other way stays refused. Returns the lines to log.
+pub(super) fn restrict_keys(data: &Path) -> Result<Vec<String>, Failure> {
+    if mode(data).is_none_or(|mode| mode & SETGID == 0) {
+        return Ok(Vec::new());
+    }
+    let keys = KEY_FILES.into_iter().map(|name| data.join(name));
+    let shared = keys.filter(|key| mode(key).is_some_and(|mode| mode & 0o777 == 0o660));
+    let restrict = |key: &Path| match fs::set_permissions(key, Permissions::from_mode(0o600)) {
+        Ok(()) => Ok(format!("{} was open to its group, and now has mode 600", key.display())),
+        Err(error) => {
+            let message = format!("cannot change the mode of {} to 600: {error}", key.display());
+            Err(Failure::new(Code::Storage, message))
+        }
+    };
+    shared.map(|key| restrict(&key)).collect()
+}
