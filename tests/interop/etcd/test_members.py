@@ -93,6 +93,12 @@ class CommandLine(Case):
         for option, flag in (("--quota=10MB", b"--quota-backend-bytes"), ("--history-age=2h", b"--auto-compaction")):
             self.assertIn(flag, attempt(BINARY, "--data", member.data, "reg", "limits", option).stderr)
 
+    def test_one_port_cannot_have_both_schemes(self):
+        member = self.servers.add(Member)
+        member.start(f"--listen-client-urls={member.url},{member.url.replace('http', 'https')}")
+        self.assertEqual(member.exit_code(), 2)
+        self.assertIn("both http and https", member.log.read_text())
+
     def test_only_the_named_origins_may_use_the_gateway(self):
         origin = "https://ui.example"
         member = self.servers.add(Member).start("--cors", origin)

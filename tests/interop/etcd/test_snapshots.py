@@ -85,6 +85,14 @@ class Snapshots(Case):
         self.assertEqual(bumped.put("new"), revision + 1001)
         self.assertEqual(self.member_from(file).gateway().items(), member.gateway().items())
 
+    def test_a_role_keeps_all_its_entries_for_one_range(self):
+        etcd = self.servers.etcd()
+        etcdctl(etcd, "role", "add", "twice")
+        for grant in ("read g h", "read g i", "write g i"):
+            etcdctl(etcd, "role", "grant-permission", "twice", *grant.split())
+        granted = self.member_from(self.save(etcd)).gateway().call("auth/role/get", role="twice")["perm"]
+        self.assertEqual([it["permType"] for it in granted if it["range_end"] == b64("i")], ["READWRITE"])
+
     def test_a_second_restore_of_one_snapshot_repeats_no_revision(self):
         migrated = self.member_from(self.save(self.servers.etcd()))
         file = self.save(migrated)

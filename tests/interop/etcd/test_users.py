@@ -145,6 +145,12 @@ class Users(Case):
         self.refused(7, "permission denied", ada.call, "maintenance/defragment")
         self.refused(7, "permission denied", ada.call, "maintenance/alarm", action="ACTIVATE", alarm="NOSPACE")
 
+    def test_a_password_cannot_be_changed_to_an_empty_one(self):
+        (member,) = self.servers.members(1)
+        enable(member)
+        self.refused(3, "empty", log_in(member, "root", "secret").call, "auth/user/changepw", name="root", password="")
+        log_in(member, "root", "secret")
+
     def test_only_a_user_with_all_keys_is_listed_the_leases_without_keys(self):
         (node,) = self.servers.cluster()
         enable(node)

@@ -210,6 +210,10 @@ pub(crate) async fn change_password(
     access: &Access,
     ChangePasswordRequest { name, password, hashed_password }: ChangePasswordRequest,
 ) -> Done {
+    // An unset variable in a script must not let everyone log in as this user.
+    if password.is_empty() && hashed_password.is_empty() {
+        return Err(Status::invalid_argument("quorate: the new password is empty"));
+    }
     let user = with_password(backend, password, &hashed_password).await?;
     let replace = Change::ChangePassword(name.clone(), user);
     change(backend, access, "change etcd password", logged(&name), replace).await

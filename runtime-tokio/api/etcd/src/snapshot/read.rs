@@ -10,7 +10,7 @@ use prost::Message;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::machine::WallTime;
 use quorate_etcd_admin::Record;
-use quorate_etcd_admin::users::{Role, User, Users};
+use quorate_etcd_admin::users::{Mode, Role, User, Users};
 use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::cluster::{Item, kv};
 use sha2::{Digest, Sha256};
@@ -286,8 +286,15 @@ fn read_users(reader: &Reader<'_>) -> io::Result<Users> {
     reader.bucket(ROLES, &mut |_, value, _| {
         let StoredRole { name, permissions } = decode(value)?;
         let known = permissions.iter().filter_map(|it| Some((it, mode(it)?)));
-        let role: Role =
-            known.map(|(it, mode)| ((it.key.to_vec(), it.range_end.to_vec()), mode)).collect();
+        let mut role = Role::new();
+        // etcd can have several entries for one range, and grants all of them.
+        for (permission, mode) in known {
+            let keys = (permission.key.to_vec(), permission.range_end.to_vec());
+            let granted = role.entry(keys).or_insert(mode);
+            if *granted != mode {
+                *granted = Mode::ReadWrite;
+            }
+        }
         all.roles.insert(name, role);
         Ok(())
     })?;

@@ -162,6 +162,14 @@ fn client_options(flags: &Flags) -> Result<Options, Failure> {
     options.origins = flags.list("cors").map(|it| it.trim_end_matches('/').to_owned()).collect();
     let mut listened = urls(flags, "listen-client-urls", Some(CLIENT_URL))?;
     listened.extend(urls(flags, "listen-client-http-urls", None)?);
+    let has_both = |url: &&Url| {
+        url.is_secure && listened.iter().any(|it| !it.is_secure && it.address == url.address)
+    };
+    if let Some(Url { address, .. }) = listened.iter().find(has_both) {
+        return Err(usage(format!(
+            "{address} cannot serve both http and https: give one another port"
+        )));
+    }
     let clients =
         listened.into_iter().map(|it| Endpoint::for_clients(it.bind_address(), it.is_secure));
     let monitored = urls(flags, "listen-metrics-urls", None)?.into_iter();
