@@ -146,8 +146,8 @@ fn a_copy_does_not_start_while_its_original_runs() {
 #[test]
 fn a_backup_schedule_is_healthy_while_the_node_has_no_data() {
     let mut node = TestNode::new();
-    let folder = node.data.with_extension("backups");
-    node.start_with(&["--backup", folder.to_str().unwrap()]);
+    let folder = format!("{}/", node.data.with_extension("backups").display());
+    node.start_with(&["--backup", &folder]);
     let report = node.run(&["doctor"]).out;
     assert!(report.contains("the schedule starts once this node has data"), "{report}");
 }
