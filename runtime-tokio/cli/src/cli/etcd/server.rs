@@ -88,7 +88,7 @@ fn log_level(flags: &Flags) -> Result<LevelFilter, Failure> {
     }
 }
 
-/// Standard error always gets the log, and stands in for the other streams.
+/// Returns the files in `--log-outputs`. Streams are skipped, because the log always goes to stderr.
 fn log_files(flags: &Flags) -> Vec<PathBuf> {
     let streams = ["default", "stderr", "stdout", "systemd/journal", "/dev/stderr", "/dev/stdout"];
     let paths = flags.list("log-outputs").map(|it| it.strip_prefix("file://").unwrap_or(it));

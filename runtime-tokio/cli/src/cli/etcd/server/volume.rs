@@ -1,6 +1,6 @@
 //! Undoes what Kubernetes does to the key files on a volume of a pod with an `fsGroup`.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, Metadata, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
@@ -9,18 +9,16 @@ use quorate_control::protocol::{Code, Failure};
 const KEY_FILES: [&str; 2] = ["identity.key", "spare/identity"];
 const SETGID: u32 = 0o2000;
 
-fn mode(path: &Path) -> Option<u32> {
-    path.metadata().ok().map(|it| it.permissions().mode())
-}
-
 /// At each mount the kubelet gives the group all files, and sets the setgid bit of the directories. A
 /// key that is exposed in any other way stays refused. Returns the lines to log.
 pub(super) fn restrict_keys(data: &Path) -> Result<Vec<String>, Failure> {
-    if mode(data).is_none_or(|mode| mode & SETGID == 0) {
+    if !data.metadata().is_ok_and(|it| it.permissions().mode() & SETGID != 0) {
         return Ok(Vec::new());
     }
     let keys = KEY_FILES.into_iter().map(|name| data.join(name));
-    let shared = keys.filter(|key| mode(key).is_some_and(|mode| mode & 0o777 == 0o660));
+    // The group can write the directory, so a symbolic link may point to any file.
+    let is_shared = |file: Metadata| file.is_file() && file.permissions().mode() & 0o777 == 0o660;
+    let shared = keys.filter(|key| key.symlink_metadata().is_ok_and(is_shared));
     let restrict = |key: &Path| match fs::set_permissions(key, Permissions::from_mode(0o600)) {
         Ok(()) => Ok(format!("{} was open to its group, and now has mode 600", key.display())),
         Err(error) => {
