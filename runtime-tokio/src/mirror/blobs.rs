@@ -277,6 +277,7 @@ impl MirroredBlobs {
             blobs: self,
             books,
             uploaded: None,
+            has_merged: false,
             listed_at: None,
             behind: None,
             attempts: SortedMap::new(),
@@ -303,6 +304,8 @@ struct Reconciler {
     /// The digests of the inventory on disk and in the bucket.
     saved: Option<Hash>,
     uploaded: Option<Hash>,
+    /// Whether the inventory has the items that the bucket had when the store was opened.
+    has_merged: bool,
     listed_at: Option<Instant>,
     /// The size in the file `blob-bytes`.
     charged: u64,
@@ -347,6 +350,7 @@ impl Reconciler {
     /// Writes the inventory to the disk and the bucket. Returns its blobs, and the bucket's result.
     async fn save_inventory(&mut self) -> io::Result<(BTreeMap<Hash, u64>, io::Result<()>)> {
         let blobs = Arc::clone(&self.blobs);
+        let merged = self.merge_uploaded().await;
         let is_complete = blobs.state().is_complete;
         let (digest, listed) = blobs.inventory(|it| (it.digest(), it.blobs()));
         let needs_upload = blobs.bucket.is_some() && self.uploaded != Some(digest);
@@ -364,10 +368,23 @@ impl Reconciler {
         }
         let Some(bucket) = &blobs.bucket else { return Ok((listed, Ok(()))) };
         self.behind.get_or_insert_with(|| bucket.fall_behind());
-        let uploaded = bucket.put_inventory(&blobs.store, encoded).await;
+        let uploaded = match merged {
+            Ok(()) => bucket.put_inventory(&blobs.store, encoded).await,
+            failed => failed,
+        };
         // Another mirror may have uploaded the new blobs.
         (self.uploaded, self.listed_at) = (uploaded.is_ok().then_some(digest), None);
         Ok((listed, uploaded))
+    }
+
+    /// A disk that was rolled back lacks later items, and only a member may remove those.
+    async fn merge_uploaded(&mut self) -> io::Result<()> {
+        if let Some(bucket) = self.blobs.bucket.as_ref().filter(|_| !self.has_merged) {
+            let add = bucket.own_inventory(&self.blobs.store).await?;
+            self.blobs.state().inventory.apply(&Update { add, remove: Vec::new() });
+            self.has_merged = true;
+        }
+        Ok(())
     }
 
     /// Learns which blobs the bucket has, uploads the others that are on this disk, and frees it.

@@ -42,6 +42,10 @@ const READ_ATTEMPTS: usize = 3;
 /// Interval between checks for pending uploads at shutdown, and how many are made.
 const DRAIN_POLLS: (Duration, u32) = (Duration::from_millis(100), 200);
 
+/// A request that moves at most `SMALL_BYTES` shows as a failure while it takes longer than this.
+const OVERDUE_AFTER: Duration = Duration::from_secs(5);
+const SMALL_BYTES: usize = 64 << 10;
+
 /// The result of a request to an [`ObjectStore`].
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
@@ -131,9 +135,8 @@ impl Bucket {
         Behind(Arc::clone(self))
     }
 
-    /// Awaits a request, and records its outcome for the status.
-    async fn request<T>(&self, reply: Reply<'_, T>) -> io::Result<T> {
-        let result = reply.await;
+    /// Records the outcome of a request for the status.
+    fn record<T>(&self, result: io::Result<T>) -> io::Result<T> {
         let error = result.as_ref().err().map(ToString::to_string);
         let mut last = self.error.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(error) = &error {
@@ -146,16 +149,32 @@ impl Bucket {
         result
     }
 
+    /// Awaits a request that should be quick. Its retries would hide a hung bucket for much longer.
+    async fn small_request<T>(&self, mut reply: Reply<'_, T>) -> io::Result<T> {
+        if let Ok(result) = tokio::time::timeout(OVERDUE_AFTER, &mut reply).await {
+            return self.record(result);
+        }
+        let overdue = format!("no answer for {} s", OVERDUE_AFTER.as_secs());
+        self.error.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| {
+            warn!("the bucket does not answer: new data stays on this disk until it is back");
+            overdue
+        });
+        self.record(reply.await)
+    }
+
     async fn put(&self, name: &str, object: Vec<u8>) -> io::Result<()> {
-        self.request(self.objects.put(name, object)).await
+        match object.len() <= SMALL_BYTES {
+            true => self.small_request(self.objects.put(name, object)).await,
+            false => self.record(self.objects.put(name, object).await),
+        }
     }
 
     async fn delete(&self, name: &str) -> io::Result<()> {
-        self.request(self.objects.delete(name)).await
+        self.small_request(self.objects.delete(name)).await
     }
 
     async fn list(&self, directory: &str) -> io::Result<Vec<String>> {
-        self.request(self.objects.list(directory)).await
+        self.record(self.objects.list(directory).await)
     }
 
     /// Reads an object, and converts it with `verify`, which returns `None` if it is damaged.
@@ -165,7 +184,7 @@ impl Bucket {
         verify: impl Fn(Bytes) -> Option<T>,
     ) -> io::Result<Fetched<T>> {
         for _ in 0..READ_ATTEMPTS {
-            match self.request(self.objects.get(name)).await?.map(&verify) {
+            match self.record(self.objects.get(name).await)?.map(&verify) {
                 None => return Ok(Fetched::Missing),
                 Some(Some(value)) => return Ok(Fetched::Intact(value)),
                 Some(None) => {}

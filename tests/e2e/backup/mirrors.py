@@ -237,6 +237,37 @@ def from_a_backup(drill: Drill) -> None:
     drill.read_everything(newcomer)
 
 
+def after_a_rollback(drill: Drill) -> None:
+    bucket = drill.root / "bucket"
+    bucket.mkdir()
+    flags = [*TERMS, "--bucket", str(bucket)]
+    mirror = drill.use("mirror", "--bucket", str(bucket))
+    drill.until_mirrored(mirror)
+    mirror.stop()
+    earlier = shutil.copytree(mirror.data, drill.root / "earlier")
+    mirror.start(*flags, subcommand="mirror serve")
+    drill.put("orders", "after the copy", MARKER * 300_000)
+    newcomer, ticket = drill.invite("newcomer")
+    until("the bucket has the new blob", lambda: len(list(bucket.glob("blobs/*/*"))) == 6, TRANSFER_TIMEOUT_S)
+    drill.until_mirrored(mirror)
+    drill.owner.stop()
+    mirror.stop()
+
+    shutil.rmtree(mirror.data)
+    earlier.rename(mirror.data)
+    started = time.time()
+    mirror.start(*flags, subcommand="mirror serve")
+    mirror.run("scrub")
+    until("it uploads", lambda: all(it.stat().st_mtime > started for it in bucket.glob("inventories/*/*")))
+    mirror.stop()
+
+    lose_all_but_the_key(mirror)
+    mirror.start(*flags, subcommand="mirror serve")
+    newcomer.start()
+    newcomer.run("join", ticket)
+    drill.read_everything(newcomer)
+
+
 def in_a_bucket(drill: Drill, bucket: Path) -> None:
     flags = ["--bucket", "s3://backups/mirrors"]
     FaultyProxy.fault = "throttle"
@@ -307,6 +338,9 @@ def main() -> None:
         print("a mirror from its backup")
         with ExitStack() as nodes:
             from_a_backup(Drill(binary, root / "backup", nodes))
+        print("a mirror whose disk was rolled back")
+        with ExitStack() as nodes:
+            after_a_rollback(Drill(binary, root / "rollback", nodes))
         if len(sys.argv) < 3:
             print("NOT RUN: a mirror with a bucket, which needs rclone 1.65 or later")
             return

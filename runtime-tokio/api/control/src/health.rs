@@ -35,7 +35,9 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
     problems.sort_by_key(|check| check.ok);
     let (peers, metrics) = hosted.node.peers().await.map_err(node_failure)?;
     let let_go = hosted.node.let_go().await.map_err(node_failure)?.into_iter().collect();
-    let peers = Vec::from_iter(report::peers(peers, &let_go, &metrics));
+    let mut peers = report::peers(peers, &let_go, &metrics);
+    // Why an earlier connection ended says nothing about a node that is up.
+    peers.iter_mut().filter(|peer| peer.state == "open").for_each(|peer| peer.error = None);
     let cluster = hosted.node.cluster();
     let overview = Overview::read(hosted).await;
     let sources = Sources {

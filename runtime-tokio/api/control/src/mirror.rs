@@ -116,6 +116,12 @@ pub(super) async fn answer(
             if answered.await.map_err(stopped)?.is_none() {
                 return Err(no_response());
             }
+            let refusal = move |machine: &Machine| {
+                leases(machine, named).find_map(|it| Some((it.using.mirror, it.refusal?)))
+            };
+            if let Some((id, why)) = mirror.look(refusal).await.map_err(stopped)? {
+                return Err(Failure::new(Code::Refused, format!("{}: {why}", id.short())));
+            }
             annotate_problems(hosted, sides(mirror, named).await?).await?
         }
         MirrorAsk::Audit { mirror: named } => {

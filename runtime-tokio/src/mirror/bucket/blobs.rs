@@ -61,6 +61,10 @@ impl Bucket {
         Ok(self.get(&inventory_name(store, mirror), decode).await?.intact())
     }
 
+    pub(in crate::mirror) async fn own_inventory(&self, store: &Hash) -> io::Result<Vec<Item>> {
+        Ok(self.inventory(store, &self.me.to_string()).await?.unwrap_or_default())
+    }
+
     pub(in crate::mirror) async fn put_inventory(
         &self,
         store: &Hash,
