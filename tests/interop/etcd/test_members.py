@@ -93,11 +93,16 @@ class CommandLine(Case):
         for option, flag in (("--quota=10MB", b"--quota-backend-bytes"), ("--history-age=2h", b"--auto-compaction")):
             self.assertIn(flag, attempt(BINARY, "--data", member.data, "reg", "limits", option).stderr)
 
-    def test_one_port_cannot_have_both_schemes(self):
+    def test_one_port_can_have_both_schemes(self):
+        root = self.servers.root
+        certificate(root, "ca")
+        certificate(root, "server", "ca")
         member = self.servers.add(Member)
-        member.start(f"--listen-client-urls={member.url},{member.url.replace('http', 'https')}")
-        self.assertEqual(member.exit_code(), 2)
-        self.assertIn("both http and https", member.log.read_text())
+        secure = member.url.replace("http", "https")
+        files = [f"--cert-file={root}/server.pem", f"--key-file={root}/server.key"]
+        serving(member.start(f"--listen-client-urls={member.url},{secure}", *files))
+        run("etcdctl", "--endpoints", secure, "--cacert", root / "ca.pem", "put", "a", "1")
+        self.assertEqual(etcdctl(member, "get", "a"), "a\n1\n")
 
     def test_only_the_named_origins_may_use_the_gateway(self):
         origin = "https://ui.example"
@@ -191,6 +196,13 @@ class Membership(Case):
             etcdctl(first, "member", "add", member.data.name, "--learner", "--peer-urls", member.peer_url)
         cluster = f"{first.data.name}={first.peer_url},={absent.peer_url},{joiner.data.name}={joiner.peer_url}"
         serving(joiner.start("--initial-cluster-state=existing", f"--initial-cluster={cluster}"))
+
+    def test_a_member_that_was_added_by_name_joins_by_address(self):
+        (first,) = self.servers.members(1)
+        joiner = self.servers.add(Member)
+        etcdctl(first, "member", "add", "any", "--peer-urls", joiner.peer_url.replace("127.0.0.1", "localhost"))
+        serving(joiner.start("--initial-cluster-state=existing", members=[first, joiner]))
+        self.assertEqual(set(listed(joiner)), {first.data.name, joiner.data.name})
 
     def test_the_initial_cluster_may_have_host_names_and_another_order(self):
         members = [self.servers.add(Member), self.servers.add(Member)]

@@ -42,6 +42,7 @@ class Monitoring(Case):
         for _ in range(3):
             gateway.call("kv/put", key=b64("a"), value=b64("x" * 10_000))
         self.assertEqual(total(member, "etcd_debugging_mvcc_keys_total"), 1)
+        self.assertEqual([total(member, f"etcd_mvcc_{it}_total") for it in ("put", "delete")], [3, 0])
         size = int(gateway.call("maintenance/status")["dbSize"])
         self.assertEqual(size, total(member, "etcd_mvcc_db_total_size_in_bytes"))
 
@@ -87,5 +88,6 @@ class Monitoring(Case):
         self.refused(14, "no leader", survivor.gateway().put, "a")
         self.assertEqual(total(survivor, "grpc_server_handled_total", '"Unavailable"', '"Put"'), 1)
         self.assertGreater(total(survivor, "etcd_network_peer_sent_failures_total"), 0)
+        self.assertEqual([total(survivor, f"etcd_network_{it}_peers") for it in ("active", "known")], [0, 3])
         serving(members[1].start(members=members))
         eventually(lambda: survivor.get("/readyz")[0] == 200)

@@ -35,6 +35,7 @@ pub(crate) async fn export(backend: &Backend) -> Result<String, Status> {
     let status = backend.cluster.volatile_status().await.map_err(errors::status)?;
     server(out, backend, &status);
     calls(out, &backend.metrics);
+    operations(out, &backend.metrics);
     probes(out, &backend.metrics);
     let host = backend.hosted.node.metrics().await.map_err(|_| errors::stopped())?;
     let id = |node: NodeId| format!("{:x}", backend.member_id(node));
@@ -53,6 +54,22 @@ pub(crate) async fn export(backend: &Backend) -> Result<String, Status> {
     for (node, link) in &links {
         out.sample(&[("To", &id(*node))], link.failures);
     }
+    let own = id(backend.me());
+    out.gauge("etcd_network_active_peers", "Whether the member is reachable");
+    for (node, link) in &links {
+        out.sample(&[("Local", &own), ("Remote", &id(*node))], u64::from(link.is_up));
+    }
+    out.counter(
+        "etcd_network_disconnected_peers_total",
+        "Times that the member became unreachable",
+    );
+    for (node, link) in &links {
+        out.sample(&[("Local", &own), ("Remote", &id(*node))], link.disconnects);
+    }
+    out.gauge("etcd_network_known_peers", "The members of the cluster");
+    for node in links.keys().copied().chain([backend.me()]) {
+        out.sample(&[("Local", &own), ("Remote", &id(node))], 1);
+    }
     out.histogram("etcd_network_peer_round_trip_time_seconds", "Round-trip time to the member");
     for (node, link) in &links {
         out.durations(&[("To", &id(*node))], &link.round_trips);
@@ -65,6 +82,26 @@ pub(crate) async fn export(backend: &Backend) -> Result<String, Status> {
     }
     process(out, &backend.metrics);
     Ok(std::mem::replace(out, Exposition::new(Format::Text)).end())
+}
+
+fn operations(out: &mut Exposition, metrics: &Metrics) {
+    let calls = |path: &str| lock(&metrics.calls).get(path).cloned().unwrap_or_default();
+    let passed = |path: &str| calls(path).handled[Code::Ok as usize];
+    let ranges = metrics.ranges.load(Ordering::Relaxed) + passed("/etcdserverpb.KV/Range");
+    for (name, what, value) in [
+        ("mvcc_range", "Ranges read", ranges),
+        ("mvcc_put", "Keys put", metrics.puts.load(Ordering::Relaxed)),
+        ("mvcc_delete", "Keys deleted", metrics.deletes.load(Ordering::Relaxed)),
+        ("mvcc_txn", "Transactions run", passed("/etcdserverpb.KV/Txn")),
+        ("debugging_lease_granted", "Leases granted", passed("/etcdserverpb.Lease/LeaseGrant")),
+        ("debugging_lease_revoked", "Leases revoked", passed("/etcdserverpb.Lease/LeaseRevoke")),
+    ] {
+        let help = format!("{what} for this member's clients");
+        out.counter(&format!("etcd_{name}_total"), &help).sample(&[], value);
+    }
+    let streams = calls("/etcdserverpb.Watch/Watch");
+    out.gauge("etcd_debugging_mvcc_watch_stream_total", "Number of watch streams");
+    out.sample(&[], streams.started - streams.handled.iter().sum::<u64>());
 }
 
 fn probes(out: &mut Exposition, metrics: &Metrics) {

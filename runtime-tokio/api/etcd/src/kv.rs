@@ -252,6 +252,7 @@ pub(crate) async fn txn(
         access.uses_leases(backend, leases).await?;
         backend.execute(kv::Command::Txn(txn)).await?
     };
+    reply.outcomes.iter().for_each(|outcome| backend.metrics.count(outcome));
     let is_slow = reply
         .outcomes
         .iter()

@@ -74,6 +74,8 @@ struct Listener {
     socket: TcpListener,
     address: SocketAddr,
     tls: Option<ServerTls>,
+    /// Whether its address was given with both schemes.
+    is_tls_optional: bool,
     serves_clients: bool,
 }
 
@@ -88,6 +90,13 @@ async fn bind_all(options: &Options) -> Result<Vec<Listener>, Failure> {
     let tls = tls.transpose().map_err(|why| usage(&why))?;
     let mut listeners = Vec::new();
     for &Endpoint { ref address, is_secure, serves_clients } in &options.endpoints {
+        let is_tls_optional = options.endpoints.iter().any(|it| {
+            (&it.address, it.serves_clients) == (address, serves_clients)
+                && it.is_secure != is_secure
+        });
+        if is_tls_optional && !is_secure {
+            continue;
+        }
         let unbound = |error| {
             let message = format!("cannot listen for etcd clients on {address}: {error}");
             Failure::new(Code::Listen, message)
@@ -101,7 +110,7 @@ async fn bind_all(options: &Options) -> Result<Vec<Listener>, Failure> {
             ));
         }
         let tls = tls.clone().filter(|_| is_secure);
-        listeners.push(Listener { socket, address, tls, serves_clients });
+        listeners.push(Listener { socket, address, tls, is_tls_optional, serves_clients });
     }
     Ok(listeners)
 }
@@ -188,7 +197,7 @@ fn default_url(address: SocketAddr, is_secure: bool, advertised: Option<&str>) -
 }
 
 async fn accept_all(
-    Listener { socket, mut tls, serves_clients, .. }: Listener,
+    Listener { socket, mut tls, is_tls_optional, serves_clients, .. }: Listener,
     room: Arc<Connections>,
     backend: Arc<Backend>,
     tasks: TaskTracker,
@@ -214,8 +223,14 @@ async fn accept_all(
         let stats = Arc::clone(&backend.hosted.etcd);
         stats.connections.fetch_add(serves_clients.into(), Ordering::Relaxed);
         let acceptor = tls.as_mut().map(ServerTls::acceptor);
-        let served =
-            serve(stream, acceptor, Arc::clone(&backend), Arc::clone(&client), serves_clients);
+        let served = serve(
+            stream,
+            acceptor,
+            is_tls_optional,
+            Arc::clone(&backend),
+            Arc::clone(&client),
+            serves_clients,
+        );
         tasks.spawn(task::boxed(async move {
             if let Some(Err(error)) = client.place.run(served).await {
                 debug!(%peer, %error, "an etcd client's connection failed");
@@ -232,7 +247,8 @@ type Served = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
 async fn serve(
     stream: TcpStream,
-    tls: Option<Acceptor>,
+    mut tls: Option<Acceptor>,
+    is_tls_optional: bool,
     backend: Arc<Backend>,
     client: Arc<Client>,
     serves_clients: bool,
@@ -243,6 +259,9 @@ async fn serve(
     socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
     let readable = backend.stop.run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, stream.readable()));
     readable.await.ok_or(STOPPING)???;
+    if is_tls_optional && !begins_handshake(&stream).await? {
+        tls = None;
+    }
     let Some(tls) = tls else { return serve_calls(stream, backend, client, serves_clients).await };
     let peer = stream.peer_addr()?;
     let accepted = backend.stop.run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)));
@@ -253,6 +272,14 @@ async fn serve(
         client.certified_name.get_or_init(|| common_name(certificate).unwrap_or_default());
     }
     serve_calls(stream, backend, client, serves_clients).await
+}
+
+async fn begins_handshake(stream: &TcpStream) -> std::io::Result<bool> {
+    /// The type of TLS's first record.
+    const HANDSHAKE: u8 = 22;
+    let mut first = [0];
+    timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await??;
+    Ok(first == [HANDSHAKE])
 }
 
 async fn serve_calls(

@@ -27,7 +27,7 @@ use crate::{records, removal};
 const DRAIN_TIME: Duration = Duration::from_millis(500);
 
 /// Maximum number of peer URLs of one member.
-const MAX_URLS: usize = 16;
+pub(crate) const MAX_URLS: usize = 16;
 
 type Listed = Result<MemberListResponse, Status>;
 

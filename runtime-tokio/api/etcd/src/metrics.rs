@@ -8,6 +8,7 @@ use quorate_control::date::now_ms;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::durations::Durations;
+use quorate_runtime_tokio::node::cluster::kv::Outcome;
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -24,6 +25,8 @@ pub(crate) struct Link {
     pub(crate) round_trips: Durations,
     /// The samples at which the member was unreachable.
     pub(crate) failures: u64,
+    pub(crate) is_up: bool,
+    pub(crate) disconnects: u64,
 }
 
 /// The results of one health check.
@@ -53,6 +56,10 @@ pub(crate) struct Metrics {
     pub(crate) checks: Mutex<BTreeMap<(&'static str, &'static str), Probes>>,
     pub(crate) received_bytes: AtomicU64,
     pub(crate) sent_bytes: AtomicU64,
+    /// The operations of this member's clients, also within transactions.
+    pub(crate) ranges: AtomicU64,
+    pub(crate) puts: AtomicU64,
+    pub(crate) deletes: AtomicU64,
 }
 
 /// Counts one call. Dropping it ends the call, as cancelled unless it has another status.
@@ -79,6 +86,9 @@ impl Metrics {
             checks: Mutex::default(),
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
+            ranges: AtomicU64::new(0),
+            puts: AtomicU64::new(0),
+            deletes: AtomicU64::new(0),
         })
     }
 
@@ -93,6 +103,15 @@ impl Metrics {
         }
     }
 
+    pub(crate) fn count(&self, outcome: &Outcome) {
+        match outcome {
+            Outcome::Select(_) => self.ranges.fetch_add(1, Ordering::Relaxed),
+            Outcome::Put(_) => self.puts.fetch_add(1, Ordering::Relaxed),
+            Outcome::Deleted { count, .. } => self.deletes.fetch_add(*count, Ordering::Relaxed),
+            _ => 0,
+        };
+    }
+
     /// Records the current round trip to each other member.
     pub(crate) async fn sample_peers(&self, node: &Node) {
         // Both fail only when the node stops.
@@ -104,6 +123,8 @@ impl Metrics {
             let link = links.entry(member.node).or_default();
             let round_trip_us =
                 peers.iter().find(|it| it.node == member.node).and_then(|it| it.rtt_us);
+            link.disconnects += u64::from(link.is_up && !member.reachable);
+            link.is_up = member.reachable;
             link.failures += u64::from(!member.reachable);
             if let Some(round_trip_us) = round_trip_us.filter(|_| member.reachable) {
                 link.round_trips.add(std::time::Duration::from_micros(round_trip_us));

@@ -22,11 +22,12 @@ use sha2::{Digest, Sha256};
 use tonic::Status;
 
 use crate::errors::failure;
+use crate::kv::blocking;
 use crate::options::{Peer, usage};
 use crate::snapshot::read::stored_hash;
 use crate::tls::{Signed, common_name};
 use crate::url::Url;
-use crate::{founding, members};
+use crate::{founding, members, records};
 
 #[derive(Serialize, Deserialize)]
 struct Attestation {
@@ -55,6 +56,24 @@ fn refused(why: impl std::fmt::Display) -> Failure {
 
 fn statement(from: NodeId, to: NodeId, urls: &[String]) -> String {
     format!("quorate etcd peer {from} to {to} at {}", urls.join(","))
+}
+
+/// Adds the URLs of the awaited members that have the same addresses, such as a host's name.
+async fn with_aliases(node: &Node, mut urls: Vec<String>) -> Result<Vec<String>, Status> {
+    let table = records::update(&node.cluster(), |table: &mut Members| Ok(table.clone())).await?;
+    let awaited: Vec<String> = table.list(&[]).flat_map(|it| it.peer_urls.clone()).collect();
+    if urls.len() > members::MAX_URLS || urls.iter().any(|url| awaited.contains(url)) {
+        return Ok(urls);
+    }
+    blocking(move || {
+        let own: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
+        // A joining node's own names are not resolved, because anyone can send them.
+        let is_address = |url: &&Url| url.address.parse::<std::net::SocketAddr>().is_ok();
+        let is_own = |url: Url| own.iter().filter(is_address).any(|it| it.resolves_like(&url));
+        urls.extend(awaited.into_iter().filter(|url| Url::parse(url).is_ok_and(is_own)));
+        urls
+    })
+    .await
 }
 
 impl Attestation {
@@ -184,6 +203,7 @@ impl JoinPolicy for Peer {
     ) -> BoxFuture<'a, Result<JoinRole, Failure>> {
         let admit = async move {
             let urls = Attestation::read(attestation)?.urls;
+            let urls = with_aliases(node, urls).await.map_err(|status| failure(&status))?;
             let claim = |table: &mut Members, seated: &[NodeId]| {
                 let advice = match table.claim(peer, &urls, seated) {
                     Ok(member) if member.is_learner => return Ok(JoinRole::Learner),

@@ -43,7 +43,7 @@ pub(in crate::cli) fn read(args: &[OsString], data: Option<&Path>) -> Result<Inv
     let data = path(&flags, "data-dir").or(data.map(Path::to_path_buf));
     let data = data.unwrap_or_else(|| format!("{name}.etcd").into());
     flags.notes.extend(volume::restrict_keys(&data)?);
-    let mut options = client_options(&flags)?;
+    let mut options = client_options(&mut flags)?;
     set_limits(&mut flags, &mut options)?;
     let (peer, join) = membership(&flags, name, &options.urls, &data)?;
     let listen = peer_address(&mut flags, &peer.urls[0])?;
@@ -154,21 +154,20 @@ fn tls_files(flags: &Flags, prefix: &str) -> Result<TlsFiles, Failure> {
     Ok(files)
 }
 
-fn client_options(flags: &Flags) -> Result<Options, Failure> {
+fn client_options(flags: &mut Flags) -> Result<Options, Failure> {
     let mut options = Options::default();
     // etcd lets anyone connect until its operator enables authentication.
     options.needs_tokens = Some(false);
     options.serves_gateway = flags.text("enable-grpc-gateway") != Some("false");
     options.origins = flags.list("cors").map(|it| it.trim_end_matches('/').to_owned()).collect();
     let mut listened = urls(flags, "listen-client-urls", Some(CLIENT_URL))?;
-    listened.extend(urls(flags, "listen-client-http-urls", None)?);
-    let has_both = |url: &&Url| {
-        url.is_secure && listened.iter().any(|it| !it.is_secure && it.address == url.address)
-    };
-    if let Some(Url { address, .. }) = listened.iter().find(has_both) {
-        return Err(usage(format!(
-            "{address} cannot serve both http and https: give one another port"
-        )));
+    // Listening on an address once serves both gRPC and HTTP.
+    for url in urls(flags, "listen-client-http-urls", None)? {
+        listened.extend((!listened.contains(&url)).then_some(url));
+    }
+    if flags.is_on("client-cert-auth") {
+        let plain = listened.iter().filter(|url| !url.is_secure);
+        flags.notes.extend(plain.map(|url| format!("clients of {url} need no certificate")));
     }
     let clients =
         listened.into_iter().map(|it| Endpoint::for_clients(it.bind_address(), it.is_secure));

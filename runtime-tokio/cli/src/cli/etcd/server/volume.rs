@@ -1,10 +1,11 @@
 //! Undoes what Kubernetes does to the key files on a volume of a pod with an `fsGroup`.
 
-use std::fs::{self, Metadata, Permissions};
+use std::fs::{File, Metadata, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use quorate_control::protocol::{Code, Failure};
+use quorate_platform::fs::open_no_follow;
 
 const KEY_FILES: [&str; 2] = ["identity.key", "spare/identity"];
 const SETGID: u32 = 0o2000;
@@ -19,7 +20,11 @@ pub(super) fn restrict_keys(data: &Path) -> Result<Vec<String>, Failure> {
     // The group can write the directory, so a symbolic link may point to any file.
     let is_shared = |file: Metadata| file.is_file() && file.permissions().mode() & 0o777 == 0o660;
     let shared = keys.filter(|key| key.symlink_metadata().is_ok_and(is_shared));
-    let restrict = |key: &Path| match fs::set_permissions(key, Permissions::from_mode(0o600)) {
+    let set_mode = |key: &Path| {
+        open_no_follow(File::options().read(true), key)?
+            .set_permissions(Permissions::from_mode(0o600))
+    };
+    let restrict = |key: &Path| match set_mode(key) {
         Ok(()) => Ok(format!("{} was open to its group, and now has mode 600", key.display())),
         Err(error) => {
             let message = format!("cannot change the mode of {} to 600: {error}", key.display());
