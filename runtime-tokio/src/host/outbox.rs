@@ -117,7 +117,8 @@ where
         self.log.is_full() || self.held() >= MAX_PENDING_EFFECTS || self.local.len() >= MAX_LOCAL
     }
 
-    fn held(&self) -> usize {
+    /// Returns the number of effects that wait for the disk.
+    pub(crate) fn held(&self) -> usize {
         self.held.len() + self.held_by_journal.len()
     }
 
