@@ -144,6 +144,13 @@ pub enum Command {
         /// What would prevent that.
         obstacles: Vec<String>,
     },
+    /// The host has searched a running program's artifact for data.
+    WroteToArtifact {
+        /// The application's name.
+        app: Name,
+        /// A file that the program has written there, if any.
+        file: Option<String>,
+    },
 }
 
 /// A request from the agent to its host.
@@ -262,6 +269,11 @@ struct PlacerState {
 }
 
 impl PlacerState {
+    fn new(token: u64, now: Time) -> PlacerState {
+        let pace = Pace::begin(now);
+        PlacerState { token, pace, pending_tables: None, needs_plan: true, window_opens_at: None }
+    }
+
     /// Returns the next time at which more moves may be allowed.
     fn deadline(&self) -> Option<Time> {
         earliest(self.pace.deadline(), self.window_opens_at)
@@ -317,16 +329,9 @@ impl Agent {
             }
             Command::Changed(entries) => self.apply_entries(now, entries),
             Command::Placer(token) => {
-                let placing = |token| PlacerState {
-                    token,
-                    pace: Pace::begin(now),
-                    pending_tables: None,
-                    needs_plan: true,
-                    window_opens_at: None,
-                };
                 let same = self.placing.as_ref().map(|placing| placing.token) == token;
                 if !same {
-                    self.placing = token.map(placing);
+                    self.placing = token.map(|token| PlacerState::new(token, now));
                 }
             }
             Command::Placed(done) => self.on_placed(done),
@@ -365,6 +370,9 @@ impl Agent {
             }
             Command::Inspected { app, obstacles } => {
                 self.with_instance(cx, &app, out, |it, _| it.obstacles = obstacles);
+            }
+            Command::WroteToArtifact { app, file } => {
+                self.with_instance(cx, &app, out, |it, _| it.in_artifact = file);
             }
             Command::Stop => self.stopping = true,
         }

@@ -38,6 +38,21 @@ pub fn obsolete<'a>(stored: &'a [(String, u64)], needed: &[String], now_ms: u64)
     stored.iter().filter(|it| !is_needed(it) && is_old(it)).map(|(key, _)| key.as_str()).collect()
 }
 
+/// Returns whether a file only keeps its empty directory in version control.
+#[doc(hidden)]
+#[must_use]
+pub fn is_placeholder(name: &str) -> bool {
+    [".gitignore", ".gitkeep", ".keep"].contains(&name)
+}
+
+/// Returns whether a file or directory that a program writes into its artifact has no data by convention.
+#[doc(hidden)]
+#[must_use]
+pub fn is_disposable(name: &str) -> bool {
+    let names = ["__pycache__", ".cache", ".next", "cache", "log", "logs", "node_modules", "tmp"];
+    names.contains(&name) || [".lock", ".log", ".pid", ".tmp"].iter().any(|it| name.ends_with(it))
+}
+
 /// Returns the arguments of a command, each with whether it has a variable to replace. A script is left
 /// to its shell, which has its own rules for quoting. That is an argument with a space, unless it is a
 /// path or an option that begins with the variable.
@@ -84,6 +99,14 @@ impl Definition {
         let digest = self.artifact.as_ref()?.strip_prefix(DIGEST_PREFIX)?;
         let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
         (digest.len() == 64 && digest.bytes().all(is_digit)).then_some(digest)
+    }
+
+    /// Returns the paths in the artifact that lead to the program's data, with the directories first.
+    #[doc(hidden)]
+    pub fn linked_paths(&self) -> impl Iterator<Item = &str> {
+        let databases = self.database.iter().filter(|(name, _)| !self.is_archive(name));
+        let paths = self.files.iter().chain(databases.map(|(_, it)| &it.path));
+        paths.map(String::as_str).filter(|path| !path.starts_with('/'))
     }
 
     /// Returns whether the nodes must confirm that they can run this before it replaces `current`. A

@@ -299,6 +299,9 @@ pub struct Details {
     /// On a standby: what would keep the program from starting there.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<String>,
+    /// A file that the program has written into its artifact, which is not replicated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub in_artifact: Option<String>,
     /// The progress or failure of a ring's incoming directories, or empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub transfer: String,

@@ -5,8 +5,9 @@ use alloc::vec::Vec;
 
 use quorate_machine::NodeId;
 
+use crate::definition::STANDBYS;
 use crate::placement::explain;
-use crate::record::{CopyReport, Synced, View};
+use crate::record::{CopyReport, State, Synced, View};
 use crate::words::{Id, Name};
 
 /// The problem that a replica reports while its disk completes no writes.
@@ -107,6 +108,26 @@ fn started<'a>(view: &'a View, app: &'a Name) -> impl Iterator<Item = Replicas<'
 pub fn may_extract(view: &View, app: &Name, me: NodeId) -> bool {
     let archive = view.app(app).and_then(|it| it.definition.archive());
     archive.is_some_and(|archive| Replicas::of(view, app, archive).is_complete_on(me))
+}
+
+/// Returns whether the nodes on which `app` is placed have all of its data, and are as many as it needs.
+/// Replicas on other nodes, such as a drained one, then only delay its commits.
+#[doc(hidden)]
+#[must_use]
+pub fn are_complete_where_placed(view: &View, app: &Name) -> bool {
+    let table = view.table(app);
+    let mut databases = view.app(app).into_iter().flat_map(|it| &it.definition.database);
+    let is_settled = |node: &Id| {
+        let report = view.report(app, node.0);
+        report.is_some_and(|it| it.state == State::Ready || it.priority.is_some())
+    };
+    table.len() > STANDBYS
+        && table.iter().all(is_settled)
+        && databases.all(|(name, database)| {
+            let replicas = Replicas::of(view, app, name);
+            table.len() > database.copies as usize
+                && table.iter().all(|node| replicas.is_complete_on(node.0))
+        })
 }
 
 /// Returns the eligible node that has the most of `databases`.

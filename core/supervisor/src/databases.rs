@@ -6,8 +6,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use quorate_apps::definition::Definition;
-use quorate_apps::record::{CopyReport, Key, Synced, View, encode};
-use quorate_apps::replicas::{Replicas, STALLED};
+use quorate_apps::record::{CopyReport, Key, State, Synced, View, encode};
+use quorate_apps::replicas::{Replicas, STALLED, are_complete_where_placed};
 use quorate_apps::words::{Id, Name};
 use quorate_cluster::registry::{Command, Fence, Item};
 use quorate_machine::sorted::SortedMap;
@@ -88,6 +88,17 @@ struct Replica {
 enum SetWrite {
     Writing { ticket: u64, members: usize },
     Reading(Get),
+}
+
+impl SetWrite {
+    fn start(io: &mut Io<'_>, name: &Name, set: &InSync, revision: u64) -> SetWrite {
+        let key = Key::Database(io.app.clone(), name.clone());
+        let members = set.members.iter().copied().map(Id).collect();
+        let synced = Synced { token: set.token, primary: Id(set.primary), members };
+        let fence = Fence { name: Key::App(io.app.clone()).text().into(), token: set.token };
+        let ticket = io.port.change(put(&key, &synced, revision, Some(fence)));
+        SetWrite::Writing { ticket, members: set.members.len() }
+    }
 }
 
 /// Makes this node the only in-sync replica if the set is left over from a removed application, all
@@ -219,6 +230,9 @@ impl Databases {
                 .filter(|_| !(replica.probe.is_full() && runs_elsewhere(view, app, name, me)))
                 .is_some_and(|status| is_promotable(status, &others, me, self.has_run));
             replica.poll_write(io, name, lowest_token);
+            if let Some(set) = set.filter(|_| is_new) {
+                replica.remove_surplus(io, view, name, set);
+            }
             replica.poll_start_over(io, name, &others);
         }
         if self.lowest_token() != lowest_token {
@@ -322,12 +336,7 @@ impl Replica {
                 if self.last_write.replace((*opening, *serial)) == Some((*opening, *serial)) {
                     return;
                 }
-                let members = set.members.iter().copied().map(Id).collect();
-                let synced = Synced { token: set.token, primary: Id(set.primary), members };
-                let fence =
-                    Fence { name: Key::App(io.app.clone()).text().into(), token: set.token };
-                let ticket = io.port.change(put(&key(), &synced, *revision, Some(fence)));
-                self.write = Some(SetWrite::Writing { ticket, members: set.members.len() });
+                self.write = Some(SetWrite::start(io, name, set, *revision));
             }
             Some(SetWrite::Writing { ticket, members }) => {
                 let Some(answer) = io.port.answer(ticket) else { return };
@@ -342,6 +351,24 @@ impl Replica {
                     self.register(io, name, registered(item.as_ref()));
                 }
             }
+        }
+    }
+
+    /// On the primary, takes the nodes on which the application is no longer placed out of the in-sync set.
+    fn remove_surplus(&mut self, io: &mut Io<'_>, view: &View, name: &Name, current: &Registered) {
+        let is_placed = |node: &NodeId| view.table(io.app).contains(&Id(*node));
+        let own = view.report(io.app, io.me()).filter(|it| it.state == State::Ready);
+        if let Some(set) = &current.in_sync
+            && self.write.is_none()
+            && own.is_some_and(|report| report.token == Some(set.token))
+            && is_placed(&io.me())
+            && !set.members.iter().all(is_placed)
+            && view.table(io.app).iter().all(|node| set.members.contains(&node.0))
+            && are_complete_where_placed(view, io.app)
+        {
+            let members = set.members.iter().copied().filter(is_placed).collect();
+            let rest = InSync { members, ..*set };
+            self.write = Some(SetWrite::start(io, name, &rest, current.revision));
         }
     }
 

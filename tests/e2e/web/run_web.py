@@ -329,6 +329,49 @@ def a_command_runs_beside_the_primary_from_any_node(site: Site) -> None:
 
 
 @case
+def what_a_program_writes_by_relative_paths_is_replicated_or_reported_and_kept(site: Site) -> None:
+    ada = site.nodes[0]
+    (site.directory / "files/public/uploads").mkdir(parents=True)
+    (site.directory / "files/public/uploads/.gitkeep").touch()
+    settings = 'files = ["public/uploads"]'
+    site.deploy("1", settings)
+    script = "echo photo >public/uploads/a; echo 1 >a.pid; chmod u+w notes.py; echo data >stray; touch -d 2001-01-01 stray"
+    ada.run("app", "exec", "notes", "--", "sh", "-c", script)
+    ada.run("app", "exec", "notes", "--", "python3", "-c", SQL, "main.db", "INSERT INTO notes VALUES (1)")
+    site.await_warning("/stray in its artifact")
+    first = site.await_primary()
+    first.restart(signal.SIGKILL)
+    site.await_primary()
+    site.deploy("2", settings)
+    await_version(site, "2")
+    assert ada.run("app", "exec", "notes", "--", "cat", "public/uploads/a") == "photo\n"
+    assert site.ask(ada, "/notes") == [1]
+    kept = until("it is quarantined", lambda: list(first.data.glob("apps/notes/quarantine/artifacts/*/*")))
+    assert [(it.name, it.read_text()) for it in kept] == [("stray", "data\n")]
+    until("the warning is gone", lambda: "artifact" not in str(site.status().get("warnings")))
+
+
+@case
+def a_drained_node_gives_up_its_replica_once_another_has_one(site: Site) -> None:
+    ada = site.nodes[0]
+    site.deploy("1")
+    drained = site.await_primary()
+    dan = site.start_node("dan", 4)
+    dan.join(ada)
+    ada.retry("cluster", "add", dan.id)
+    others = {node.id for node in (*site.nodes, dan)} - {drained.id}
+    with Load(site).running() as load:
+        ada.run("node", "drain", drained.id)
+
+        def has_moved() -> bool:
+            return {it["node"] for it in site.status()["databases"][0]["copies"]} == others
+
+        until("only the others have replicas", has_moved, PATIENCE_S)
+        load.await_progress()
+    assert not load.failed, load.failed
+
+
+@case
 def a_job_runs_once_per_occurrence_across_a_failover(site: Site) -> None:
     tick = f'job.tick = {{ schedule = "* * * * *", time_zone = "Asia/Kathmandu", run = {inserting("tick")} }}'
     slow = 'job.slow = { schedule = "* * * * *", within = "1s", run = ["sh", "-c", "echo begun; sleep 600"] }'

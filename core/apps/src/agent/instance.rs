@@ -81,6 +81,8 @@ pub(crate) struct Instance {
     pub(super) hooks: HookRunner,
     /// What would keep the program from starting on this node.
     pub(super) obstacles: Vec<String>,
+    /// A file that the program has written into its artifact.
+    pub(super) in_artifact: Option<String>,
 }
 
 /// The state of this node's campaign for the application's lock.
@@ -145,6 +147,7 @@ impl Instance {
             monitor: Monitor::default(),
             hooks: HookRunner::default(),
             obstacles: Vec::new(),
+            in_artifact: None,
         }
     }
 

@@ -169,7 +169,8 @@ impl View {
         name: &Name,
         database: &Name,
     ) -> impl Iterator<Item = (NodeId, &CopyReport)> {
-        let all = self.copies.iter().filter(move |((of, its, _), _)| (of, its) == (name, database));
+        let bound = |byte| (name.clone(), database.clone(), NodeId([byte; 32]));
+        let all = self.copies.range(bound(0)..=bound(u8::MAX));
         all.map(|((.., node), report)| (*node, report))
     }
 

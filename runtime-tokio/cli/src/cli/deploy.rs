@@ -3,7 +3,7 @@
 use std::io::{self, BufWriter, Seek};
 use std::path::Path;
 
-use quorate_app_host::artifact::pack;
+use quorate_app_host::artifact::{is_occupied, pack};
 use quorate_control::long::pieces_of;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::{Blob, Code, Failure, Reply, Request, ValueDoc};
@@ -30,12 +30,12 @@ pub(super) async fn run(data: &Path, path: &Path, output: &mut Output) -> Result
 
 /// A program that opens one of these by its relative path writes into the artifact.
 fn note_shadowed_paths(source: &Path, definition: &Definition) {
-    let files = definition.files.iter().zip(1..);
-    let relative = files.filter(|(path, _)| definition.dir.is_none() && !path.starts_with('/'));
-    for (path, number) in relative.filter(|(path, _)| source.join(path).exists()) {
+    let paths = definition.linked_paths().filter(|_| definition.dir.is_none() && source.is_dir());
+    for path in paths.filter(|path| is_occupied(&source.join(path))) {
         note(&format!(
             "warning: the artifact has its own `{path}`, which is not replicated, and which each \
-             deploy replaces. The program must write to the path in $QUORATE_FILES_{number}"
+             deploy replaces. Leave it out, or give the program ${{QUORATE_FILES_1}} or \
+             ${{QUORATE_DATABASE_MAIN}}"
         ));
     }
 }

@@ -6,7 +6,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
+use quorate_core::apps::artifact::is_placeholder;
 use tar::{Archive, Builder, EntryType, Header};
+
+pub(crate) mod writes;
+
+pub use writes::is_occupied;
 
 /// Maximum total size of an artifact's files, in bytes.
 pub const MAX_BYTES: u64 = 4 << 30;
@@ -170,9 +175,12 @@ impl Census {
                 let entry = entry?;
                 let metadata = entry.metadata()?;
                 let modified = metadata.modified()?;
+                // The links to the program's data are added later, in place of placeholders.
+                let may_change = is_placeholder(&entry.file_name().to_string_lossy())
+                    || metadata.is_symlink() && entry.path().read_link()?.is_absolute();
                 if metadata.is_dir() {
                     left.push(entry.path());
-                } else if until.is_none_or(|until| modified <= until) {
+                } else if !may_change && until.is_none_or(|until| modified <= until) {
                     census.files += 1;
                     census.bytes += metadata.len();
                     census.newest = census.newest.max(modified);

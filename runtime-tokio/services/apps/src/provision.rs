@@ -23,8 +23,9 @@ use quorate_secrets::Value;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use crate::artifact::Census;
+use crate::artifact::{Census, writes};
 use crate::backend::find_user;
+use crate::databases::path_of;
 use crate::executable::{self, Defect};
 use crate::libraries::Libraries;
 use crate::secrets::{SecretError, Secrets};
@@ -155,9 +156,20 @@ impl Provisions {
     /// Provides everything for a start of the program.
     pub(crate) async fn prepare(&self, definition: &Definition) -> Result<(), ProvisionError> {
         self.stage(definition, Purpose::Start).await?;
+        self.link_data(definition).await?;
         let secrets = self.open_secrets(definition).await?;
         lock(&self.secrets).insert(definition.name.clone(), secrets);
         Ok(())
+    }
+
+    /// Lets the program find its directories and databases by their relative paths.
+    async fn link_data(&self, definition: &Definition) -> io::Result<()> {
+        let Some(artifact) = self.directory(definition) else { return Ok(()) };
+        let with_target =
+            |it: &str| (PathBuf::from(it), path_of(&self.folder, &definition.name, it));
+        let links: Vec<_> = definition.linked_paths().map(with_target).collect();
+        blocking(move || links.iter().try_for_each(|(at, to)| writes::link(&artifact, at, to)))
+            .await
     }
 
     /// Checks that `prepare` would succeed, and extracts the artifact in advance.
@@ -245,7 +257,8 @@ impl Provisions {
         self.folder.join(app.as_str()).join(SECRETS)
     }
 
-    fn directory(&self, definition: &Definition) -> Option<PathBuf> {
+    /// Returns where the artifact is extracted.
+    pub(crate) fn directory(&self, definition: &Definition) -> Option<PathBuf> {
         let digest = definition.artifact_digest()?;
         Some(self.folder.join(definition.name.as_str()).join(ARTIFACTS).join(digest))
     }
@@ -353,12 +366,7 @@ impl Provisions {
         let mut file = blocking(move || {
             private::create(&own)?;
             create_open_directory(&all)?;
-            for entry in fs::read_dir(&all)? {
-                let entry = entry?;
-                if !kept.iter().any(|it| entry.file_name() == **it) {
-                    remove(&entry.path())?;
-                }
-            }
+            prune_artifacts(&own, &kept)?;
             File::create_new(path)
         })
         .await?;
@@ -384,11 +392,26 @@ impl Provisions {
             create_open_directory(&into)?;
             artifact::unpack(BufReader::new(File::open(&archive)?), &into)?;
             fs::remove_file(archive)?;
+            writes::mark_extracted(&into)?;
             Census::of(&into)
         };
         extracted.censuses.insert(digest.to_owned(), blocking(unpack).await?);
         Ok(())
     }
+}
+
+/// Deletes the artifacts in an application's `directory`, except for those with a `kept` digest.
+fn prune_artifacts(directory: &Path, kept: &[String]) -> io::Result<()> {
+    let all = fs::read_dir(directory.join(ARTIFACTS))?.map(|entry| Ok(entry?.path()));
+    let mut all: Vec<PathBuf> = all.collect::<io::Result<_>>()?;
+    all.retain(|path| !kept.iter().any(|it| path.file_stem().is_some_and(|stem| stem == &**it)));
+    for artifact in all.iter().filter(|it| it.is_dir() && !it.is_symlink()) {
+        if !geteuid().is_root() {
+            make_writable(artifact)?;
+        }
+        writes::quarantine(artifact, directory)?;
+    }
+    all.iter().try_for_each(|path| remove(path))
 }
 
 fn lock<T>(shared: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {

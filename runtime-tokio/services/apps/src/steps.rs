@@ -30,6 +30,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use crate::address::VirtualIps;
+use crate::artifact::writes;
 use crate::checks::Checker;
 use crate::databases::{Database, directories, path_of, variables};
 use crate::guard::{Spec, group};
@@ -317,7 +318,10 @@ impl Steps {
         let node = self.node.clone();
         let provisions = self.provisions.clone();
         let version = blake3::hash(&definition.release_identity()).to_string();
+        let artifact = self.provisions.directory(definition).filter(|_| !cfg!(madsim));
+        let search = artifact.map(|it| writes::report(app.clone(), it, self.tell.clone()));
         let wait = async move {
+            let _search = search.map(|it| AbortOnDropHandle::new(task::spawn(it)));
             let start = async {
                 // These handles must not keep the replicas open afterwards.
                 let databases = migrated;

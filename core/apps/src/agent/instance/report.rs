@@ -125,6 +125,7 @@ impl Instance {
             checks: self.monitor.statuses.clone(),
             hook: self.hooks.warning(),
             obstacles: if state == State::StandingBy { self.obstacles.clone() } else { Vec::new() },
+            in_artifact: self.in_artifact.clone().filter(|_| state == State::Ready),
             transfer: self.ring.transfer_status(),
             is_transfer_failing: self.ring.is_transfer_failing(),
         };

@@ -167,7 +167,15 @@ fn details(report: &Report) -> impl Iterator<Item = String> {
         .cloned();
     let obstacles = report.details.iter().flat_map(|it| &it.obstacles);
     let obstacles = obstacles.map(|why| format!("a failover to this node would fail: {why}"));
+    let written = report.details.iter().flat_map(|it| &it.in_artifact).map(|file| {
+        format!(
+            "the program keeps {} in its artifact, where a deploy or a failover leaves it behind: \
+             declare its path in `files` or `database`, and move the data there",
+            file.escape_debug()
+        )
+    });
     hook.chain(obstacles)
+        .chain(written)
         .chain(failing.map(|(name, it)| format!("the health check `{name}` fails: {}", it.why)))
 }
 

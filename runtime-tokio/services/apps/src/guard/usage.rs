@@ -1,4 +1,4 @@
-//! Notices a program that keeps its data in another SQLite file than the declared ones, or in its artifact.
+//! Notices a program that keeps its data in another SQLite file than the declared ones.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,26 +13,15 @@ pub(super) struct Usage {
     unused: Vec<PathBuf>,
     /// Another database to which it has committed meanwhile.
     other: Option<String>,
-    /// The artifact's directory, and the first file in it that the program has made durable.
-    artifact: Option<PathBuf>,
-    in_artifact: Option<PathBuf>,
 }
 
 impl Usage {
     pub(super) fn new(spec: &Spec) -> Usage {
-        let artifact = spec.env.get("QUORATE_ARTIFACT").and_then(|it| fs::canonicalize(it).ok());
-        Usage { unused: spec.databases.clone(), other: None, artifact, in_artifact: None }
+        Usage { unused: spec.databases.clone(), other: None }
     }
 
     /// Notes one of the program's blocked calls. Returns whether that has changed the warning.
     pub(super) fn observe(&mut self, call: &Commit) -> bool {
-        if let Some(Flush::File { path: Some(path), .. } | Flush::Commit(path)) = call.flush()
-            && self.in_artifact.is_none()
-            && self.artifact.as_ref().is_some_and(|artifact| path.starts_with(artifact))
-        {
-            self.in_artifact = Some(database_of(path).map_or_else(|| path.clone(), PathBuf::from));
-            return true;
-        }
         if self.unused.is_empty() {
             return false;
         }
@@ -56,13 +45,6 @@ impl Usage {
     }
 
     pub(super) fn warning(&self) -> Option<String> {
-        if let Some(path) = &self.in_artifact {
-            return Some(format!(
-                "the program keeps {} in its artifact, where a deploy or a failover loses it: give it \
-                 the path ${{QUORATE_FILES_1}} or ${{QUORATE_DATABASE_MAIN}}, and move the data there",
-                path.display()
-            ));
-        }
         Some(format!(
             "the program commits to {}, which is not a declared database, and has not used {}: \
              correct `path`, or a failover loses its data",
