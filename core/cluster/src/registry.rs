@@ -267,6 +267,18 @@ impl Registry {
         }
     }
 
+    /// Returns the size up to which a write of this key or lock may grow the registry. A full
+    /// registry must still fail applications over, and replace members.
+    fn quota_for(&self, key: &[u8]) -> u64 {
+        let quota = self.limits().bytes;
+        match key.strip_prefix(kv::RESERVED_PREFIX).filter(|_| self.level >= Level::V4) {
+            None => quota,
+            // These records have limits of their own, and a snapshot may exceed the quota by far.
+            Some(rest) if rest.starts_with(b"etcd/") => u64::MAX,
+            Some(_) => quota.saturating_add(level::RESERVE_BYTES),
+        }
+    }
+
     fn has_versions(&self) -> bool {
         self.level >= Level::V3
     }

@@ -85,6 +85,16 @@ class Snapshots(Case):
         self.assertEqual(bumped.put("new"), revision + 1001)
         self.assertEqual(self.member_from(file).gateway().items(), member.gateway().items())
 
+    def test_the_largest_lease_id_and_a_snapshot_above_the_quota(self):
+        (source,) = self.servers.members(1)
+        source.gateway().call("lease/grant", ID=2**63 - 1, TTL=600)
+        source.gateway().put("large", "x" * 100_000)
+        member = self.servers.add(Member)
+        serving(member.start(f"--initial-snapshot={self.save(source)}", "--quota-backend-bytes=50000"))
+        self.assertIn("found 1 leases", etcdctl(member, "lease", "list"))
+        eventually(lambda: "NOSPACE" in etcdctl(member, "alarm", "list"))
+        etcdctl(member, "member", "add", "next", "--learner", "--peer-urls", self.servers.add(Member).peer_url)
+
     def test_a_role_keeps_all_its_entries_for_one_range(self):
         etcd = self.servers.etcd()
         etcdctl(etcd, "role", "add", "twice")

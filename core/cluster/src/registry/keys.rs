@@ -71,7 +71,7 @@ impl Registry {
         let lease_before = before.and_then(|before| before.lease);
         bug!(key_keeps_its_old_lease => let lease = lease.or(lease_before));
         // The quota may have been lowered, and a write that frees space is still allowed.
-        let is_over_quota = bytes > limits.bytes && bytes > self.bytes;
+        let is_over_quota = bytes > self.quota_for(key) && bytes > self.bytes;
         if is_over_quota || (before.is_none() && self.keys.len() >= limits.keys) {
             return Err(Refusal::Full);
         }

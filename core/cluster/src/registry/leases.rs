@@ -151,7 +151,7 @@ impl Registry {
 
     pub(super) fn list_leases(&self, after: u64, limit: u32) -> Reply {
         let limit = MAX_ITEMS::get().min(limit as usize);
-        let mut ids = self.leases.range(after.saturating_add(1)..).map(|(id, _)| *id);
+        let mut ids = self.leases.range(after..).map(|(id, _)| *id).skip_while(|id| *id == after);
         let leases: Vec<LeaseView> =
             ids.by_ref().take(limit).filter_map(|id| self.lease_without_names(id)).collect();
         Reply::Leases { revision: self.revision, leases, more: ids.next().is_some() }

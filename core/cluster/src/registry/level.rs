@@ -22,6 +22,8 @@ pub const MAX_KEYS: usize = 1 << 20;
 /// Maximum total size of keys, lock names and their values, in bytes. A lock's name counts once for
 /// its holder and once for each candidate.
 pub const MAX_BYTES: u64 = 256 << 20;
+/// From level 4, how far Quorate's own records may exceed the quota, in bytes.
+pub(super) const RESERVE_BYTES: u64 = 16 << 20;
 /// Maximum number of comparisons in a transaction, and of operations in each of its branches.
 pub const MAX_OPS: usize = 128;
 /// Maximum number of leases.

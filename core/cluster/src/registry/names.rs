@@ -69,7 +69,7 @@ impl Registry {
             return Err(Refusal::TooManyNames);
         }
         let bytes = self.bytes + (name.len() + value.len()) as u64;
-        if bytes > limits.bytes {
+        if bytes > self.quota_for(name) {
             return Err(Refusal::Full);
         }
         self.bytes = bytes;

@@ -154,3 +154,17 @@ fn a_list_ends_at_its_limit_or_where_an_answer_is_full() {
     log.execute(put(b("a"), bytes_of_len(MAX_VALUE_BYTES), None)).unwrap();
     assert_eq!(list(&log, None, 9, false), (1, true));
 }
+
+#[test]
+fn a_full_registry_takes_quorates_own_records() {
+    let mut log = TestRegistry::default();
+    let lease = log.lease(60_000, 1);
+    log.registry.raise(log.registry.revision() + 1, Level::V4);
+    log.registry.bytes = log.registry.quota().bytes;
+    let name = b(".quorate/placer");
+    assert!(apply(&mut log, Command::Campaign { name, lease, priority: 0, value: b("") }).is_ok());
+    assert!(apply(&mut log, put(b(".quorate/app/a"), b("1"), None)).is_ok());
+    log.registry.bytes *= 2;
+    assert!(apply(&mut log, put(b(".quorate/etcd/members"), b("1"), None)).is_ok());
+    assert_eq!(apply(&mut log, put(b(".quorate/app/b"), b("1"), None)), Err(Refusal::Full));
+}
