@@ -16,6 +16,10 @@
 //! second round discards its outstanding requests, because the response to one may be a ticket from
 //! a seed that has since been replaced.
 //!
+//! A list with one seed cannot show that its cluster has grown since. Such a founder can
+//! [wait for objections](Joiner::await_objections) from the members that expect another node at its
+//! address.
+//!
 //! The one assumption is that a machine stops for good before another takes over its address.
 //!
 //! [`Joiner`] is a plain value. The host carries requests and responses, authenticates them with a
@@ -42,6 +46,8 @@ pub const REQUEST_TIMEOUT_MS: u64 = 12_000;
 /// A node gives up once all other seeds have refused it for this many milliseconds. The delay lets a
 /// new join token reach them.
 pub const GIVE_UP_MS: u64 = 3_000;
+/// Interval at which members look for a new node at an unreachable member's address, in milliseconds.
+pub const OBJECTION_INTERVAL_MS: u64 = 250;
 /// Shortest and longest pause between requests to one seed, in milliseconds.
 const RETRY_MS: (u64, u64) = (100, 2_000);
 
@@ -103,6 +109,8 @@ pub enum Refusal {
     Removed,
     /// The node is in another mesh than the seed.
     OtherMesh,
+    /// The node is about to found a cluster at the address of another cluster's member.
+    AddressTaken,
 }
 
 impl fmt::Display for Refusal {
@@ -111,6 +119,7 @@ impl fmt::Display for Refusal {
             Refusal::Credential => "the secret or join token is wrong, expired or revoked",
             Refusal::Removed => "this node was removed from the mesh",
             Refusal::OtherMesh => "this node is not a member of that mesh",
+            Refusal::AddressTaken => "a running cluster has a member at this node's address",
         })
     }
 }
@@ -213,6 +222,24 @@ impl<T> Joiner<T> {
             next: None,
             storing: false,
         }
+    }
+
+    /// Delays the founding if this node is its only seed.
+    pub fn await_objections(&mut self) {
+        if self.founds_alone() {
+            self.seeds[0].due = self.started.after_ms(4 * OBJECTION_INTERVAL_MS);
+        }
+    }
+
+    /// Handles the authenticated statement of a cluster that one of its members has this node's address.
+    pub fn on_objection(&mut self, now: Time) {
+        if self.founds_alone() && !self.storing {
+            self.store(Action::GiveUp(Refusal::AddressTaken), now);
+        }
+    }
+
+    fn founds_alone(&self) -> bool {
+        self.stage == Stage::Alone && self.plan.is_some() && self.seeds.len() == 1
     }
 
     /// The stored stage.

@@ -36,6 +36,19 @@ class CommandLine(Case):
         self.assertIn("no URL to listen on has https", self.refusal("--cert-file=server.pem"))
         self.assertIn("has no entry for --name", self.refusal("--initial-cluster=other=http://localhost:2380"))
 
+    def test_a_snapshot_is_not_ignored_beside_a_configuration_file(self):
+        root = self.servers.root
+        member = self.servers.add(Member)
+        urls = f"listen-client-urls: {member.url}\nlisten-peer-urls: {member.peer_url}"
+        (root / "etcd.yml").write_text(f"data-dir: {member.data}\n{urls}\n")
+        self.assertIn("absent.db", self.refusal(f"--config-file={root}/etcd.yml", f"--initial-snapshot={root}/absent.db"))
+
+    def test_the_parent_of_a_data_directory_of_etcd_is_refused(self):
+        member = self.servers.add(Member)
+        (member.data / "default/member/wal").mkdir(parents=True)
+        self.assertNotEqual(member.start().exit_code(), 0)
+        self.assertIn("--initial-snapshot", member.log.read_text())
+
     def test_variables_as_in_a_unit_and_a_notification_once_the_cluster_serves(self):
         members = [self.servers.add(Member) for _ in range(2)]
         manager = self.enterContext(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
@@ -261,6 +274,20 @@ class Membership(Case):
             self.assertEqual(etcdctl(lost, "get", "a"), "a\n1\n")
             eventually(lambda lost=lost: lost.get("/readyz")[0] == 200)
         self.assertEqual(set(listed(members[0])), {it.data.name for it in members})
+
+    def test_a_founder_that_lost_its_disk_founds_no_second_cluster(self):
+        (first,) = self.servers.members(1)
+        second = self.servers.add(Member)
+        etcdctl(first, "member", "add", second.data.name, "--peer-urls", second.peer_url)
+        series = f'sent_failures_total{{To="{hex_id(listed(first)[""])}"}}'
+        eventually(lambda: series in first.get("/metrics")[1])
+        eventually(lambda: b"has not started" in attempt(BINARY, "--data", first.data, "doctor").stdout)
+        serving(second.start("--initial-cluster-state=existing", members=[first, second]))
+        first.kill()
+        shutil.rmtree(first.data)
+        first.start()
+        # If the objection is late, as on a busy machine, the member has founded a cluster, and warns.
+        eventually(lambda: "a running cluster has a member at this node's address" in first.log.read_text())
 
     def test_a_peer_needs_an_invitation_and_a_certificate_of_the_authority(self):
         root = self.servers.root

@@ -96,3 +96,18 @@ fn a_restarted_seed_finds_its_own_address_before_it_enrolls() {
     }
     assert_eq!(request(node.poll(NOW.after_ms(1_000))).0, Request::Enroll { voter: true });
 }
+
+#[test]
+fn an_objection_stops_only_a_founder_without_other_seeds() {
+    let mut alone = Joiner::<u8>::new(id(1), &["a".into()], true, Stage::Alone, NOW);
+    alone.await_objections();
+    let later = NOW.after_ms(2 * OBJECTION_INTERVAL_MS);
+    assert_eq!(alone.poll(later), None);
+    alone.on_objection(later);
+    assert_eq!(alone.poll(later), Some(Action::GiveUp(Refusal::AddressTaken)));
+
+    let mut one_of_three = joiner(1);
+    one_of_three.await_objections();
+    one_of_three.on_objection(NOW);
+    assert_eq!(attempts(&mut one_of_three, NOW).len(), 3);
+}

@@ -6,6 +6,7 @@
 
 mod client;
 pub(crate) mod expulsion;
+mod objections;
 pub(crate) mod own_name;
 mod seeds;
 mod server;
@@ -34,6 +35,7 @@ pub async fn run(hosted: Hosted, joining: Joining) -> Failure {
         Err(failure) = join => failure,
         never = server::run(&hosted, &joining) => match never {},
         never = expulsion::follow(&hosted) => match never {},
+        never = objections::run(&hosted, &joining) => match never {},
         never = own_name::run(&hosted, &joining) => match never {},
     }
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_core::bootstrap::{Credential, Joiner, SeedState, Stage};
+use quorate_core::bootstrap::{Credential, Joiner, Refusal, SeedState, Stage};
 use quorate_core::machine::{NodeId, Time};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Streams;
@@ -22,6 +22,12 @@ const MIN_SECRET_BYTES: usize = 16;
 const STARTUP: Duration = Duration::from_secs(15);
 /// Maximum wait of one such request. It is shorter than the default timeout of cluster requests.
 const MAX_WAIT: Duration = Duration::from_secs(4);
+/// An objection counts for this long. It is repeated while it applies.
+const OBJECTION_LIFETIME: Duration = Duration::from_secs(3);
+/// The remedy after an objection.
+pub(crate) const REPLACE_MEMBER: &str = "Check that the data directory is mounted. If its data is \
+    lost, run `etcdctl member remove` and `member add` on that cluster, and start with the flags \
+    that it prints and an empty directory. To abandon that cluster, stop its members first";
 
 /// How a node joins. The default is not at all.
 #[derive(Clone, Debug, Default)]
@@ -116,13 +122,19 @@ struct JoiningState {
     joiner: Mutex<Joiner<String>>,
     /// The seeds that are not members of this node's mesh.
     foreign_seeds: watch::Sender<Vec<String>>,
+    /// When another cluster last objected to this node's address.
+    objected: watch::Sender<Option<Instant>>,
     /// Notified when the joiner has changed.
     changed: watch::Sender<()>,
 }
 
 impl Joining {
     pub(crate) fn new(me: NodeId, config: JoinConfig, stage: Stage, streams: Streams) -> Joining {
-        let joiner = Joiner::new(me, &config.seeds, config.bootstrap, stage, Time::ZERO);
+        let mut joiner = Joiner::new(me, &config.seeds, config.bootstrap, stage, Time::ZERO);
+        // No other machine can have been a member with etcd's default URL.
+        if config.policy.is_some() && config.seeds != ["localhost:2380"] {
+            joiner.await_objections();
+        }
         let (started, changed) = (Instant::now(), watch::Sender::new(()));
         Joining(Arc::new(JoiningState {
             config,
@@ -130,6 +142,7 @@ impl Joining {
             started,
             joiner: Mutex::new(joiner),
             foreign_seeds: watch::Sender::default(),
+            objected: watch::Sender::default(),
             changed,
         }))
     }
@@ -210,9 +223,24 @@ impl Joining {
         self.0.foreign_seeds.send_replace(seeds.clone()) != seeds
     }
 
+    /// Handles another cluster's statement that one of its members has this node's address.
+    pub(crate) fn on_objection(&self) {
+        self.update(Joiner::on_objection);
+        if !self.is_alone()
+            && self.0.objected.send_replace(Some(Instant::now())).is_none()
+            && let Some(warning) = self.warning()
+        {
+            tracing::warn!("{warning}");
+        }
+    }
+
     /// A problem of a node that has joined.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
+        if self.0.objected.borrow().is_some_and(|at| at.elapsed() < OBJECTION_LIFETIME) {
+            let why = Refusal::AddressTaken;
+            return Some(format!("this node is in a second cluster: {why}. {REPLACE_MEMBER}"));
+        }
         let foreign = self.0.foreign_seeds.borrow().join(", ");
         if !foreign.is_empty() {
             let flag = self.0.config.flag();

@@ -24,6 +24,8 @@ use crate::peer::texts;
 use crate::removal;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The intervals that a new member has to start, before `doctor` warns.
+const START_SAMPLES: u64 = 3;
 /// The history's age limit while revisions are counted instead: ten years.
 const UNLIMITED_AGE_MS: u64 = 3_650 * 86_400_000;
 /// How often a few revisions are worth a compaction, since their values may be large.
@@ -164,10 +166,24 @@ async fn compact(
     Ok(())
 }
 
+/// Counts the members that have not started as unreachable, and returns a finding about the first.
+fn sample_unstarted(backend: &Backend, table: &Members) -> Option<String> {
+    let mut samples = backend.metrics.unstarted.lock().unwrap_or_else(PoisonError::into_inner);
+    let next = |member: &Member| (member.id, samples.get(&member.id).map_or(1, |it| it + 1));
+    *samples = table.list(&[]).map(next).collect();
+    let Member { id, peer_urls, .. } =
+        table.list(&[]).find(|it| samples[&it.id] > START_SAMPLES)?;
+    let urls = peer_urls.join(",");
+    Some(format!(
+        "the member at {urls} has not started: start it, or run `etcdctl member remove {id:x}`"
+    ))
+}
+
 async fn report(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Status> {
     let condition = backend.condition.get(state)?;
     let users = backend.users.get(state)?;
     let outdated = if users.is_enabled { members::outdated(backend).await? } else { None };
+    let unstarted = sample_unstarted(backend, &*backend.members.get(state)?);
     let problem = if condition.is_loading() {
         Some("etcd clients are refused until the founder has loaded its snapshot".to_owned())
     } else if !condition.alarms().is_empty() {
@@ -179,6 +195,6 @@ async fn report(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Statu
     };
     let mut shown = backend.hosted.etcd.condition.lock().unwrap_or_else(PoisonError::into_inner);
     shown.users = users.is_enabled.then_some(users.users.len() as u64);
-    shown.problem = problem;
+    shown.problem = problem.or(unstarted);
     Ok(())
 }

@@ -54,6 +54,13 @@ pub(crate) async fn export(backend: &Backend) -> Result<String, Status> {
     for (node, link) in &links {
         out.sample(&[("To", &id(*node))], link.failures);
     }
+    for (member, samples) in lock(&backend.metrics.unstarted).iter() {
+        let member = format!("{member:x}");
+        // It may have started since the last sample.
+        if !links.keys().any(|node| id(*node) == member) {
+            out.sample(&[("To", &member)], *samples);
+        }
+    }
     let own = id(backend.me());
     out.gauge("etcd_network_active_peers", "Whether the member is reachable");
     for (node, link) in &links {

@@ -50,6 +50,8 @@ pub(crate) struct Metrics {
     /// By gRPC path. Only routes are recorded, so clients cannot make it grow.
     pub(crate) calls: Mutex<BTreeMap<&'static str, Calls>>,
     pub(crate) links: Mutex<BTreeMap<NodeId, Link>>,
+    /// For each member that has not started, by its id, the samples since it was added.
+    pub(crate) unstarted: Mutex<BTreeMap<u64, u64>>,
     /// Of `/health`.
     pub(crate) health: Mutex<Probes>,
     /// By the kind, `livez` or `readyz`, and the name of the check.
@@ -82,6 +84,7 @@ impl Metrics {
             started_ms: now_ms(),
             calls: Mutex::default(),
             links: Mutex::default(),
+            unstarted: Mutex::default(),
             health: Mutex::default(),
             checks: Mutex::default(),
             received_bytes: AtomicU64::new(0),

@@ -84,10 +84,16 @@ pub(super) struct Member {
 
 /// Refuses a data directory that etcd has written, before anything in it is changed.
 pub(super) fn refuse_etcds_data(data: &Path) -> Result<(), Failure> {
-    if !["member/snap/db", "member/wal"].iter().any(|own| data.join(own).exists()) {
+    let has_node = data.join(quorate_runtime_tokio::node::data_dir::IDENTITY_FILE).exists();
+    let is_etcds =
+        |it: &Path| ["member/snap/db", "member/wal"].iter().any(|own| it.join(own).exists());
+    // The packages of Debian and Fedora keep the data one level below `/var/lib/etcd`.
+    let below =
+        ["default", "default.etcd"].into_iter().filter(|_| !has_node).map(|it| data.join(it));
+    let Some(data) = below.chain([data.to_path_buf()]).find(|it| is_etcds(it)) else {
         return Ok(());
-    }
-    if data.join(quorate_runtime_tokio::node::data_dir::IDENTITY_FILE).exists() {
+    };
+    if has_node {
         let message = format!(
             "{} has a Quorate node, and also etcd's directory `member`, so etcd has been started there. \
              Stop it, check that no client has written to it, and move `member` away",

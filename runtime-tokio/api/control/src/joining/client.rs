@@ -18,7 +18,7 @@ use super::wire::{self, ROOM, SignedRequest, SignedResponse};
 use super::{server, state};
 use crate::failures::node_failure;
 use crate::hosted::Hosted;
-use crate::joining_state::Joining;
+use crate::joining_state::{Joining, REPLACE_MEMBER};
 use crate::protocol::{Code, Failure};
 
 /// Shortest and longest time between two log lines about the progress.
@@ -71,6 +71,10 @@ pub(super) async fn run(hosted: &Arc<Hosted>, joining: &Joining) -> Result<(), F
 
 fn refused(joining: &Joining, why: Refusal) -> Failure {
     let remedy = match why {
+        Refusal::AddressTaken => {
+            let message = format!("refusing to found a second cluster: {why}. {REPLACE_MEMBER}");
+            return Failure::new(Code::Refused, message);
+        }
         Refusal::Credential if joining.config().policy.is_some() => {
             "Start all members with etcd's flags, and with the same QUORATE_SECRET_FILE or none"
         }
@@ -168,6 +172,28 @@ async fn family_advice(hosted: &Hosted, seed: &str) -> Option<String> {
     })
 }
 
+pub(super) async fn sign(
+    hosted: &Hosted,
+    joining: &Joining,
+    to: NodeId,
+    request: Request,
+) -> io::Result<SignedRequest> {
+    let me = hosted.node.id();
+    let config = joining.config();
+    let secret = config.secret.as_ref().ok_or_else(|| io::Error::other("there is no secret"))?;
+    let failed = |failure: Failure| io::Error::other(failure.message);
+    let attestation = config.policy.as_ref().map(|policy| policy.attest(me, to));
+    Ok(SignedRequest {
+        credential: secret.credential.verifier().id(),
+        proof: secret.credential.prove(me, to),
+        request,
+        name: config.name.clone(),
+        is_disconnected: !server::is_connected(&hosted.node, to).await.map_err(failed)?,
+        is_objection: false,
+        attestation: attestation.transpose().map_err(failed)?,
+    })
+}
+
 async fn exchange(
     hosted: &Hosted,
     joining: &Joining,
@@ -184,15 +210,7 @@ async fn exchange(
     let Some((seed, mut stream)) = opened else {
         return Ok((me, Response::Unavailable(String::new())));
     };
-    let (id, proof) = (credential.verifier().id(), credential.prove(me, seed));
-    let is_connected = server::is_connected(&hosted.node, seed).await;
-    let is_disconnected = !is_connected.map_err(|failure| io::Error::other(failure.message))?;
-    let name = config.name.clone();
-    let attestation = config.policy.as_ref().map(|policy| policy.attest(me, seed)).transpose();
-    let attestation = attestation.map_err(|failure| io::Error::other(failure.message))?;
-    let signed =
-        SignedRequest { credential: id, proof, request, name, is_disconnected, attestation };
-    wire::write(&mut stream, &signed).await?;
+    wire::write(&mut stream, &sign(hosted, joining, seed, request).await?).await?;
     let answer = wire::read(&mut stream).await.map_err(|_| {
         io::Error::other("it closed the connection: it is starting, or runs an older version")
     });

@@ -136,7 +136,9 @@ impl Admission {
                 message: format!("it refuses this node: {}", why.message),
                 ..why
             })?;
-            if self.joining.is_alone() {
+            if signed.is_objection {
+                self.joining.on_objection();
+            } else if self.joining.is_alone() {
                 policy.compare_founding(attestation)?;
             }
         }

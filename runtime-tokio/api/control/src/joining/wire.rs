@@ -27,6 +27,9 @@ pub(super) struct SignedRequest {
     /// under the sender's id is then another machine's.
     #[serde(default)]
     pub(super) is_disconnected: bool,
+    /// Whether another member of the sender's cluster has the address that was dialled.
+    #[serde(default)]
+    pub(super) is_objection: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) attestation: Option<String>,
 }

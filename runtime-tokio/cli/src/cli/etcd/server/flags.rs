@@ -107,11 +107,14 @@ impl Flags {
         flags.add_variables(variables)?;
         flags.add_arguments(args)?;
         if let Some(path) = flags.values.remove("config-file").filter(|path| !path.is_empty()) {
+            // This flag is not etcd's, and ignoring it would found an empty cluster.
+            let snapshot = flags.values.remove_entry("initial-snapshot");
             for name in std::mem::take(&mut flags.values).keys() {
                 flags.notes.push(format!("--{name} is ignored, because --config-file is given"));
             }
             let in_file = |why: Failure| usage(format!("{path}: {}", why.message));
             flags.add_file(&input::read(Path::new(&path), MAX_FILE_BYTES)?).map_err(in_file)?;
+            flags.values.extend(snapshot.filter(|(_, file)| !file.is_empty()));
         }
         flags.values.retain(|_, value| !value.is_empty());
         flags.check()?;
