@@ -29,6 +29,9 @@ pub struct Releases {
     /// When the first unfinished attempt began that a later one has replaced, and no restore has undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     abandoned_ms: Option<u64>,
+    /// When the latest restore ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restored_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +58,12 @@ impl Releases {
     #[must_use]
     pub fn is_done(&self, version: &str) -> bool {
         self.releases.iter().any(|it| it.version == version && it.is_done)
+    }
+
+    /// Returns whether the latest release is that of `version`, and has not succeeded.
+    #[must_use]
+    pub fn is_unfinished(&self, version: &str) -> bool {
+        self.releases.last().is_some_and(|it| it.version == version && !it.is_done)
     }
 
     /// Notes the `build` that the last change of version has created. Another version may have served
@@ -134,10 +143,10 @@ impl Releases {
         self.abandoned_ms
     }
 
-    /// Returns whether the latest release has failed, and no restore has undone its changes.
+    /// Returns whether the latest release has not succeeded, and no restore has undone its changes.
     #[must_use]
     pub fn has_left_changes(&self) -> bool {
-        self.releases.last().is_some_and(|it| it.failed_build.is_some() && !it.is_undone)
+        self.releases.last().is_some_and(|it| !it.is_done && !it.is_undone)
     }
 
     /// Returns the node that can undo such changes exactly. A rollback returns the application there.
@@ -150,6 +159,19 @@ impl Releases {
     #[must_use]
     pub fn node_at(&self, at_ms: u64) -> Option<NodeId> {
         Some(self.releases.last().filter(|it| it.started_ms == at_ms)?.node?.0)
+    }
+
+    /// Records that a restore has ended.
+    pub fn on_restored(&mut self, now_ms: u64) {
+        self.restored_ms = Some(now_ms);
+    }
+
+    /// Returns the time of a restore so shortly before `at_ms` that `node` may have recorded its
+    /// result for only some of the databases. Its restore points are up to `resolution_ms` apart.
+    #[must_use]
+    pub fn restore_just_before(&self, at_ms: u64, node: NodeId, resolution_ms: u64) -> Option<u64> {
+        let is_exact = self.node_at(at_ms) == Some(node);
+        self.restored_ms.filter(|ms| !is_exact && (*ms..ms + resolution_ms).contains(&at_ms))
     }
 
     /// Makes the releases run again whose changes a restore to `at_ms` undoes, except one that has
@@ -196,6 +218,17 @@ mod tests {
         releases.undo_since(10, 10);
         assert!(!releases.has_left_changes());
         assert_eq!(attempt(&mut releases, 11, 50), None);
+    }
+
+    #[test]
+    fn just_after_a_restore_only_the_node_of_the_release_knows_the_state() {
+        let other = NodeId([2; 32]);
+        let mut releases = Releases::default();
+        releases.on_restored(100);
+        releases.begin("1", NODE, 103);
+        let asked = [(103, NODE), (103, other), (99, other), (120, other)];
+        let found = asked.map(|(at_ms, node)| releases.restore_just_before(at_ms, node, 15));
+        assert_eq!(found, [None, Some(100), None, None]);
     }
 
     #[test]

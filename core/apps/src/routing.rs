@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 
 use crate::definition::{Definition, MAX_LISTED};
-use crate::ingress::Tcp;
+use crate::ingress::{HostName, Http, Tcp};
 use crate::record::{AWAITING_TRAFFIC, FAILED_CHECK, Report, State, View};
 use crate::words::{Name, Ready, Wrong};
 
@@ -80,11 +80,39 @@ impl Definition {
     }
 }
 
+/// Returns the host names at which an application is served, each with its settings.
+#[must_use]
+pub fn served_hosts<'a>(view: &'a View, name: &Name) -> Vec<(&'a Http, &'a HostName)> {
+    let own = view.app(name).into_iter().flat_map(|app| hosts(&app.definition));
+    own.chain(former_hosts(view, name)).collect()
+}
+
+/// Returns the names that the last change has replaced by one that has no certificate yet. They
+/// are still served, so that a mistyped name or a wrong DNS record does not take the site down.
+#[must_use]
+pub fn former_hosts<'a>(view: &'a View, name: &Name) -> Vec<(&'a Http, &'a HostName)> {
+    let Some(update) = view.update(name) else { return Vec::new() };
+    let has = |of: &Definition, host| hosts(of).any(|(_, own)| own == host);
+    let is_certified = |host: &HostName| {
+        let record = view.deployments().certificates.get(&(name.clone(), host.clone()));
+        record.is_some_and(|it| it.validity_ms.is_some())
+    };
+    let is_waiting = hosts(&update.current)
+        .any(|(http, host)| http.https && !has(&update.previous, host) && !is_certified(host));
+    let is_free = |host| !view.apps().any(|(_, app)| has(&app.definition, host));
+    hosts(&update.previous)
+        .filter(|&(_, host)| is_waiting && is_certified(host) && is_free(host))
+        .collect()
+}
+
+fn hosts(of: &Definition) -> impl Iterator<Item = (&Http, &HostName)> {
+    of.http.iter().flat_map(|http| http.host.iter().map(move |host| (http, host)))
+}
+
 /// Checks that no other application has one of the host names or ports of `definition`. A version
 /// that is on trial may be rolled back, so the names of its predecessor stay taken.
 pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), Wrong> {
-    let hosts = |of: &Definition| of.http.iter().flat_map(|it| it.host.clone()).collect::<Vec<_>>();
-    let own_hosts = hosts(definition);
+    let own_hosts: Vec<&HostName> = hosts(definition).map(|(_, host)| host).collect();
     let ingresses = view.deployments().ingress.values().filter(|it| it.is_on_loopback);
     let mut taken = ingresses.flat_map(|it| [it.http, it.https]).flatten();
     if let Some(port) = taken.find(|port| definition.program_ports().contains(port)) {
@@ -95,7 +123,7 @@ pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), W
     for (name, app) in view.apps().filter(|(name, _)| **name != definition.name) {
         let previous = crate::update::Trial::of(view, name).map(|trial| &trial.update.previous);
         for other in [&app.definition].into_iter().chain(previous) {
-            if let Some(host) = hosts(other).iter().find(|host| own_hosts.contains(host)) {
+            if let Some((_, host)) = hosts(other).find(|(_, host)| own_hosts.contains(host)) {
                 return Err(Wrong(format!(
                     "`{name}` already has the host name {host}: remove it there first"
                 )));

@@ -64,6 +64,21 @@ pub fn apply(
     Ok((next, Some(record)))
 }
 
+/// Keeps a rollback from returning to the version that `next` replaces, because its release command
+/// has not succeeded and would run again. `last` is the update that brought that version.
+pub fn skip_replaced(last: &Update, next: &mut Update) {
+    if next.previous != last.current {
+        return;
+    }
+    if next.current.runs_like(&last.previous) {
+        next.phase = Phase::Aborted;
+    } else if next.phase != Phase::Trial || check_reversible(&last.previous, &next.current).is_ok()
+    {
+        next.previous = last.previous.clone();
+        next.previous_build = last.previous_build;
+    }
+}
+
 fn check_reversible(from: &Definition, to: &Definition) -> Result<(), Wrong> {
     let paths = |of: &Definition| -> Vec<(Name, String)> {
         of.database.iter().map(|(name, it)| (name.clone(), it.path.clone())).collect()

@@ -185,6 +185,21 @@ def a_failed_release_waits_for_an_operator(site: Site) -> None:
 
 
 @case
+def a_rollback_skips_the_versions_whose_release_has_failed(site: Site) -> None:
+    ada = site.nodes[0]
+    site.deploy("1")
+    runs = site.directory / "runs"
+    for version in "23":
+        script = f"cat version >> {runs}; touch {runs}.{version}; false"
+        ada.run("app", "apply", site.define(version, f'release = ["sh", "-c", "{script}"]'))
+        until("it runs", runs.with_suffix(f".{version}").exists, PATIENCE_S)
+    ada.run("app", "rollback", "notes")
+    await_version(site, "1")
+    assert "already rolled back" in refusal(ada, "app", "rollback", "notes")
+    assert runs.read_text() == "23"
+
+
+@case
 def a_move_and_another_version_wait_for_the_release_command(site: Site) -> None:
     ada = site.nodes[0]
     site.deploy("1")
@@ -193,6 +208,7 @@ def a_move_and_another_version_wait_for_the_release_command(site: Site) -> None:
     script = f"echo start >> {runs}; until test -e {runs}.go; do sleep 0.1; done; echo end >> {runs}"
     ada.run("app", "apply", site.define("2", f'release = ["sh", "-c", "{script}"]'))
     until("it runs", runs.exists, PATIENCE_S)
+    until("the status says so", lambda: "release command is running" in str(site.status()))
     ada.run("app", "restart", "notes")
     ada.attempt("app", "move", "notes", other_than(site, primary).id)
     note = ada.attempt("app", "apply", site.define("3")).stderr
@@ -427,6 +443,16 @@ def one_certificate_is_ordered_for_the_cluster(site: Site) -> None:
     assert until("HTTPS works", lambda: site.ask(ada, tls=tls), PATIENCE_S, tolerate=(OSError,))["version"] == "1"
     until("the warning is gone", lambda: "certificate" not in str(site.status().get("warnings")))
     assert (site.directory / "pebble.log").read_text().count("Issued certificate") == 1
+
+    site.dns_answer = "127.0.0.9"
+    definition = site.define("1", http="")
+    definition.write_text(definition.read_text().replace(HOST, f"typo.{HOST}"))
+    ada.run("app", "apply", definition)
+    site.await_warning("DNS records must point")
+    assert site.ask(ada, tls=tls)["version"] == "1"
+    site.dns_answer = site.ip(cai)
+    ada.run("app", "apply", definition)
+    until("the old name is given up", lambda: site.ask(ada) == 404, PATIENCE_S)
 
 
 @case

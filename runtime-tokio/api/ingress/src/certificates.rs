@@ -10,6 +10,7 @@ use quorate_core::apps::ingress::HostName;
 use quorate_core::apps::ingress::certificate::{CLAIM_MS, Certificate, is_current};
 use quorate_core::apps::record::View;
 use quorate_core::apps::record::deployment::{certificate_key, common_directory};
+use quorate_core::apps::routing::served_hosts;
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Read};
@@ -85,11 +86,9 @@ enum Found {
 
 fn wanted(view: &View) -> Vec<Wanted> {
     let mut all = Vec::new();
-    for (app, record) in view.apps() {
-        let Some(http) = record.definition.http.as_ref().filter(|http| http.https) else {
-            continue;
-        };
-        all.extend(http.host.iter().map(|host| {
+    for (app, _) in view.apps() {
+        let secure = served_hosts(view, app).into_iter().filter(|(http, _)| http.https);
+        all.extend(secure.map(|(http, host)| {
             Wanted {
                 host: host.clone(),
                 key: certificate_key(app, host),

@@ -9,7 +9,7 @@ use hyper::client::conn::http1::SendRequest;
 use quorate_app_host::instances::traffic::AppTraffic;
 use quorate_core::apps::ingress::{HOLD_MS, HostName};
 use quorate_core::apps::record::View;
-use quorate_core::apps::routing::{Availability, instances};
+use quorate_core::apps::routing::{Availability, instances, served_hosts};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use tokio::sync::watch;
@@ -84,8 +84,8 @@ impl Routes {
             if definition.http.is_none() && definition.tcp.is_empty() {
                 continue;
             }
-            let hosts = definition.http.iter().flat_map(|http| &http.host);
-            next.hosts.extend(hosts.map(|host| (host.to_string(), name.clone())));
+            let hosts = served_hosts(view, name).into_iter();
+            next.hosts.extend(hosts.map(|(_, host)| (host.to_string(), name.clone())));
             next.ports.extend(definition.tcp.iter().map(|tcp| (tcp.listen, name.clone())));
             let known = self.apps.get(name).map_or(&[][..], |route| &route.backends);
             let mut backends = Vec::new();

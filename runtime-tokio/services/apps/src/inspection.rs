@@ -219,7 +219,9 @@ impl Inspector {
         if candidates.iter().any(|it| self.is_replicated(it)) {
             return Ok(());
         }
-        let found = candidates.iter().find(|it| is_program(it));
+        // The search of `PATH` skips the programs that the user may not run.
+        let programs = candidates.iter().filter(|it| is_program(it));
+        let found = programs.min_by_key(|path| self.check_access(path).is_err());
         found.map_or(Ok(()), |path| self.check_access(path))?;
         match found.map(|it| executable::check(it)) {
             None => Err(format!("`{program}` is missing or not executable: install it")),

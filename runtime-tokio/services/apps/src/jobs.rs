@@ -170,6 +170,13 @@ pub(crate) enum ReleaseError {
     Registry(#[from] ClusterError),
 }
 
+/// Returns the name under which the release of `definition` is recorded.
+#[doc(hidden)]
+#[must_use]
+pub fn release_version(definition: &quorate_core::apps::definition::Definition) -> String {
+    blake3::hash(&definition.release_identity()).to_string()
+}
+
 /// Runs the release command `run` of a program that is held, unless it has succeeded for this `version`.
 pub(crate) async fn release(
     node: &Node,

@@ -317,7 +317,7 @@ impl Steps {
         let release = self.provisions.locate(definition).release;
         let node = self.node.clone();
         let provisions = self.provisions.clone();
-        let version = blake3::hash(&definition.release_identity()).to_string();
+        let version = crate::jobs::release_version(definition);
         let artifact = self.provisions.directory(definition).filter(|_| !cfg!(madsim));
         let search = artifact.map(|it| writes::report(app.clone(), it, self.tell.clone()));
         let wait = async move {

@@ -1,7 +1,7 @@
 //! `quorate app apply` and `quorate app rollback`.
 
 use quorate_app_host::check_platform;
-use quorate_app_host::jobs::check_zone;
+use quorate_app_host::jobs::{check_zone, release_version};
 use quorate_backup::Location;
 use quorate_core::apps::change;
 use quorate_core::apps::definition::Definition;
@@ -10,12 +10,13 @@ use quorate_core::apps::jobs::History;
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::deployment::{certificate_key, job_key};
 use quorate_core::apps::record::update::{Phase, Update};
-use quorate_core::apps::record::{App, Key, Moved, State, View, encode};
+use quorate_core::apps::record::{App, Key, Moved, View, encode};
 use quorate_core::apps::release::Releases;
 use quorate_core::apps::strategy::Strategy;
 use quorate_core::apps::update::{self, Trial};
 use quorate_core::apps::words::{Id, Name};
 
+use super::deployment::is_releasing;
 use super::{Apps, MAX_ATTEMPTS, missing, too_new};
 use crate::nodes::resolve_target;
 use crate::protocol::{Code, Failure};
@@ -148,7 +149,14 @@ impl Apps<'_> {
             if view.is_unread(name) {
                 return Err(too_new(name));
             }
-            let (app, update) = next(&view, revision)?;
+            let (app, mut update) = next(&view, revision)?;
+            if let Some((last, next)) = view.update(name).zip(update.as_mut())
+                && let Some(releases) = view.deployments().releases.get(name)
+                && releases.is_unfinished(&release_version(&last.current))
+                && last.is_new_version()
+            {
+                update::skip_replaced(last, next);
+            }
             let unverified = self.registry.unverified().await.map_err(failed)?;
             app.definition.check_supported(&view, &unverified).map_err(refused)?;
             check_platform(&app.definition).map_err(refused)?;
@@ -198,9 +206,7 @@ fn dropped_note(view: &View, next: &Definition) -> Option<String> {
 
 /// Explains why a change does not take effect yet, if a release command is running.
 fn release_note(view: &View, name: &Name) -> Option<String> {
-    let is_starting = view.reports(name).any(|(_, report)| report.state == State::Starting);
-    let is_under_way = view.deployments().releases.get(name)?.is_under_way();
-    (is_starting && is_under_way).then(|| {
+    is_releasing(view, name).then(|| {
         format!("the change waits for the running release command; `quorate app stop {name}` interrupts that")
     })
 }

@@ -5,6 +5,9 @@ use quorate_core::apps::ingress::certificate::Certificate;
 use quorate_core::apps::jobs::{Outcome, Run};
 use quorate_core::apps::record::deployment::IngressNode;
 use quorate_core::apps::record::{State, View};
+use quorate_core::apps::release::Releases;
+use quorate_core::apps::routing::former_hosts;
+use quorate_core::apps::words::Name;
 
 use super::status::NodeNames;
 use crate::date::{now_ms, utc};
@@ -65,6 +68,12 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
     doc
 }
 
+/// Returns whether the application's release command is running.
+pub(super) fn is_releasing(view: &View, name: &Name) -> bool {
+    view.reports(name).any(|(_, report)| report.state == State::Starting)
+        && view.deployments().releases.get(name).is_some_and(Releases::is_under_way)
+}
+
 pub(super) fn warnings(
     view: &View,
     names: &NodeNames,
@@ -95,6 +104,9 @@ pub(super) fn warnings(
                 .map(|why| format!("the certificate for {host}: {why}")),
         );
     }
+    all.extend(former_hosts(view, name).into_iter().map(|(_, host)| {
+        format!("{host} is still served until the new names have certificates, or the definition changes again")
+    }));
     for JobDoc { name: job, runs, .. } in &doc.jobs {
         if let Some(run) = runs.last().filter(|run| run.due_ms > now_ms() + CLOCK_TOLERANCE_MS) {
             all.push(format!(

@@ -84,6 +84,13 @@ pub(super) fn assess(
     {
         (doc.state, doc.why, doc.help) = ("waiting".to_owned(), Some(why), Some(help));
     }
+    if doc.state == "starting" && deployment::is_releasing(view, name) {
+        doc.why =
+            Some("its release command is running, and no version starts before it ends".into());
+        doc.help = Some(format!(
+            "see `quorate app logs {name} --job release`; `quorate app stop {name}` interrupts it"
+        ));
+    }
     let lease = members.apps.as_ref().and_then(|apps| apps.lease(name));
     if doc.state == "starting"
         && lease.is_some_and(|left| left.is_zero())
@@ -289,6 +296,11 @@ fn trial(view: &View, name: &Name) -> Option<(&'static str, String)> {
     }
     let why = Some(&view.update(name)?.failure).filter(|why| !why.is_empty())?;
     let data = match view.deployments().releases.get(name) {
+        Some(_) if deployment::is_releasing(view, name) => {
+            format!(
+                " The previous version waits for the release command, or for `quorate app stop {name}` and `start`."
+            )
+        }
         Some(releases) if releases.has_left_changes() => {
             format!(
                 " The data may be partly migrated: `quorate app restore {name} --before-release`."

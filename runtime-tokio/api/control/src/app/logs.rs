@@ -79,7 +79,11 @@ impl Apps<'_> {
                 () = sleep(FOLLOW_INTERVAL) => {}
             }
             // The application's location may be unknown while it moves between nodes.
-            let Ok(now) = self.fetch_log(name, MAX_FOLLOWED, requested).await else { continue };
+            let fetched = tokio::select! {
+                fetched = self.fetch_log(name, MAX_FOLLOWED, requested) => fetched,
+                () = self.wait_until_lost(node) => continue,
+            };
+            let Ok(now) = fetched else { continue };
             let (moved, last_ms) = (now.node != node, seen.times_ms.last().copied());
             let note = unfinished.note(&now.said);
             let Ok(all) = self.fetch_log_since(name, now.node, now.said, last_ms).await else {
@@ -99,6 +103,21 @@ impl Apps<'_> {
             (node, seen) = (now.node, all.tail(MAX_FOLLOWED));
             if note.is_some() {
                 self.send_lines(node, ProgramOutput::default(), note).await?;
+            }
+        }
+    }
+
+    async fn is_down(&self, node: NodeId) -> bool {
+        self.registry.heard().await.is_ok_and(|view| !view.is_up(node))
+    }
+
+    /// Returns if `node` goes down, so that a frozen node does not delay the next one's output.
+    async fn wait_until_lost(&self, node: NodeId) {
+        let was_down = self.is_down(node).await;
+        loop {
+            sleep(FOLLOW_INTERVAL).await;
+            if !was_down && self.is_down(node).await {
+                return;
             }
         }
     }
@@ -142,7 +161,11 @@ impl Apps<'_> {
         node: NodeId,
         seen: &ProgramOutput,
     ) -> Result<(), Failure> {
-        match self.fetch_log(name, usize::MAX, Some(node)).await {
+        let fetched = match node != self.hosted.node.id() && self.is_down(node).await {
+            true => Err(Failure::new(Code::Unreachable, "the previous node is unreachable")),
+            false => self.fetch_log(name, usize::MAX, Some(node)).await,
+        };
+        match fetched {
             Ok(found) => self.send_new_lines(node, &found.said.whole(), seen).await,
             Err(failure) => {
                 let note = format!("lines may be missing here: {failure}");
@@ -189,7 +212,11 @@ impl Apps<'_> {
             if view.app(name).is_none() {
                 self.view().await?.app(name).ok_or_else(|| missing(name))?;
             }
-            let node_name = if node == me { "this node" } else { &node_name };
+            let node_name = match node == me {
+                true if requested.is_none() => "this node, or on another that is reachable",
+                true => "this node",
+                false => &node_name,
+            };
             let message =
                 format!("`{name}` has never run on {node_name}: see `quorate app status {name}`");
             return Err(Failure::new(Code::NotFound, message));

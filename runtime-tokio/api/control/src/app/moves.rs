@@ -49,6 +49,9 @@ impl Apps<'_> {
     pub(super) async fn request_move(&self, name: &Name, node: &str) -> Result<(), Failure> {
         let node = resolve_target(&self.hosted.node, node).await?;
         let (view, members) = (self.view().await?, Members::of(self.hosted).await);
+        if view.app(name).is_none() && !view.is_unread(name) {
+            return Err(missing(name));
+        }
         ring::check_movable(&view, name)?;
         let refuse =
             |why: &str| Err(Failure::new(Code::Refused, format!("{} {why}", node.short())));

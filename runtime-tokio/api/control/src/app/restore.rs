@@ -97,29 +97,40 @@ impl Apps<'_> {
         if !yes {
             return self.send(AppAnswer::Restores(doc)).await;
         }
-        if view.deployments().releases.contains_key(name) {
-            // This comes first, because a release that runs twice does less harm than one that is skipped.
-            let undo = |all: &mut Releases| all.undo_since(requested_ms, app.build);
-            let undone = self.registry.update(&release_key(name), undo).await;
-            undone.map_err(|error| self.failed(name.as_str(), &error))?;
-        }
+        // This comes first, because a release that runs twice does less harm than one that is skipped.
+        self.update_releases(&view, name, |all| all.undo_since(requested_ms, app.build)).await?;
         // Restore points are seconds apart, so this is usually before the requested time.
         let point = doc.at_ms.map(|at_ms| format!("the restored state is from {}", utc(at_ms)));
-        if !is_running {
-            return self.restore_stopped(&view, app, plan, point).await;
-        }
-        self.restore_running(app, &plan).await?;
-        self.done(name, "restored", point).await
+        let note = match is_running {
+            true => self.restore_running(app, &plan).await.map(|()| point)?,
+            false => self.restore_stopped(&view, app, plan, point).await?,
+        };
+        self.update_releases(&view, name, |all| all.on_restored(now_ms())).await?;
+        self.done(name, "restored", note).await
     }
 
-    /// Restores the databases of an application that runs nowhere. `point` describes the new state.
+    async fn update_releases(
+        &self,
+        view: &View,
+        name: &Name,
+        change: impl Fn(&mut Releases),
+    ) -> Result<(), Failure> {
+        if !view.deployments().releases.contains_key(name) {
+            return Ok(());
+        }
+        let updated = self.registry.update(&release_key(name), change).await;
+        updated.map_err(|error| self.failed(name.as_str(), &error))
+    }
+
+    /// Restores the databases of an application that runs nowhere. Returns a note that begins with
+    /// `point`, which describes the new state.
     async fn restore_stopped(
         &self,
         view: &View,
         app: &App,
         plan: Vec<(Database, Source)>,
         point: Option<String>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<String>, Failure> {
         let (name, me) = (&app.definition.name, self.hosted.node.id());
         if plan.len() > 1 && !app.stopped {
             return Err(refused(format!(
@@ -155,8 +166,7 @@ impl Apps<'_> {
                      you run `quorate app start {name}`"
             )
         });
-        let note = point.into_iter().chain(stopped).reduce(|all, next| all + "; " + &next);
-        self.done(name, "restored", note).await
+        Ok(point.into_iter().chain(stopped).reduce(|all, next| all + "; " + &next))
     }
 
     /// Restarts the program on this node, and restores its databases in between.
@@ -217,9 +227,19 @@ impl Apps<'_> {
         name: &Name,
         at_ms: u64,
     ) -> Result<(), Failure> {
-        let node = view.deployments().releases.get(name).and_then(|it| it.node_at(at_ms));
-        let node = node.filter(|node| *node != self.hosted.node.id() && view.is_up(*node));
-        let Some(node) = node.map(|node| names.node(node)) else { return Ok(()) };
+        let Some(releases) = view.deployments().releases.get(name) else { return Ok(()) };
+        let me = self.hosted.node.id();
+        let node = releases.node_at(at_ms).filter(|node| *node != me && view.is_up(*node));
+        let Some(node) = node.map(|node| names.node(node)) else {
+            let resolution_ms = resolution_ms(now_ms().saturating_sub(at_ms));
+            return releases.restore_just_before(at_ms, me, resolution_ms).map_or(Ok(()), |ms| {
+                Err(refused(format!(
+                    "that is seconds after the restore of {}, so this node's history may have the data \
+                     that it undid: repeat that restore with `--at`, or use the node that ran the release",
+                    utc(ms)
+                )))
+            });
+        };
         Err(refused(format!(
             "only {node} has the exact state from before the release, and this node may lack its last \
              ten seconds: run `quorate app stop {name}`, the restore there, and `quorate app start \

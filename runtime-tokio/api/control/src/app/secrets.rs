@@ -149,8 +149,10 @@ impl Apps<'_> {
     pub(super) async fn remove_secret(&self, name: &SecretName) -> Result<(), Failure> {
         let users: Vec<Name> = users(&self.view().await?, name).cloned().collect();
         if !users.is_empty() {
-            let message =
-                format!("{name} is used by {}: remove it from the definition first", list(&users));
+            let message = format!(
+                "{name} is used by {}: remove it from the definition first, and let any trial of that update end",
+                list(&users)
+            );
             return Err(Failure::new(Code::Refused, message));
         }
         let deleted = self

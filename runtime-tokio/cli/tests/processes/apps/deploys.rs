@@ -124,7 +124,7 @@ async fn data_in_the_artifact_is_reported_and_a_new_application_is_released_agai
     let shop = Shop::new();
     let file = shop.home.path().join("shop.toml");
     let script =
-        "#!/bin/sh\necho $1 >> $LOG\n[ $1 = release ] && exit\n: > own; sync own; exec sleep 999\n";
+        "#!/bin/sh\necho $1 >> $LOG\n[ $1 = release ] && exit\necho 1 > own; exec sleep 999\n";
     fs::write(shop.home.path().join("serve"), script).unwrap();
     let definition = "name = 'shop'\nartifact = 'serve'\nrun = ['./serve', 'run']\n\
         release = ['./serve', 'release']\nfiles = ['data']\nenv.LOG = '${QUORATE_FILES_1}/log'\n\
