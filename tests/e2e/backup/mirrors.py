@@ -194,6 +194,7 @@ def from_a_backup(drill: Drill) -> None:
     backup.mkdir()
     drill.until_mirrored(mirror)
     mirror.run("mirror", "backup", backup)
+    assert str(backup) in mirror.text("status")
     mirror.stop()
     earlier = shutil.copytree(mirror.data, backup.with_name("earlier"))
     mirror.start(*TERMS, subcommand="mirror serve")

@@ -130,6 +130,13 @@ def restore_to_a_point_in_time(site: Site, console: Console) -> None:
     assert not kept & {at for at in before if at > point}
     assert kept >= {at for at in before if at < point - 2 * RESTORE_POINT_S}
     site.audited("restore", "shop")
+    site.ada.run("app", "stop", "shop")
+    expect(console.main.get_by_role("button", name="Start", exact=True)).to_be_visible()
+    expect(console.main.get_by_role("slider")).to_be_visible()
+    console.go("Applications", "shop", "Logs")
+    expect(console.main.get_by_label("Node")).to_contain_text("ada")
+    site.ada.run("app", "start", "shop")
+    until("shop runs again", lambda: site.ready_on("shop"))
 
 
 def edit_a_registry_key(site: Site, console: Console) -> None:

@@ -104,7 +104,7 @@ pub(super) async fn checks(hosted: &Hosted, trust_disk: bool) -> Result<Vec<Chec
     if hosted.running && status.in_cluster {
         if !hosted.node.cluster().is_external() {
             checks.extend(crate::cluster::examine(hosted).await);
-            checks.extend(crate::cluster::condition::examine(hosted).await);
+            checks.extend(crate::cluster::condition::examine(hosted, &names).await);
             checks.push(crate::cluster::split::examine(hosted).await);
             checks.extend(of_peers);
         }
@@ -343,7 +343,9 @@ fn mirrors_check(used: &[SideDoc]) -> CheckDoc {
             SideDoc { lacks: Some(entries), .. } => {
                 format!("is full and is missing {entries} entries")
             }
-            SideDoc { linked: false, .. } => "is not connected".to_owned(),
+            SideDoc { linked: false, .. } => {
+                "is unreachable: start it, or see `quorate mirror status`".to_owned()
+            }
             _ => return None,
         };
         Some(format!("{} {why}", &side.mirror[..10]))
@@ -685,7 +687,7 @@ mod tests {
             ("lacks", json!(3), "is missing 3 entries"),
             ("lost", json!("evicted"), "lost the store: evicted"),
             ("refusal", json!("no room"), "refuses the store: no room"),
-            ("linked", json!(false), "not connected"),
+            ("linked", json!(false), "unreachable"),
         ] {
             let check = mirror(name, value);
             assert!(!check.ok && check.finding.contains(expected), "{check:?}");

@@ -71,11 +71,15 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
     });
     let mut addresses = addresses(hosted);
     let app = |(app, _): &(AppDoc, _)| {
-        let services = addresses.remove(&app.name).unwrap_or_default();
+        let mut services = addresses.remove(&app.name).unwrap_or_default();
+        services.sort();
+        services.dedup();
         describe_app(app, [app.deployment.urls.clone(), services].concat(), overview.is_current)
     };
     let apps = overview.apps.iter().map(app).collect();
-    let health = HealthDoc { verdict: Verdict::of(&problems), problems, nodes, quorum, apps };
+    let mirror_backup = crate::mirror::backup::describe_last(hosted).await;
+    let verdict = Verdict::of(&problems);
+    let health = HealthDoc { verdict, problems, nodes, quorum, apps, mirror_backup };
     Ok(crate::concealment::filter(health))
 }
 
@@ -83,7 +87,14 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
 pub(crate) fn of_stopped_node(hosted: &Hosted) -> Option<HealthDoc> {
     let problems = vec![doctor::stopped(hosted)?];
     let verdict = Verdict::of(&problems);
-    Some(HealthDoc { verdict, problems, nodes: Vec::new(), quorum: None, apps: Vec::new() })
+    Some(HealthDoc {
+        verdict,
+        problems,
+        nodes: Vec::new(),
+        quorum: None,
+        apps: Vec::new(),
+        mirror_backup: None,
+    })
 }
 
 impl Sources<'_> {

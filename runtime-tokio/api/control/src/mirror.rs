@@ -1,6 +1,6 @@
 //! Handles `quorate mirror` requests on a running node, both as a mirror and as a user of mirrors.
 
-mod backup;
+pub(crate) mod backup;
 pub(crate) mod recovery;
 pub mod stores;
 

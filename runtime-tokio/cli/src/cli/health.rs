@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_control::protocol::health::{
     AppHealthDoc, HealthDoc, NodeHealthDoc, NodeState, QuorumDoc, Verdict,
 };
-use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::protocol::{CheckDoc, Code, Failure, Reply, Request};
 use quorate_control::session::Session;
 
 use super::output::{Output, Show};
@@ -94,7 +94,13 @@ pub(super) fn overview(
 ) -> io::Result<()> {
     health.show(output)?;
     let none = "none by this node: see `quorate backup create`, and the setting `backup`";
-    writeln!(output, "{:<13}{}\n", "backup", backup.unwrap_or(none))
+    let own = backup.unwrap_or(none);
+    let lines = match &health.mirror_backup {
+        Some(last) => vec![format!("mirrored stores: {last}"), format!("own data: {own}")],
+        None => vec![own.to_owned()],
+    };
+    section(output, "backup", &lines, "")?;
+    writeln!(output)
 }
 
 /// Returns the verdict on a node that does not answer.
@@ -102,7 +108,7 @@ pub(super) fn unanswered(failure: &Failure) -> String {
     format!("{:<13}{}\n{:<13}node: {}\n", "health", Verdict::Failing.as_str(), "", failure.message)
 }
 
-fn details(node: &NodeHealthDoc) -> String {
+fn details(node: &NodeHealthDoc, problems: &[CheckDoc]) -> String {
     let joined = |all: &[String], by: &str| (!all.is_empty()).then(|| all.join(by));
     let rows = [
         ("node", Some(node.node.clone())),
@@ -117,7 +123,17 @@ fn details(node: &NodeHealthDoc) -> String {
         ("labels", joined(&node.labels, " ")),
         ("applications", joined(&node.apps, ", ")),
     ];
-    rows.into_iter().filter_map(|(label, text)| Some(format!("{label:<13}{}\n", text?))).collect()
+    let problems =
+        problems.iter().map(|it| ("problem", Some(format!("{}: {}", it.check, it.finding))));
+    rows.into_iter()
+        .chain(problems)
+        .filter_map(|(label, text)| Some(format!("{label:<13}{}\n", text?)))
+        .collect()
+}
+
+fn is_about(problem: &CheckDoc, node: &NodeHealthDoc) -> bool {
+    let mut words = problem.finding.split([' ', ',', ';', ':', '\'']);
+    words.any(|word| word == short(&node.node) || Some(word) == node.name.as_deref())
 }
 
 /// Prints what this node knows about the node `who`, or about itself.
@@ -132,8 +148,8 @@ pub(super) async fn node_status(
         return Err(Failure::new(Code::Failed, "the node did not send its status"));
     };
     let outdated = || Failure::new(Code::Refused, "the running node is older: restart it");
-    let nodes = status.health.ok_or_else(outdated)?.nodes;
-    let who = who.unwrap_or(status.node);
+    let HealthDoc { nodes, mut problems, .. } = status.health.ok_or_else(outdated)?;
+    let who = who.unwrap_or_else(|| status.node.clone());
     let named =
         nodes.iter().find(|it| it.state != NodeState::Removed && it.name.as_ref() == Some(&who));
     let by_id: Vec<_> = nodes.iter().filter(|it| it.node.starts_with(&who)).collect();
@@ -150,7 +166,11 @@ pub(super) async fn node_status(
             return Err(Failure::new(Code::Usage, message));
         }
     };
-    let text =
-        if output.is_json() { format!("{}\n", serde_json::json!(node)) } else { details(node) };
+    problems.retain(|problem| node.node == status.node || is_about(problem, node));
+    let text = if output.is_json() {
+        format!("{}\n", serde_json::json!(node))
+    } else {
+        details(node, &problems)
+    };
     output.raw(text.as_bytes())
 }

@@ -62,6 +62,10 @@ const GUESSES: &[(&[&str], &str)] = &[
         &["members", "nodes", "health", "ps"],
         "`quorate status` shows the nodes and the applications",
     ),
+    (
+        &["ui", "console", "dashboard"],
+        "every node serves the console, by default at http://127.0.0.1:4480",
+    ),
     (&["version"], "`quorate --version` prints it"),
 ];
 

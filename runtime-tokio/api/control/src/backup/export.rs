@@ -75,6 +75,11 @@ pub(super) async fn export(
         missing(replies, "later writes: this node was removed from the mesh".into()).await?;
     }
     stores(hosted, replies).await?;
+    if crate::mirror::backup::describe_last(hosted).await.is_some() {
+        let text =
+            "the stores that this node mirrors are not included: use `quorate mirror backup`";
+        note(replies, text.into()).await?;
+    }
     audit::export(hosted, replies).await?;
     if !status.in_cluster {
         let text =

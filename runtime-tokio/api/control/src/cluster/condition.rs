@@ -1,5 +1,7 @@
 //! A member's repairs and timing, in `cluster status` and `quorate doctor`.
 
+use std::collections::BTreeMap;
+
 use quorate_app_host::registry::Registry;
 use quorate_core::hooks::PARTING_PERCENT;
 use quorate_runtime_tokio::node::cluster::{Condition, Repair};
@@ -30,12 +32,12 @@ pub(super) fn annotate(doc: &mut ClusterDoc, condition: &Condition) {
 }
 
 /// Checks that every member can vote, and that the applications' leases outlast an election.
-pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
+pub(crate) async fn examine(hosted: &Hosted, names: &BTreeMap<String, String>) -> Vec<CheckDoc> {
     let Ok(condition) = hosted.node.cluster().condition().await else { return Vec::new() };
-    repairs(&condition).into_iter().chain([timing(hosted, &condition).await]).collect()
+    repairs(&condition, names).into_iter().chain([timing(hosted, &condition).await]).collect()
 }
 
-fn repairs(condition: &Condition) -> Option<CheckDoc> {
+fn repairs(condition: &Condition, names: &BTreeMap<String, String>) -> Option<CheckDoc> {
     let mut findings: Vec<String> = condition.repair.iter().map(ToString::to_string).collect();
     if condition.repair == Some(Repair::LostRecords) {
         findings.push(format!(
@@ -48,7 +50,12 @@ fn repairs(condition: &Condition) -> Option<CheckDoc> {
     if condition.is_snapshot_damaged {
         findings.push("a snapshot file is damaged, and is being written again".into());
     }
-    findings.extend(condition.stranded.iter().map(|(node, why)| format!("{} {why}", node.short())));
+    findings.extend(condition.stranded.iter().map(
+        |(node, why)| match names.get(&node.to_string()) {
+            Some(name) => format!("{} {name} {why}", node.short()),
+            None => format!("{} {why}", node.short()),
+        },
+    ));
     (!findings.is_empty()).then(|| CheckDoc::warn("members", findings.join("; ")))
 }
 

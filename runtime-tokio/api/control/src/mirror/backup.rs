@@ -1,11 +1,26 @@
 //! `quorate mirror backup`.
 
+use std::fs;
 use std::path::Path;
 
 use quorate_runtime_tokio::mirror::{Backup, BackupError, Mirror};
 
+use crate::date::{now_ms, utc};
+use crate::hosted::Hosted;
 use crate::protocol::mirror::MirrorAnswer;
 use crate::protocol::{Code, Failure};
+
+/// The time and the folder of the latest backup, as `status` shows them.
+const LAST: &str = "reception/last-backup";
+
+/// Describes the latest backup of the stores that this node mirrors. `None` if it is no mirror.
+pub(crate) async fn describe_last(hosted: &Hosted) -> Option<String> {
+    let is_mirror = hosted.mirror.as_ref()?.look(|it| it.books().is_some()).await.ok()?;
+    is_mirror.then(|| {
+        let last = fs::read_to_string(hosted.data.join(LAST)).ok().filter(|it| !it.is_empty());
+        last.unwrap_or_else(|| "none is recorded: see `quorate mirror backup`".to_owned())
+    })
+}
 
 pub(super) async fn run(
     data: &Path,
@@ -35,5 +50,10 @@ pub(super) async fn run(
     })?;
     let folder = folder.display().to_string();
     let Backup { stores, blobs, missing_blobs, .. } = backup;
+    let lacks = if missing_blobs > 0 { ", without some blobs" } else { "" };
+    if let Err(error) = fs::write(data.join(LAST), format!("{} in {folder}{lacks}", utc(now_ms())))
+    {
+        tracing::warn!(%error, "the backup was made, but `status` will not show it");
+    }
     Ok(MirrorAnswer::BackedUp { folder, stores, blobs, missing_blobs })
 }

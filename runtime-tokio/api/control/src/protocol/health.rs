@@ -133,6 +133,9 @@ pub struct HealthDoc {
     /// Absent unless the node is in a cluster of Quorate's own.
     pub quorum: Option<QuorumDoc>,
     pub apps: Vec<AppHealthDoc>,
+    /// On a mirror, when and where `quorate mirror backup` last succeeded, or that it has not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mirror_backup: Option<String>,
 }
 
 /// One node of the mesh.

@@ -202,9 +202,9 @@ impl Request {
             // A capture changes nothing, but is audited because it discloses data and store keys.
             Request::Capture => read().online().audited("capture capsule", ""),
             Request::Dev { ask } => of_dev(ask).online(),
-            Request::Isolate { isolated } => {
-                change().online().audited("isolate node", &isolated.to_string())
-            }
+            Request::Isolate { isolated } => change()
+                .online()
+                .audited(if *isolated { "isolate node" } else { "reconnect node" }, ""),
         }
     }
 

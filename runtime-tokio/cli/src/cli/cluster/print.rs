@@ -303,12 +303,20 @@ fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
 }
 
 fn condition_rows(status: &ClusterDoc, mut row: impl FnMut(&'static str, String)) {
-    row("health", status.health.replace("whole", "healthy"));
+    // The verdict depends on more than consensus, so only `status` gives one.
+    let consensus = match &*status.health {
+        "whole" => "every member follows the leader",
+        "degraded" => "a member is unreachable or behind: see quorate status",
+        "leaderless" => "no leader: see quorate status",
+        other => other,
+    };
+    row("consensus", consensus.to_owned());
+    for (member, why) in status.members.iter().filter_map(|it| Some((it, it.stranded.as_ref()?))) {
+        let why = why.replace("silent", "unreachable").replace('_', " ");
+        row("", format!("{}: {why}", short_id(&member.node)));
+    }
     if let Some(repair) = &status.repair {
         row("repair", format!("{}. See quorate doctor", repair.replace('_', " ")));
-    }
-    for (member, why) in status.members.iter().filter_map(|it| Some((it, it.stranded.as_ref()?))) {
-        row("stranded", format!("{}: {}", short_id(&member.node), why.replace('_', " ")));
     }
     if let Some(timing) = status.timing {
         let round_trip =
@@ -325,9 +333,9 @@ fn condition_rows(status: &ClusterDoc, mut row: impl FnMut(&'static str, String)
 /// Formats the status of a registry in etcd.
 fn external_rows(status: &ClusterDoc, external: &ExternalDoc) -> Vec<(&'static str, String)> {
     let health =
-        external.outage().unwrap_or_else(|| format!("healthy, through {}", external.member));
+        external.outage().unwrap_or_else(|| format!("reachable through {}", external.member));
     let mut rows =
-        vec![("registry", external.url.clone()), ("node", status.node.clone()), ("health", health)];
+        vec![("registry", external.url.clone()), ("node", status.node.clone()), ("etcd", health)];
     if status.revision > 0 {
         rows.extend(status.cluster.clone().map(|id| ("cluster", id)));
         rows.extend([

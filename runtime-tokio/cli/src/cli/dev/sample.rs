@@ -27,7 +27,7 @@ pub(super) async fn apply(data: &Path) -> Result<(), Failure> {
         "name": "shop",
         "run": ["python3", program.to_string_lossy()],
         "ready": "tcp:8080",
-        "ttl": "3s",
+        "ttl": "5s",
         "database": { "main": { "path": "main.db" } },
     });
     let definition = serde_json::from_value(definition).map_err(|error| failed(&error))?;

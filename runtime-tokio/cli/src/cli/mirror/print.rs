@@ -164,7 +164,7 @@ fn print_mirror(out: &mut impl Write, side: &SideDoc) -> io::Result<()> {
     let link_state = match (side.linked, side.leaving) {
         (_, true) => "deletion pending",
         (true, _) => "connected",
-        (false, _) => "not connected",
+        (false, _) => "unreachable",
     };
     row(out, "mirror", &format!("{}  {}  {link_state}", short(&side.mirror), side.address))?;
     if let (Some(entries), Some(said_ms), Some(lease_ms)) =

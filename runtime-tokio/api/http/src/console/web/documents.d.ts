@@ -40,6 +40,7 @@ interface Health {
   nodes: NodeHealth[];
   quorum: { voters: number; up: number; leader: string | null } | null;
   apps: AppHealth[];
+  mirror_backup?: string;
 }
 
 interface Check {

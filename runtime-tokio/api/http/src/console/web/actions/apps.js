@@ -120,7 +120,7 @@ export async function restore(name, database, atMs) {
   });
   ask({
     title: `Restore ${name}?`,
-    text: `The database ${point.database} returns to its state at ${utc(point.at_ms)} UTC, ${duration(point.ago_ms)} ago. All later commits are undone on every replica, and the program restarts. The current database is quarantined.`,
+    text: `The database ${point.database} returns to its state at ${utc(point.at_ms)} UTC, ${duration(point.ago_ms)} ago. All later commits are undone on every replica, and the program restarts unless it is stopped. The current database is quarantined.`,
     verb: 'Restore',
     isDestructive: true,
     command: () => quorate('app', 'restore', name, '--at', utc(atMs), ...(database ? ['--database', database] : [])),

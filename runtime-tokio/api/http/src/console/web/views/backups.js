@@ -9,15 +9,17 @@ import { sentence, time } from '../parts/text.js';
 import { html, nothing } from '../vendor/lit-html/lit-html.js';
 
 /** @param {Context} context */
-export function backupsView({ session }) {
+export function backupsView({ session, status }) {
   const live = watch('/v1/backup/schedule');
   const location = live.data?.location;
+  const mirrored = status.health.mirror_backup;
+  const ofMirror = mirrored && panel('Mirrored stores', facts([['Latest backup', sentence(mirrored)]]));
   return html`${heading({
     title: 'Backups',
     summary:
       "A backup has all stores, the registry and the applications' data. These are the ones that this node makes.",
     actions: session.owner && location && button('Back up now', () => backUp(location), 'primary'),
-  })}${loaded(live, details)}`;
+  })}${ofMirror ?? nothing}${loaded(live, details)}`;
 }
 
 /** @param {BackupStatus} backups */

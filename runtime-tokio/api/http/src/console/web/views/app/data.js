@@ -21,6 +21,7 @@ const PRESETS = [
 ];
 const DEFAULT_AGE_MS = 5 * MINUTE_MS;
 const MIN_SPAN_MS = 15 * MINUTE_MS;
+const EVERYTHING = 'All databases and files';
 const MAX_SNAPSHOTS = 20;
 /** Each listing reads the snapshots' location, which may be a bucket. */
 const SNAPSHOT_POLL_MS = 60_000;
@@ -35,7 +36,14 @@ let range = { startMs: 0, endMs: 0 };
  * @param {Context} context
  */
 export function dataTab(app, context) {
-  return [panel('Point-in-time restore', restoreForm(app, context)), snapshots(app.name)];
+  // The status of a stopped application lists no databases.
+  const show = (/** @type {{ definition: { database?: object, files?: unknown[] } }} */ { definition }) => {
+    const names = app.databases?.map((it) => it.name) ?? Object.keys(definition.database ?? {});
+    const parts = definition.files?.length ? [EVERYTHING, ...names] : names;
+    if (parts.length === 0) return empty('It has no replicated database or files.');
+    return [panel('Point-in-time restore', restoreForm(app, parts, context)), snapshots(app.name)];
+  };
+  return loaded(watch(url`/v1/apps/${app.name}/definition`), show);
 }
 
 /** @param {number} atMs */
@@ -50,17 +58,18 @@ function parseTime(text) {
 
 /**
  * @param {App} app
+ * @param {string[]} parts What can be restored.
  * @param {Context} context
  */
-function restoreForm({ name, databases = [], moves = [] }, { status, query }) {
+function restoreForm({ name, databases = [], moves = [] }, parts, { status, query }) {
   const atMs = parseTime(query.get('at')) || now() - DEFAULT_AGE_MS;
   if (!query.has('at')) choose(atMs);
-  const database = databases.find((it) => it.name === query.get('database')) ?? databases[0];
-  const primary = database.copies.find((it) => it.state === 'writes')?.node;
+  const part = parts.find((it) => it === query.get('database')) ?? parts[0];
+  const primary = databases[0]?.copies.find((it) => it.state === 'writes')?.node;
   const submit = async (/** @type {Event} */ event) => {
     event.preventDefault();
     const address = location.hash;
-    const attempt = restore(name, databases.length > 1 ? database.name : undefined, atMs);
+    const attempt = restore(name, parts.length > 1 && part !== EVERYTHING ? part : undefined, atMs);
     refusal = {
       address,
       text: await attempt.then(
@@ -74,7 +83,7 @@ function restoreForm({ name, databases = [], moves = [] }, { status, query }) {
     target.value && replaceQuery({ at: target.value });
   const picked = (/** @type {{ target: HTMLSelectElement }} */ { target }) => replaceQuery({ database: target.value });
   const choice = html`<label class="field"><span>Database</span><select @change=${picked}>
-    ${databases.map((it) => html`<option ?selected=${it === database}>${it.name}</option>`)}
+    ${parts.map((it) => html`<option ?selected=${it === part}>${it}</option>`)}
   </select></label>`;
   const elsewhere = primary && primary !== status.node;
   return html`<form class="padded" @submit=${submit}>
@@ -82,7 +91,7 @@ function restoreForm({ name, databases = [], moves = [] }, { status, query }) {
     ${timeline(atMs, moves)}
     <div class="actions">${PRESETS.map(([label, ageMs]) => button(label, () => choose(now() - ageMs)))}</div>
     <div class="row">
-      ${databases.length > 1 ? choice : nothing}
+      ${parts.length > 1 ? choice : nothing}
       <label class="field"><span>Time (UTC)</span>
         <input type="datetime-local" step="1" required .value=${utc(atMs).replace(' ', 'T')} @change=${typed}>
       </label>

@@ -32,7 +32,7 @@ const TABS = [
   { id: 'jobs', label: 'Jobs', view: jobsTab, applies: ({ deployment: it }) => it?.jobs.length || it?.release_ms },
   { id: 'definition', label: 'Definition', view: definitionTab, needsOwner: true },
   { id: 'placement', label: 'Placement', view: placementTab },
-  { id: 'data', label: 'Restore', view: dataTab, applies: (app) => app.databases?.length, needsOwner: true },
+  { id: 'data', label: 'Restore', view: dataTab, applies: (app) => app.databases?.length || app.state === 'stopped', needsOwner: true },
 ];
 
 /** @param {Context} context */
@@ -66,11 +66,16 @@ export function appView(context) {
   })}${loaded(live, body)}`;
 }
 
-/** @param {App} app */
-function logsOf({ name, mode, instances }) {
-  const nodes = instances.map((it) => it.node);
+/**
+ * @param {App} app
+ * @param {Context} context
+ */
+function logsOf({ name, mode, instances }, { status }) {
+  // A node keeps the output after the application has left it.
+  const others = status.health.nodes.filter((it) => it.role && it.role !== 'witness' && it.role !== 'mirror');
+  const nodes = [...new Set([...instances, ...others].map((it) => it.node))];
   // Only a singleton has one output that can be followed across moves.
-  return logsTab(name, nodes, mode === 'singleton' ? undefined : nodes[0]);
+  return logsTab(name, nodes, mode === 'singleton' ? undefined : instances[0]?.node);
 }
 
 /**

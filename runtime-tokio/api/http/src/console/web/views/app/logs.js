@@ -112,7 +112,7 @@ function appended(before, { node, text, times_ms = [], note }) {
   for (const [index, piece] of (decoded.match(/[^\n]*\n|[^\n]+/g) ?? []).entries()) {
     const last = lines.at(-1);
     const start = last?.isOpen && last.node === node ? lines.pop() : undefined;
-    const shown = display(piece.replace(/\r?\n$/, '')).replace(COLOURS, '');
+    const shown = display(piece.replace(/\r*\n$/, '').replaceAll('\r', ' ')).replace(COLOURS, '');
     const whole = clipped((start?.text ?? '') + shown, MAX_LINE_CHARS);
     lines.push({ node, text: whole, atMs: start?.atMs ?? times_ms[index], isOpen: !piece.endsWith('\n') });
   }

@@ -141,7 +141,7 @@ function history({ name, moves = [], databases }) {
   const item = (/** @type {Move} */ { kind, from, to, at_ms, duration_ms }) => {
     const took = duration_ms ? `${kind === 'start' ? 'ready after' : 'down for'} ${duration(duration_ms)}` : '';
     return html`<li class=${kind === 'failover' ? 'warn' : 'good'}>
-      <span><b>${capitalized(kind)}</b> ${from ? html`from ${nodeLink(from)} to` : 'on'} ${nodeLink(to)}
+      <span><b>${from === to ? 'Restart' : capitalized(kind)}</b> ${from && from !== to ? html`from ${nodeLink(from)} to` : 'on'} ${nodeLink(to)}
         <small>${took}</small>
       </span>${time(at_ms)}
     </li>`;
