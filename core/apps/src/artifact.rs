@@ -148,26 +148,60 @@ impl Definition {
     /// Checks that each path variable in a command or in `env` names a database or a directory. Otherwise the program
     /// would keep its data in a directory of that name, which is not replicated.
     pub(crate) fn check_variables(&self) -> Result<(), Wrong> {
+        let known = self.path_variables();
+        // Version 0.1 has accepted a variable without braces.
+        let is_strict = self.deploy_setting().is_some();
+        for value in self.env.values() {
+            check_expanded(&expand_value(value, &known), is_strict)?;
+        }
+        let mut commands =
+            [&self.run, &self.release].into_iter().chain(self.job.values().map(|it| &it.run));
+        commands.try_for_each(|words| check_arguments(&expand(words, &known), is_strict))
+    }
+
+    /// Checks the path variables of a command that is to run beside the program.
+    ///
+    /// # Errors
+    ///
+    /// One would not be replaced, so the command would use a stray file.
+    #[doc(hidden)]
+    pub fn check_command(&self, words: &[String]) -> Result<(), Wrong> {
+        check_arguments(&expand(words, &self.path_variables()), true)
+    }
+
+    fn path_variables(&self) -> BTreeMap<String, String> {
         let database = |name: &Name| name.as_str().to_uppercase().replace('-', "_");
         let databases = self.database.keys().map(|it| format!("QUORATE_DATABASE_{}", database(it)));
         let files = (1..=self.files.len()).map(|number| format!("QUORATE_FILES_{number}"));
-        let known = databases.chain(files).map(|name| (name, String::new())).collect();
-        let commands =
-            [&self.run, &self.release].into_iter().chain(self.job.values().map(|it| &it.run));
-        let unknown = |words: Vec<String>| {
-            arguments(&words).find_map(|(word, has_variable)| has_variable.then(|| word.clone()))
-        };
-        let in_env =
-            self.env.values().find(|value| has_path_variable(&expand_value(value, &known)));
-        match commands.map(|words| expand(words, &known)).find_map(unknown).or(in_env.cloned()) {
-            Some(word) => Err(Wrong(format!(
-                "`{}` names no entry of `files` or `database`: the first directory is ${{QUORATE_FILES_1}}, \
-                 and `database.main` is ${{QUORATE_DATABASE_MAIN}}",
-                word.escape_debug()
-            ))),
-            None => Ok(()),
-        }
+        databases.chain(files).map(|name| (name, String::new())).collect()
     }
+}
+
+fn check_arguments(words: &[String], needs_braces: bool) -> Result<(), Wrong> {
+    let is_single_word = |index: usize| {
+        !words[index].contains(char::is_whitespace)
+            && words[..index].last().is_none_or(|it| it != "-c")
+    };
+    let mut checked = arguments(words)
+        .enumerate()
+        .filter(|(index, (_, has_variable))| *has_variable || is_single_word(*index));
+    checked.try_for_each(|(_, (word, _))| check_expanded(word, needs_braces))
+}
+
+fn check_expanded(text: &str, needs_braces: bool) -> Result<(), Wrong> {
+    let lacks_braces = PATH_VARIABLES.iter().any(|it| text.contains(&it.replace('{', "")));
+    let problem = if has_path_variable(text) {
+        "names no entry of `files` or `database`"
+    } else if needs_braces && lacks_braces && !text.contains(char::is_whitespace) {
+        "needs braces"
+    } else {
+        return Ok(());
+    };
+    Err(Wrong(format!(
+        "`{}` {problem}: the first directory is ${{QUORATE_FILES_1}}, and `database.main` is \
+         ${{QUORATE_DATABASE_MAIN}}",
+        text.escape_debug()
+    )))
 }
 
 #[cfg(test)]
@@ -211,5 +245,9 @@ mod tests {
         assert_eq!(expand(&words, &variables), ["/a b/c d", "-c", &words[2]]);
         let mistyped = read(r#""run":["a","${QUORATE_FILES_2}"],"files":["d"]"#);
         assert!(mistyped.check_variables().unwrap_err().0.contains("names no entry"));
+        let check = |word: &str| mistyped.check_command(&["ls".into(), word.into()]).is_ok();
+        let words =
+            ["${QUORATE_FILES_1}", "cd $QUORATE_FILES_1", "${QUORATE_FILES_2}", "$QUORATE_FILES_1"];
+        assert_eq!(words.map(check), [true, true, false, false]);
     }
 }

@@ -26,7 +26,10 @@ pub struct Releases {
     /// The build that the latest change of version has created.
     #[serde(default)]
     deployed_build: u64,
-    /// When the first unfinished attempt began that a later one has replaced, and no restore has undone.
+    /// The version that this change has replaced.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    replaced: String,
+    /// When the first attempt began that has failed or was rolled back, and that no restore has undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     abandoned_ms: Option<u64>,
     /// When the latest restore ended.
@@ -66,13 +69,18 @@ impl Releases {
         self.releases.last().is_some_and(|it| it.version == version && !it.is_done)
     }
 
-    /// Notes the `build` that the last change of version has created. Another version may have served
-    /// since the last attempt, so an unfinished release gets a new restore point.
-    pub fn on_new_version(&mut self, build: u64) {
-        if core::mem::replace(&mut self.deployed_build, build) != build {
-            let abandoned = self.releases.pop_if(|last| !last.is_done).filter(|it| !it.is_undone);
-            self.abandoned_ms = self.abandoned_ms.or(abandoned.map(|it| it.started_ms));
+    /// Notes the `build` that the last change of version has created, and the version that it `replaces`.
+    /// Another version may have served since the last attempt, so an unfinished release gets a new
+    /// restore point. If the last release replaced the same version, it was rolled back.
+    pub fn on_new_version(&mut self, build: u64, replaces: &str) {
+        if core::mem::replace(&mut self.deployed_build, build) == build {
+            return;
         }
+        let is_retry = core::mem::replace(&mut self.replaced, replaces.into()) == replaces;
+        let abandoned = self.releases.last().filter(|last| is_retry || !last.is_done);
+        let started_ms = abandoned.filter(|it| !it.is_undone).map(|it| it.started_ms);
+        self.abandoned_ms = self.abandoned_ms.filter(|_| abandoned.is_some()).or(started_ms);
+        self.releases.pop_if(|last| !last.is_done);
     }
 
     /// Records that the release of `version` begins. Returns false if it has succeeded before.
@@ -110,7 +118,6 @@ impl Releases {
     /// Records that the release of `version` has succeeded.
     pub fn finish(&mut self, version: &str) {
         self.releases.iter_mut().for_each(|it| it.is_done |= it.version == version);
-        self.abandoned_ms = None;
     }
 
     /// Records that the command of `version` has exited with `code` in this `build`. A code that reports
@@ -196,7 +203,7 @@ mod tests {
     fn a_failed_release_gets_a_new_restore_point_after_another_version_has_served() {
         let mut releases = Releases::default();
         for (build, now_ms, restore_point) in [(7, 10, 10), (7, 20, 10), (9, 30, 30)] {
-            releases.on_new_version(build);
+            releases.on_new_version(build, "old");
             assert!(releases.begin("new", NODE, now_ms));
             releases.fail("new", build, 1);
             assert_eq!(releases.latest_ms(), Some(restore_point));
@@ -207,7 +214,7 @@ mod tests {
     fn an_earlier_failed_attempt_is_remembered_until_it_is_undone() {
         let mut releases = Releases::default();
         let attempt = |releases: &mut Releases, build, now_ms| {
-            releases.on_new_version(build);
+            releases.on_new_version(build, "old");
             releases.begin("new", NODE, now_ms);
             releases.fail("new", build, 1);
             releases.abandoned_ms()
@@ -218,6 +225,19 @@ mod tests {
         releases.undo_since(10, 10);
         assert!(!releases.has_left_changes());
         assert_eq!(attempt(&mut releases, 11, 50), None);
+    }
+
+    #[test]
+    fn a_release_that_was_rolled_back_is_remembered_until_a_later_version_is_replaced() {
+        let mut releases = Releases::default();
+        for (at, old, new, abandoned) in
+            [(2, "1", "2", None), (3, "1", "3", Some(2)), (4, "3", "4", None)]
+        {
+            releases.on_new_version(at, old);
+            releases.begin(new, NODE, at);
+            releases.finish(new);
+            assert_eq!(releases.abandoned_ms(), abandoned);
+        }
     }
 
     #[test]

@@ -93,7 +93,7 @@ pub(super) async fn release_time(data: &Path, name: &Name) -> Result<u64, Failur
         Some(Reply::App(AppAnswer::App(app))) if let Some(at_ms) = app.deployment.release_ms => {
             let Some(first_ms) = app.deployment.failed_release_ms else { return Ok(at_ms) };
             let message = format!(
-                "the release of `{name}` has failed more than once. Use --at '{}' for the data from \
+                "an earlier release of `{name}` has failed or was rolled back. Use --at '{}' for the data from \
                  before the first attempt, or --at '{}' to keep that attempt's changes and the writes \
                  that followed it",
                 utc(first_ms),

@@ -203,7 +203,7 @@ pub(crate) async fn release(
     let now_ms = wall().0;
     let begin = |all: &mut Releases| {
         if let Some(update) = view.update(app).filter(|it| it.is_new_version()) {
-            all.on_new_version(update.build);
+            all.on_new_version(update.build, &release_version(&update.previous));
         }
         all.begin(version, node.id(), now_ms)
     };

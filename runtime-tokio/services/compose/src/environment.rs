@@ -32,7 +32,7 @@ pub(crate) fn convert(
 ) -> Result<(), Error> {
     let in_file = |located: Located| located.in_file(&source.options.file);
     let own = service.take("environment").map(|node| own(node, source, draft));
-    let own = own.transpose().map_err(in_file)?.unwrap_or_default();
+    let (own, unset) = own.transpose().map_err(in_file)?.unwrap_or_default();
     let mut files = Vec::new();
     for node in service.take_list("env_file") {
         let file = env_file(node, source, draft).map_err(in_file)?;
@@ -45,6 +45,7 @@ pub(crate) fn convert(
         }
     }
     let mut all = load(&files, source, &own, draft)?;
+    all.retain(|name, _| !unset.contains(name));
     let mut written =
         if refer_to(&files, &all, source, draft) { Variables::new() } else { all.clone() };
     all.extend(own.clone());
@@ -59,8 +60,13 @@ pub(crate) fn convert(
     Ok(())
 }
 
-/// Returns the variables of `environment`, in its list or its mapping form.
-fn own(node: Node, source: &Source<'_>, draft: &mut Draft<'_>) -> Result<Variables, Located> {
+/// Returns the variables of `environment`, in its list or its mapping form, and the names that it unsets.
+fn own(
+    node: Node,
+    source: &Source<'_>,
+    draft: &mut Draft<'_>,
+) -> Result<(Variables, Vec<String>), Located> {
+    let mut unset = Vec::new();
     let is_list = !node.is_map();
     let mut variables = Variables::new();
     for (entry, node) in node.into_entries()? {
@@ -74,9 +80,10 @@ fn own(node: Node, source: &Source<'_>, draft: &mut Draft<'_>) -> Result<Variabl
         } else {
             let message = format!("the variable `{name}` has no value here or in the environment");
             draft.note(NoteKind::LeftOut, message);
+            unset.push(name.to_owned());
         }
     }
-    Ok(variables)
+    Ok((variables, unset))
 }
 
 fn env_file(

@@ -244,18 +244,22 @@ fn an_env_file_is_referred_to_only_if_it_stands_alone() {
         "
 services:
   alone: {image: a, env_file: alone.env}
-  dependent: {image: a, env_file: [dependent.env, absent.env], environment: [B=own]}
+  dependent: {image: a, env_file: [dependent.env, absent.env], environment: [B=own, UNSET]}
   raw: {image: a, env_file: [{path: alone.env, format: raw}]}
 ",
     )
     .with("alone.env", "DB_PASSWORD='hunter2'")
-    .with("dependent.env", "A=$TAG\nB=file");
+    .with("dependent.env", "A=$TAG\nB=file\nUNSET=file");
     let [alone, dependent, raw] = &project.convert()[..] else { panic!() };
     assert_eq!(project.settings(alone)["env_file"], vec!["alone.env"].into());
     assert!(alone.text.contains("# secrets = [\"DB_PASSWORD\"]"));
     assert!(!alone.text.contains("hunter2") && !alone.has_passwords && raw.has_passwords);
     assert_eq!(project.settings(dependent)["env"], toml! { A = "7" B = "own" }.into());
-    assert_notes(&dependent.notes, NoteKind::LeftOut, &["absent.env does not exist"]);
+    assert_notes(
+        &dependent.notes,
+        NoteKind::LeftOut,
+        &["`UNSET` has no value", "absent.env does not exist"],
+    );
     assert_eq!(project.settings(raw)["env"]["DB_PASSWORD"], "'hunter2'".into());
 }
 

@@ -12,6 +12,7 @@ use quorate_core::apps::record::deployment::{certificate_key, job_key};
 use quorate_core::apps::record::update::{Phase, Update};
 use quorate_core::apps::record::{App, Key, Moved, View, encode};
 use quorate_core::apps::release::Releases;
+use quorate_core::apps::routing::former_hosts;
 use quorate_core::apps::strategy::Strategy;
 use quorate_core::apps::update::{self, Trial};
 use quorate_core::apps::words::{Id, Name};
@@ -70,8 +71,9 @@ impl Apps<'_> {
             "`{name}` had `files` before. If it has moved or its machine has rebooted since, those files \
              are restored and newer ones quarantined: check `quorate app status {name}`"
         )));
-        let of_files = [owner_note(&before, &definition), dropped_note(&before, &definition)];
-        let notes = [note, pull_failure, release_note(&before, name)].into_iter().chain(of_files);
+        let of_change =
+            [owner_note, dropped_note, retry_note, former_note].map(|it| it(&before, &definition));
+        let notes = [note, pull_failure, release_note(&before, name)].into_iter().chain(of_change);
         let notes: Vec<String> = notes.flatten().collect();
         self.done(name, done, (!notes.is_empty()).then(|| notes.join("; "))).await
     }
@@ -202,6 +204,22 @@ fn dropped_note(view: &View, next: &Definition) -> Option<String> {
          that is a mistake, roll back before the application moves",
         dropped.escape_debug()
     ))
+}
+
+fn retry_note(view: &View, next: &Definition) -> Option<String> {
+    let is_unfinished =
+        view.deployments().releases.get(&next.name)?.is_unfinished(&release_version(next));
+    let restarts = !view.app(&next.name)?.definition.runs_like(next);
+    (is_unfinished && restarts && !is_releasing(view, &next.name))
+        .then(|| "its release command has failed before, and runs again".to_owned())
+}
+
+/// Warns that a name is given up that was served while its successor had no certificate.
+fn former_note(view: &View, next: &Definition) -> Option<String> {
+    let is_kept = |host| next.http.as_ref().is_some_and(|it| it.host.contains(host));
+    let (_, host) = former_hosts(view, &next.name).into_iter().find(|(_, host)| !is_kept(*host))?;
+    (view.app(&next.name)?.definition != *next)
+        .then(|| format!("{host} is no longer served: to keep it, add it to `http.host`"))
 }
 
 /// Explains why a change does not take effect yet, if a release command is running.

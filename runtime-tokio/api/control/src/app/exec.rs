@@ -27,7 +27,11 @@ impl Apps<'_> {
         // A script may run this right after `app apply`.
         self.wait_while(is_starting).await?;
         let view = self.view().await?;
-        if view.app(name).ok_or_else(|| missing(name))?.stopped {
+        let app = view.app(name).ok_or_else(|| missing(name))?;
+        app.definition
+            .check_command(&run)
+            .map_err(|why| Failure::new(Code::Usage, why.to_string()))?;
+        if app.stopped {
             let message = format!("`{name}` is stopped: run `quorate app start {name}` first");
             return Err(Failure::new(Code::Refused, message));
         }
@@ -37,8 +41,9 @@ impl Apps<'_> {
         let Some(node) =
             ready.map(|(node, _)| node).min_by_key(|node| *node != self.hosted.node.id())
         else {
+            let there = if requested.is_some() { " on that node" } else { "" };
             let message = format!(
-                "`{name}` has no ready instance to run beside: see `quorate app status {name}`"
+                "`{name}` has no ready instance{there} to run beside: see `quorate app status {name}`"
             );
             return Err(Failure::new(Code::Refused, message));
         };

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_app_host::jobs::release_version;
 use quorate_core::apps::change;
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::{App, Report, State, View};
@@ -186,6 +187,15 @@ impl StatusContext<'_> {
         let first = |state| self.reports.iter().find(|(_, report)| report.state == state);
         let verdict =
             |state, why: String, help: String| (partly.unwrap_or(state), Some(why), Some(help));
+        let releases = self.view.deployments().releases.get(name);
+        if releases.is_some_and(|it| {
+            it.is_unfinished(&release_version(&self.app.definition)) && !it.is_under_way()
+        }) && let Some((node, report)) = first(State::Failed).or(first(State::Pausing))
+        {
+            let state = if report.state == State::Failed { "failed" } else { "failing" };
+            let why = format!("on {}, {}", self.called.node(*node), report.why);
+            return verdict(state, why, format!("`quorate app logs {name} --job release`"));
+        }
         if let Some((node, report)) = first(State::Failed) {
             let (node, why) = (self.called.node(*node), &report.why);
             let why = format!(

@@ -30,7 +30,7 @@ pub struct DeploymentDoc {
     pub jobs: Vec<JobDoc>,
     /// When its latest release command began, in milliseconds since the Unix epoch.
     pub release_ms: Option<u64>,
-    /// When an earlier attempt began that has failed too, unless a restore has undone it.
+    /// When an earlier attempt began that has failed or was rolled back, unless a restore has undone it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_release_ms: Option<u64>,
 }
