@@ -275,11 +275,14 @@ impl Zones<'_> {
     async fn status(&self, name: Option<&Name>) -> Result<(), Failure> {
         let view = self.registry.view().await;
         let view = view.map_err(|error| failure(self.hosted.node.id(), "zones", None, &error))?;
+        let unreachable = status::unreachable(self.hosted, &view).await;
         let wanted = view.apps().filter(|(app_name, _)| name.is_none_or(|name| name == *app_name));
         for (app_name, app) in wanted {
             match &app.zone {
                 Some(zone) => {
-                    let doc = document(self.hosted, &view, app_name, zone);
+                    let mut doc = document(self.hosted, &view, app_name, zone);
+                    let lost = unreachable.iter().find(|(id, _)| zone.gates.contains_key(id));
+                    doc.warning = doc.warning.or(lost.map(|(_, why)| why.clone()));
                     self.send(ZoneAnswer::Zone(Box::new(doc))).await?;
                 }
                 None if name.is_some() => return Err(no_other_zones(app_name)),

@@ -1,13 +1,17 @@
 //! The status of an application across its zones, for `quorate zone status` and `quorate doctor`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use quorate_app_host::registry::Registry;
-use quorate_app_host::zones::{STOPPED_THERE, VOID_TICKET};
+use quorate_app_host::zones::{STOPPED_THERE, VOID_TICKET, is_reachable};
 use quorate_core::apps::federation::{PartitionPolicy, ZoneSettings};
 use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
-use quorate_core::apps::zone::Zone;
+use quorate_core::apps::zone::{Zone, ZoneId};
 
 use crate::date::{now_ms, utc};
 use crate::hosted::Hosted;
@@ -16,12 +20,16 @@ use crate::protocol::zone::{FollowedDoc, OtherDoc, WitnessDoc, ZoneDoc};
 
 /// Maximum number of applications listed in the `zones` check.
 const MAX_LISTED: usize = 4;
+/// Time in which another zone must accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the `zones` check against this node's local replica of the registry. Returns `None` if no
 /// application has zones.
 pub(crate) async fn examine(hosted: &Hosted) -> Option<CheckDoc> {
     let view = Registry::new(hosted.node.cluster()).heard().await.ok()?;
-    let (mut count, mut warnings) = (0, Vec::new());
+    let mut count = 0;
+    let mut warnings =
+        Vec::from_iter(unreachable(hosted, &view).await.into_iter().map(|(_, why)| why));
     for (name, app) in view.apps() {
         let Some(zone) = &app.zone else { continue };
         count += 1;
@@ -41,6 +49,31 @@ pub(crate) async fn examine(hosted: &Hosted) -> Option<CheckDoc> {
         ),
         false => CheckDoc::warn("zones", warnings.join("; ")),
     })
+}
+
+/// Describes the other zones that a primary cannot reach. A dead standby cannot report its own lag.
+pub(super) async fn unreachable(hosted: &Hosted, view: &View) -> Vec<(ZoneId, String)> {
+    let Some(streams) = hosted.joining.as_ref().map(|it| it.streams()) else { return Vec::new() };
+    let mut others = BTreeMap::new();
+    for zone in view.apps().filter_map(|(_, app)| app.zone.as_ref()).filter(|zone| zone.runs()) {
+        others
+            .extend(zone.gates.iter().filter(|(id, gates)| **id != zone.own && !gates.is_empty()));
+    }
+    let mut probes = Vec::new();
+    for (id, gates) in others {
+        let attempts: FuturesUnordered<_> =
+            gates.iter().map(|gate| is_reachable(streams, gate, CONNECT_TIMEOUT)).collect();
+        let finding = format!(
+            "the zone {:.10} is unreachable at {}, so a failover cannot rely on it: start its nodes, \
+             or see `quorate zone part`",
+            id.to_string(),
+            gates[0].address
+        );
+        probes.push(
+            async move { (!attempts.any(std::future::ready).await).then_some((*id, finding)) },
+        );
+    }
+    join_all(probes).await.into_iter().flatten().collect()
 }
 
 /// Describes the problem that needs an operator's attention, if there is one, with its remedy.

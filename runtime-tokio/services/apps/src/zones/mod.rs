@@ -21,6 +21,7 @@ pub use quorate_core::supervisor::protocol::{Met, STOPPED_THERE, VOID_TICKET};
 use quorate_runtime_tokio::Node;
 pub(crate) use standby::{StandbyScrubber, Standbys};
 pub use ticket::ZoneTicket;
+pub use transport::is_reachable;
 pub(crate) use transport::{IncomingRequest, listen, open_tunnel, send};
 
 /// Returns the addresses of this node and its peers.
