@@ -32,6 +32,17 @@ impl Rights {
         };
         Rights { name, is_root, reads: merge(reads), writes: merge(writes) }
     }
+
+    /// Returns whether these rights permit everything that `other` does.
+    #[must_use]
+    pub fn include(&self, other: &Rights) -> bool {
+        let covers = |own: &Ranges, other: &Ranges| {
+            own == other || other.0.iter().all(|(start, end)| own.covers(start, end.as_deref()))
+        };
+        (self.is_root || !other.is_root)
+            && covers(&self.reads, &other.reads)
+            && covers(&self.writes, &other.writes)
+    }
 }
 
 impl Ranges {

@@ -112,6 +112,9 @@ class Users(Case):
         ada = Gateway(third.port, log_in(second, "ada", "first").headers["Authorization"])
         watch = ada.watch(key=b64("a/"), range_end=b64("a0"))
         next(watch)
+        root.call("auth/role/grant", name="own", perm={"key": b64("other"), "permType": "READ"})
+        root.put("a/0")
+        self.assertTrue(any(b64("a/0") in str(response) for response in watch))
         permission = {"key": b64("a/"), "range_end": b64("a0")}
         for _ in range(20):
             root.call("auth/role/revoke", role="own", **permission)

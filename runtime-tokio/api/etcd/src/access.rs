@@ -211,6 +211,25 @@ impl Access {
         self.caller.grant().is_some()
     }
 
+    /// Returns the sender's rights as a user, unless it has lost one, or its password has changed.
+    fn widened(&self, users: &Users) -> Option<Rights> {
+        let before = self.caller.rights()?;
+        let credential = users.users.get(&before.name).map(User::credential);
+        users
+            .rights(&before.name)
+            .filter(|now| credential == self.credential && now.include(before))
+    }
+
+    /// Adds the rights that the sender has been granted since the call began.
+    pub(crate) async fn refresh(&mut self, backend: &Backend) {
+        if self.credential.is_some()
+            && let Ok(users) = Box::pin(read_users(backend, backend.best_read(), true)).await
+            && let Some(rights) = self.widened(&users)
+        {
+            self.caller = Caller::user(rights);
+        }
+    }
+
     /// Checks that the sender still has the rights with which the call began. A stream calls this
     /// before each response.
     pub(crate) async fn revalidate(&self, backend: &Backend) -> Result<(), Status> {
@@ -218,11 +237,7 @@ impl Access {
         if is_trusted || self.credential.is_some() {
             let Some(state) = backend.replica.current() else { return Ok(()) };
             let users = backend.users.get(&state)?;
-            let is_unchanged = |rights: &Rights| {
-                let credential = users.users.get(&rights.name).map(User::credential);
-                credential == self.credential && users.rights(&rights.name).as_ref() == Some(rights)
-            };
-            if !users.is_enabled || self.caller.rights().is_some_and(is_unchanged) {
+            if !users.is_enabled || self.widened(&users).is_some() {
                 return Ok(());
             }
             // With this code clients resume their streams, which are then checked like new ones.

@@ -143,6 +143,9 @@ impl WatchStream {
         if let Some(create) = request.create_request {
             let watched = watched(&create);
             if self.call.access.reads(&watched).is_err() {
+                self.call.access.refresh(&self.call.backend).await;
+            }
+            if self.call.access.reads(&watched).is_err() {
                 self.call.access.audit_denial(&self.call.backend, OPERATION).await;
             }
             if let Err(cancel_reason) = self.create(&create, watched) {
