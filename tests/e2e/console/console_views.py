@@ -233,8 +233,15 @@ def outages(site: Site, console: Console, inspector: Inspector) -> None:
     assert site.ada.text("get", "motd") == "no quorum"
     site.ada.stop()
     console.shows("The console is no longer updating")
+    site.ada.start()
+    agrees_with_status(site, console, "failing")
+    console.open("registry")
+    console.shows("The keys are on the disk")
+    assert not site.ada.succeeds("service", "list")
+    assert b"on its disk" in site.ada.attempt("reg", "get", "config/mode", "--local").stderr
     for node in site.nodes.values():
-        node.start()
+        if node is not site.ada:
+            node.start()
     agrees_with_status(site, console, "healthy")
 
 

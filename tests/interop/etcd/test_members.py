@@ -275,6 +275,18 @@ class Membership(Case):
             eventually(lambda lost=lost: lost.get("/readyz")[0] == 200)
         self.assertEqual(set(listed(members[0])), {it.data.name for it in members})
 
+    def test_members_that_all_move_find_each_other_at_the_updated_urls(self):
+        members = self.servers.members(3)
+        eventually(lambda: "" not in listed(members[0]))
+        urls = [f"http://127.0.0.1:{free_port()}" for _ in members]
+        for member, url in zip(members, urls, strict=True):
+            etcdctl(member, "member", "update", hex_id(listed(member)[member.data.name]), "--peer-urls", url)
+        for member in members:
+            member.kill()
+        for member, url in zip(members, urls, strict=True):
+            member.start(f"--listen-peer-urls={url}", f"--initial-advertise-peer-urls={url}", members=members)
+        serving(*members)
+
     def test_a_founder_that_lost_its_disk_founds_no_second_cluster(self):
         (first,) = self.servers.members(1)
         second = self.servers.add(Member)

@@ -39,7 +39,7 @@ use super::message::{Body, ClusterId, Error, Event, Message, Record};
 use super::report::LocalState;
 use super::{Cluster, Step};
 use crate::log::{self, Ballot, Checkpoint, Log, Members, Position, Repair, Snapshot};
-use crate::registry::Registry;
+use crate::registry::{Item, Query, Registry, Reply};
 
 /// A cluster recovered from quorum loss starts its revisions at the next multiple of this value. At
 /// 100,000 entries per second, the old cluster would need four months to reach it.
@@ -127,6 +127,17 @@ impl Cluster {
         let registry = self.stores_data().then(|| self.registry_with_uncommitted())?.ok()?;
         let ((keys, bytes), epoch) = (registry.size(), self.log.last().ballot.number);
         Some(LocalState { revision: registry.revision(), epoch, keys, bytes })
+    }
+
+    /// Returns a key of the [local state](Self::local_state). It may not be committed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn logged_item(&self, key: &'static str) -> Option<Item> {
+        let registry = self.stores_data().then(|| self.registry_with_uncommitted())?.ok()?;
+        match registry.query(&Query::Get { key: key.into() }) {
+            Ok(Reply::Value { item, .. }) => item,
+            _ => None,
+        }
     }
 
     /// Returns the other voters that this node knows of.

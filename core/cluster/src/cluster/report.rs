@@ -55,6 +55,13 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns whether none of the log's entries is known to be committed, as after a restart. Until
+    /// a leader confirms them, the registry is that of the last snapshot, or empty.
+    #[must_use]
+    pub fn awaits_replay(&self) -> bool {
+        self.entries > 0 && self.last.saturating_sub(self.commit) >= self.entries as u64
+    }
+
     /// Returns whether this node knows of a leader, which may be that of an external etcd cluster.
     #[must_use]
     pub fn has_leader(&self) -> bool {

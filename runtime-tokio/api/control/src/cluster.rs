@@ -44,12 +44,26 @@ pub const LEASES: &str = ".quorate/leases/";
 const PROBE_KEY: &str = "health";
 /// Maximum number of characters of a value quoted in an error message.
 const MAX_QUOTED_CHARS: usize = 60;
+/// How long a local read waits for the first leader after a start.
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
 
 /// Returns whether a leader with a quorum answers a read within `timeout`. Counting the reachable
 /// voters does not show this, because a voter that has lost its disk cannot vote.
 pub async fn has_leader(hosted: &Hosted, timeout: Duration) -> bool {
     let cluster = hosted.node.cluster().with_timeout(timeout);
     cluster.get(PROBE_KEY, Read::Linearizable).await.is_ok()
+}
+
+/// Refuses a local read of a registry that is empty only because the log has not been applied yet.
+async fn check_replayed(hosted: &Hosted, read: ReadDoc) -> Result<(), Failure> {
+    let is_blank = |it: quorate_core::cluster::Status| it.awaits_replay() && it.keys == 0;
+    if matches!(read, ReadDoc::Local)
+        && hosted.node.cluster().volatile_status().await.is_ok_and(is_blank)
+        && !has_leader(hosted, ELECTION_WAIT).await
+    {
+        return Err(Failure::new(Code::Unreachable, condition::NOT_REPLAYED));
+    }
+    Ok(())
 }
 
 /// Executes and audits a cluster request that has exactly one reply.
@@ -64,6 +78,7 @@ pub async fn answer(hosted: &Hosted, timeout_ms: u64, request: Ask) -> Reply {
 
 /// Returns one page of registry keys, for callers that paginate themselves.
 pub async fn page(hosted: &Hosted, list: List, read: ReadDoc) -> Result<Page<Item>, Failure> {
+    check_replayed(hosted, read).await?;
     let page = hosted.node.cluster().list(list, read.into()).await;
     page.map_err(|error| failure(hosted.node.id(), "", None, &error))
 }
@@ -85,6 +100,9 @@ pub(super) async fn stream(
     let timeout = Duration::from_millis(timeout_ms);
     let cluster = hosted.node.cluster().with_timeout(timeout);
     external::admit(&cluster, &request)?;
+    if let Ask::List { read, .. } | Ask::Range { read, .. } = request {
+        check_replayed(hosted, read).await?;
+    }
     let stream = Stream { cluster, me: hosted.node.id(), replies };
     match request {
         Ask::List { limit: Some(0), .. } => {
@@ -131,6 +149,9 @@ async fn execute_checked(
             let message = format!("this node has not finished joining. It is {progress}");
             return Err(Failure::new(Code::Unreachable, message));
         }
+    }
+    if let Ask::Get { read, .. } = request {
+        check_replayed(hosted, read).await?;
     }
     match request
         .properties()

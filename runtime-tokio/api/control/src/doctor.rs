@@ -344,7 +344,7 @@ fn mirrors_check(used: &[SideDoc]) -> CheckDoc {
                 format!("is full and is missing {entries} entries")
             }
             SideDoc { linked: false, .. } => {
-                "is unreachable: start it, or see `quorate mirror status`".to_owned()
+                "is unreachable: start it, or see `quorate mirror list`".to_owned()
             }
             _ => return None,
         };

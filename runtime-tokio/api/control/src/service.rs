@@ -65,7 +65,7 @@ pub async fn known(hosted: &Hosted) -> Result<Known, Failure> {
     if is_known {
         return Ok(catalog);
     }
-    let message = "this node has not loaded its replica of the registry yet: try again in a moment";
+    let message = "this node has not loaded its replica of the registry yet. After a restart that needs a quorum: see `quorate status`";
     Err(Failure::new(Code::Unreachable, message))
 }
 

@@ -6,8 +6,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use quorate_control::date::now_ms;
 use quorate_core::machine::NodeId;
 use quorate_core::registry::Level;
+use quorate_etcd_admin::Record;
 use quorate_etcd_admin::members::{Member, Members, Stage};
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Read, RegistrySnapshot, WriteOptions, kv,
@@ -17,13 +19,16 @@ use tonic::Status;
 use tracing::{debug, info};
 
 use crate::backend::{Backend, short_id};
-use crate::errors::status;
+use crate::errors::{status, stopped};
 use crate::members::{self, advertised_url, nominal_peer_url, url_key};
 use crate::options::Retention;
 use crate::peer::texts;
-use crate::removal;
+use crate::url::Url;
+use crate::{records, removal};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Time after the start in which members connect at their known addresses, in milliseconds.
+const RECONNECT_MS: u64 = 1_900;
 /// The intervals that a new member has to start, before `doctor` warns.
 const START_SAMPLES: u64 = 3;
 /// The history's age limit while revisions are counted instead: ten years.
@@ -39,10 +44,14 @@ struct Compaction {
 }
 
 pub(crate) async fn run(backend: Arc<Backend>) {
+    let mut logged = None;
     let mut evicted = BTreeSet::new();
     let mut compaction = Compaction { at: Instant::now(), revision: 0 };
     loop {
         backend.catch_up().await;
+        if let Err(status) = dial_listed(&backend, &mut logged).await {
+            debug!(why = status.message(), "cannot dial the members' peer URLs");
+        }
         let state = backend.replica.current().filter(|it| it.registry().level() >= Level::V3);
         if let Some(state) = state
             && let Err(status) = perform(&backend, &state, &mut compaction).await
@@ -60,6 +69,32 @@ pub(crate) async fn run(backend: Arc<Backend>) {
         backend.metrics.sample_peers(&backend.hosted.node).await;
         sleep(INTERVAL).await;
     }
+}
+
+/// Dials the peer URLs of unreachable members, which `member update` may have changed. After a restart
+/// they are known only from the log, so `logged` keeps the table that it leads to.
+async fn dial_listed(backend: &Backend, logged: &mut Option<Arc<Members>>) -> Result<(), Status> {
+    let seats = backend.cluster.volatile_status().await.map_err(status)?;
+    let away: Vec<NodeId> =
+        seats.members.iter().filter(|it| !it.reachable).map(|it| it.node).collect();
+    // Reading the log is costly, and the members have usually not moved.
+    let is_due = now_ms().abs_diff(backend.metrics.started_ms) >= RECONNECT_MS;
+    if away.is_empty() || !is_due || backend.options.peer.is_none() {
+        return Ok(());
+    }
+    if !seats.awaits_replay() {
+        *logged = Some(backend.members.last());
+    } else if logged.is_none() {
+        let item = backend.cluster.logged_item(Members::KEY).await.map_err(status)?;
+        *logged = Some(Arc::new(records::decode(item)?));
+    }
+    let table = logged.clone().unwrap_or_default();
+    for node in away {
+        if let Some(url) = table.of(node).and_then(|it| Url::parse(it.peer_urls.first()?).ok()) {
+            backend.hosted.node.found_at(url.address).await.map_err(|_| stopped())?;
+        }
+    }
+    Ok(())
 }
 
 async fn perform(
@@ -168,6 +203,9 @@ async fn compact(
 
 /// Counts the members that have not started as unreachable, and returns a finding about the first.
 fn sample_unstarted(backend: &Backend, table: &Members) -> Option<String> {
+    if !backend.has_caught_up() {
+        return None;
+    }
     let mut samples = backend.metrics.unstarted.lock().unwrap_or_else(PoisonError::into_inner);
     let next = |member: &Member| (member.id, samples.get(&member.id).map_or(1, |it| it + 1));
     *samples = table.list(&[]).map(next).collect();

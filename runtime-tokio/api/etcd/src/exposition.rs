@@ -154,7 +154,10 @@ fn server(out: &mut Exposition, backend: &Backend, status: &cluster::Status) {
         ("debugging_mvcc_compact_revision", "The oldest revision", status.oldest_revision),
         ("debugging_mvcc_watcher_total", "Number of watches", watches),
     ] {
-        out.gauge(&format!("etcd_{name}"), help).sample(&[], value);
+        // After a restart these would describe the last snapshot, which looks like a loss of data.
+        if !(status.awaits_replay() && name.contains("mvcc")) {
+            out.gauge(&format!("etcd_{name}"), help).sample(&[], value);
+        }
     }
     let counters = status.counters;
     let Metrics { received_bytes, sent_bytes, .. } = &*backend.metrics;

@@ -27,7 +27,7 @@ pub(crate) fn item(state: &RegistrySnapshot, key: impl Into<Bytes>) -> Option<It
     }
 }
 
-fn decode<T: Record>(item: Option<Item>) -> Result<T, Status> {
+pub(crate) fn decode<T: Record>(item: Option<Item>) -> Result<T, Status> {
     item.map_or_else(|| Some(T::default()), |item| T::decode(&item.value)).ok_or_else(|| {
         let key = T::KEY;
         Status::unavailable(format!(

@@ -8,7 +8,7 @@ use quorate_runtime_tokio::node::cluster::{
     WatchUpdate,
 };
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use crate::RETRY;
@@ -16,6 +16,7 @@ use crate::registry::Registry;
 
 /// Interval at which a node without cluster data retries, unless its membership changes first.
 const NO_CLUSTER_RETRY_DELAY: Duration = Duration::from_secs(30);
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A new state of the followed keys.
 pub(crate) enum Update {
@@ -25,6 +26,13 @@ pub(crate) enum Update {
     Changed(u64, Vec<Entry>),
     /// This node is not in a cluster.
     NoCluster,
+}
+
+/// Waits until a node that has just started has applied its log, or stops.
+pub(crate) async fn await_replay(cluster: &Cluster) {
+    while cluster.volatile_status().await.is_ok_and(|status| status.awaits_replay()) {
+        sleep(REPLAY_POLL_INTERVAL).await;
+    }
 }
 
 /// Passes each update to `apply`, until the node stops.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_app_host::registry::Registry;
 use quorate_core::hooks::PARTING_PERCENT;
-use quorate_runtime_tokio::node::cluster::{Condition, Repair};
+use quorate_runtime_tokio::node::cluster::{Condition, Repair, Role};
 use quorate_units::format_millis_exact;
 
 use crate::hosted::Hosted;
@@ -18,6 +18,9 @@ const ROUND_TRIPS: u64 = 4;
 /// The part of a `ttl` for which a holder can wait for a leader. It renews after a third, leaves 10 %
 /// for the clocks' drift, and begins to stop its program before that.
 const WAITING_PERCENT: u64 = 100 - 34 - 10 - PARTING_PERCENT as u64;
+
+pub(super) const NOT_REPLAYED: &str = "this node has had no leader since it started, so it cannot \
+    show the registry, the applications or the services yet. They are on its disk: start the other voters";
 
 /// Adds the repairs and the timing to a status.
 pub(super) fn annotate(doc: &mut ClusterDoc, condition: &Condition) {
@@ -34,7 +37,17 @@ pub(super) fn annotate(doc: &mut ClusterDoc, condition: &Condition) {
 /// Checks that every member can vote, and that the applications' leases outlast an election.
 pub(crate) async fn examine(hosted: &Hosted, names: &BTreeMap<String, String>) -> Vec<CheckDoc> {
     let Ok(condition) = hosted.node.cluster().condition().await else { return Vec::new() };
-    repairs(&condition, names).into_iter().chain([timing(hosted, &condition).await]).collect()
+    let replay = awaits_replay(hosted).await.then(|| CheckDoc::warn("replay", NOT_REPLAYED));
+    repairs(&condition, names)
+        .into_iter()
+        .chain(replay)
+        .chain([timing(hosted, &condition).await])
+        .collect()
+}
+
+async fn awaits_replay(hosted: &Hosted) -> bool {
+    let status = hosted.node.cluster().volatile_status().await;
+    status.is_ok_and(|it| it.awaits_replay() && it.leader.is_none() && it.role != Role::Witness)
 }
 
 fn repairs(condition: &Condition, names: &BTreeMap<String, String>) -> Option<CheckDoc> {

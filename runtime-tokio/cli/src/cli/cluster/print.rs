@@ -64,7 +64,7 @@ impl Show for Answer {
                 "recovered: this node is the only voter of the new cluster {cluster}, from \
                  revision {revision}\nRegistry writes and database commits that it had not received \
                  are lost\nNodes that return leave the old cluster; then add them: \
-                 quorate cluster add NODE-ID"
+                 quorate cluster add NODE-ID\nAdd an etcd member with an empty disk by `etcdctl member add`"
             ),
             Answer::Standing(status) => match &status.external {
                 Some(external) => table(out, &external_rows(status, external)),

@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::follow::{Update, follow};
+use crate::follow::{Update, await_replay, follow};
 use crate::presence::Presence;
 use crate::registry::Registry;
 use crate::zones::open_tunnel;
@@ -74,10 +74,12 @@ impl Services {
     #[must_use]
     pub fn start(node: Node, data: &Path) -> (Services, RunningServices) {
         let (sender, receiver) = watch::channel(None);
-        let following =
-            AbortOnDropHandle::new(task::spawn(follow(node.cluster(), SERVICES, move |it| {
-                apply(&sender, it);
-            })));
+        let cluster = node.cluster();
+        let following = AbortOnDropHandle::new(task::spawn(async move {
+            // Before that, the catalogue would claim that no service exists.
+            await_replay(&cluster).await;
+            follow(cluster, SERVICES, move |it| apply(&sender, it)).await;
+        }));
         let presence = Presence::new(&node);
         let external = Arc::new(ExternalServices::open(node.clone(), presence.keys.clone(), data));
         let running = RunningServices { presence, _following: following };

@@ -19,13 +19,19 @@ export function appsView({ session, status, hasLeader }) {
     apps.length > 1 ? button('Rebalance', rebalance) : nothing,
     button('Run application', create, 'primary'),
   ];
+  const none = hasLeader
+    ? empty(
+        'There are no applications. They need a cluster, and nodes that were started with --apps.',
+        'quorate app init shop --port 8080 -- ./server',
+      )
+    : nothing;
   return html`${heading({
     title: 'Applications',
     summary: 'Programs that the cluster keeps running, and moves when a node fails.',
     actions: session.owner && hasLeader && actions,
   })}
   ${hasLeader ? nothing : needsLeader('The state of applications is unknown, and singletons stop.')}
-  ${apps.length > 0 ? appTable(apps) : empty('There are no applications. They need a cluster, and nodes that were started with --apps.', 'quorate app init shop --port 8080 -- ./server')}`;
+  ${apps.length > 0 ? appTable(apps) : none}`;
 }
 
 /** @param {AppHealth[]} apps */

@@ -84,7 +84,7 @@ function summary({ health, backup }) {
       link: href(['nodes']),
     },
     { label: 'Quorum', ...quorumTile(health.quorum) },
-    { label: 'Applications', link: href(['apps']), ...appsTile(health.apps) },
+    { label: 'Applications', link: href(['apps']), ...appsTile(health) },
     {
       label: 'Latest backup',
       value: backup?.last ? time(backup.last.created_ms) : 'None',
@@ -109,10 +109,11 @@ function quorumTile(quorum) {
 }
 
 /**
- * @param {AppHealth[]} apps
+ * @param {Health} health
  * @returns {{ value: string, note: string, tone?: Tone }}
  */
-function appsTile(apps) {
+function appsTile({ apps, problems }) {
+  if (problems.some((it) => it.check === 'replay')) return { value: 'Unknown', note: 'No leader since the start' };
   if (apps.length === 0) return { value: 'None', note: 'Nothing is defined' };
   if (apps.every((it) => it.state === 'unknown')) return { value: 'Unknown', note: `${apps.length} defined` };
   const others = apps.map((it) => it.state).filter((it) => it !== 'ready');

@@ -48,6 +48,9 @@ export function registryView(context) {
  */
 function contents(cluster, context) {
   const { session, query, hasLeader } = context;
+  if (context.status.health.problems.some((it) => it.check === 'replay')) {
+    return needsLeader('The keys are on the disk, but after a restart the node needs a leader to show them.');
+  }
   const key = hexParameter(query, 'key');
   const mayWrite = session.writes && hasLeader;
   const warning = hasLeader
