@@ -178,6 +178,17 @@ def lose_all_but_the_key(mirror: Node) -> None:
     (mirror.data / "identity.key").write_bytes(key)
 
 
+def of_an_owner_with_two_mirrors(drill: Drill) -> None:
+    mirrors = [drill.use("first"), drill.use("second")]
+    for mirror in mirrors:
+        drill.until_mirrored(mirror)
+    drill.owner.stop()
+    lose_all_but_the_key(drill.owner)
+    drill.owner.start()
+    drill.owner.run("mirror", "use", f"{mirror.id}@{mirror.address}", "--all-stores")
+    drill.read_everything(drill.owner)
+
+
 def grants_of(mirror: Node) -> object:
     lines = mirror.documents("mirror", "status")
     leases = {
@@ -342,6 +353,9 @@ def main() -> None:
         print("a mirror whose disk was rolled back")
         with ExitStack() as nodes:
             after_a_rollback(Drill(binary, root / "rollback", nodes))
+        print("an owner with two mirrors that has lost its disk")
+        with ExitStack() as nodes:
+            of_an_owner_with_two_mirrors(Drill(binary, root / "owner", nodes))
         if len(sys.argv) < 3:
             print("NOT RUN: a mirror with a bucket, which needs rclone 1.65 or later")
             return

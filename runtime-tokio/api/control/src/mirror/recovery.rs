@@ -37,9 +37,14 @@ pub(crate) async fn serve(hosted: &Hosted) {
     let mut incoming = joining.streams().listen(ROOM);
     while let Some((owner, mut stream)) = incoming.next().await {
         let owned = move |machine: &Machine| {
-            // The members of a secondary store are at an endpoint behind their listeners.
+            // The members of a secondary store are at an endpoint behind their listeners. So are
+            // the other mirrors of any store.
             let is_main = |it: &MirroredStore| {
-                it.contacts.iter().all(|at| rooms::split(&at.address).0 == at.address)
+                it.contacts.iter().all(|Contact { address, .. }| {
+                    let listener = rooms::split(address).0;
+                    listener == address
+                        || replica_address(listener, &it.founding.store()) == *address
+                })
             };
             let stores =
                 machine.books().into_iter().flat_map(|books| books.stores()).map(|(_, it)| it);
