@@ -23,6 +23,8 @@ pub mod own_files;
 #[cfg(unix)]
 #[doc(hidden)]
 pub mod peer;
+#[doc(hidden)]
+pub mod pem;
 #[cfg(unix)]
 pub mod process;
 #[cfg(unix)]

@@ -459,7 +459,7 @@ def one_certificate_is_ordered_for_the_cluster(site: Site) -> None:
 def an_own_certificate_is_replaced_only_by_a_usable_one(site: Site) -> None:
     ada = site.nodes[0]
     certificate, key = self_signed(site.directory, "own", "DNS:*.example.test")
-    ada.run("secret", "set", "TLS", input=certificate.read_bytes() + key.read_bytes())
+    ada.run("secret", "set", "TLS", input=certificate.read_bytes().rstrip() + key.read_bytes())
     site.deploy("1", http='certificate = "TLS"')
     tls = ssl.create_default_context(cafile=certificate)
     ada.run("secret", "set", "TLS", "--file", certificate)

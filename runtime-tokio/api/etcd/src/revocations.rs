@@ -40,7 +40,8 @@ impl Revocations {
     }
 
     fn parse(bytes: &[u8]) -> Option<Revocations> {
-        let lists = CertificateRevocationListDer::pem_slice_iter(bytes);
+        let text = quorate_platform::pem::normalize(bytes);
+        let lists = CertificateRevocationListDer::pem_slice_iter(&text);
         let mut lists = lists.collect::<Result<Vec<_>, _>>().ok()?;
         if lists.is_empty() {
             lists.push(bytes.to_vec().into());

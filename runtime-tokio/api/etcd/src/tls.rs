@@ -111,8 +111,13 @@ const SUPPORTED: &str =
 
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
+fn read_pem(path: &Path) -> Result<Vec<u8>, String> {
+    quorate_platform::pem::read(path)
+        .map_err(|error| format!("cannot read {}: {error}", path.display()))
+}
+
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    match CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
+    match CertificateDer::pem_slice_iter(&read_pem(path)?).collect::<Result<Vec<_>, _>>() {
         Ok(all) if all.is_empty() => Err(format!("{} contains no certificate", path.display())),
         read => read.map_err(|error| format!("cannot read {}: {error}", path.display())),
     }
@@ -122,7 +127,7 @@ impl TlsFiles {
     fn identity(&self) -> Result<Option<Identity>, String> {
         let Some(certificate) = &self.certificate else { return Ok(None) };
         let (chain, path) = (certificates(certificate)?, self.key.as_ref().unwrap_or(certificate));
-        let key = PrivateKeyDer::from_pem_file(path);
+        let key = PrivateKeyDer::from_pem_slice(&read_pem(path)?);
         Ok(Some((
             chain,
             key.map_err(|error| {

@@ -72,10 +72,11 @@ fn read(files: &Certificate) -> Result<TlsAcceptor, Failure> {
         let message = format!("cannot load the HTTP certificate from {}: {why}", path.display());
         Failure::new(Code::Usage, message)
     };
-    let chain = CertificateDer::pem_file_iter(&files.chain)
-        .and_then(Iterator::collect::<Result<Vec<CertificateDer<'static>>, _>>)
+    let text = |path: &Path| quorate_platform::pem::read(path).map_err(|error| wrong(path, &error));
+    let chain = CertificateDer::pem_slice_iter(&text(&files.chain)?)
+        .collect::<Result<Vec<CertificateDer<'static>>, _>>()
         .map_err(|error| wrong(&files.chain, &error))?;
-    let key = PrivateKeyDer::from_pem_file(&files.key)
+    let key = PrivateKeyDer::from_pem_slice(&text(&files.key)?)
         .map_err(|error| wrong(&files.key, &pem_key_error(&files.key, &error)))?;
     if chain.is_empty() {
         return Err(wrong(&files.chain, &io::Error::other("the file contains no certificate")));

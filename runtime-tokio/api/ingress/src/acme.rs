@@ -152,7 +152,8 @@ impl Client {
             let failed = |why: &dyn Error| StartError::Authority(path.clone(), why.to_string());
             let pem = std::fs::read(path).map_err(|error| failed(&error))?;
             authorities =
-                reqwest::Certificate::from_pem_bundle(&pem).map_err(|error| failed(&error))?;
+                reqwest::Certificate::from_pem_bundle(&quorate_platform::pem::normalize(&pem))
+                    .map_err(|error| failed(&error))?;
             if authorities.is_empty() {
                 return Err(failed(&PemError::NoChain));
             }

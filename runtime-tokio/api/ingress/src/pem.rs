@@ -29,7 +29,7 @@ pub(crate) enum PemError {
 pub(crate) type Loaded = (Arc<CertifiedKey>, (u64, u64));
 
 pub(crate) fn load(pem: &[u8], host: &HostName) -> Result<Loaded, PemError> {
-    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
+    let pem = &quorate_platform::pem::normalize(pem)[..];
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or(PemError::NoChain)?;
     let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| PemError::NoKey)?;
