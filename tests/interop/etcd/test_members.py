@@ -275,6 +275,26 @@ class Membership(Case):
             eventually(lambda lost=lost: lost.get("/readyz")[0] == 200)
         self.assertEqual(set(listed(members[0])), {it.data.name for it in members})
 
+    def test_a_member_that_a_recovery_has_dropped_fails_its_checks_and_founds_nothing(self):
+        first, lost = members = self.servers.members(2)
+        learner = self.servers.add(Member)
+        etcdctl(first, "member", "add", learner.data.name, "--learner", "--peer-urls", learner.peer_url)
+        serving(learner.start("--initial-cluster-state=existing", members=[*members, learner]))
+        lost.kill()
+        eventually(lambda: run(BINARY, "--data", first.data, "cluster", "recover", "--without", lost.data.name))
+        eventually(lambda: b"no longer in a cluster" in attempt(BINARY, "--data", learner.data, "doctor").stdout)
+        self.assertIn(b"first start", attempt(BINARY, "--data", learner.data, "cluster", "init").stderr)
+
+    def test_the_probes_fail_while_the_disk_hangs(self):
+        self.need(os.geteuid() == 0 and shutil.which("strace"), "a hung disk, which needs root and strace")
+        (member,) = self.servers.members(1)
+        delay = ["-e", "trace=fdatasync,fsync", "-e", "inject=fdatasync,fsync:delay_enter=600s"]
+        tracer = self.enterContext(subprocess.Popen(["strace", "-qfo/dev/null", f"-p{member.process.pid}", *delay]))
+        self.addCleanup(tracer.kill)
+        eventually(lambda: attempt("etcdctl", "--endpoints", member.url, "put", "a", "1").returncode)
+        self.assertEqual([member.get(path)[0] for path in ("/readyz", "/health")], [503, 503])
+        self.assertRaises(subprocess.CalledProcessError, etcdctl, member, "endpoint", "health")
+
     def test_members_that_all_move_find_each_other_at_the_updated_urls(self):
         members = self.servers.members(3)
         eventually(lambda: "" not in listed(members[0]))

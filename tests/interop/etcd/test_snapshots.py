@@ -94,6 +94,10 @@ class Snapshots(Case):
         self.assertIn("found 1 leases", etcdctl(member, "lease", "list"))
         eventually(lambda: "NOSPACE" in etcdctl(member, "alarm", "list"))
         etcdctl(member, "member", "add", "next", "--learner", "--peer-urls", self.servers.add(Member).peer_url)
+        self.assertNotIn("was not restored", member.log.read_text())
+        member.stop()
+        member.start(f"--initial-snapshot={self.servers.root}/mistyped.db")
+        eventually(lambda: "was not restored" in member.log.read_text())
 
     def test_a_role_keeps_all_its_entries_for_one_range(self):
         etcd = self.servers.etcd()

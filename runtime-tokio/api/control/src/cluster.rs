@@ -140,6 +140,11 @@ async fn execute_checked(
 ) -> Result<Answer, Failure> {
     if let Some(joining) = &hosted.joining {
         joining.wait_after_start().await;
+        if joining.is_etcd_member() && matches!(request, Ask::Init | Ask::InitAbove { .. }) {
+            let message = "an etcd member founds a cluster only at its first start, or its clients \
+                           could get a second one: see `quorate doctor`";
+            return Err(Failure::new(Code::Refused, message));
+        }
         // A node that is still joining may found a cluster only if no seed can have one.
         let is_blocked = match request {
             Ask::Init | Ask::InitAbove { .. } => !joining.may_found_cluster(),

@@ -184,11 +184,11 @@ impl Joining {
         self.joiner().stage() == Stage::Alone
     }
 
-    /// Whether the node was started with `--bootstrap` and has finished joining, so that it belongs
+    /// Whether the node was started with `--bootstrap` or etcd's flags, and has finished joining, so that it belongs
     /// in a cluster.
     #[must_use]
     pub fn expects_cluster(&self) -> bool {
-        self.0.config.bootstrap && self.joiner().stage() == Stage::Done
+        (self.0.config.bootstrap || self.is_etcd_member()) && self.joiner().stage() == Stage::Done
     }
 
     /// Whether the node was started with etcd's flags.

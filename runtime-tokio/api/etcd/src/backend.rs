@@ -148,6 +148,14 @@ impl Backend {
         Ok(HeaderResponse { header: Some(self.header(revision)) })
     }
 
+    /// Fails while the disk hangs. Reads do not show that, because unlike etcd's they need no disk.
+    pub(crate) async fn check_disk(&self) -> Result<(), Status> {
+        quorate_control::stores::check_disk(&self.hosted).await.map_err(|why| {
+            tracing::warn!("{why}");
+            Status::unavailable(format!("quorate: {}", why.message))
+        })
+    }
+
     pub(crate) fn check_loaded(&self, state: &RegistrySnapshot) -> Result<(), Status> {
         if self.condition.get(state)?.is_loading() {
             return Err(Status::unavailable("quorate: the cluster is still loading its snapshot"));

@@ -123,7 +123,7 @@ fn of_cluster(error: &ClusterError) -> Status {
         ClusterError::Refused(Error::Busy) => too_many_requests(),
         ClusterError::Refused(Error::TooLarge) => too_large(),
         ClusterError::Refused(Error::NoCluster) => Status::failed_precondition(
-            "quorate: this node is in no cluster: run `quorate cluster init` and `quorate cluster upgrade`, or add it to one",
+            "quorate: this node is in no cluster: see `quorate doctor`, or for a new installation run `quorate cluster init`",
         ),
         ClusterError::Refused(Error::WrongSeat(_)) => Status::unavailable(
             "quorate: this node is a witness or has no data yet: use another member",

@@ -44,6 +44,9 @@ async fn probe_read(backend: &Backend, read: Read) -> Result<(), Status> {
     if read == Read::Local && !backend.has_caught_up() {
         return failure(backend).await;
     }
+    if read == Read::Linearizable {
+        backend.check_disk().await?;
+    }
     backend.check_loaded(&*backend.read(read).await?)?;
     match read == Read::Linearizable && !*backend.is_open.borrow() {
         true => Err(Status::unavailable("quorate: this member does not serve clients now")),

@@ -74,12 +74,20 @@ pub(crate) async fn run(
 
 async fn until_ready(backend: &Arc<Backend>) -> Result<(), Failure> {
     let expected = backend.options.snapshot.as_deref().map_or(Expected::Nothing, expected_of);
+    let is_founded = backend.cluster.status().await.is_ok_and(|it| it.cluster.is_some());
     prepare(backend).await?;
     let mut snapshot = None;
     let mut next_report = Instant::now() + REPORT_INTERVAL;
     loop {
         let why = match next_step(backend, expected).await {
-            Ok(Start::Serve) => return Ok(()),
+            Ok(Start::Serve) => {
+                let unused =
+                    backend.options.snapshot.as_ref().filter(|_| is_founded && snapshot.is_none());
+                if let Some(file) = unused.map(|path| path.display()) {
+                    warn!(%file, "the snapshot was not restored: that needs an empty data directory on every member");
+                }
+                return Ok(());
+            }
             Ok(Start::Load) => {
                 load(backend, &mut snapshot).await?;
                 continue;

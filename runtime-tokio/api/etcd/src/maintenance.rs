@@ -82,6 +82,8 @@ pub(crate) async fn alarm(
     let kind = KINDS.get((alarm as usize).wrapping_sub(1)).copied();
     let affected = match kind {
         _ if action == LIST => {
+            // `etcdctl endpoint health` relies on this call.
+            backend.check_disk().await?;
             backend.read(backend.best_read()).await?;
             let mut all = alarms(backend)?;
             all.retain(|(_, it)| kind.is_none_or(|kind| kind == *it));
