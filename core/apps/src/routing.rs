@@ -136,6 +136,11 @@ pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), W
                 )));
             }
             if let Some(port) = shared_port(definition, other) {
+                if definition.tcp.iter().chain(&other.tcp).any(|tcp| tcp.listen == port) {
+                    return Err(Wrong(format!(
+                        "`{name}` also uses port {port}, and every ingress listens on a `tcp` port: choose another"
+                    )));
+                }
                 return Err(Wrong(format!(
                     "`{name}` also uses port {port}, and would get this application's requests on a \
                      node that runs both: choose another port, or set `place.apart_from`"

@@ -14,6 +14,7 @@ const MACHINES: [(u16, &str); 5] =
     [(3, "x86"), (40, "arm"), (62, "x86_64"), (183, "aarch64"), (243, "riscv64")];
 /// The type of the ELF program header that names the dynamic loader.
 const PT_INTERP: u64 = 3;
+const PT_LOAD: u64 = 1;
 
 /// Why a file cannot be started. Each message follows the file's name.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +29,8 @@ pub(crate) enum Defect {
     Compressed,
     #[error("is neither a binary nor a script that begins with `#!`: check the download")]
     NotAProgram,
+    #[error("is truncated: copy or download it again")]
+    Truncated,
     #[error("has Windows line endings: convert it with `dos2unix`")]
     CarriageReturn,
     #[error(
@@ -44,6 +47,9 @@ pub(crate) fn check(program: &Path) -> Result<(), Defect> {
     let head = read_head(program)?;
     let interpreter = match &head[..] {
         [0x7f, b'E', b'L', b'F', ..] if OS != "linux" => Err(Defect::OtherPlatform("Linux")),
+        [0x7f, b'E', b'L', b'F', ..] if least_bytes(&head) > program.metadata()?.len() => {
+            Err(Defect::Truncated)
+        }
         [0x7f, b'E', b'L', b'F', ..] => check_machine(&head).map(|()| loader(&head)),
         [0xcf, 0xfa, 0xed, 0xfe, ..] | [0xca, 0xfe, 0xba, 0xbe, ..] => match OS {
             "macos" => Ok(None),
@@ -100,12 +106,24 @@ fn check_machine(head: &[u8]) -> Result<(), Defect> {
     name.filter(|name| !runs(name)).map_or(Ok(()), |name| Err(Defect::OtherPlatform(name)))
 }
 
-/// Returns the dynamic loader of a 64-bit ELF file.
-fn loader(head: &[u8]) -> Option<String> {
-    let table = number(head, 32, 8).filter(|at| head[4] == 2 && *at < HEAD_BYTES)?;
+/// Returns the offsets of a 64-bit little-endian ELF file's program headers of one type.
+fn segments(head: &[u8], kind: u64) -> Option<impl Iterator<Item = u64>> {
+    let table = number(head, 32, 8).filter(|at| head[4..6] == [2, 1] && *at < HEAD_BYTES)?;
     let entry_bytes = number(head, 54, 2)?;
-    let mut entries = (0..number(head, 56, 2)?).map(|index| table + index * entry_bytes);
-    let entry = entries.find(|at| number(head, *at, 4) == Some(PT_INTERP))?;
+    let entries = (0..number(head, 56, 2)?).map(move |index| table + index * entry_bytes);
+    Some(entries.filter(move |at| number(head, *at, 4) == Some(kind)))
+}
+
+/// Returns the length that such a file needs for the parts that are loaded.
+fn least_bytes(head: &[u8]) -> u64 {
+    let end =
+        |at| number(head, at + 32, 8).filter(|it| *it > 0)?.checked_add(number(head, at + 8, 8)?);
+    segments(head, PT_LOAD).into_iter().flatten().filter_map(end).max().unwrap_or(0)
+}
+
+/// Returns the dynamic loader of such a file.
+fn loader(head: &[u8]) -> Option<String> {
+    let entry = segments(head, PT_INTERP)?.next()?;
     let name = head.get(usize::try_from(number(head, entry + 8, 8)?).ok()?..)?;
     Some(std::ffi::CStr::from_bytes_until_nul(name).ok()?.to_string_lossy().into_owned())
 }
@@ -127,6 +145,7 @@ mod tests {
         };
         let mut binary = fs::read("/bin/sh").unwrap();
         assert_eq!([verdict(&binary), verdict(b"#!/bin/sh -e\n")], ["", ""]);
+        assert!(verdict(&binary[..8_000]).contains("truncated"));
         let at = binary.windows(4).position(|it| it == b"/ld-").unwrap();
         binary[at + 1] = b'x';
         assert!(verdict(&binary).contains("/xd-"));

@@ -177,7 +177,8 @@ fn details(report: &Report) -> impl Iterator<Item = String> {
     let written = report.details.iter().flat_map(|it| &it.in_artifact).map(|file| {
         format!(
             "the program keeps {} in its artifact, where a deploy or a failover leaves it behind: \
-             declare its path in `files` or `database`, and move the data there",
+             declare its path in `files` or `database` if you have not, move the data to the replicated \
+             path, such as $QUORATE_FILES_1, and run `quorate app restart` to link the two",
             file.escape_debug()
         )
     });

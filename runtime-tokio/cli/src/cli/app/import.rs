@@ -137,7 +137,7 @@ fn text_report(conversion: &Conversion, directory: &Path, is_dry_run: bool) -> S
     if !is_dry_run {
         text.push_str(
             "\nReview the definitions. Each replaces any application of the same name.\n\
-             Then pull the images on each node, run `docker compose down`, and:\n",
+             Then run `docker compose down`, and:\n",
         );
         for application in applications {
             let path = path_of(application, directory);

@@ -39,7 +39,11 @@ pub(crate) fn mark_extracted(artifact: &Path) -> io::Result<()> {
 pub fn is_occupied(path: &Path) -> bool {
     match path.symlink_metadata() {
         Ok(found) if found.is_dir() => fs::read_dir(path).map_or(true, |mut all| {
-            all.any(|it| !it.is_ok_and(|it| is_placeholder(&it.file_name().to_string_lossy())))
+            all.any(|it| {
+                !it.is_ok_and(|it| {
+                    is_placeholder(&it.file_name().to_string_lossy()) || !is_occupied(&it.path())
+                })
+            })
         }),
         Ok(_) => true,
         Err(error) => error.kind() != io::ErrorKind::NotFound,
