@@ -214,6 +214,10 @@ def agrees_with_status(site: Site, console: Console, verdict: str) -> None:
 
 
 def outages(site: Site, console: Console, inspector: Inspector) -> None:
+    console.open("apps/shop")
+    console.shows("Commits")
+    console.open("nodes/cai")
+    console.shows("Free disk space")
     site.nodes["cai"].kill()
     agrees_with_status(site, console, "degraded")
     inspector.inspect_all(console, "degraded")

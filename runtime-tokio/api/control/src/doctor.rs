@@ -44,7 +44,7 @@ pub(super) async fn examine(
     trust_disk: bool,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let checks = checks(hosted, trust_disk).await?;
+    let checks = checks(hosted, trust_disk, &mut BTreeMap::new()).await?;
     let well = checks.iter().all(|check| check.ok);
     for check in checks {
         send(replies, Reply::Check(check)).await?;
@@ -64,7 +64,12 @@ pub(super) fn stopped(hosted: &Hosted) -> Option<CheckDoc> {
     has_stopped.then(|| CheckDoc::fail("node", finding))
 }
 
-pub(super) async fn checks(hosted: &Hosted, trust_disk: bool) -> Result<Vec<CheckDoc>, Failure> {
+/// Runs all checks, and adds what the other nodes report to `resources`.
+pub(super) async fn checks(
+    hosted: &Hosted,
+    trust_disk: bool,
+    resources: &mut peers::Resources,
+) -> Result<Vec<CheckDoc>, Failure> {
     if let Err(failure) = super::stores::check_disk(hosted).await {
         return Ok(vec![CheckDoc::fail("disk", failure.message)]);
     }
@@ -72,7 +77,7 @@ pub(super) async fn checks(hosted: &Hosted, trust_disk: bool) -> Result<Vec<Chec
     let names = names::all(hosted.first.as_ref().unwrap_or(&hosted.node)).await?;
     // This may wait for a frozen node, which the other checks then already know of.
     let asks_peers = hosted.running && !hosted.node.cluster().is_external();
-    let of_peers = if asks_peers { peers::examine(hosted, &names).await } else { None };
+    let of_peers = if asks_peers { peers::examine(hosted, &names, resources).await } else { None };
     let status = hosted.node.quick_status().await.map_err(node_failure)?;
     let mut checks = store_checks(Store::addressed(hosted), &names).await?;
     if let Some(progress) = hosted.joining.as_ref().and_then(|joining| joining.progress()) {

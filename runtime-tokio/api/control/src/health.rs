@@ -8,6 +8,7 @@ use quorate_core::apps::service::State as ServiceState;
 use quorate_core::apps::service::catalog::Filter;
 use quorate_runtime_tokio::node::cluster::{self, Seat};
 
+use crate::doctor::peers::{Resources, own_resources};
 use crate::failures::node_failure;
 use crate::hosted::Hosted;
 use crate::protocol::app::{AppDoc, NodeDoc};
@@ -25,12 +26,15 @@ struct Sources<'a> {
     aliases: BTreeMap<String, String>,
     cluster: Option<cluster::Status>,
     overview: &'a Overview,
+    resources: Resources,
 }
 
 pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<HealthDoc, Failure> {
     // A node that cannot be examined is when its status is needed most.
     let unexamined = |failure: Failure| vec![CheckDoc::fail("doctor", failure.message)];
-    let mut problems = doctor::checks(hosted, false).await.unwrap_or_else(unexamined);
+    let mut resources = Resources::from([(status.node.clone(), own_resources(hosted))]);
+    let mut problems =
+        doctor::checks(hosted, false, &mut resources).await.unwrap_or_else(unexamined);
     problems.retain(|check| !check.ok || check.warning);
     problems.sort_by_key(|check| check.ok);
     let (peers, metrics) = hosted.node.peers().await.map_err(node_failure)?;
@@ -50,10 +54,16 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
             .ok()
             .filter(|it| it.cluster.is_some() && !cluster.is_external()),
         overview: &overview,
+        resources,
     };
     let mut nodes: Vec<NodeHealthDoc> = status.members.iter().map(|it| sources.node(it)).collect();
     nodes.sort_by_key(|it| {
-        (it.node != status.node, it.state != NodeState::Unreachable, it.name.clone())
+        (
+            it.node != status.node,
+            it.state != NodeState::Unreachable,
+            it.state == NodeState::Removed,
+            it.name.clone(),
+        )
     });
     let quorum = sources.cluster.as_ref().map(|cluster| {
         let voters = cluster.members.iter().filter(|member| member.seat != Seat::Learner);
@@ -136,6 +146,7 @@ impl Sources<'_> {
             restriction: scheduled.and_then(NodeDoc::restriction).map(String::from),
             labels: scheduled.iter().flat_map(|doc| &doc.labels).map(ToString::to_string).collect(),
             apps: current.map(|doc| doc.apps.clone()).unwrap_or_default(),
+            resources: self.resources.get(id).copied(),
             remarks: peer.map(PeerDoc::remarks).unwrap_or_default(),
         }
     }

@@ -8,6 +8,7 @@ use quorate_control::protocol::health::{
 };
 use quorate_control::protocol::{CheckDoc, Code, Failure, Reply, Request};
 use quorate_control::session::Session;
+use quorate_units::format_size;
 
 use super::output::{Output, Show};
 use super::text::{column, name_of, short};
@@ -118,6 +119,8 @@ fn details(node: &NodeHealthDoc, problems: &[CheckDoc]) -> String {
         ("address", node.address.clone()),
         ("round trip", node.round_trip_us.map(|us| format!("{:.1} ms", us as f64 / 1e3))),
         ("clock", node.clock_offset_ms.map(|ms| format!("{ms:+} ms"))),
+        ("memory", node.resources.and_then(|it| it.memory_bytes).map(format_size)),
+        ("free space", node.resources.and_then(|it| it.disk_free_bytes).map(format_size)),
         ("connection", joined(&node.remarks, "; ")),
         ("scheduling", node.restriction.clone()),
         ("labels", joined(&node.labels, " ")),

@@ -36,8 +36,10 @@ impl Apps<'_> {
                 memory_bytes,
             };
             let problem = answer.as_ref().err().map(ToString::to_string);
-            let samples = answer.into_iter().flatten().map(document).collect();
-            self.send(AppAnswer::Usage { node: node.to_string(), samples, problem }).await?;
+            let (samples, commits) = answer.unwrap_or_default();
+            let samples = samples.into_iter().map(document).collect();
+            self.send(AppAnswer::Usage { node: node.to_string(), samples, commits, problem })
+                .await?;
         }
         Ok(())
     }

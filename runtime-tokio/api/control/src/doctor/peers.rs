@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use quorate_runtime_tokio::node::data_dir::disk;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 use tracing::debug;
@@ -16,6 +17,7 @@ use tracing::debug;
 use crate::hosted::Hosted;
 use crate::lines;
 use crate::protocol::CheckDoc;
+use crate::protocol::health::ResourcesDoc;
 use crate::stores::{Store, Writability};
 
 const ROOM: &str = "health";
@@ -25,6 +27,9 @@ const MAX_ANSWER_BYTES: u64 = 16 << 10;
 /// The time after which an answer says that the disk hangs.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// What the nodes have reported, by their ids.
+pub(crate) type Resources = BTreeMap<String, ResourcesDoc>;
 
 fn streams(hosted: &Hosted) -> Option<&Streams> {
     hosted.joining.as_ref().map(|it| it.streams())
@@ -52,8 +57,16 @@ async fn answer(hosted: &Hosted, peer: NodeId, mut stream: Stream) -> io::Result
         lines::write(&mut stream, &[CheckDoc::fail("disk", "it hangs or is overloaded")]).await?;
     } else if hosted.node.standing(peer).await.map_err(io::Error::other)? == Some(State::Active) {
         lines::write(&mut stream, &own_failures(hosted).await).await?;
+        lines::write(&mut stream, &own_resources(hosted)).await?;
     }
     stream.shutdown().await
+}
+
+pub(crate) fn own_resources(hosted: &Hosted) -> ResourcesDoc {
+    ResourcesDoc {
+        memory_bytes: quorate_platform::limits::resident_bytes(),
+        disk_free_bytes: disk(&hosted.data).ok().and_then(|disk| disk.free_bytes),
+    }
 }
 
 async fn own_failures(hosted: &Hosted) -> Vec<CheckDoc> {
@@ -68,7 +81,11 @@ async fn own_failures(hosted: &Hosted) -> Vec<CheckDoc> {
 }
 
 /// Asks the reachable members of the cluster. One that does not answer is left to the other checks.
-pub(super) async fn examine(hosted: &Hosted, names: &BTreeMap<String, String>) -> Option<CheckDoc> {
+pub(super) async fn examine(
+    hosted: &Hosted,
+    names: &BTreeMap<String, String>,
+    resources: &mut Resources,
+) -> Option<CheckDoc> {
     // The simulated operator judges each node by its own checks.
     let streams = streams(hosted).filter(|_| !cfg!(madsim))?;
     let members = hosted.node.cluster().status().await.ok()?.members;
@@ -81,14 +98,22 @@ pub(super) async fn examine(hosted: &Hosted, names: &BTreeMap<String, String>) -
         let ask = async {
             let room = format!("{}/{ROOM}", contact.address);
             let stream = streams.open(&room, contact.node).await?;
-            lines::read::<Vec<CheckDoc>>(&mut BufReader::new(stream.take(MAX_ANSWER_BYTES))).await
+            let mut answer = BufReader::new(stream.take(MAX_ANSWER_BYTES));
+            let failures: Option<Vec<CheckDoc>> = lines::read(&mut answer).await?;
+            let reported: Option<ResourcesDoc> = lines::read(&mut answer).await?;
+            io::Result::Ok((contact.node, failures.unwrap_or_default(), reported))
         };
-        let first = timeout(TIMEOUT, ask).await.ok()?.ok()??.into_iter().next()?;
-        let name = names.get(&contact.node.to_string()).cloned();
-        let name = name.unwrap_or_else(|| contact.node.short().to_string());
-        Some(format!("{name} reports `{}: {}`", first.check, first.finding.replace('`', "")))
+        timeout(TIMEOUT, ask).await.ok()?.ok()
     });
-    let findings: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
+    let mut findings = Vec::new();
+    for (node, failures, reported) in join_all(asked).await.into_iter().flatten() {
+        resources.extend(reported.map(|it| (node.to_string(), it)));
+        let name =
+            names.get(&node.to_string()).cloned().unwrap_or_else(|| node.short().to_string());
+        findings.extend(failures.first().map(|first| {
+            format!("{name} reports `{}: {}`", first.check, first.finding.replace('`', ""))
+        }));
+    }
     let finding = format!("{}; run `quorate doctor` there", super::listed(findings.iter()));
     (!findings.is_empty()).then(|| CheckDoc::warn("other nodes", finding))
 }

@@ -213,6 +213,8 @@ tagged! { "answer", JsonSchema
         Usage {
             node: String,
             samples: Vec<UsageDoc>,
+            /// A counter of the commits to its replicated databases and files.
+            commits: Option<u64>,
             /// Why that is not known.
             problem: Option<String>,
         },

@@ -157,6 +157,16 @@ pub struct NodeHealthDoc {
     pub apps: Vec<String>,
     /// Why there is no connection, and other details of it.
     pub remarks: Vec<String>,
+    /// Absent unless the node was asked, and has answered.
+    pub resources: Option<ResourcesDoc>,
+}
+
+/// What a node's process uses, and what its disk has left.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ResourcesDoc {
+    pub memory_bytes: Option<u64>,
+    pub disk_free_bytes: Option<u64>,
 }
 
 /// The voters of a cluster.

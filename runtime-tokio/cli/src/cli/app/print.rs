@@ -37,7 +37,7 @@ impl Show for AppAnswer {
                 }
                 Ok(())
             }
-            AppAnswer::Usage { node, samples, problem } => {
+            AppAnswer::Usage { node, samples, problem, .. } => {
                 writeln!(out, "{}  {}", column(node), usage(samples, problem.as_deref()))
             }
             AppAnswer::Owner(OwnerDoc { partition, node, address, token }) => {

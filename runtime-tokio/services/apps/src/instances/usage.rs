@@ -9,18 +9,22 @@ use quorate_runtime_tokio::net::streams::Stream;
 use tokio::time::timeout;
 
 use super::{Instances, MAX_MESSAGE_BYTES, Refusal, Request, send_verdict};
-use crate::Apps;
 use crate::framing::{read_message, write_messages};
 use crate::usage::Sample;
+use crate::{Apps, Database};
 
 /// How long another node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Instances {
-    /// Returns the history of the instance on `node`, oldest first.
-    pub async fn usage(&self, node: NodeId, app: &Name) -> Result<Vec<Sample>, Refusal> {
+    /// Returns the history of the instance on `node`, oldest first, and its databases' count of commits.
+    pub async fn usage(
+        &self,
+        node: NodeId,
+        app: &Name,
+    ) -> Result<(Vec<Sample>, Option<u64>), Refusal> {
         if node == self.node.id() {
-            return Ok(self.apps.as_ref().ok_or(Refusal::NotReady)?.usage(app));
+            return Ok(read(self.apps.as_ref().ok_or(Refusal::NotReady)?, app).await);
         }
         let mut stream = self.request(node, Request::Usage(app.clone()), TIMEOUT).await?;
         let samples = timeout(TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await;
@@ -37,7 +41,13 @@ impl Apps {
     }
 }
 
+async fn read(apps: &Apps, app: &Name) -> (Vec<Sample>, Option<u64>) {
+    let positions = timeout(TIMEOUT / 2, Database::positions(&apps.databases(app))).await;
+    let commits = positions.ok().flatten().map(|all| all.values().map(|(txid, _)| txid).sum());
+    (apps.usage(app), commits)
+}
+
 pub(super) async fn serve(apps: &Apps, app: &Name, mut stream: Stream) -> io::Result<()> {
     send_verdict(&mut stream, Ok(())).await?;
-    write_messages(&mut stream, &[apps.usage(app)]).await
+    write_messages(&mut stream, &[read(apps, app).await]).await
 }

@@ -62,6 +62,7 @@ interface NodeHealth {
   labels: string[];
   apps: string[];
   remarks: string[];
+  resources: { memory_bytes: number | null; disk_free_bytes: number | null } | null;
 }
 
 interface AppHealth {
@@ -88,11 +89,17 @@ interface App {
   databases?: Database[];
   ring?: { partitions: number; moving: number; unowned: number; shares: Share[] };
   moves?: Move[];
-  deployment?: { certificates: { host: string; expires_ms: number | null }[]; jobs: Job[]; release_ms: number | null };
+  deployment?: {
+    urls: string[];
+    certificates: { host: string; expires_ms: number | null }[];
+    jobs: Job[];
+    release_ms: number | null;
+  };
 }
 
 interface Usage {
   node: string;
+  commits: number | null;
   samples: { at_ms: number; millicores: number; memory_bytes: number }[];
 }
 

@@ -53,21 +53,25 @@ const METRICS = [
   'records_total',
   'cluster_revision',
   'sent_bytes_total',
+  'ingress_responses_total',
   'http_request_duration_seconds_count',
 ];
-const METRIC_LINE = new RegExp(`^quorate_(${METRICS.join('|')})(?:\\{.*\\})? (\\S+)$`, 'gm');
+const METRIC_LINE = new RegExp(`^quorate_(${METRICS.join('|')})(?:\\{(?:app="([^"]*)")?.*\\})? (\\S+)$`, 'gm');
 
 /** @type {{ sums: Map<string, number>, dueMs: number } | undefined} */
 let latest;
 
-/** Records each of `METRICS` under its name, summed over its labels, and returns the latest values. */
+/** Records each of `METRICS` under its name and any `app`, summed over its other labels, and returns the latest values. */
 export function watchMetrics() {
   const load = async (/** @type {AbortSignal} */ signal) => {
     if (latest && performance.now() < latest.dueMs) return latest.sums;
     const text = await (await read('/metrics', signal)).text();
     /** @type {Map<string, number>} */
     const sums = new Map();
-    for (const [, name, value] of text.matchAll(METRIC_LINE)) sums.set(name, (sums.get(name) ?? 0) + Number(value));
+    for (const [, metric, app, value] of text.matchAll(METRIC_LINE)) {
+      const name = app ? `${metric} ${app}` : metric;
+      sums.set(name, (sums.get(name) ?? 0) + Number(value));
+    }
     for (const [name, sum] of sums) record(name, sum);
     const intervalMs = Math.min((text.length / METRIC_BYTES_PER_SAMPLE) * SAMPLE_MS, MAX_SAMPLE_MS);
     latest = { sums, dueMs: performance.now() + intervalMs - SAMPLE_MS / 2 };

@@ -40,7 +40,7 @@ export function nodeView(context) {
   ${hasLeader ? nothing : needsLeader('Nodes cannot be drained or cordoned, and their applications are unknown.')}
   ${node.remarks.map((it) => notice(node.state === 'up' ? 'idle' : 'bad', sentence(it)))}
   ${panel('Details', details, session.owner && membership(node, context))}
-  ${panel('Resources', isHere ? resources() : empty('A node reports its resources in its own console.'))}
+  ${panel('Resources', isHere ? resources() : reported(node))}
   ${apps.length > 0 ? html`<h2>Applications</h2>${appTable(apps)}` : nothing}`;
 }
 
@@ -68,6 +68,15 @@ function membership(node, { status, hasLeader }) {
     node.role === 'learner' ? button('Make voter', () => act.promote(node)) : nothing,
     button('Remove from cluster', () => act.removeFromCluster(node), 'danger'),
   ];
+}
+
+/** @param {NodeHealth} node */
+function reported({ resources: it }) {
+  if (!it) return empty('It has reported none. Its own console shows them.');
+  return facts([
+    ['Memory', it.memory_bytes !== null && size(it.memory_bytes)],
+    ['Free disk space', it.disk_free_bytes !== null && size(it.disk_free_bytes)],
+  ]);
 }
 
 function resources() {

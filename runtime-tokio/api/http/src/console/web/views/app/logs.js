@@ -12,8 +12,8 @@ import { html, nothing } from '../../vendor/lit-html/lit-html.js';
 
 const MAX_LINES = 1000;
 const MAX_LINE_CHARS = 4000;
-/** The escape sequences with which programs colour their output, as `display` shows them. */
-const COLOURS = /\\u\{1b\}\[[\d;]*m/g;
+/** The escape sequences with which programs colour their output or move the cursor, as `display` shows them. */
+const COLOURS = /\\u\{1b\}\[[\d;?]*[A-Za-z]/g;
 
 /** @typedef {{ node: string, text: string, atMs?: number, isNote?: boolean, isOpen?: boolean }} Line */
 /** @typedef {{ node: string, text: Bytes, times_ms?: number[], note?: string }} Output */

@@ -1,9 +1,9 @@
 // An application's status. Each function in `PANELS` draws one subject, or nothing if the application lacks it.
 
-import { url } from '../../lib/api.js';
+import { get, url } from '../../lib/api.js';
 import { capitalized, counted, duration, number, size } from '../../lib/format.js';
-import { watch } from '../../lib/live.js';
-import { samples } from '../../lib/samples.js';
+import { poll } from '../../lib/live.js';
+import { rates, record, samples, watchMetrics } from '../../lib/samples.js';
 import { nodeName } from '../../lib/status.js';
 import { graph } from '../../parts/graph.js';
 import { empty, notice, panel } from '../../parts/layout.js';
@@ -77,10 +77,30 @@ function checks({ checks }) {
   });
 }
 
-/** @param {App} app */
-function resources({ name }) {
+/**
+ * @param {string} name
+ * @param {AbortSignal} signal
+ */
+async function readUsage(name, signal) {
   /** @type {Usage[]} */
-  const all = watch(url`/v1/apps/${name}/usage`, USAGE_POLL_MS).data ?? [];
+  const all = await get(url`/v1/apps/${name}/usage`, signal);
+  record(`commits ${name}`, all[0]?.commits ?? undefined);
+  return all;
+}
+
+/**
+ * @param {App} app
+ * @param {Context} context
+ */
+function resources({ name, deployment }, { status }) {
+  const all = poll(`usage ${name}`, (signal) => readUsage(name, signal), USAGE_POLL_MS).data ?? [];
+  if (deployment?.urls.length) watchMetrics();
+  const activity = [
+    ['Commits', `commits ${name}`],
+    [`Requests through ${nodeName(status.node)}`, `ingress_responses_total ${name}`],
+  ]
+    .filter(([, counter]) => samples(counter).length > 0)
+    .map(([title, counter]) => graph(title, rates(counter), (it) => `${number(it)}/s`));
   const graphs = (/** @type {Usage} */ { node, samples }) => {
     const cpu = samples.map((it) => ({ atMs: it.at_ms, value: it.millicores }));
     const memory = samples.map((it) => ({ atMs: it.at_ms, value: it.memory_bytes }));
@@ -89,8 +109,8 @@ function resources({ name }) {
       graph(`Memory on ${nodeName(node)}`, memory, size),
     ];
   };
-  if (all.length === 0) return nothing;
-  return panel('Resources', html`<div class="graphs">${all.slice(0, MAX_GRAPHED_INSTANCES).map(graphs)}</div>`);
+  const shown = [...all.slice(0, MAX_GRAPHED_INSTANCES).flatMap(graphs), ...activity];
+  return shown.length > 0 ? panel('Resources', html`<div class="graphs">${shown}</div>`) : nothing;
 }
 
 /** @param {App} app */
