@@ -251,7 +251,7 @@ def from_a_backup(drill: Drill) -> None:
 
 def after_a_rollback(drill: Drill) -> None:
     bucket = drill.root / "bucket"
-    bucket.mkdir()
+    (bucket / "admissions").mkdir(parents=True)
     flags = [*TERMS, "--bucket", str(bucket)]
     mirror = drill.use("mirror", "--bucket", str(bucket))
     drill.until_mirrored(mirror)

@@ -351,7 +351,9 @@ def what_a_program_writes_by_relative_paths_is_replicated_or_reported_and_kept(s
     (site.directory / "files/public/uploads/.gitkeep").touch()
     settings = 'files = ["public/uploads"]'
     site.deploy("1", settings)
-    script = "echo photo >public/uploads/a; echo 1 >a.pid; chmod u+w notes.py; echo data >stray; touch -d 2001-01-01 stray"
+    script = (
+        "echo photo >public/uploads/a; echo 1 >a.pid; chmod u+w notes.py; echo data >stray; touch -d 2001-01-01 stray"
+    )
     ada.run("app", "exec", "notes", "--", "sh", "-c", script)
     ada.run("app", "exec", "notes", "--", "python3", "-c", SQL, "main.db", "INSERT INTO notes VALUES (1)")
     site.await_warning("/stray in its artifact")

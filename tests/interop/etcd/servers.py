@@ -218,6 +218,11 @@ class Case(unittest.TestCase):
         self.problems = lambda: len(result.errors) + len(result.failures)
         return super().run(result)
 
+    def need(self, condition, what):
+        if not condition:
+            print(f"\nNOT RUN: {what}")
+            self.skipTest(what)
+
     def setUp(self):
         self.servers = self.enterContext(Servers())
         self.addCleanup(self.show_logs_after_failure, self.problems())

@@ -33,11 +33,6 @@ def instances(*members):
 
 
 class Alerts(Case):
-    def need(self, condition, what):
-        if not condition:
-            print(f"\nNOT RUN: {what}")
-            self.skipTest(what)
-
     def setUp(self):
         self.need(os.environ.get("ALERT_RULES"), "etcd's alerts, which need their path in ALERT_RULES")
         self.need(shutil.which("prometheus"), "etcd's alerts, which need Prometheus")

@@ -41,7 +41,9 @@ class CommandLine(Case):
         member = self.servers.add(Member)
         urls = f"listen-client-urls: {member.url}\nlisten-peer-urls: {member.peer_url}"
         (root / "etcd.yml").write_text(f"data-dir: {member.data}\n{urls}\n")
-        self.assertIn("absent.db", self.refusal(f"--config-file={root}/etcd.yml", f"--initial-snapshot={root}/absent.db"))
+        self.assertIn(
+            "absent.db", self.refusal(f"--config-file={root}/etcd.yml", f"--initial-snapshot={root}/absent.db")
+        )
 
     def test_the_parent_of_a_data_directory_of_etcd_is_refused(self):
         member = self.servers.add(Member)

@@ -8,6 +8,8 @@ use std::path::Path;
 use quorate_platform::fs::{self, Permissions};
 use tracing::warn;
 
+/// The directory of the secrets' files, in an application's directory.
+pub(crate) const SECRETS: &str = "secrets";
 /// The mode bits of users who are neither the owner nor admitted.
 const OTHERS: u32 = 0o007;
 /// The mode bits that let everyone pass through a directory.

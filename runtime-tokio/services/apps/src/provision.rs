@@ -28,12 +28,12 @@ use crate::backend::find_user;
 use crate::databases::path_of;
 use crate::executable::{self, Defect};
 use crate::libraries::Libraries;
+use crate::private::SECRETS;
 use crate::secrets::{SecretError, Secrets};
 use crate::{RETRY, artifact, private, quoted};
 
-/// The directories of the extracted artifacts and of the secrets' files, in an application's directory.
+/// The directory of the extracted artifacts, in an application's directory.
 const ARTIFACTS: &str = "artifacts";
-pub(crate) const SECRETS: &str = "secrets";
 /// The directory of the secrets' files in a container.
 const SECRETS_INSIDE: &str = "/run/secrets";
 /// Number of an application's artifacts that stay extracted, besides the one that runs.

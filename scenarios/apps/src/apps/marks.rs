@@ -73,8 +73,9 @@ quorate_sim::marks! {
         // `app_ill` covers this.
         Command::Asked { .. } => "health check result received",
         Command::Checked { .. } => "named check result received",
-        // Only the runtime inspects a standby.
+        // Only the runtime inspects a standby or an artifact.
         Command::Inspected { .. } => "standby inspected",
+        Command::WroteToArtifact { .. } => "artifact searched",
         // `node_updates` covers this.
         Command::HookEnded { .. } => "hook ended",
         // `ring_data` covers this.

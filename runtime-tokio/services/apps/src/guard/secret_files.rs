@@ -6,7 +6,7 @@ use std::io;
 
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
-use crate::provision::SECRETS;
+use crate::private::SECRETS;
 
 /// The files that existed when the program started. Their directory is held open, because a restarted
 /// node creates a new one under the same name.

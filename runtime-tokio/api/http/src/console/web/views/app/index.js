@@ -32,7 +32,13 @@ const TABS = [
   { id: 'jobs', label: 'Jobs', view: jobsTab, applies: ({ deployment: it }) => it?.jobs.length || it?.release_ms },
   { id: 'definition', label: 'Definition', view: definitionTab, needsOwner: true },
   { id: 'placement', label: 'Placement', view: placementTab },
-  { id: 'data', label: 'Restore', view: dataTab, applies: (app) => app.databases?.length || app.state === 'stopped', needsOwner: true },
+  {
+    id: 'data',
+    label: 'Restore',
+    view: dataTab,
+    applies: (app) => app.databases?.length || app.state === 'stopped',
+    needsOwner: true,
+  },
 ];
 
 /** @param {Context} context */
