@@ -38,13 +38,10 @@ pub(crate) async fn serve(hosted: &Hosted) {
     while let Some((owner, mut stream)) = incoming.next().await {
         let owned = move |machine: &Machine| {
             // The members of a secondary store are at an endpoint behind their listeners. So are
-            // the other mirrors of any store.
+            // the other mirrors of any store, and an owner may have no address.
             let is_main = |it: &MirroredStore| {
-                it.contacts.iter().all(|Contact { address, .. }| {
-                    let listener = rooms::split(address).0;
-                    listener == address
-                        || replica_address(listener, &it.founding.store()) == *address
-                })
+                it.contacts.iter().any(|at| rooms::split(&at.address).0 == at.address)
+                    || it.contacts.iter().all(|at| at.node != owner)
             };
             let stores =
                 machine.books().into_iter().flat_map(|books| books.stores()).map(|(_, it)| it);
