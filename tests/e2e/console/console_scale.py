@@ -2,18 +2,20 @@
 
     target/tools/playwright/bin/python tests/e2e/console/console_scale.py BINARY [--nodes 50] [--apps 200] [--keys N]
 
-Use an optimised binary, and set PYTHONPATH to `tests/harness`. All nodes and the browser share the machine.
+Use an optimised binary, and set PYTHONPATH to `tests/harness`. All nodes and the browser share the machine,
+so the learners get the lowest priority during the measurement.
 """
 
 import argparse
 import base64
 import http.client
 import json
+import os
 import shutil
 import statistics
 import tempfile
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 from console_site import Console, Site
@@ -23,6 +25,8 @@ from quorate_harness import Node, free_address, report, until
 VOTERS = 3
 TIMEOUT_S = 600
 TXN_KEYS = 128
+# Every node stores every renewal, and here they all share one machine.
+TTL = "5m"
 LOADS = 3
 WATCH_S = 15
 VIEWS = ["overview", "apps", "apps/app0", "apps/app0/placement", "nodes", "nodes/n1", "services", "services/app0"]
@@ -33,7 +37,8 @@ def key(number: int) -> str:
     return f"k/{number // 1000}/{number}"
 
 
-def start_nodes(stack: ExitStack, binary: Path, home: Path, count: int, etcd: str) -> dict[str, Node]:
+def start_nodes(stack: ExitStack, binary: Path, home: Path, count: int, keys: int) -> dict[str, Node]:
+    etcd = free_address()
     nodes: dict[str, Node] = {}
     for number in range(count):
         flags = ["--apps", *(["--etcd", etcd] if number == 0 else [])]
@@ -44,6 +49,8 @@ def start_nodes(stack: ExitStack, binary: Path, home: Path, count: int, etcd: st
         if node is first:
             node.run("cluster", "init")
             node.run("cluster", "upgrade")
+            # Catching up is much faster than following each write.
+            fill(node, etcd, keys)
         else:
             node.join(first)
             first.retry("cluster", "add", node.id, *([] if number < VOTERS else ["--learner"]))
@@ -102,19 +109,21 @@ def main() -> None:
     options = parser.parse_args()
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        etcd = free_address()
-        nodes = start_nodes(stack, options.binary.resolve(), home, options.nodes, etcd)
+        nodes = start_nodes(stack, options.binary.resolve(), home, options.nodes, options.keys)
         first = nodes["n0"]
-        fill(first, etcd, options.keys)
         for number in range(options.apps):
             name = f"app{number}"
             definition = f'name = "{name}"\nrun = ["sleep", "1000000"]\nservice.{name}.port = {10000 + number}\n'
-            first.run("app", "apply", "-", input=definition)
+            first.run("app", "apply", "-", input=f'ttl = "{TTL}"\n{definition}')
 
         def are_ready() -> bool:
             return all(app["state"] == "ready" for app in first.documents("app", "list"))
 
         until("the applications are ready", are_ready, TIMEOUT_S, interval_s=1)
+        for learner in list(nodes.values())[VOTERS:]:
+            for thread in Path(f"/proc/{learner.process.pid}/task").iterdir():
+                with suppress(ProcessLookupError):
+                    os.setpriority(os.PRIO_PROCESS, int(thread.name), 19)
         playwright = stack.enter_context(sync_playwright())
         flags = ["--disable-gpu", "--disable-background-networking"]
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
