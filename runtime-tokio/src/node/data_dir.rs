@@ -548,7 +548,17 @@ fn make_private(path: &Path) -> Result<(), DataDirError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.map_err(|error| io_at(path, error))?;
     let mut inside = fs::read_dir(path).map_err(|error| io_at(path, error))?;
-    if inside.next().is_none() { restrict(path, 0o700) } else { Ok(()) }
+    if inside.next().is_some() {
+        return Ok(());
+    }
+    match fs::set_permissions(path, Permissions::from_mode(0o700)) {
+        // A container's volume belongs to root.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            tracing::warn!(path = %path.display(), "the data directory belongs to another user, and keeps its permissions");
+            Ok(())
+        }
+        restricted => restricted.map_err(|error| io_at(path, error)),
+    }
 }
 
 fn restrict(path: &Path, mode: u32) -> Result<(), DataDirError> {

@@ -51,6 +51,20 @@ class CommandLine(Case):
         self.assertNotEqual(member.start().exit_code(), 0)
         self.assertIn("--initial-snapshot", member.log.read_text())
 
+    def test_a_service_user_on_a_volume_of_root(self):
+        self.need(os.geteuid() == 0, "a service user, which needs root")
+        self.servers.root.chmod(0o755)
+        member = self.servers.add(Member)
+        binary = shutil.copy(BINARY, self.servers.root / "quorate")
+        flags = [f"--data-dir={member.data}", f"--listen-client-urls={member.url}"]
+        flags += [f"--{kind}-peer-urls={member.peer_url}" for kind in ("listen", "initial-advertise")]
+        (member.data / "member/wal").mkdir(parents=True)
+        (member.data / "member").chmod(0o700)
+        member.data.chmod(0o777)
+        self.assertIn(b"a data directory of etcd", attempt(binary, "etcd", *flags, user="nobody").stderr)
+        shutil.rmtree(member.data / "member")
+        serving(member.spawn(binary, "etcd", *flags, user="nobody"))
+
     def test_variables_as_in_a_unit_and_a_notification_once_the_cluster_serves(self):
         members = [self.servers.add(Member) for _ in range(2)]
         manager = self.enterContext(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
@@ -316,6 +330,10 @@ class Membership(Case):
         series = f'sent_failures_total{{To="{hex_id(listed(first)[""])}"}}'
         eventually(lambda: series in first.get("/metrics")[1])
         eventually(lambda: b"has not started" in attempt(BINARY, "--data", first.data, "doctor").stdout)
+        second.start()
+        eventually(lambda: "second cluster" in second.log.read_text())
+        second.kill()
+        shutil.rmtree(second.data)
         serving(second.start("--initial-cluster-state=existing", members=[first, second]))
         first.kill()
         shutil.rmtree(first.data)

@@ -67,6 +67,9 @@ pub trait JoinPolicy: std::fmt::Debug + Send + Sync {
     /// Checks that the author of a verified attestation would found the same cluster as this node.
     fn compare_founding(&self, attestation: &str) -> Result<(), Failure>;
 
+    /// Returns the addresses of the members that were added, and have not started.
+    fn awaited<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, Result<Vec<String>, Failure>>;
+
     /// Admits the author of a verified attestation, and returns its role. It can be repeated.
     fn admit<'a>(
         &'a self,
@@ -226,7 +229,7 @@ impl Joining {
     /// Handles another cluster's statement that one of its members has this node's address.
     pub(crate) fn on_objection(&self) {
         self.update(Joiner::on_objection);
-        if !self.is_alone()
+        if self.expects_cluster()
             && self.0.objected.send_replace(Some(Instant::now())).is_none()
             && let Some(warning) = self.warning()
         {

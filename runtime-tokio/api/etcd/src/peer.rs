@@ -16,12 +16,13 @@ use quorate_core::machine::NodeId;
 use quorate_etcd_admin::Record;
 use quorate_etcd_admin::members::{Error, Member, Members, Stage};
 use quorate_runtime_tokio::Node;
+use quorate_runtime_tokio::node::cluster::Read;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tonic::Status;
 
-use crate::errors::failure;
+use crate::errors::{failure, status};
 use crate::kv::blocking;
 use crate::options::{Peer, usage};
 use crate::snapshot::read::stored_hash;
@@ -193,6 +194,19 @@ impl JoinPolicy for Peer {
             return Err(refused("all members need the same --initial-snapshot, or none"));
         }
         Ok(())
+    }
+
+    fn awaited<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, Result<Vec<String>, Failure>> {
+        let awaited = async move {
+            let read = node.cluster().get(Members::KEY, Read::Local).await.map_err(status);
+            let table: Members =
+                read.and_then(|(_, item)| records::decode(item)).map_err(|it| failure(&it))?;
+            let added = table.list(&[]).filter(|member| member.stage == Stage::Added);
+            Ok(added
+                .filter_map(|it| Some(Url::parse(it.peer_urls.first()?).ok()?.address))
+                .collect())
+        };
+        awaited.boxed()
     }
 
     fn admit<'a>(

@@ -85,12 +85,18 @@ pub(super) struct Member {
 /// Refuses a data directory that etcd has written, before anything in it is changed.
 pub(super) fn refuse_etcds_data(data: &Path) -> Result<(), Failure> {
     let has_node = data.join(quorate_runtime_tokio::node::data_dir::IDENTITY_FILE).exists();
-    let is_etcds =
-        |it: &Path| ["member/snap/db", "member/wal"].iter().any(|own| it.join(own).exists());
+    // Only etcd's own user can look into `member`.
+    let is_etcds = |it: &Path| {
+        let may_exist = |own: &&str| it.join(own).try_exists().unwrap_or(true);
+        it.join("member").is_dir() && ["member/snap/db", "member/wal"].iter().any(may_exist)
+    };
     // The packages of Debian and Fedora keep the data one level below `/var/lib/etcd`.
     let below =
         ["default", "default.etcd"].into_iter().filter(|_| !has_node).map(|it| data.join(it));
-    let Some(data) = below.chain([data.to_path_buf()]).find(|it| is_etcds(it)) else {
+    let is_closed =
+        |it: &Path| it != data && it.is_dir() && it.join("member").try_exists().is_err();
+    let Some(data) = below.chain([data.to_path_buf()]).find(|it| is_etcds(it) || is_closed(it))
+    else {
         return Ok(());
     };
     if has_node {

@@ -19,9 +19,11 @@ use crate::joining_state::Joining;
 const TIMEOUT: Duration = Duration::from_millis(700);
 
 pub(super) async fn run(hosted: &Hosted, joining: &Joining) -> Infallible {
-    while joining.is_etcd_member() {
+    while let Some(policy) = &joining.config().policy {
         sleep(Duration::from_millis(OBJECTION_INTERVAL_MS)).await;
-        let addresses = unreachable(hosted).await.unwrap_or_default();
+        let mut addresses = unreachable(hosted).await.unwrap_or_default();
+        // A node outside a cluster awaits nobody.
+        addresses.extend(policy.awaited(&hosted.node).await.unwrap_or_default());
         let attempts = addresses.iter().map(|it| timeout(TIMEOUT, object(hosted, joining, it)));
         for error in join_all(attempts).await.into_iter().flatten().filter_map(Result::err) {
             trace!(%error, "no node answers at an unreachable member's address");

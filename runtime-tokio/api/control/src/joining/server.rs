@@ -137,7 +137,10 @@ impl Admission {
                 ..why
             })?;
             if signed.is_objection {
-                self.joining.on_objection();
+                // This node may have joined the sender's cluster since it was sent.
+                if node.standing(peer).await.map_err(node_failure)?.is_none() {
+                    self.joining.on_objection();
+                }
             } else if self.joining.is_alone() {
                 policy.compare_founding(attestation)?;
             }

@@ -193,6 +193,7 @@ impl Flags {
                 (_, None) if find(USED, &name).is_some() => {
                     return Err(usage(format!("{key}: expected a single value or a list")));
                 }
+                ("initial_snapshot", _) => return Err(usage("write `initial-snapshot`")),
                 _ => self.notes.push(format!("`{key}` in the file has no effect, and is ignored")),
             }
         }
