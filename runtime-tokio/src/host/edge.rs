@@ -119,14 +119,6 @@ pub trait Edge: Send + 'static {
         None
     }
 
-    /// Returns whether records for which no effect waits may stay queued for a few milliseconds, so
-    /// that they share an fsync.
-    #[doc(hidden)]
-    fn may_delay_writes(&self, machine: &Self::Machine) -> bool {
-        let _ = machine;
-        false
-    }
-
     /// Called when the host stops. It then waits for the edge's [jobs](Actions::work), so long ones
     /// should be cancelled.
     fn stopping(&mut self) {}

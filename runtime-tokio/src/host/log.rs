@@ -69,11 +69,6 @@ const CHECKPOINT_IDLE: Duration = Duration::from_secs(1);
 /// Delay before a WAL checkpoint is retried on a full disk.
 const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);
 
-/// Writes that may be delayed wait this many times as long as the previous commit took, up to
-/// `MAX_DELAY`. A disk flushes one file at a time, so others then rarely queue behind them.
-const DELAY_FACTOR: u32 = 4;
-const MAX_DELAY: Duration = Duration::from_millis(15);
-
 /// A read requested by the edge: the positions and the callback.
 type LogRead<M> = (Vec<u64>, ReadCallback<M>);
 
@@ -141,8 +136,6 @@ pub(crate) struct Log<M: Machine> {
     forgetting: bool,
     forgotten: Vec<u64>,
     commit: InFlight<(Result<(), StorageError>, Instant, Duration)>,
-    /// Until when the next commit waits, if it may be delayed.
-    delay_until: Instant,
     /// `None` while an append is in flight, or if the host has no journal.
     journal: Option<Journal>,
     tail: Queue,
@@ -178,7 +171,6 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
             forgetting: false,
             forgotten: Vec::new(),
             commit: None,
-            delay_until: Instant::now(),
             tail: Queue::from(journal.as_ref().map_or(0, Journal::next_position)),
             journal,
             trim: None,
@@ -263,10 +255,9 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
 
     /// Starts the queued writes in each lane that has no group in flight, and likewise queued reads
     /// and due maintenance. `seal` summarizes all journal records, including the queued ones.
-    pub(crate) fn start(&mut self, may_delay: bool, seal: &mut dyn FnMut() -> Option<Seal>) {
+    pub(crate) fn start(&mut self, seal: &mut dyn FnMut() -> Option<Seal>) {
         self.start_append(seal);
-        let is_delayed = may_delay && Instant::now() < self.delay_until;
-        if self.commit.is_none() && self.has_changes() && !is_delayed {
+        if self.commit.is_none() && self.has_changes() {
             let batch = self.store.take();
             let (replaced, forgotten) =
                 (mem::take(&mut self.replaced), mem::take(&mut self.forgotten));
@@ -365,7 +356,6 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
 
     /// Waits for an operation in flight to complete, or forever if there is none. Cancel safe.
     pub(crate) async fn done(&mut self) -> Result<Done<M>, StorageError> {
-        let delayed = (self.commit.is_none() && self.has_changes()).then_some(self.delay_until);
         tokio::select! {
             biased;
             (end, Appended { journal, result, started_at, synced }) = group_finished(&mut self.append) => {
@@ -379,7 +369,6 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
             (end, (result, started_at, took)) = group_finished(&mut self.commit) => {
                 self.commit = None;
                 self.commit_durations.add(took);
-                self.delay_until = Instant::now() + (took * DELAY_FACTOR).min(MAX_DELAY);
                 result?;
                 (self.replacing, self.forgetting) = (false, false);
                 self.store.durable = end;
@@ -419,7 +408,6 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
                 }
                 Ok(Done::Upkeep)
             }
-            () = due(delayed) => Ok(Done::Upkeep),
         }
     }
 
@@ -428,9 +416,6 @@ impl<M: Machine<Command: Send> + 'static> Log<M> {
         self.storage.stop_compacting();
         self.checkpoint_at = None;
         self.start_snapshot();
-        self.store.take();
-        self.replaced.clear();
-        self.forgotten.clear();
         while self.is_busy() {
             if let Err(error) = self.done().await {
                 debug!(%error, "disk error during shutdown");

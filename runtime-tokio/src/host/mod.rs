@@ -374,8 +374,7 @@ where
     }
 
     fn start_writes(&mut self) {
-        let may_delay = self.outbox.held() == 0 && self.outbox.edge.may_delay_writes(&self.machine);
-        self.outbox.log.start(may_delay, &mut || self.outbox.edge.seal(&self.machine));
+        self.outbox.log.start(&mut || self.outbox.edge.seal(&self.machine));
     }
 
     /// Takes an index snapshot of the state machine if one is due. Another thread writes it to

@@ -117,8 +117,7 @@ where
         self.log.is_full() || self.held() >= MAX_PENDING_EFFECTS || self.local.len() >= MAX_LOCAL
     }
 
-    /// Returns the number of effects that wait for the disk.
-    pub(crate) fn held(&self) -> usize {
+    fn held(&self) -> usize {
         self.held.len() + self.held_by_journal.len()
     }
 

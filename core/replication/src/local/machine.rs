@@ -54,14 +54,6 @@ impl ReplicaMachine {
         self.attached
     }
 
-    /// Returns whether the log may trail the program's commits. Each of them is durable in the
-    /// program's WAL and in another replica's log, so none waits for this log.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn may_delay_log(&self) -> bool {
-        self.attached && self.copy.config.copies > 1 && self.copy.ready_copies() > 1
-    }
-
     /// Returns the replica's position, if its file is trusted and has any change. That position
     /// includes every acknowledged commit if the replica may also become the primary.
     #[must_use]

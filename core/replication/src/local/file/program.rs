@@ -74,10 +74,6 @@ impl ReplicaFile {
         let after = self.capture_commits(host, Reach::Written)?;
         if after > before {
             self.update(host, |status| status.unsynced_commits = false);
-        } else {
-            // A checkpoint is ending. The WAL may then restart, and after a crash the file could no
-            // longer be traced back to an earlier state. So the log must have the current one.
-            host.query(|_, _| ())?;
         }
         Ok(after)
     }

@@ -136,10 +136,6 @@ impl Edge for ReplicaEdge {
         self.restoring = false;
     }
 
-    fn may_delay_writes(&self, machine: &ReplicaMachine) -> bool {
-        machine.may_delay_log()
-    }
-
     fn admits(&mut self, peer: NodeId) -> bool {
         self.peers.contains(&peer)
     }
