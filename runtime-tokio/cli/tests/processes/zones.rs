@@ -123,10 +123,6 @@ async fn a_switchover_between_zones_and_back_loses_nothing() {
         );
     }
     assert!(nodes[0].run(&["zone", "promote", "shop", "--yes"]).refused(4).contains("already"));
-    let [ada, _ben, mut cai, mut dee] = nodes;
-    cai.kill();
-    dee.kill();
-    crate::stores::until_done(&ada, &["doctor"], |it| it.out.contains("cannot rely on it")).await;
     let status = nodes[2].run(&["app", "status", "shop"]).ok();
     assert!(status.contains("another zone"), "{status}");
 
@@ -151,6 +147,10 @@ async fn a_switchover_between_zones_and_back_loses_nothing() {
             .refused(4)
             .contains("not replicated to any other zone")
     );
+    let [ada, _ben, mut cai, mut dee] = nodes;
+    cai.kill();
+    dee.kill();
+    crate::stores::until_done(&ada, &["doctor"], |it| it.out.contains("cannot rely on it")).await;
 }
 
 #[tokio::test]
