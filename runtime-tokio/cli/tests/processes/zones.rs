@@ -97,7 +97,7 @@ fn begun(notes: &Path) -> Vec<(String, BTreeSet<u64>)> {
 #[tokio::test]
 async fn a_switchover_between_zones_and_back_loses_nothing() {
     let home = tempfile::tempdir().unwrap();
-    let (nodes, notes) = (followed(home.path()).await, home.path().join("notes"));
+    let (mut nodes, notes) = (followed(home.path()).await, home.path().join("notes"));
     let stderr = nodes[2].run(&["zone", "promote", "shop"]).refused(4);
     assert!(stderr.contains("nothing is lost"), "{stderr}");
     for (to, from) in [(2, 0), (0, 2)] {
@@ -140,6 +140,9 @@ async fn a_switchover_between_zones_and_back_loses_nothing() {
         assert!(Instant::now() < until, "the replica was not unlocked; {}", nodes[2].log());
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+    nodes[2].kill();
+    nodes[3].kill();
+    crate::stores::until_done(&nodes[0], &["doctor"], |it| it.out.contains("cannot rely")).await;
     nodes[0].run(&["zone", "part", "shop"]).ok();
     assert!(
         nodes[0]
@@ -147,10 +150,6 @@ async fn a_switchover_between_zones_and_back_loses_nothing() {
             .refused(4)
             .contains("not replicated to any other zone")
     );
-    let [ada, _ben, mut cai, mut dee] = nodes;
-    cai.kill();
-    dee.kill();
-    crate::stores::until_done(&ada, &["doctor"], |it| it.out.contains("cannot rely on it")).await;
 }
 
 #[tokio::test]
