@@ -22,7 +22,7 @@ pub(super) async fn run(hosted: &Hosted, joining: &Joining) -> Infallible {
     while let Some(policy) = &joining.config().policy {
         sleep(Duration::from_millis(OBJECTION_INTERVAL_MS)).await;
         let mut addresses = unreachable(hosted).await.unwrap_or_default();
-        // A node outside a cluster awaits nobody.
+        // This fails on a node outside a cluster, which has no members to expect.
         addresses.extend(policy.awaited(&hosted.node).await.unwrap_or_default());
         let attempts = addresses.iter().map(|it| timeout(TIMEOUT, object(hosted, joining, it)));
         for error in join_all(attempts).await.into_iter().flatten().filter_map(Result::err) {
