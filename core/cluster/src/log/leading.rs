@@ -34,6 +34,9 @@ const ANNOUNCE_DELAY_US: u64 = 2_000;
 /// reply measures nothing.
 pub(super) const UNANSWERED: Time = Time::ZERO;
 
+/// Time without an answer after which a follower may be suspended, in microseconds.
+const SILENT_US: u64 = 2_000_000;
+
 /// Maximum number of members for which quorum values are computed without allocating.
 const INLINE_MEMBERS: usize = 10;
 
@@ -357,7 +360,12 @@ impl Log {
             }
             // Refer to an index that the follower is known to have, so that the heartbeat does not
             // depend on appends in flight.
-            let after = follower.matched.max(self.entries.base().index);
+            let mut after = follower.matched.max(self.entries.base().index);
+            // A suspended member never answers, and must see a committed entry of this ballot.
+            let silent_us = now.since_us(follower.answered.unwrap_or(leading.since));
+            if silent_us > SILENT_US.max(self.timing.election_us) && self.commit >= leading.first {
+                after = after.max(leading.first);
+            }
             let to = follower.id;
             send_append(step, leading.ballot, &self.entries, to, after, Page::EMPTY, self.commit);
         }

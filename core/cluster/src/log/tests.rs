@@ -154,6 +154,19 @@ fn append(one: &TestNode, of: Ballot, after: Position, entries: Page, commit: u6
 }
 
 #[test]
+fn a_silent_follower_is_shown_a_committed_entry_of_the_leaders_ballot() {
+    let mut one = TestNode::leading();
+    for _ in 0..30 {
+        one.wait_us(100_000);
+        one.acknowledge(B);
+    }
+    let Some(Message::Append { ballot, after, commit, .. }) = one.take_sent(C).pop() else {
+        panic!("the leader should send heartbeats")
+    };
+    assert!(after.position(ballot).ballot == ballot && after.index <= commit);
+}
+
+#[test]
 fn a_voter_refuses_candidates_during_the_leaders_lease() {
     let led = ballot(3, B);
     for restarted in [true, false] {
