@@ -15,6 +15,8 @@ use rusqlite::{Connection, OpenFlags, Params, Row, params};
 pub(crate) const CHUNK_BYTES: usize = 128 << 10;
 /// Size from which a transaction is committed if it need not be atomic, in bytes.
 const BATCH_BYTES: usize = 1_250 << 10;
+/// The same for a draft, whose commits only pace its writes.
+const DRAFT_BATCH_BYTES: usize = 8 << 20;
 /// Estimated size of a row in addition to its data, in bytes.
 const ROW_BYTES: usize = 128;
 /// Maximum number of chunks that one transaction deletes.
@@ -37,6 +39,7 @@ pub(crate) struct Archive {
     /// Chunks that may have no references.
     garbage: Vec<Chunk>,
     uncommitted_bytes: usize,
+    batch_bytes: usize,
 }
 
 fn encode(entry: &Entry) -> Vec<u8> {
@@ -105,6 +108,7 @@ impl Archive {
             chunks: BTreeMap::new(),
             garbage: Vec::new(),
             uncommitted_bytes: 0,
+            batch_bytes: BATCH_BYTES,
         })
     }
 
@@ -135,6 +139,13 @@ impl Archive {
             _ => return Err(archive.damaged("it is another kind of database")),
         }
         Ok(archive)
+    }
+
+    /// Opens a new archive without a journal. After an error or a crash it must be deleted.
+    pub(crate) fn open_draft(path: &Path) -> Result<Archive, String> {
+        let archive = Archive::open(path)?;
+        archive.batch("PRAGMA journal_mode = OFF; PRAGMA cache_spill = ON")?;
+        Ok(Archive { batch_bytes: DRAFT_BATCH_BYTES, ..archive })
     }
 
     fn error(&self, why: impl std::fmt::Display) -> String {
@@ -179,7 +190,7 @@ impl Archive {
     }
 
     /// Commits the open transaction if it has at least this many bytes.
-    fn commit(&mut self, least_bytes: usize) -> Result<(), String> {
+    pub(crate) fn commit(&mut self, least_bytes: usize) -> Result<(), String> {
         if self.uncommitted_bytes >= least_bytes.max(1) {
             self.batch("UPDATE state SET generation = random(); COMMIT")?;
             self.uncommitted_bytes = 0;
@@ -233,7 +244,7 @@ impl Archive {
         self.write("INSERT INTO chunks VALUES (?, ?)", params![id, data], data.len())?;
         self.chunks.insert(chunk, (id, 0));
         self.garbage.push(chunk);
-        self.commit(BATCH_BYTES)
+        self.commit(self.batch_bytes)
     }
 
     pub(crate) fn read(&self, chunk: &Chunk) -> Result<Vec<u8>, String> {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use quorate_platform::fs;
 use quorate_replication::files::capture::{Scope, Tracker};
 use quorate_replication::files::startup::{Action, rereads_all};
 use quorate_replication::files::{Chunk, Entry, Path, Tree};
@@ -30,20 +29,6 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval at which a start checks whether a standby's extraction has stopped.
 const LOCK_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Creates an empty archive. If this node has files, no other starts the program without them.
-///
-/// # Errors
-///
-/// Fails if the archive cannot be written.
-pub fn create_archive(config: &Config) -> Result<(), String> {
-    let (path, draft) = (&config.archive, config.archive.with_added_extension("restoring"));
-    let failed = |error| format!("cannot create {}: {error}", path.display());
-    let file = fs::create(&draft).map_err(failed)?;
-    Archive::open(&draft)?.set_importer(config.has_files().then_some(&config.node))?;
-    file.sync_all().and_then(|()| fs::rename(&draft, path)).map_err(failed)?;
-    path.parent().map_or(Ok(()), |it| fs::open(it)?.sync_all()).map_err(failed)
-}
 
 /// The only writer of a file archive. After an error it must be dropped.
 #[derive(Debug)]

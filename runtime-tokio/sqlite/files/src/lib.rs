@@ -4,7 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `archiver` | the start, the captures and the shutdown |
-//! | `archive` | the database's format |
+//! | `archive`, `draft` | the database's format; its creation |
 //! | `source`, `watch`, `mounts` | reading the directories; their change notifications |
 //! | `history`, `logs`, `writers` | which parts of a file cannot have changed; who has it open for writing |
 //! | `extract`, `quarantine` | making a directory equal to the archive; the files that are in the way |
@@ -16,6 +16,7 @@
 mod archive;
 mod archiver;
 mod config;
+mod draft;
 mod extract;
 mod history;
 mod logs;
@@ -39,8 +40,11 @@ mod writers;
 
 #[doc(hidden)]
 pub use archive::{count_entries, is_archive, used_bytes};
-pub use archiver::{Archiver, create_archive};
+pub use archiver::Archiver;
 pub use config::{Config, Progress};
+#[doc(hidden)]
+pub use draft::Draft;
+pub use draft::create_archive;
 pub use quarantine::latest_quarantine;
 pub use root::create_directory;
 #[doc(hidden)]

@@ -13,7 +13,7 @@ use quorate_replication::files::capture::Scope;
 use crate::archive::CHUNK_BYTES;
 use crate::root::stamp;
 use crate::{
-    Archiver, Config, StandbyCheck, create_archive, create_directory, extract_on_standby,
+    Archiver, Config, Draft, StandbyCheck, create_archive, create_directory, extract_on_standby,
     latest_quarantine,
 };
 
@@ -101,6 +101,24 @@ fn unreplicated_files_are_quarantined_and_databases_are_left_alone() {
         pair.sh("a", "echo $(find ../quarantine -type f -printf '%f\\n' | sort)"),
         "kept late"
     );
+}
+
+#[test]
+fn a_filled_archive_takes_the_files_as_they_are_at_the_first_start() {
+    let pair = Pair::new();
+    let config = pair.config("a");
+    pair.sh("a", "seq 400000 > big; echo 1 > changed; echo 2 > deleted");
+    assert!(Draft::filled(&config, &mut |_, _| Err("cancelled".into())).is_err());
+    assert_eq!(pair.sh("a", "ls ../.."), "a");
+    Draft::filled(&config, &mut |_, _| Ok(())).unwrap().install(&config).unwrap();
+    let size = || config.archive.metadata().unwrap().len();
+    let filled = size();
+    assert!(Archiver::start(&pair.config("b"), &mut |_, _| Ok(())).is_err());
+    pair.sh("a", "echo 3 > changed; rm deleted");
+    pair.run("a", "true");
+    assert!(size() < filled + CHUNK_BYTES as u64, "the chunks were stored again");
+    pair.start("b");
+    assert_eq!(pair.listing("b"), pair.listing("a"));
 }
 
 #[test]

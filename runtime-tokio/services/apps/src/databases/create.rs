@@ -5,10 +5,10 @@ use std::time::Duration;
 use quorate_core::apps::first_start::{self, Creation, SETTLE_MS};
 use quorate_core::replication::InSync;
 use quorate_database::create_empty;
-use quorate_files::{Config, create_archive};
-use tokio::sync::watch;
+use quorate_files::{Config, Draft, create_archive};
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::background::BackgroundTasks;
 use super::{blocking, directories, error_text};
@@ -16,17 +16,29 @@ use crate::registry::Registry;
 
 /// Interval between decisions. Each reads the registry.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of archived bytes after which the progress is updated.
+const REPORT_BYTES: usize = 100_000_000;
 
 impl BackgroundTasks<'_> {
     /// Never returns. `entry` is the in-sync set, or `None` until the registry has been read.
     pub(super) async fn create_if_new(&self, entry: watch::Receiver<Option<Option<InSync>>>) {
         let mut since = None;
+        let mut may_fill = true;
+        let mut draft = None;
         while !matches!(*entry.borrow(), Some(Some(_))) {
             let why = match self.decide().await {
+                Some((Creation::Create, Some(files)))
+                    if may_fill && self.found.borrow().has_files =>
+                {
+                    since.get_or_insert_with(Instant::now);
+                    may_fill = false;
+                    draft = self.fill(files).await;
+                    continue;
+                }
                 Some((Creation::Create, files)) => {
                     let waited = since.get_or_insert_with(Instant::now).elapsed();
                     let is_due = waited >= Duration::from_millis(SETTLE_MS);
-                    if is_due { self.create(files).await.err() } else { None }
+                    if is_due { self.create(files, draft.take()).await.err() } else { None }
                 }
                 Some((Creation::MayBeOn(node), _)) => {
                     since = None;
@@ -40,6 +52,7 @@ impl BackgroundTasks<'_> {
             self.found.send_modify(|found| found.not_created = why);
             sleep(POLL_INTERVAL).await;
         }
+        drop(draft);
         self.found.send_modify(|found| found.not_created = None);
         std::future::pending::<()>().await;
     }
@@ -67,8 +80,26 @@ impl BackgroundTasks<'_> {
         ))
     }
 
+    /// Stores this node's files in a new archive. After a failure, the first start stores them.
+    async fn fill(&self, files: Config) -> Option<Draft> {
+        let (wanted, _until_cancelled) = oneshot::channel::<()>();
+        let found = self.found.clone();
+        let mut total = 0;
+        let mut progress = move |_, bytes| {
+            total += bytes;
+            if total % REPORT_BYTES < bytes {
+                let text = format!("archiving the files: {} MB so far", total / 1_000_000);
+                found.send_modify(|found| found.copying = text);
+            }
+            if wanted.is_closed() { Err("the replica is closing".to_owned()) } else { Ok(()) }
+        };
+        let filled = blocking(move || Draft::filled(&files, &mut progress)).await;
+        self.found.send_modify(|found| found.copying.clear());
+        filled.inspect_err(|why| warn!(why, "cannot archive the files before the first start")).ok()
+    }
+
     /// Creates no directory, because a missing one may be a volume that is not mounted yet.
-    async fn create(&self, files: Option<Config>) -> Result<(), String> {
+    async fn create(&self, files: Option<Config>, draft: Option<Draft>) -> Result<(), String> {
         let path = self.spec.path.clone();
         if path.parent().is_some_and(|directory| !directory.exists()) {
             return Err("its directory does not exist either".to_owned());
@@ -77,7 +108,7 @@ impl BackgroundTasks<'_> {
             return Ok(());
         }
         blocking(move || match files {
-            Some(files) => create_archive(&files),
+            Some(files) => draft.map_or_else(|| create_archive(&files), |it| it.install(&files)),
             None => create_empty(&path).map_err(error_text),
         })
         .await?;
