@@ -12,11 +12,11 @@
 
 use std::io::{self, Read, Write};
 
-use crc::{Digest, Table};
+use crc_fast::Digest;
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 use twox_hash::XxHash32;
 
-use crate::sums::{CRC, PAGE_SIZES, SET, lock_page};
+use crate::sums::{PAGE_SIZES, SET, lock_page, new_digest};
 
 const MAGIC: &[u8; 4] = b"LTX1";
 /// Size of the header, in bytes.
@@ -117,7 +117,7 @@ pub struct Encoder<W> {
     out: W,
     header: Header,
     packing: Packing,
-    digest: Digest<'static, u64, Table<16>>,
+    digest: Digest,
     written: u64,
     last: u32,
     index: Vec<u8>,
@@ -132,7 +132,7 @@ impl<W: Write> Encoder<W> {
 
     pub(crate) fn with(out: W, header: Header, packing: Packing) -> io::Result<Encoder<W>> {
         let packed = vec![0; get_maximum_output_size(header.page_size as usize)];
-        let (digest, index) = (CRC.digest(), Vec::new());
+        let (digest, index) = (new_digest(), Vec::new());
         let mut encoder =
             Encoder { out, header, packing, digest, written: 0, last: 0, index, packed };
         encoder.put(&header.bytes())?;
@@ -215,7 +215,7 @@ fn push_varint(out: &mut Vec<u8>, mut value: u64) {
 pub struct Decoder<R> {
     input: R,
     header: Header,
-    digest: Digest<'static, u64, Table<16>>,
+    digest: Digest,
     last: u32,
     packed: Vec<u8>,
 }
@@ -226,7 +226,7 @@ impl<R: Read> Decoder<R> {
         let mut bytes = [0; HEADER];
         input.read_exact(&mut bytes).map_err(map_truncated)?;
         let header = Header::parse(&bytes)?;
-        let mut digest = CRC.digest();
+        let mut digest = new_digest();
         digest.update(&bytes);
         Ok(Decoder { input, header, digest, last: 0, packed: Vec::new() })
     }
@@ -306,7 +306,7 @@ impl<R: Read> Decoder<R> {
             return Err(map_truncated(io::ErrorKind::UnexpectedEof.into()));
         };
         self.digest.update(&rest[..at]);
-        let digest = std::mem::replace(&mut self.digest, CRC.digest());
+        let digest = std::mem::replace(&mut self.digest, new_digest());
         if (digest.finalize() | SET).to_be_bytes() != rest[at..] {
             return Err(bad("its checksum is wrong"));
         }

@@ -6,7 +6,7 @@
 
 use std::ops::RangeInclusive;
 
-use crc::{CRC_64_GO_ISO, Crc, Table};
+use crc_fast::{CrcAlgorithm, Digest};
 
 /// The range of SQLite's page sizes, in bytes.
 pub(crate) const PAGE_SIZES: RangeInclusive<u32> = 512..=65_536;
@@ -14,7 +14,9 @@ pub(crate) const PAGE_SIZES: RangeInclusive<u32> = 512..=65_536;
 /// Number of bytes that one step of a verification reads.
 pub(crate) const VERIFY_BYTES: u32 = 1 << 20;
 
-pub(crate) static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_GO_ISO);
+pub(crate) fn new_digest() -> Digest {
+    Digest::new(CrcAlgorithm::Crc64GoIso)
+}
 
 /// The highest bit is set in every checksum, so that zero can mean no checksum.
 pub(crate) const SET: u64 = 1 << 63;
@@ -26,7 +28,7 @@ pub(crate) const fn lock_page(page_size: u32) -> u32 {
 
 /// Computes the checksum of a page.
 pub(crate) fn page_sum(number: u32, data: &[u8]) -> u64 {
-    let mut digest = CRC.digest();
+    let mut digest = new_digest();
     digest.update(&number.to_be_bytes());
     digest.update(data);
     digest.finalize() | SET
