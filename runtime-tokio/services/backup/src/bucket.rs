@@ -65,9 +65,34 @@ fn from_env() -> Result<AmazonS3Builder, String> {
         if value.contains(char::is_control) && !name.contains("CERTIFICATE") {
             return Err(format!("{name} contains a line break or another control character"));
         }
+        check_part_of_url(key, value).map_err(|what| format!("{name} is not {what}"))?;
         builder = builder.with_config(key, value);
     }
+    if builder.get_config_value(&Key::ContainerCredentialsFullUri).is_some() {
+        // The library insists on a file. `http` adds the real token.
+        builder = builder.with_config(Key::ContainerAuthorizationTokenFile, "/dev/null");
+    }
     Ok(builder)
+}
+
+/// The library also panics on a request whose URL is invalid. Returns what the value should be.
+fn check_part_of_url(key: Key, value: &str) -> Result<(), &'static str> {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
+    let (url, what) = match key {
+        Key::Region | Key::DefaultRegion if !value.chars().all(is_plain) => {
+            return Err("the name of a region");
+        }
+        Key::ContainerCredentialsRelativeUri => (format!("http://host{value}"), "a path"),
+        Key::Endpoint | Key::S3Endpoint if value.contains("://") => {
+            (without_credentials(value), "a URL")
+        }
+        Key::StsEndpoint | Key::MetadataEndpoint | Key::ContainerCredentialsFullUri => {
+            (value.to_owned(), "a URL")
+        }
+        _ => return Ok(()),
+    };
+    let is_valid = url.chars().all(|it| is_plain(it) || ":/[]%~?=&+,;".contains(it));
+    if is_valid && reqwest::Url::parse(&url).is_ok() { Ok(()) } else { Err(what) }
 }
 
 impl Bucket {
@@ -102,8 +127,7 @@ impl Bucket {
             std::env::var("AWS_EC2_METADATA_DISABLED").is_ok_and(|is| is == "false");
         let sources =
             [Key::AccessKeyId, Key::WebIdentityTokenFile, Key::ContainerCredentialsRelativeUri];
-        let pod_identity = is_set(Key::ContainerCredentialsFullUri)
-            && is_set(Key::ContainerAuthorizationTokenFile);
+        let pod_identity = is_set(Key::ContainerCredentialsFullUri);
         let half_web_identity = is_set(Key::WebIdentityTokenFile) && !is_set(Key::RoleArn);
         let has_source =
             sources.into_iter().any(is_set) && (is_set(Key::AccessKeyId) || !half_web_identity);
@@ -226,6 +250,16 @@ impl Bucket {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_value_that_cannot_be_in_a_url_is_refused() {
+        use super::{Key, check_part_of_url as check};
+        for url in ["http://h:9000 # minio", "http://h:9000\"", "http://h:99999", "http://"] {
+            assert!(check(Key::Endpoint, url).is_err(), "{url}");
+        }
+        assert!(check(Key::Region, "eu west").is_err());
+        assert_eq!(check(Key::Endpoint, "https://me:p#w@[::1]:9000/s3"), Ok(()));
+    }
+
     #[test]
     fn an_endpoint_loses_its_password() {
         assert_eq!(super::without_credentials("https://me:a@b/c@s3.example"), "https://s3.example");

@@ -100,7 +100,7 @@ pub fn check_spelling(path: &OsStr) -> Result<(), &'static str> {
         () if first.starts_with(b"~") || first.starts_with(b"$") => {
             Err("begins with something that only a shell expands (write the full path)")
         }
-        () if scheme.is_some_and(is_remote) => {
+        () if scheme.is_some_and(is_remote) || path.starts_with(b"s3//") => {
             Err("looks like a remote location (put `./` before a local one)")
         }
         () if path.trim_ascii() != path => Err("begins or ends with white space"),
@@ -127,6 +127,7 @@ mod tests {
         for wrong in [
             "s3:backups/prod",
             "s3:/1",
+            "s3//b/p",
             "s3:2026",
             "me@host:/srv",
             "~/backups",

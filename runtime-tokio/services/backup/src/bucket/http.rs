@@ -12,6 +12,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
     ReqwestConnector,
 };
+use reqwest::header::{AUTHORIZATION, HeaderValue};
 use reqwest::{Method, StatusCode};
 use tokio::time::timeout;
 
@@ -64,7 +65,14 @@ fn silent() -> HttpError {
 
 #[async_trait::async_trait]
 impl HttpService for Service {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        // Only the request for container credentials has an empty one.
+        if request.headers().get(AUTHORIZATION).is_some_and(HeaderValue::is_empty) {
+            match container_token()? {
+                Some(token) => request.headers_mut().insert(AUTHORIZATION, token),
+                None => request.headers_mut().remove(AUTHORIZATION),
+            };
+        }
         let is_listing = request.uri().query().is_some_and(|it| it.contains("list-type="));
         let is_upload = request.method() == Method::PUT;
         let (mut parts, body) = self.send(request).await?.into_parts();
@@ -109,6 +117,21 @@ impl Service {
         let patience = Duration::from_secs(shared / MIN_BYTES_PER_S);
         timeout(patience, response).await.map_err(|_| silent())?
     }
+}
+
+/// Reads the token for container credentials. Its file is replaced from time to time.
+fn container_token() -> Result<Option<HeaderValue>, HttpError> {
+    const TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN";
+    let unusable = |why: String| failure(HttpErrorKind::Unknown, &why);
+    let variable = |name: &str| std::env::var(name).ok().filter(|it| !it.trim().is_empty());
+    let token = match variable(&format!("{TOKEN}_FILE")) {
+        Some(path) => std::fs::read_to_string(path.trim())
+            .map(Some)
+            .map_err(|error| unusable(format!("cannot read {path}: {error}")))?,
+        None => variable(TOKEN),
+    };
+    let header = token.map(|it| it.trim_start_matches('\u{feff}').trim().parse());
+    header.transpose().map_err(|_| unusable(format!("{TOKEN} or its file has a control character")))
 }
 
 fn has_code(error: &[u8], code: &str) -> bool {
