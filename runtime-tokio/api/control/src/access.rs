@@ -229,7 +229,10 @@ impl Authenticator {
                 token.map(|token| Caller(Identity::Token(Arc::new(token))))
             }
         };
-        let caller = caller.inspect_err(|why| log_refusal("a token", peer, why));
+        let caller = caller.inspect_err(|why| match token::token_in(presented) {
+            Some(id) => log_refusal("a token", peer, &format_args!("{why} (token {id})")),
+            None => log_refusal("a token", peer, why),
+        });
         let caller = caller.map_err(Rejection::Failed)?;
         if let Some(TokenDoc { id, rate: Some(rate), .. }) = caller.token() {
             let key = format!("{}/{id}", self.node.id().short());

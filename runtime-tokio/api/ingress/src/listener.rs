@@ -46,7 +46,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// A connection to a local program takes another descriptor, and the node needs the rest.
 pub(crate) fn max_connections() -> usize {
     let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(1_024, |(soft, _)| soft);
-    MAX_CONNECTIONS.min(files / 4) as usize
+    MAX_CONNECTIONS.min(files / 6) as usize
 }
 
 pub(crate) fn tls(shared: &Shared) -> Result<TlsAcceptor, rustls::Error> {

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use quorate_platform::limits::{memory_bytes, open_files_limit};
@@ -18,9 +18,11 @@ use crate::protocol::CheckDoc;
 
 /// Maximum number of connections to one listener.
 const MAX_CONNECTIONS: u64 = 16_384;
-/// A listener takes the limit on open files divided by this number. A node has up to three.
+/// A listener takes the limit on open files divided by this number.
 const FILES_DIVISOR: u64 = 4;
-/// Likewise for its connections that have not authenticated.
+/// All listeners together take this many sixteenths of it for authenticated connections.
+const SHARED_SIXTEENTHS: u64 = 5;
+/// Their other connections take the limit divided by this number.
 const STRANGER_FILES_DIVISOR: u64 = 8;
 /// The machine's memory for each connection, in bytes. One that watches takes a quarter of that.
 const MEMORY_PER_CONNECTION: u64 = 256 << 10;
@@ -28,18 +30,36 @@ const MEMORY_PER_CONNECTION: u64 = 256 << 10;
 /// at most an eighth of that.
 const MEMORY_PER_STRANGER: u64 = 1 << 20;
 
+/// The places that a listener has, however many connections the others have.
+const OWN_PLACES: u64 = 4;
+
 /// The places beyond the limit, which no connection keeps by authenticating.
 const PROBE_PLACES: u64 = 16;
 
 /// For how long `doctor` reports a refused connection.
 const REPORT_FOR: Duration = Duration::from_secs(60);
 
-/// The last refusal by any of the process's listeners.
-static LAST_REFUSAL: Mutex<Option<(Instant, Full)>> = Mutex::new(None);
+/// What the listeners of a process share.
+#[derive(Debug)]
+struct Totals {
+    files: u64,
+    authenticated: AtomicU64,
+    strangers: AtomicU64,
+    last_refusal: Mutex<Option<(Instant, Full)>>,
+}
+
+impl Totals {
+    fn new(files: u64) -> Arc<Totals> {
+        let last_refusal = Mutex::default();
+        Arc::new(Totals { files, authenticated: 0.into(), strangers: 0.into(), last_refusal })
+    }
+}
+
+static TOTALS: OnceLock<Arc<Totals>> = OnceLock::new();
 
 /// Returns a warning if a listener has recently been full.
 pub(crate) fn examine() -> Option<CheckDoc> {
-    let last = *LAST_REFUSAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let last = *TOTALS.get()?.last_refusal.lock().unwrap_or_else(PoisonError::into_inner);
     let (_, full) = last.filter(|(at, _)| at.elapsed() < REPORT_FOR)?;
     Some(CheckDoc::warn("connections", format!("clients are refused, because {full}")))
 }
@@ -49,8 +69,7 @@ pub(crate) fn examine() -> Option<CheckDoc> {
 pub struct Connections {
     limit: u64,
     max_strangers: u64,
-    /// Where a refusal is noted for `doctor`.
-    last_refusal: Option<&'static Mutex<Option<(Instant, Full)>>>,
+    totals: Arc<Totals>,
     state: Mutex<State>,
 }
 
@@ -94,13 +113,16 @@ impl Connections {
     /// Returns an empty set, with the limits for this process.
     #[must_use]
     pub fn new() -> Arc<Connections> {
-        let files = open_files_limit().unwrap_or(u64::MAX);
-        let memory = memory_bytes().unwrap_or(u64::MAX);
+        let totals = TOTALS.get_or_init(|| Totals::new(open_files_limit().unwrap_or(u64::MAX)));
+        Connections::sharing(Arc::clone(totals), memory_bytes().unwrap_or(u64::MAX))
+    }
+
+    fn sharing(totals: Arc<Totals>, memory: u64) -> Arc<Connections> {
+        let files = totals.files;
         let limit =
             (files / FILES_DIVISOR).min(memory / MEMORY_PER_CONNECTION).min(MAX_CONNECTIONS);
-        let max_strangers = (files / STRANGER_FILES_DIVISOR).min(memory / MEMORY_PER_STRANGER);
-        let last_refusal = Some(&LAST_REFUSAL);
-        Arc::new(Connections { limit, max_strangers, last_refusal, state: Mutex::default() })
+        let max_strangers = memory / MEMORY_PER_STRANGER;
+        Arc::new(Connections { limit, max_strangers, totals, state: Mutex::default() })
     }
 
     /// Admits a connection. The caller should then yield, so that a replaced connection is closed
@@ -110,7 +132,10 @@ impl Connections {
         let mut state = self.state();
         let strangers = state.strangers.len() as u64;
         let is_full = strangers + state.authenticated >= self.limit + PROBE_PLACES;
-        if (is_full || strangers >= self.max_strangers)
+        let all_strangers = self.totals.strangers.fetch_add(1, Ordering::Relaxed);
+        let is_crowded = all_strangers >= self.totals.files / STRANGER_FILES_DIVISOR
+            && strangers >= PROBE_PLACES;
+        if (is_full || is_crowded || strangers >= self.max_strangers)
             && let Some((_, oldest)) = state.strangers.pop_first()
         {
             oldest.cancel();
@@ -135,15 +160,20 @@ impl Connection {
             return Ok(());
         }
         let mut state = self.all.state();
-        if state.authenticated >= self.all.limit {
-            let full = Full { limit: self.all.limit };
-            if let Some(last) = self.all.last_refusal {
-                *last.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), full));
-            }
+        let totals = &self.all.totals;
+        let shared = totals.files / 16 * SHARED_SIXTEENTHS;
+        let is_crowded = totals.authenticated.load(Ordering::Relaxed) >= shared;
+        if state.authenticated >= self.all.limit || is_crowded && state.authenticated >= OWN_PLACES
+        {
+            let full = Full { limit: state.authenticated };
+            *totals.last_refusal.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some((Instant::now(), full));
             return Err(full);
         }
         if state.strangers.remove(&self.id).is_some() {
             state.authenticated += 1;
+            totals.authenticated.fetch_add(1, Ordering::Relaxed);
+            totals.strangers.fetch_sub(1, Ordering::Relaxed);
             self.is_authenticated.store(true, Ordering::Relaxed);
         }
         Ok(())
@@ -163,7 +193,11 @@ impl Drop for Connection {
     fn drop(&mut self) {
         let mut state = self.all.state();
         state.strangers.remove(&self.id);
-        state.authenticated -= u64::from(*self.is_authenticated.get_mut());
+        let is_authenticated = *self.is_authenticated.get_mut();
+        state.authenticated -= u64::from(is_authenticated);
+        let totals = &self.all.totals;
+        let count = if is_authenticated { &totals.authenticated } else { &totals.strangers };
+        count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -172,9 +206,30 @@ mod tests {
     use super::*;
 
     #[test]
+    fn four_full_listeners_leave_about_half_of_the_files() {
+        let totals = Totals::new(1_024);
+        let mut open = Vec::new();
+        for _ in 0..4 {
+            let listener = Connections::sharing(Arc::clone(&totals), u64::MAX);
+            for number in 0..400 {
+                let connection = listener.admit();
+                assert!(connection.authenticated().is_ok() || number > 0);
+                open.push(connection);
+                open.retain(|it| !it.closed.is_cancelled());
+            }
+        }
+        assert!(open.len() <= 512, "{}", open.len());
+    }
+
+    #[test]
     fn only_a_connection_that_never_authenticated_is_replaced() {
         let state = Mutex::default();
-        let all = Arc::new(Connections { limit: 2, max_strangers: 100, last_refusal: None, state });
+        let all = Arc::new(Connections {
+            limit: 2,
+            max_strangers: 100,
+            totals: Totals::new(1_024),
+            state,
+        });
         let [first, second, third] = [(); 3].map(|()| all.admit());
         assert!(first.authenticated().and(third.authenticated()).is_ok());
         let probes: Vec<Connection> = (0..PROBE_PLACES).map(|_| all.admit()).collect();
