@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use prost::Message;
@@ -16,6 +17,8 @@ use crate::config::Config;
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// Maximum length of a collector's message that is quoted, in characters.
 const MAX_MESSAGE_CHARS: usize = 200;
+/// The longest `Retry-After` that is honoured.
+const MAX_PAUSE: Duration = Duration::from_secs(600);
 
 /// Sends requests on the node's runtime, since the batch processor's thread has none.
 #[derive(Debug)]
@@ -23,6 +26,8 @@ pub(crate) struct Client {
     client: reqwest::Client,
     runtime: Handle,
     outcome: Arc<Mutex<Outcome>>,
+    /// The end of the collector's `Retry-After`. The exporter applies it only to one batch.
+    paused_until: Mutex<Option<Instant>>,
 }
 
 /// What the OTLP exporter does not pass on about the latest request.
@@ -93,16 +98,23 @@ impl Client {
             builder = builder.identity(identity);
         }
         let client = builder.build().map_err(|error| root_cause(&error))?;
-        Ok(Client { client, runtime: Handle::current(), outcome })
+        Ok(Client { client, runtime: Handle::current(), outcome, paused_until: Mutex::default() })
     }
 }
 
 #[async_trait::async_trait]
 impl HttpClient for Client {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let result = self.runtime.spawn(send(self.client.clone(), request)).await?;
-        // Without the URL, which may contain credentials.
-        let result = result.map_err(|error| root_cause(&error.without_url()));
+        let paused_until = || self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_paused = paused_until().is_some_and(|until| Instant::now() < until);
+        let result = if is_paused {
+            Err("the collector has asked for a pause".to_owned())
+        } else {
+            let result = self.runtime.spawn(send(self.client.clone(), request)).await?;
+            *paused_until() = result.as_ref().ok().and_then(pause).map(|it| Instant::now() + it);
+            // Without the URL, which may contain credentials.
+            result.map_err(|error| root_cause(&error.without_url()))
+        };
         *self.outcome.lock().unwrap_or_else(PoisonError::into_inner) = match &result {
             Ok(response) if response.status().is_success() => Outcome::of_success(response.body()),
             Ok(response) => {
@@ -112,6 +124,13 @@ impl HttpClient for Client {
         };
         Ok(result?)
     }
+}
+
+/// Returns the pause that a throttling collector asks for, if it is given in seconds.
+fn pause(response: &Response<Bytes>) -> Option<Duration> {
+    let is_throttled = matches!(response.status().as_u16(), 429 | 503);
+    let seconds = response.headers().get("retry-after")?.to_str().ok()?.parse().ok()?;
+    is_throttled.then(|| Duration::from_secs(seconds).min(MAX_PAUSE))
 }
 
 async fn send(
