@@ -319,6 +319,7 @@ class Access(Case):
         (node,) = self.servers.cluster(flags=[*files, "--etcd-client-ca", root / "ca.pem"])
         put = ["etcdctl", "--endpoints", f"https://127.0.0.1:{node.port}", "--cacert", "ca.pem", "put", "key", "v"]
         run(*put, "--cert", "client.pem", "--key", "client.key", cwd=root)
+        run(*put, "--cert", "ca.pem", "--key", "ca.key", cwd=root)
         for flags in ([], ["--cert", "stranger.pem", "--key", "stranger.key"]):
             self.assertRaises(subprocess.CalledProcessError, run, *put, "--command-timeout", "1s", *flags, cwd=root)
 

@@ -46,6 +46,7 @@ mod removal;
 mod reply;
 mod revocations;
 mod routes;
+mod self_signed;
 mod snapshot;
 mod tls;
 mod url;

@@ -24,6 +24,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tracing::{info, warn};
 
 use crate::revocations::{Revocations, RevocationsError};
+use crate::self_signed;
 
 /// The PEM files of one end of a TLS connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -149,6 +150,10 @@ impl TlsFiles {
             .map_err(|error| format!("cannot use {}: {error}", path.display()))
     }
 
+    fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, String> {
+        self.authorities.as_deref().map_or(Ok(Vec::new()), certificates)
+    }
+
     /// Returns the authorities, or those of the system.
     fn roots_or_system(&self) -> Result<RootCertStore, String> {
         Ok(self.roots()?.unwrap_or_else(|| {
@@ -186,7 +191,12 @@ impl TlsFiles {
         let (own, intermediates) = signed.chain.split_first().ok_or("there is no certificate")?;
         for host in hosts {
             let name = ServerName::try_from(host.trim_matches(['[', ']']))?;
-            verifier.verify_server_cert(own, intermediates, &name, &[], UnixTime::now())?;
+            match verifier.verify_server_cert(own, intermediates, &name, &[], UnixTime::now()) {
+                Err(error) if self_signed::is_trusted(&self.trusted()?, own, &error) => {
+                    rustls::client::verify_server_name(&own.try_into()?, &name)?;
+                }
+                verified => drop(verified?),
+            }
         }
         let own = webpki::EndEntityCert::try_from(own).map_err(|error| error.to_string())?;
         let of_scheme = algorithms.iter().filter(|(scheme, _)| *scheme == signed.scheme);
@@ -202,8 +212,10 @@ impl TlsFiles {
         let provider = Arc::new(policy.provider()?);
         let verifier = match self.roots()? {
             Some(roots) => {
+                let authorities = self.trusted()?;
                 WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
                     .build()
+                    .map(|issued| Arc::new(self_signed::Verifier { issued, authorities }) as _)
             }
             None => Ok(WebPkiClientVerifier::no_client_auth()),
         };
