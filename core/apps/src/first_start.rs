@@ -77,7 +77,10 @@ pub fn decide(
     let directories = record.definition.files.iter().filter(|_| lacks_files && !ran_last(me));
     let is_absolute = directories.chain([&settings.path]).any(|path| path.starts_with('/'));
     let with_files = table.iter().map(|id| id.0).find(|node| lacks_files && has_files(*node));
-    let unknown = unreachable.or(with_files).or_else(|| is_absolute.then(unasked)?);
+    // A restore has put the files on that node, which may since have become ineligible.
+    let requested = record.moved.map(|it| it.to.0).filter(|node| !is_absent(database, *node));
+    let restored = requested.filter(|_| all.keys().all(|it| view.synced(app, it).is_none()));
+    let unknown = unreachable.or(restored).or(with_files).or_else(|| is_absolute.then(unasked)?);
     unknown.map_or(Creation::Create, Creation::MayBeOn)
 }
 
@@ -87,7 +90,7 @@ mod tests {
     use alloc::vec::Vec;
 
     use super::*;
-    use crate::record::{Key, Synced, Table, encode};
+    use crate::record::{Key, Moved, Synced, Table, encode};
 
     const ABSENT: &[u8] = br#"{"absent":true}"#;
 
@@ -138,6 +141,16 @@ mod tests {
         report(&mut view, "a", 2, b"{}");
         assert!(creators(&view, "a").is_empty());
         assert_eq!(creators(&view, "b"), [2]);
+    }
+
+    #[test]
+    fn a_database_that_was_restored_on_an_ineligible_node_is_not_created() {
+        let mut view = cluster(4, "");
+        let shop = name("shop");
+        let mut app = view.app(&shop).unwrap().clone();
+        app.moved = Some(Moved { to: Id(node(3)), at: 1 });
+        put(&mut view, &Key::App(shop.clone()), &encode(&app));
+        assert_eq!(decide(&view, (&shop, &name("a")), node(0), None), Creation::MayBeOn(node(3)));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_app_host::secrets::key as secret_key;
 use quorate_backup::Contents;
-use quorate_core::apps::record::{Key, View, encode};
+use quorate_core::apps::record::{Card, Key, View, encode};
 use quorate_core::apps::restore::{Hold, Plan, Target, plan, replacements};
 use quorate_core::apps::words::Id;
 use quorate_core::cluster::{InitialState, short_first_revision};
@@ -252,7 +252,9 @@ impl ClusterPlan {
         let mut labels = BTreeSet::new();
         for node in view.nodes() {
             if let Some(card) = view.card(node) {
-                nodes.former.entry(Id(node)).or_default().card = Some(card.clone());
+                // The maintenance was that of the old machine.
+                let card = Card { cordoned: false, draining: false, ..card.clone() };
+                nodes.former.entry(Id(node)).or_default().card = Some(card);
             }
         }
         for (old, new) in &nodes.replacements {
