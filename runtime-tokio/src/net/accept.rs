@@ -54,6 +54,7 @@ where
                     continue;
                 }
             };
+            self.rooms.has_accepted.store(true, Ordering::SeqCst);
             let mut gives_way = self.handshakes.enter(&addr);
             let (identity, inbox) = (self.identity.clone(), inbox.clone());
             let (closings, rooms) = (Arc::clone(&self.closings), self.rooms.clone());

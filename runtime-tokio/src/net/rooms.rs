@@ -41,6 +41,8 @@ pub struct Rooms<S> {
     pub(crate) lines: Connections,
     /// Whether this process dials addresses that may be its own, as it does to join.
     pub(crate) may_dial_itself: Arc<AtomicBool>,
+    /// Set whenever the listener accepts a connection.
+    pub(crate) has_accepted: Arc<AtomicBool>,
 }
 
 impl<S> Rooms<S> {
@@ -102,6 +104,7 @@ impl<S> Clone for Rooms<S> {
             doors: self.doors.clone(),
             lines: self.lines.clone(),
             may_dial_itself: Arc::clone(&self.may_dial_itself),
+            has_accepted: Arc::clone(&self.has_accepted),
         }
     }
 }
@@ -118,6 +121,7 @@ impl<S> Default for Rooms<S> {
             doors: Endpoints(Arc::default()),
             lines: Connections::default(),
             may_dial_itself: Arc::default(),
+            has_accepted: Arc::default(),
         }
     }
 }

@@ -5,6 +5,7 @@
 //! between the two nodes, and is encrypted and authenticated like a link.
 
 use std::io;
+use std::sync::atomic::Ordering;
 
 use quorate_machine::NodeId;
 use tokio::io::AsyncWriteExt;
@@ -59,7 +60,7 @@ impl Streams {
     ///
     /// The address cannot be reached.
     pub async fn open_any(&self, address: &str) -> io::Result<Option<(NodeId, Stream)>> {
-        self.rooms.may_dial_itself.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.rooms.may_dial_itself.store(true, Ordering::Relaxed);
         match self.dial(address, None).await {
             Ok(Connected { peer, mut stream, .. }) => {
                 stream.write_all(&greeting(address)).await?;
@@ -68,6 +69,15 @@ impl Streams {
             Err(refused) if refused.reason == CloseReason::SelfConnection => Ok(None),
             Err(refused) => Err(io::Error::other(refused.error)),
         }
+    }
+
+    /// Like [`identify`]. Also returns whether the answer may have been this process's own, because its
+    /// listener has accepted a connection meanwhile. Only one task may call it.
+    #[doc(hidden)]
+    pub async fn identify_other(&self, address: &str) -> Option<(NodeId, bool)> {
+        self.rooms.has_accepted.store(false, Ordering::SeqCst);
+        let node = identify(address).await?;
+        Some((node, self.rooms.has_accepted.load(Ordering::SeqCst)))
     }
 
     /// Cuts the whole process off from its peers, or reconnects it. For failure drills. Peers that

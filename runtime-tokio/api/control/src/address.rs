@@ -2,6 +2,7 @@
 //! created while the node is not running.
 
 use std::fs;
+use std::future::pending;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -9,13 +10,20 @@ use std::time::Duration;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::disk::damage::clear_obstacle;
 use quorate_runtime_tokio::net::streams::identify;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
 
+use crate::hosted::Hosted;
 use crate::protocol::{Code, Failure};
 
 const ADDRESS_FILE: &str = "address";
 /// How long a start waits for an answer from the node's previous address.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A copy probes its original's address at this interval, for at least a day.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_PROBES: u32 = 86_400;
+/// Number of answers that are not certainly the original's, after which the probes end.
+const MAX_DOUBTS: u32 = 10;
 
 /// Records the node's advertised address, or removes the file if `address` is `None`.
 pub fn write(data: &Path, address: Option<&str>) -> io::Result<()> {
@@ -44,10 +52,41 @@ pub async fn check_original_is_gone(data: &Path, me: NodeId) -> Result<(), Failu
     if timeout(PROBE_TIMEOUT, identify(&address)).await != Ok(Some(me)) {
         return Ok(());
     }
+    Err(duplicate(data, &address))
+}
+
+/// Returns once the original of this copy starts at its `former` address. The copy must then stop.
+#[doc(hidden)]
+pub async fn watch_for_original(hosted: Hosted, former: Option<String>) -> Failure {
+    let former = former.filter(|it| !cfg!(madsim) && hosted.node.address() != Some(it));
+    let Some((former, backups)) = former.zip(hosted.backups.as_ref()) else {
+        return pending().await;
+    };
+    let mut doubts = 0;
+    for _ in 0..MAX_PROBES {
+        match timeout(PROBE_TIMEOUT, backups.streams().identify_other(&former)).await {
+            Ok(Some((node, false))) if node == hosted.node.id() => {
+                // The next start then checks that address too.
+                if let Err(error) = write(&hosted.data, Some(&former)) {
+                    warn!(%error, "cannot save the original's address");
+                }
+                return duplicate(&hosted.data, &former);
+            }
+            // The address now belongs to this process, or to another node.
+            Ok(Some(_)) if doubts == MAX_DOUBTS => break,
+            Ok(Some(_)) => doubts += 1,
+            Ok(None) | Err(_) => {}
+        }
+        sleep(PROBE_INTERVAL).await;
+    }
+    pending().await
+}
+
+fn duplicate(data: &Path, address: &str) -> Failure {
     let message = format!(
         "{} is a copy of the node that is running at {address}, and two nodes with one key lose their \
          writes. To add a node, start with an empty data directory; to move this one, stop the original",
         data.display()
     );
-    Err(Failure::new(Code::Refused, message))
+    Failure::new(Code::Refused, message)
 }

@@ -98,6 +98,7 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
     let me = node_id(data).map_err(|error| data_dir_failure(&error))?;
     log::set_node_id(me);
     address::check_original_is_gone(data, me).await?;
+    let original = address::read(data).filter(|_| opened.suspect);
     let flush_traces = traces::start(me);
     settings.iter().try_for_each(|of| of.fit(me)).map_err(|error| rollout_failure(&error))?;
     let progress = Progress::default();
@@ -143,7 +144,7 @@ pub(super) async fn run(data: &Path, up: Up, output: &mut Output) -> Result<(), 
         announce(&whole, data, (http, &discovery), output).await;
     }
     let fronts = (server, listener, discovery);
-    let result = whole.serve(data, set.audit_keep, &mut signals, fronts).await;
+    let result = whole.serve(data, set.audit_keep, original, &mut signals, fronts).await;
     if result.as_ref().is_err_and(restart::is_wanted) && !signals.was_received().await {
         return result;
     }
@@ -337,6 +338,7 @@ impl Daemon {
         self,
         data: &Path,
         audit_keep: Duration,
+        original: Option<String>,
         signals: &mut StopSignals,
         (server, listener, discovery): (Server, Option<Door>, Discovery),
     ) -> Result<(), Failure> {
@@ -351,6 +353,7 @@ impl Daemon {
         });
         let mut scrubbing = AbortOnDropHandle::new(task::spawn(scrub::serve(self.hosted(data))));
         let joining = joining::run(self.hosted(data), self.joining.clone());
+        let duplicated = address::watch_for_original(self.hosted(data), original);
         let Daemon { running, mut rollout, mut mirroring, storing, stores, node, .. } = self;
         let Daemon { apps, serving, events, provers, scrubber, .. } = self;
         let closed = tokio_util::sync::CancellationToken::new();
@@ -360,6 +363,7 @@ impl Daemon {
             tokio::select! {
                 () = signals.recv() => {}
                 failure = joining => fatal = Some(failure),
+                failure = duplicated => fatal = Some(failure),
                 ended = discovery.etcd.run(&service::ready) => fatal = ended.err(),
                 failure = deletion::watch(data) => fatal = Some(restart_if_it_repairs(data, failure)),
                 file = &mut scrubbing => fatal = Some(scrubber_failure(data, file.ok())),

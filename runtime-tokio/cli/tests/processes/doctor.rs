@@ -144,6 +144,19 @@ fn a_copy_does_not_start_while_its_original_runs() {
 }
 
 #[test]
+fn a_copy_stops_when_its_original_starts() {
+    let mut original = TestNode::new();
+    original.start();
+    original.terminate();
+    let mut copy = original.copy();
+    copy.start();
+    original.start();
+    assert_eq!(copy.ended(), 4, "{}", copy.log());
+    copy.run(&["up", "--listen", "127.0.0.1:0"]).refused(4);
+    original.run(&["put", "key", "value"]).ok();
+}
+
+#[test]
 fn a_backup_schedule_is_healthy_while_the_node_has_no_data() {
     let mut node = TestNode::new();
     let folder = format!("{}/", node.data.with_extension("backups").display());
