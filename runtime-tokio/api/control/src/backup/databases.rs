@@ -11,6 +11,7 @@ use quorate_app_host::registry::Registry;
 use quorate_app_host::{Pages, find_corruption};
 use quorate_backup::{Contents, FileOwner};
 use quorate_core::apps::record::View;
+use quorate_core::apps::replicas::Replicas;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::net::streams::Stream;
@@ -38,6 +39,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Number of rounds in which every replica of a database is tried, and the pause between rounds.
 /// The pauses allow for a failover.
 const ROUNDS: (usize, Duration) = (3, Duration::from_secs(2));
+/// Time in which a small file that was closed without an fsync reaches the file archive.
+const CAPTURE_DELAY: Duration = Duration::from_millis(1_200);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Header {
@@ -59,11 +62,17 @@ pub(super) async fn export(hosted: &Hosted, view: &View, replies: &Replies) -> R
         reply(replies, BackupAnswer::Missing { what }).await?;
     }
     let apps: Vec<_> = view.apps().collect();
+    if apps.iter().any(|(_, record)| record.runs() && !record.definition.files.is_empty()) {
+        tokio::time::sleep(CAPTURE_DELAY).await;
+    }
     for (app, record) in apps {
         if record.zone.as_ref().is_some_and(|zone| !zone.owns()) {
             let text = format!("`{app}` belongs to another zone: back it up there");
             reply(replies, BackupAnswer::Note { text }).await?;
             continue;
+        }
+        if let Some(text) = warning_about_files(view, app, record.definition.archive()) {
+            reply(replies, BackupAnswer::Note { text }).await?;
         }
         for name in record.definition.copy_order().collect::<Vec<_>>() {
             let Err(why) = from_any_replica(hosted, view, (app, name), replies).await? else {
@@ -81,6 +90,13 @@ pub(super) async fn export(hosted: &Hosted, view: &View, replies: &Replies) -> R
         }
     }
     Ok(())
+}
+
+/// Returns the primary's warning about the file archive, such as that it cannot read a file.
+fn warning_about_files(view: &View, app: &Name, archive: Option<&Name>) -> Option<String> {
+    let replicas = Replicas::of(view, app, archive?);
+    let why = &replicas.report(replicas.primary()?)?.why;
+    (!why.is_empty()).then(|| format!("the backup has only the replicated files of `{app}`: {why}"))
 }
 
 /// Exports a database from the first replica that delivers it. The outer error aborts the export;

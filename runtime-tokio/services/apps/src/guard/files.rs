@@ -12,6 +12,7 @@ use nix::sys::signal::SigSet;
 use quorate_core::replication::files::capture::Scope;
 use quorate_files::{Archiver, Config, Verified};
 use quorate_gate::{Commit, CommitGate, Databases, Flush};
+use quorate_runtime_tokio::task;
 use tokio::sync::mpsc;
 
 use super::Exit;
@@ -22,6 +23,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 /// Captures of open files take at most one part in this many of the time, because they delay commits.
 const DUTY_CYCLE: u32 = 5;
+/// How long `app exec` waits for the replicas. An operator needs it most when they are missing.
+const EXEC_PATIENCE: Duration = Duration::from_secs(10);
 /// Capacity of the event queue.
 const QUEUE: usize = 64;
 
@@ -55,6 +58,7 @@ pub(super) struct FileThread {
     /// Holds at most one request per gate, one per thread of the program and per command, one of the scrubber, and the requests to stop.
     requests: Sender<Request>,
     events: mpsc::Receiver<FileEvent>,
+    late_events: mpsc::WeakSender<FileEvent>,
     is_cancelled: Arc<AtomicBool>,
 }
 
@@ -68,6 +72,7 @@ impl FileThread {
         let archive = Databases::open(std::slice::from_ref(&config.archive))?;
         let ((requests, inbox), (sender, events)) = (channel(), mpsc::channel(QUEUE));
         let ((report, gate), is_cancelled) = (sync_channel(1), Arc::default());
+        let late_events = sender.downgrade();
         let mut reporter = Reporter {
             events: sender,
             is_cancelled: Arc::clone(&is_cancelled),
@@ -84,7 +89,10 @@ impl FileThread {
                 reporter.send(FileEvent::Ended(result));
             }
         })?;
-        Ok((FileThread { requests, events, is_cancelled }, gate.recv().map_err(io::Error::other)??))
+        Ok((
+            FileThread { requests, events, late_events, is_cancelled },
+            gate.recv().map_err(io::Error::other)??,
+        ))
     }
 
     /// Returns a function that waits until the replicas have every closed file.
@@ -103,8 +111,20 @@ impl FileThread {
     }
 
     /// Has the thread report the end of a command, once the replicas have the files that it wrote.
-    pub(super) fn follow_command(&self, number: u64, exit: Exit) {
+    /// A job or a release `is_recorded` as done, so only another command may end without them.
+    pub(super) fn follow_command(&self, number: u64, exit: Exit, is_recorded: bool) {
         drop(self.requests.send(Request::Ran(number, exit)));
+        if is_recorded {
+            return;
+        }
+        let events = self.late_events.clone();
+        task::spawn(async move {
+            tokio::time::sleep(EXEC_PATIENCE).await;
+            // The node ignores the second report.
+            if let Some(events) = events.upgrade() {
+                drop(events.send(FileEvent::Ran(number, exit)).await);
+            }
+        });
     }
 
     /// Has the thread compare a part of the directories with the archive.

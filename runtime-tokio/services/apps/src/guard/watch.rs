@@ -106,9 +106,8 @@ async fn guard() -> io::Result<()> {
     }
     let reason = loop {
         for (number, exit, is_recorded) in std::mem::take(&mut processes.ran) {
-            // A job or a release is recorded as done, so its files must survive a failover.
-            match syncs.as_ref().and_then(|it| it.files.as_ref()).filter(|_| is_recorded) {
-                Some(files) => files.follow_command(number, exit),
+            match syncs.as_ref().and_then(|it| it.files.as_ref()) {
+                Some(files) => files.follow_command(number, exit, is_recorded),
                 None => drop(send(&mut node, &WatchdogEvent::Ran(number, Ok(exit))).await),
             }
         }
