@@ -56,6 +56,10 @@ impl Definition {
             let why = if !is_path(pattern) || pattern.contains("**") || pattern.contains(['?', '['])
             {
                 "is not a name or a path in which only `*` is special, such as \"*.tmp\""
+            } else if pattern.starts_with('!') {
+                "cannot include files again: list only what is left out"
+            } else if pattern == "*" || self.files.iter().any(|it| *pattern == format!("{it}/*")) {
+                "leaves nothing of its directory to replicate"
             } else if !is_inside {
                 "is not inside an entry of `files`: begin it with that entry, or give only a name"
             } else {

@@ -198,7 +198,9 @@ mod tests {
     fn exclusions_lie_in_files_and_need_a_feature_of_their_own() {
         let with =
             |pattern| read(PROCESS, &format!(r#""files":["/srv/a"],"exclude":["{pattern}"]"#));
-        for wrong in ["/srv/ab/x", "cache/x", "/srv/a", "**/x", "?.tmp", ""] {
+        for wrong in
+            ["/srv/ab/x", "cache/x", "/srv/a", "**/x", "?.tmp", "", "!*.db", "*", "/srv/a/*"]
+        {
             assert!(with(wrong).unwrap_err().contains("`exclude`"), "{wrong}");
         }
         assert!(read(PROCESS, r#""exclude":["x"]"#).is_err());

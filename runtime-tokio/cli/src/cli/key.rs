@@ -218,7 +218,7 @@ impl Show for KeyAnswer {
             KeyAnswer::Status(keys) => show_keys(out, keys),
             KeyAnswer::Rotated(rotated) => show_rotation(out, rotated),
             KeyAnswer::Revoked(decision) => {
-                let next = "Its earlier access tokens stay valid, and `--since` also undoes its removals of members: review `quorate status`, and `quorate token list` in each store. To let it return, run `quorate key rotate --window 0s` there, and `quorate key approve` here";
+                let next = "Its earlier access tokens stay valid, and `--since` also undoes its removals of members: review `quorate status`, and `quorate token list` in each store. Archived stores keep all of its writes. To let it return, run `quorate key rotate --window 0s` there, and `quorate key approve` here";
                 show_decision(out, decision, "revoked the key of", next)
             }
             KeyAnswer::Approved(decision) => show_decision(

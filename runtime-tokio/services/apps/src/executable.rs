@@ -46,6 +46,7 @@ pub(crate) fn check(program: &Path) -> Result<(), Defect> {
     }
     let head = read_head(program)?;
     let interpreter = match &head[..] {
+        _ if head.iter().all(|byte| *byte == 0) => Err(Defect::Truncated),
         [0x7f, b'E', b'L', b'F', ..] if OS != "linux" => Err(Defect::OtherPlatform("Linux")),
         [0x7f, b'E', b'L', b'F', ..] if least_bytes(&head) > program.metadata()?.len() => {
             Err(Defect::Truncated)
@@ -64,6 +65,13 @@ pub(crate) fn check(program: &Path) -> Result<(), Defect> {
     }?;
     let missing = interpreter.filter(|it| it.starts_with('/') && !Path::new(it).exists());
     missing.map_or(Ok(()), |it| Err(Defect::NoInterpreter(it.escape_debug().to_string())))
+}
+
+/// Returns whether the kernel may run programs of other platforms.
+pub(crate) fn has_emulator() -> bool {
+    let formats = Path::new("/proc/sys/fs/binfmt_misc").read_dir().into_iter().flatten().flatten();
+    let is_emulator = |name: &str| ["qemu", "rosetta", "WSL"].iter().any(|it| name.starts_with(it));
+    formats.map(|it| it.file_name()).any(|name| is_emulator(&name.to_string_lossy()))
 }
 
 fn read_head(program: &Path) -> io::Result<Vec<u8>> {

@@ -225,11 +225,10 @@ impl Inspector {
         found.map_or(Ok(()), |path| self.check_access(path))?;
         match found.map(|it| executable::check(it)) {
             None => Err(format!("`{program}` is missing or not executable: install it")),
-            Some(Err(defect @ (Defect::NoInterpreter(_) | Defect::CarriageReturn))) => {
-                Err(format!("`{program}` {defect}"))
-            }
-            // The kernel may know other formats.
-            Some(_) => Ok(()),
+            // A shell runs a script without `#!`, and the kernel may emulate another processor.
+            Some(Ok(()) | Err(Defect::NotAProgram | Defect::Unreadable(_))) => Ok(()),
+            Some(Err(Defect::OtherPlatform(_))) if executable::has_emulator() => Ok(()),
+            Some(Err(defect)) => Err(format!("`{program}` {defect}")),
         }
     }
 

@@ -341,7 +341,12 @@ impl Database {
     pub(crate) fn owned_paths(&self) -> Vec<PathBuf> {
         let DatabaseSpec { path, folder, .. } = &*self.spec;
         let files = ["", "-wal", "-shm"].map(|suffix| quarantine::with_suffix(path, suffix));
-        let directories = ownership::created(folder).into_iter().filter(|it| path.starts_with(it));
+        let created = ownership::created(folder);
+        // A restore creates these without a record.
+        let own = path_of(&self.node_context.folder, &self.spec.app, "");
+        let is_plain = !path.components().any(|part| part == std::path::Component::ParentDir);
+        let is_ours = |it: &PathBuf| created.contains(it) || is_plain && it.starts_with(&own);
+        let directories = path.ancestors().skip(1).map(Path::to_owned).filter(is_ours);
         directories.chain(files).collect()
     }
 
