@@ -93,16 +93,27 @@ pub fn served_hosts<'a>(view: &'a View, name: &Name) -> Vec<(&'a Http, &'a HostN
 pub fn former_hosts<'a>(view: &'a View, name: &Name) -> Vec<(&'a Http, &'a HostName)> {
     let Some(update) = view.update(name) else { return Vec::new() };
     let has = |of: &Definition, host| hosts(of).any(|(_, own)| own == host);
-    let is_certified = |host: &HostName| {
-        let record = view.deployments().certificates.get(&(name.clone(), host.clone()));
-        record.is_some_and(|it| it.validity_ms.is_some())
-    };
+    let is_certified = |host| is_certified(view, name, host);
     let is_waiting = hosts(&update.current)
         .any(|(http, host)| http.https && !has(&update.previous, host) && !is_certified(host));
     let is_free = |host| !view.apps().any(|(_, app)| has(&app.definition, host));
     hosts(&update.previous)
-        .filter(|&(_, host)| is_waiting && is_certified(host) && is_free(host))
+        .filter(|&(http, host)| is_waiting && (!http.https || is_certified(host)) && is_free(host))
         .collect()
+}
+
+/// Returns the names that were served without HTTPS before the last change. They still are until they
+/// have a certificate, so that turning it on does not take the site down.
+#[must_use]
+pub fn plain_hosts<'a>(view: &'a View, name: &Name) -> Vec<&'a HostName> {
+    let previous = view.update(name).into_iter().flat_map(|update| hosts(&update.previous));
+    let plain = previous.filter(|(http, host)| !http.https && !is_certified(view, name, host));
+    plain.map(|(_, host)| host).collect()
+}
+
+fn is_certified(view: &View, name: &Name, host: &HostName) -> bool {
+    let record = view.deployments().certificates.get(&(name.clone(), host.clone()));
+    record.is_some_and(|it| it.validity_ms.is_some())
 }
 
 fn hosts(of: &Definition) -> impl Iterator<Item = (&Http, &HostName)> {

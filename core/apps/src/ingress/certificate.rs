@@ -43,6 +43,8 @@ pub struct Certificate {
     pub directory: Option<String>,
     /// Whether it must be replaced because the nodes now use another directory.
     is_superseded: bool,
+    /// The secret of the last usable certificate, which is served until another one is usable.
+    pub secret: Option<String>,
     /// The token of the pending HTTP challenge, and its answer.
     pub challenge: Option<(String, String)>,
 }

@@ -70,3 +70,19 @@ fn only_a_request_without_effect_is_repeated_and_not_forever() {
     let mut get = Delivery::new("GET", false);
     assert_eq!([(); 3].map(|()| get.on_lost()), [true, true, false]);
 }
+
+#[test]
+fn only_a_name_that_was_served_without_https_stays_so_until_its_certificate() {
+    let definition = read("a", r#""http":{"port":81,"host":"a.example","https":false}"#).unwrap();
+    let next = read("a", r#""http":{"port":81,"host":["a.example","b.example"]}"#).unwrap();
+    let app = App { definition, build: 1, stopped: false, moved: None, zone: None };
+    let (app, update) = crate::update::apply((&app, None), &next, 2).unwrap();
+    let mut view = View::default();
+    view.take(Key::App(next.name.clone()).text().as_bytes(), Some(&encode(&app)));
+    view.take(Key::Update(next.name.clone()).text().as_bytes(), Some(&encode(&update)));
+    let host = "a.example".parse().unwrap();
+    assert_eq!(plain_hosts(&view, &next.name), [&host]);
+    let key = crate::record::deployment::certificate_key(&next.name, &host);
+    view.take(key.as_bytes(), Some(br#"{"validity_ms":[1,2]}"#));
+    assert!(plain_hosts(&view, &next.name).is_empty());
+}

@@ -164,6 +164,9 @@ fn load_all(
             earlier.remove(&wanted.host).filter(|(before, _)| before.as_ref() == sealed);
         let mut is_postponed = false;
         let entry = unchanged.unwrap_or_else(|| {
+            if let Some(former) = load_former(shared, &wanted, known) {
+                lock(&shared.certificates.0).entry(wanted.host.to_string()).or_insert(former);
+            }
             let value = sealed.map(|sealed| sealed.open(&wanted.secret, &shared.node.identity()));
             let found =
                 match value.map(|value| value.map(|it| pem::load(it.expose(), &wanted.host))) {
@@ -193,6 +196,13 @@ fn load_all(
     all
 }
 
+/// Returns the certificate that a host name had before its definition named another source.
+fn load_former(shared: &Shared, wanted: &Wanted, known: &Known) -> Option<Arc<CertifiedKey>> {
+    let secret = wanted.record.secret.as_ref().filter(|it| **it != wanted.secret)?;
+    let value = known.get(secret)?.open(secret, &shared.node.identity())?;
+    Some(pem::load(value.expose(), &wanted.host).ok()?.0)
+}
+
 /// Brings a host name's record up to date, and orders its certificate if that is due.
 async fn reconcile(
     shared: &Shared,
@@ -214,6 +224,7 @@ async fn reconcile(
         }
         (Found::Valid(validity), is_own) => {
             record.validity_ms = Some(*validity);
+            record.secret = Some(wanted.secret.clone());
             if is_own || record.failures == 0 {
                 record.problem.clear();
             }

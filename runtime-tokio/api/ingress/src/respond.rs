@@ -66,6 +66,7 @@ async fn respond_for(
     if let Some(port) = shared
         .https_port
         .filter(|_| route.wants_https && !client.is_secure(request.headers(), &shared.proxies))
+        && !host().iter().any(|name| route.plain_hosts.contains(name))
     {
         let [host, _] = host();
         if shared.certificates.find(&host).is_none() {

@@ -9,7 +9,7 @@ use hyper::client::conn::http1::SendRequest;
 use quorate_app_host::instances::traffic::AppTraffic;
 use quorate_core::apps::ingress::{HOLD_MS, HostName};
 use quorate_core::apps::record::View;
-use quorate_core::apps::routing::{Availability, instances, served_hosts};
+use quorate_core::apps::routing::{Availability, instances, plain_hosts, served_hosts};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use tokio::sync::watch;
@@ -36,6 +36,8 @@ pub(crate) struct Routes {
 pub(crate) struct Route {
     pub(crate) app: Name,
     pub(crate) wants_https: bool,
+    /// The names that are served without HTTPS until they have a certificate.
+    pub(crate) plain_hosts: Vec<String>,
     /// How long a request waits for an instance. It is zero if none is meant to run.
     pub(crate) hold: Duration,
     pub(crate) drain: Duration,
@@ -106,6 +108,7 @@ impl Routes {
             let route = Route {
                 app: name.clone(),
                 wants_https: definition.http.as_ref().is_some_and(|http| http.https),
+                plain_hosts: plain_hosts(view, name).iter().map(ToString::to_string).collect(),
                 hold: Duration::from_millis(if app.runs() { hold_ms } else { 0 }),
                 drain: Duration::from_millis(definition.http.as_ref().map_or(0, |it| it.drain.0)),
                 traffic: Arc::clone(traffic.entry(name.clone()).or_default()),
