@@ -35,6 +35,8 @@ pub struct Step {
     pub is_recovering: bool,
     /// Whether a repair happens only when the node starts again.
     pub needs_restart: bool,
+    /// Whether a part of the unit could not be read.
+    pub is_skipped: bool,
 }
 
 /// Who uses a directory.

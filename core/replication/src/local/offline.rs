@@ -117,13 +117,18 @@ pub fn inspect(disk: &mut impl Disk) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the checksum that a closed file must have, unless it may have been changed on purpose.
+/// Returns the checksum that a closed file must have, unless SQLite may have written to it.
 #[doc(hidden)]
 pub fn expected_checksum(disk: &impl Disk) -> Option<u64> {
     let Ok(Some(State::Closed(closed))) = disk.read(StateFile::Closed) else { return None };
     let had_pages = closed.file.version.0 > 0;
     let is_unedited = match disk.fingerprint() {
-        Ok(now) => now == closed.file && !disk.has_wal() || had_pages && now.version.0 == 0,
+        Ok(now) => {
+            let lacks_commits = now == closed.file
+                || disk.has_sentinel()
+                || was_overwritten(disk, &now, &closed.file);
+            lacks_commits && !disk.has_wal() || had_pages && now.version.0 == 0
+        }
         Err(error) => had_pages && error.kind == FileErrorKind::Missing,
     };
     is_unedited.then_some(closed.checksum).filter(|checksum| *checksum != 0)

@@ -119,7 +119,7 @@ pub(super) async fn checks(
         checks.extend(app::examine(hosted).await);
         checks.extend(zone::examine(hosted).await);
     }
-    checks.extend(super::scrub::examine(hosted));
+    checks.extend(super::scrub::examine(hosted, trust_disk).await);
     checks.extend(super::backup::examine(hosted).await);
     checks.extend(super::backup::examine_names(hosted).await?);
     checks.extend(super::recorder::examine(hosted));

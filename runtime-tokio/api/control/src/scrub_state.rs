@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use quorate_core::content::scrub::Pace;
 use quorate_runtime_tokio::disk::damage::{self, Finding, Repair};
@@ -19,9 +20,15 @@ const FILE: &str = "scrub.json";
 const MAX_DAMAGE: usize = 64;
 /// Maximum number of requested passes that wait for their turn.
 const MAX_REQUESTS: usize = 8;
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A request for a pass: from when on to report repairs, and where.
-pub(crate) type PassRequest = (Option<u64>, oneshot::Sender<ScrubReportDoc>);
+#[derive(Debug)]
+pub(crate) enum Request {
+    /// Run a pass: from when on to report repairs, and where.
+    Pass(Option<u64>, oneshot::Sender<ScrubReportDoc>),
+    /// Check the unrepaired files again, and then drop this.
+    Recheck(oneshot::Sender<()>),
+}
 
 /// Where a step begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,8 +113,8 @@ struct Shared {
     data: PathBuf,
     pace: Option<Pace>,
     state: Mutex<State>,
-    requests: mpsc::Sender<PassRequest>,
-    inbox: Mutex<Option<mpsc::Receiver<PassRequest>>>,
+    requests: mpsc::Sender<Request>,
+    inbox: Mutex<Option<mpsc::Receiver<Request>>>,
 }
 
 impl Scrubber {
@@ -153,14 +160,22 @@ impl Scrubber {
     }
 
     /// Returns the requests for passes, to the one task that serves them.
-    pub(crate) fn take_inbox(&self) -> Option<mpsc::Receiver<PassRequest>> {
+    pub(crate) fn take_inbox(&self) -> Option<mpsc::Receiver<Request>> {
         self.0.inbox.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    /// Brings the state of the unrepaired files up to date, unless the scrubber is busy.
+    pub(crate) async fn recheck(&self) {
+        let (sender, done) = oneshot::channel();
+        if self.0.requests.try_send(Request::Recheck(sender)).is_ok() {
+            let _ = tokio::time::timeout(RECHECK_TIMEOUT, done).await;
+        }
     }
 
     /// Has a pass run now. Returns `None` if the scrubber stops first.
     pub(crate) async fn run_pass(&self, since_ms: Option<u64>) -> Option<ScrubReportDoc> {
         let (sender, receiver) = oneshot::channel();
-        self.0.requests.send((since_ms, sender)).await.ok()?;
+        self.0.requests.send(Request::Pass(since_ms, sender)).await.ok()?;
         receiver.await.ok()
     }
 }

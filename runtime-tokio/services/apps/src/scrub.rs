@@ -6,12 +6,12 @@ use std::time::Duration;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::State;
 use quorate_core::apps::replicas::may_extract;
-use tokio::time::timeout;
-use tracing::debug;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
 
 use crate::databases::damage::{Damage, DamageReporter};
-use crate::databases::directories;
-use crate::databases::scrub::{ClosedReplica, DatabasePart};
+use crate::databases::scrub::{ClosedReplica, DatabasePart, Progress};
+use crate::databases::{directories, error_text};
 use crate::handle::Apps;
 use crate::registry::Registry;
 use crate::standby_files::Extracted;
@@ -19,6 +19,8 @@ use crate::zones::StandbyScrubber;
 
 /// A replica that does not answer in this time is skipped.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// So is one that is not open after this time.
+const OPEN_PATIENCE: Duration = Duration::from_secs(3);
 
 /// The result of one call to [`Apps::scrub`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +32,8 @@ pub struct Scrubbed {
     pub next: Option<(String, u64)>,
     /// The damaged files, each with what is wrong. Their repair has begun.
     pub damaged: Vec<(PathBuf, String)>,
+    /// Whether the rest of a replica or directory could not be read.
+    pub is_skipped: bool,
 }
 
 /// Files that are verified in sequence.
@@ -48,7 +52,19 @@ impl Part {
         }
     }
 
-    async fn scrub(&self, index: u64) -> Result<(u64, Option<u64>), String> {
+    /// Gives a replica time to open. A failure because of damage, found after `last_id`, is a result.
+    async fn scrub_patiently(&self, index: u64, last_id: u64) -> Progress {
+        let deadline = Instant::now() + OPEN_PATIENCE;
+        loop {
+            match timeout(TIMEOUT, self.scrub(index)).await.map_err(error_text).flatten() {
+                Err(_) if !self.damage().since(last_id).is_empty() => return Ok((0, None)),
+                Err(_) if Instant::now() < deadline => sleep(OPEN_PATIENCE / 20).await,
+                scrubbed => return scrubbed,
+            }
+        }
+    }
+
+    async fn scrub(&self, index: u64) -> Progress {
         match self {
             Part::Database(it) => it.scrub(index).await,
             Part::Extracted(it) => it.scrub(index).await,
@@ -69,16 +85,22 @@ impl Apps {
         let damage = part.damage();
         let last_id = damage.last_id();
         let is_under_repair = !damage.unrepaired().is_empty();
-        let (bytes, next) = if is_under_repair && index == 0 {
-            (0, None)
-        } else {
-            let scrubbed = timeout(TIMEOUT, part.scrub(index)).await;
-            let scrubbed = scrubbed.unwrap_or_else(|late| Err(late.to_string()));
-            // A replica reports its own failures.
-            scrubbed.inspect_err(|why| debug!(current, why, "cannot scrub")).unwrap_or_default()
+        let scrubbed = match is_under_repair && index == 0 {
+            true => Ok((0, None)),
+            false => part.scrub_patiently(index, last_id).await,
         };
+        drop(part);
+        let mut is_skipped = false;
+        if let Err(why) = &scrubbed
+            && self.parts().await.iter().any(|(name, _)| *name == current)
+        {
+            warn!(part = current, why, "cannot scrub this part of an application");
+            is_skipped = true;
+        }
+        let (bytes, next) = scrubbed.unwrap_or_default();
         Scrubbed {
             bytes,
+            is_skipped,
             next: next.map(|index| (current, index)).or(following),
             damaged: damage.since(last_id).into_iter().map(|it| (it.file, it.what)).collect(),
         }

@@ -113,8 +113,9 @@ impl Apps<'_> {
                 continue;
             };
             if app.definition.secrets.contains(secret) && value.as_variable().is_none() {
-                let message =
-                    format!("`{name}` receives {secret} as a variable, so it must be UTF-8 text");
+                let message = format!(
+                    "`{name}` receives {secret} as a variable, so it must be UTF-8 text without NUL bytes"
+                );
                 return Err(Failure::new(Code::Usage, message));
             }
             app.build = revision;

@@ -46,6 +46,9 @@ pub(crate) async fn examine(hosted: &Hosted, names: &BTreeMap<String, String>) -
 }
 
 async fn awaits_replay(hosted: &Hosted) -> bool {
+    if hosted.node.cluster().halted().await.is_ok_and(|halt| halt.is_some()) {
+        return false;
+    }
     let status = hosted.node.cluster().volatile_status().await;
     status.is_ok_and(|it| it.awaits_replay() && it.leader.is_none() && it.role != Role::Witness)
 }

@@ -74,7 +74,7 @@ async fn own_failures(hosted: &Hosted) -> Vec<CheckDoc> {
     if let Ok(Writability::Refused(_, why)) = Store::addressed(hosted).writability().await {
         checks.push(CheckDoc::fail("writes", why));
     }
-    checks.extend(crate::scrub::examine(hosted));
+    checks.extend(crate::scrub::examine(hosted, false).await);
     checks.extend(crate::backup::examine(hosted).await);
     checks.retain(|check| !check.ok);
     checks

@@ -11,8 +11,12 @@ const NAME: &str = "scrub";
 /// Maximum number of files that the check names.
 const MAX_NAMED: usize = 3;
 
-pub(crate) fn examine(hosted: &Hosted) -> Option<CheckDoc> {
-    Some(judge(&hosted.scrubber.as_ref()?.status()))
+pub(crate) async fn examine(hosted: &Hosted, has_accepted_loss: bool) -> Option<CheckDoc> {
+    let scrubber = hosted.scrubber.as_ref()?;
+    if has_accepted_loss {
+        scrubber.recheck().await;
+    }
+    Some(judge(&scrubber.status()))
 }
 
 fn judge(status: &ScrubStatusDoc) -> CheckDoc {

@@ -16,7 +16,7 @@ use crate::date::now_ms;
 use crate::hosted::{Hosted, blocking};
 use crate::protocol::properties::Audit;
 use crate::protocol::scrub::{DamageDoc, DamageState, PassDoc, ScrubReportDoc};
-use crate::scrub_state::{Place, Scrubber};
+use crate::scrub_state::{Place, Request, Scrubber};
 
 /// Interval between looks at what other parts of the node have found, and at the small files.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
@@ -64,10 +64,11 @@ pub async fn serve(hosted: Hosted) -> String {
     loop {
         tokio::select! {
             biased;
-            Some((since_ms, answer)) = inbox.recv() => {
-                // The client may have gone.
-                let _ = answer.send(task.run_pass(since_ms).await);
-            }
+            // The client may have gone.
+            Some(request) = inbox.recv() => match request {
+                Request::Pass(since_ms, answer) => drop(answer.send(task.run_pass(since_ms).await)),
+                Request::Recheck(_until_done) => task.retry().await,
+            },
             () = sleep_until(task.deadline()) => task.tick().await,
         }
         if let Some(file) = task.restart_for.take() {
@@ -209,6 +210,9 @@ impl Task {
             Default::default()
         });
         pass.bytes += step.bytes;
+        if step.is_skipped {
+            pass.skipped += 1;
+        }
         self.scrubber.state().status.bytes += step.bytes;
         self.record_all(&step.findings, step.needs_restart, place).await;
         match step.next {

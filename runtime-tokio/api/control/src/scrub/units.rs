@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Bound;
 
+use quorate_app_host::registry::Registry;
 use quorate_app_host::{Apps, Damage};
+use quorate_core::apps::record::View;
+use quorate_core::apps::replicas::Replicas;
 use quorate_runtime_tokio::disk::damage::{Finding, Repair};
 use quorate_runtime_tokio::scrub::{Cursor, NodeFiles, Step};
 
@@ -68,7 +71,7 @@ impl Units {
         for damage in self.app_damage() {
             if damage.id > self.app_damage_id {
                 self.app_damage_id = damage.id;
-                findings.push(app_finding(&damage));
+                findings.push(app_finding(&damage, &View::default()));
             }
         }
         (findings, Place { unit: REPAIRS.to_owned(), cursor: Cursor::default() })
@@ -102,7 +105,12 @@ impl Units {
                 // What it finds arrives as news.
                 let scrubbed = apps.scrub((cursor.item.clone(), cursor.offset)).await;
                 let next = scrubbed.next.map(|(item, offset)| Cursor { item, offset });
-                Ok(Step { bytes: scrubbed.bytes, next, ..Step::default() })
+                Ok(Step {
+                    bytes: scrubbed.bytes,
+                    next,
+                    is_skipped: scrubbed.is_skipped,
+                    ..Step::default()
+                })
             }
             AUDIT => {
                 let day = cursor.offset;
@@ -113,7 +121,10 @@ impl Units {
                 let mut findings = Vec::from_iter(journal::unrepaired(&self.hosted).await);
                 let damage = self.app_damage();
                 let open = damage.iter().filter(|it| !it.is_repaired && !it.is_abandoned);
-                findings.extend(open.map(app_finding));
+                // A node without a cluster has no applications.
+                let view =
+                    Registry::new(self.hosted.node.cluster()).heard().await.unwrap_or_default();
+                findings.extend(open.map(|it| app_finding(it, &view)));
                 Ok(Step { findings, ..Step::default() })
             }
             _ => self.files.step(unit, cursor, budget).await,
@@ -131,12 +142,18 @@ impl Units {
     }
 }
 
-fn app_finding(damage: &Damage) -> Finding {
+fn app_finding(damage: &Damage, view: &View) -> Finding {
+    let app = &damage.app;
+    let mut databases = view.app(app).into_iter().flat_map(|it| it.definition.database.keys());
+    if databases.any(|name| Replicas::of(view, app, name).are_all_lost()) {
+        let remedy = format!("no replica is intact: `quorate app status {app}` names the backups");
+        return Finding::new(&damage.file, &damage.what, Repair::Impossible, &remedy);
+    }
     let repair = if damage.is_repaired { Repair::Done } else { Repair::Pending };
     let remedy = match damage.file.extension().is_some_and(|it| it == "ltx") {
         true => "removed, so its times can no longer be restored on this node",
         false if damage.is_repaired => "rebuilt from an intact copy",
-        false => "it is rebuilt once an intact copy is within reach",
+        false => "an intact copy supplies the data",
     };
     Finding::new(&damage.file, &damage.what, repair, remedy)
 }

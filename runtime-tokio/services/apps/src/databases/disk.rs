@@ -458,7 +458,9 @@ impl Disk for DatabaseDisk {
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
-    use quorate_core::replication::local::{OfflineChange as Change, inspect, record_closed};
+    use quorate_core::replication::local::{
+        OfflineChange as Change, expected_checksum, inspect, record_closed,
+    };
 
     use super::*;
 
@@ -470,11 +472,24 @@ mod tests {
         let disk = &mut DatabaseDisk::new(folder.path(), &path);
         record_closed(disk, 7, flags).unwrap();
         meddle(&path);
+        let is_verified = expected_checksum(disk).is_some();
         inspect(disk).unwrap();
         let Some(State::Offline(change)) = disk.read(StateFile::Offline).unwrap() else {
             return None;
         };
+        assert!(!is_verified || change == Change::Replaced, "a migration is no damage");
         Some(change)
+    }
+
+    #[test]
+    fn a_file_that_something_other_than_sqlite_has_written_is_verified() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("main.db");
+        fs::write(&path, [5; 199]).unwrap();
+        let disk = &mut DatabaseDisk::new(folder.path(), &path);
+        record_closed(disk, 7, (true, true)).unwrap();
+        fs::write(&path, [6; 200]).unwrap();
+        assert_eq!(expected_checksum(disk), Some(7));
     }
 
     #[test]

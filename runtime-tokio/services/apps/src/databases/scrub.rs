@@ -146,8 +146,8 @@ fn scrub_closed(
     }
     let total = std::mem::take(&mut *partial).total();
     if expected.is_some_and(|expected| read.is_err() || total != expected) {
-        let what = "it was damaged while its application was stopped. Start the application to \
-                    repair it, and do not migrate it before";
+        let what = "it was overwritten or damaged while its application was stopped. Do not migrate \
+                    it: start the application, which repairs it or asks you to decide";
         damage.found(&spec.path, what);
     }
     Ok((0, None))
