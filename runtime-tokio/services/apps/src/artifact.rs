@@ -9,6 +9,8 @@ use std::time::SystemTime;
 use quorate_core::apps::artifact::is_placeholder;
 use tar::{Archive, Builder, EntryType, Header};
 
+pub(crate) mod placeholders;
+mod virtualenv;
 pub(crate) mod writes;
 
 pub use writes::is_occupied;
@@ -108,6 +110,15 @@ impl<W: Write> Packer<W> {
         } else if metadata.is_file() {
             let is_program = is_program || metadata.permissions().mode() & 0o111 != 0;
             header.set_mode(if is_program { 0o555 } else { 0o444 });
+            if inside.components().count() > 1
+                && let Some(script) = virtualenv::relocated(path, &metadata).map_err(failed)?
+            {
+                header.set_size(script.len() as u64);
+                return self
+                    .builder
+                    .append_data(&mut header, inside, script.as_bytes())
+                    .map_err(failed);
+            }
             header.set_size(metadata.len());
             let file = File::open(path).map_err(failed)?;
             self.builder
@@ -145,7 +156,10 @@ fn at(path: &Path, error: &io::Error) -> io::Error {
 pub(crate) fn unpack(archive: impl Read, into: &Path) -> io::Result<()> {
     let mut archive = Archive::new(archive);
     archive.set_preserve_mtime(false);
-    archive.unpack(into)
+    // The library's message leaves out the cause.
+    archive
+        .unpack(into)
+        .map_err(|error| io::Error::new(error.kind(), format!("{error}: {}", error.kind())))
 }
 
 /// A summary of an extracted artifact that shows whether a file was changed or deleted. Files that the

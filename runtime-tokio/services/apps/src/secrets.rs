@@ -49,7 +49,9 @@ pub enum SecretError {
     )]
     Unreadable(String),
     /// It cannot be an environment variable.
-    #[error("the secret {0} is not UTF-8 text: set it again, or list it in `secret_files`")]
+    #[error(
+        "the secret {0} is not UTF-8 text, or has a NUL byte: set it again, or list it in `secret_files`"
+    )]
     NotText(String),
     /// The node's key only signs.
     #[error("this node's key does not support encryption: use another node")]

@@ -30,6 +30,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use crate::address::VirtualIps;
+use crate::artifact::placeholders;
 use crate::artifact::writes;
 use crate::checks::Checker;
 use crate::databases::{Database, directories, path_of, variables};
@@ -263,6 +264,8 @@ impl Steps {
         let mut spec = self.spec(self.environment(token, definition), &located);
         let archive = databases.extract_if(.., |it| definition.is_archive(it.name())).next();
         spec.files = directories(&self.folder, self.node.id(), definition);
+        spec.placeholders =
+            self.provisions.directory(definition).as_deref().map(placeholders::directory);
         spec.databases = databases.iter().map(|it| it.path().to_owned()).collect();
         spec.owned = databases.iter().flat_map(Database::owned_paths).collect();
         // The archive may have been the first to need a directory that it shares with a database.

@@ -202,7 +202,7 @@ impl<'a> Declarations<'a> {
 
 fn lost(mount: &str, why: &str, notes: &mut Notes) -> Option<Mount> {
     let message = format!(
-        "{mount} {why} and is not mounted, so its data is lost at every restart: use a named volume"
+        "{mount} {why} and is not mounted, so its data is lost at every restart: give it a named volume of its own"
     );
     notes.add(NoteKind::NotReplicated, message);
     None

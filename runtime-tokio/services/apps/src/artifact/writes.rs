@@ -18,6 +18,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
+use super::placeholders;
+
 /// The extension of the empty file beside an artifact whose time is the end of its extraction.
 const MARKER: &str = "extracted";
 /// Where the written files go, in an application's directory.
@@ -73,7 +75,9 @@ pub(crate) fn link(artifact: &Path, relative: &Path, target: &Path) -> io::Resul
         return Ok(());
     }
     if path.is_dir() {
-        fs::remove_dir_all(&path)?;
+        let kept = placeholders::directory(artifact).join(relative);
+        kept.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::rename(&path, kept)?;
     }
     symlink(target, path)
 }

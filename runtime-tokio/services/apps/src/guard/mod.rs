@@ -178,6 +178,9 @@ pub(crate) struct Spec {
     pub(crate) confined_user: Option<String>,
     /// The files and directories that are given to the program's user.
     pub(crate) owned: Vec<PathBuf>,
+    /// Where the artifact's [placeholders](crate::artifact::placeholders) are kept.
+    #[serde(default)]
+    pub(crate) placeholders: Option<PathBuf>,
     pub(crate) limits: Limits,
     pub(crate) stop_signal: Option<StopSignal>,
 }

@@ -19,6 +19,7 @@ use super::files::{FileEvent, FileThread};
 use super::gate_socket::GateSocket;
 use super::usage::Usage;
 use super::user::Account;
+use crate::artifact::placeholders;
 use crate::backend;
 
 /// Maximum number of commits queued for reporting to the node. No program has more threads that
@@ -72,6 +73,16 @@ pub(super) struct Syncs {
     is_status_due: bool,
 }
 
+/// Runs after the extraction, which restores the directories' earlier owner and contents.
+fn prepare_directories(spec: &Spec) -> Result<(), String> {
+    Account::prepare(spec)?;
+    let Some((kept, files)) = spec.placeholders.as_ref().zip(spec.files.as_ref()) else {
+        return Ok(());
+    };
+    placeholders::create(kept, files)
+        .map_err(|error| format!("cannot create its artifact's directories in `files`: {error}"))
+}
+
 impl Syncs {
     /// Sets up the gate for the databases in `spec`. This thread must then wait for children only
     /// with [`try_wait_any`]. Also returns a warning for the program's output, which may be empty.
@@ -89,11 +100,9 @@ impl Syncs {
         let (sender, intercepted) = mpsc::channel(QUEUE);
         let mut files = None;
         if let Some(config) = spec.files.clone() {
-            // The extraction restores the directories' earlier owner.
             let owner = spec.clone();
             let (thread, gate) =
-                FileThread::start(config, move || Account::prepare(&owner).map(drop))
-                    .map_err(refuse)?;
+                FileThread::start(config, move || prepare_directories(&owner)).map_err(refuse)?;
             forward(gate, Some(spec.databases.len()), sender.clone());
             files = Some(thread);
         }
