@@ -9,11 +9,12 @@ import threading
 import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any
 
-from quorate_harness import Node, Process, accepts_connections, form_cluster, free_address, free_port, run, until
+from quorate_harness import Node, Process, form_cluster, free_address, free_port, run, until
 
 HOST = "notes.example.test"
 PATIENCE_S = 90
@@ -28,31 +29,20 @@ def self_signed(directory: Path, name: str, subject: str) -> tuple[Path, Path]:
     return files
 
 
-class Site:
-    def __init__(self, binary: Path, directory: Path, cleanup: ExitStack) -> None:
-        self.binary = binary
+class Acme:
+    """Pebble at `ip`, for ingresses on the ports `http` and `https`."""
+
+    def __init__(self, directory: Path, cleanup: ExitStack, ip: str, http: int, https: int) -> None:
         self.directory = directory
         self.cleanup = cleanup
-        self.http, self.https, self.port, self.acme, self.acme_admin = (free_port() for _ in range(5))
-        self.dns_answer = "127.0.0.1"
-        self.acme_certificate = self_signed(directory, "acme", "IP:127.0.0.1")
-        self.nodes = [self.start_node(name, number) for number, name in enumerate(["ada", "ben", "cai"], 1)]
-        form_cluster(self.nodes)
-
-    def start_node(self, name: str, number: int) -> Node:
-        ingress = [
-            "--ingress-http",
-            f"127.0.0.{number}:{self.http}",
-            "--ingress-https",
-            f"127.0.0.{number}:{self.https}",
-        ]
-        acme = ["--acme-directory", f"https://127.0.0.1:{self.acme}/dir", "--acme-ca", self.acme_certificate[0]]
-        node = Node(self.binary, self.directory / name, "--apps", *ingress, *acme, listen=free_address())
-        node.timeout_s = PATIENCE_S
-        return self.cleanup.enter_context(node.start())
-
-    def ip(self, node: Node) -> str:
-        return f"127.0.0.{self.nodes.index(node) + 1}"
+        self.http = http
+        self.https = https
+        self.acme_ip = ip
+        self.acme = free_port()
+        self.acme_admin = free_port()
+        self.acme_url = f"https://{ip}:{self.acme}/dir"
+        self.acme_certificate = self_signed(directory, "acme", f"IP:{ip}")
+        self.dns_answer = ip
 
     def start_acme(self) -> ssl.SSLContext:
         """Starts Pebble, which resolves every name to `dns_answer`. Returns a context that trusts its certificates."""
@@ -61,8 +51,8 @@ class Site:
         dns = f"127.0.0.1:{resolver.getsockname()[1]}"
         threading.Thread(target=self.resolve, args=(resolver,), daemon=True).start()
         settings = {
-            "listenAddress": f"127.0.0.1:{self.acme}",
-            "managementListenAddress": f"127.0.0.1:{self.acme_admin}",
+            "listenAddress": f"{self.acme_ip}:{self.acme}",
+            "managementListenAddress": f"{self.acme_ip}:{self.acme_admin}",
             "certificate": str(self.acme_certificate[0]),
             "privateKey": str(self.acme_certificate[1]),
             "httpPort": self.http,
@@ -73,9 +63,12 @@ class Site:
         pebble = Process(self.directory / "pebble.log")
         pebble.spawn("env", "PEBBLE_VA_NOSLEEP=1", "pebble", "-config", config, "-dnsserver", dns)
         self.cleanup.enter_context(pebble)
-        until("Pebble listens", lambda: all(map(accepts_connections, (self.acme, self.acme_admin))))
+        for port in (self.acme, self.acme_admin):
+            until(
+                "Pebble listens", partial(socket.create_connection, (self.acme_ip, port)), tolerate=(OSError,)
+            ).close()
         own = ssl.create_default_context(cafile=self.acme_certificate[0])
-        root = urllib.request.urlopen(f"https://127.0.0.1:{self.acme_admin}/roots/0", context=own).read()
+        root = urllib.request.urlopen(f"https://{self.acme_ip}:{self.acme_admin}/roots/0", context=own).read()
         (self.directory / "root.pem").write_bytes(root)
         return ssl.create_default_context(cadata=root.decode())
 
@@ -88,6 +81,30 @@ class Site:
                 header = query[:2] + struct.pack("!5H", 0x8180, 1, is_ipv4, 0, 0)
                 record = struct.pack("!3HIH", 0xC00C, 1, 1, 0, 4) + socket.inet_aton(self.dns_answer)
                 resolver.sendto(header + question + record * is_ipv4, client)
+
+
+class Site(Acme):
+    def __init__(self, binary: Path, directory: Path, cleanup: ExitStack) -> None:
+        super().__init__(directory, cleanup, "127.0.0.1", free_port(), free_port())
+        self.binary = binary
+        self.port = free_port()
+        self.nodes = [self.start_node(name, number) for number, name in enumerate(["ada", "ben", "cai"], 1)]
+        form_cluster(self.nodes)
+
+    def start_node(self, name: str, number: int) -> Node:
+        ingress = [
+            "--ingress-http",
+            f"127.0.0.{number}:{self.http}",
+            "--ingress-https",
+            f"127.0.0.{number}:{self.https}",
+        ]
+        acme = ["--acme-directory", self.acme_url, "--acme-ca", self.acme_certificate[0]]
+        node = Node(self.binary, self.directory / name, "--apps", *ingress, *acme, listen=free_address())
+        node.timeout_s = PATIENCE_S
+        return self.cleanup.enter_context(node.start())
+
+    def ip(self, node: Node) -> str:
+        return f"127.0.0.{self.nodes.index(node) + 1}"
 
     def define(self, version: str, more: str = "", http: str = "https = false", name: str = "notes") -> Path:
         """Writes the application's files and its definition."""

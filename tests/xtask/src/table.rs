@@ -40,6 +40,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("access",         Nightly, Timing, e2e::access,            "BINARY [--update]"),
     suite("console",        Nightly, Timing, e2e::console,           "BINARY [NAME...]"),
     suite("web",            Nightly, Timing, e2e::web,               "BINARY [NAME...]"),
+    suite("tutorial",       Nightly, Timing, e2e::tutorial,          "BINARY [binary | compose]"),
     suite("damage",         Nightly, Timing, e2e::damage,            "BINARY [OPTION...]"),
     suite("programs",       Nightly, Timing, e2e::programs,          "BINARY [OPTION...]"),
     suite("conditions",     Nightly, Timing, rust::conditions,       "[CONDITION...]"),

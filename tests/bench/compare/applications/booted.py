@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cluster import Cluster
-from machines import ip_of, run
+from machines import Lan, ip_of, run
 from quorate_harness import ROOT
 
 sys.path.append(str(ROOT / "tests/interop/deployment"))
@@ -49,6 +49,32 @@ ExecStart=/usr/bin/quorate up
 Environment=QUORATE_DATA={DATA} QUORATE_CONFIG=/etc/quorate/quorate.toml
 KillMode=mixed
 """
+# The host may have no cgroup v2 controllers to delegate.
+CONTAINERS_CONF = '[engine]\ncgroup_manager = "cgroupfs"\n[containers]\ncgroups = "disabled"\n'
+
+
+def boot_command(lan: Lan, machine: int, files: dict[str, str], volumes: dict[str, Path]) -> list[str | Path]:
+    """Prepares a machine's root with these files and mounts, and returns the command that boots it."""
+    folder = lan.home / f"machine{machine}"
+    shutil.rmtree(folder, ignore_errors=True)
+    (folder / "memory").mkdir(parents=True)
+    journal = lan.log(machine, "journal")
+    journal.touch()
+    mounts = (volumes | {"test/journal": journal}).items()
+    files = files | {place: "" for place, source in mounts if source.is_file()}
+    files["test/quorate-test.service"] = FIRST_UNIT
+    files["test/fstab"] = "".join(f"{source} /{place} none bind,X-mount.mkdir\n" for place, source in mounts)
+    # An empty unit file masks the unit.
+    for name, text in (files | {f"{UNITS}/{unit}": "" for unit in MASKED}).items():
+        (folder / "files" / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / "files" / name).write_text(text)
+    return ["unshare", "--mount", "sh", "-c", POWER_ON, "sh", folder, lan.new_cgroup(), BOOT]
+
+
+def enter_command(boot_pid: int) -> list[str]:
+    """Returns the prefix that runs a command on the machine that this process has booted."""
+    systemd = Path(f"/proc/{boot_pid}/task/{boot_pid}/children").read_text().strip()
+    return ["nsenter", "--all", "--target", systemd]
 
 
 class Booted(Cluster):
@@ -56,36 +82,19 @@ class Booted(Cluster):
 
     def files(self, machine: int) -> dict[str, str]:
         """Returns the files to add to a machine's root."""
-        return {
-            "etc/quorate/quorate.toml": f'apps = true\nlisten = "{ip_of(machine)}:4470"\n',
-            "test/quorate-test.service": FIRST_UNIT,
-        }
+        return {"etc/quorate/quorate.toml": f'apps = true\nlisten = "{ip_of(machine)}:4470"\n'}
 
     def volumes(self, machine: int) -> dict[str, Path]:
         """Returns a machine's mount points and their sources."""
         self.data(machine).mkdir(mode=0o700, exist_ok=True)
-        journal = self.lan.log(machine, "journal")
-        journal.touch()
-        return {"var/lib/quorate": self.data(machine), "usr/bin/quorate": self._binary, "test/journal": journal}
+        return {"var/lib/quorate": self.data(machine), "usr/bin/quorate": self._binary}
 
     def command(self, machine: int) -> list[str | Path]:
-        folder = self.lan.home / f"machine{machine}"
-        shutil.rmtree(folder, ignore_errors=True)
-        (folder / "memory").mkdir(parents=True)
-        volumes = self.volumes(machine).items()
-        files = self.files(machine) | {place: "" for place, source in volumes if source.is_file()}
-        files["test/fstab"] = "".join(f"{source} /{place} none bind,X-mount.mkdir\n" for place, source in volumes)
-        # An empty unit file masks the unit.
-        for name, text in (files | {f"{UNITS}/{unit}": "" for unit in MASKED}).items():
-            (folder / "files" / name).parent.mkdir(parents=True, exist_ok=True)
-            (folder / "files" / name).write_text(text)
-        return ["unshare", "--mount", "sh", "-c", POWER_ON, "sh", folder, self.lan.new_cgroup(), BOOT]
+        return boot_command(self.lan, machine, self.files(machine), self.volumes(machine))
 
     def execute(self, machine: int, *words: str | Path) -> str:
         """Runs a command on a machine, as root."""
-        parent = self._nodes[machine].pid
-        systemd = Path(f"/proc/{parent}/task/{parent}/children").read_text().strip()
-        return run("nsenter", "--all", "--target", systemd, *words)
+        return run(*enter_command(self._nodes[machine].pid), *words)
 
     def stop_nodes(self) -> None:
         for machine in self.lan.machines:
@@ -114,9 +123,7 @@ class Podman(Booted):
     def files(self, machine: int) -> dict[str, str]:
         return super().files(machine) | {
             f"{UNITS}/quorate.service": NODE_AS_ROOT,
-            # The host may have no cgroup v2 controllers to delegate.
-            "etc/containers/containers.conf": '[engine]\ncgroup_manager = "cgroupfs"\n'
-            '[containers]\ncgroups = "disabled"\n',
+            "etc/containers/containers.conf": CONTAINERS_CONF,
         }
 
     def volumes(self, machine: int) -> dict[str, Path]:
