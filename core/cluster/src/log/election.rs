@@ -339,6 +339,11 @@ impl Log {
             return;
         }
         preparing.promises.insert(from, promise);
+        if let Some(delays) = self.delays.as_ref().filter(|_| from == step.cx.me) {
+            // The requests have left only now, and the voters' disks need their time too.
+            let until = step.cx.now.after_us(delays.timeout_us(step.cx.now));
+            preparing.until = preparing.until.max(until);
+        }
         if preparing.best.is_none() {
             self.choose_log(step);
         }

@@ -222,6 +222,10 @@ impl Delays {
         let Some(since) = self.promising_since.take() else { return };
         let took_us = now.since_us(since).min(MAX_ABSTENTION_US);
         self.abstains_until = if took_us > self.outage_us() { now.after_us(took_us) } else { now };
+        // Every disk may be as slow, and then no election ends within a shorter timeout.
+        if took_us <= self.bounds.max_us {
+            self.record(took_us, now);
+        }
     }
 
     pub(super) fn may_campaign(&self, now: Time) -> bool {
@@ -338,6 +342,14 @@ mod tests {
         assert!(!delays.may_campaign(at(4_000)));
         delays.on_prepared(at(5_000));
         assert!(!delays.may_campaign(at(7_999)) && delays.may_campaign(at(8_000)));
+    }
+
+    #[test]
+    fn the_timeout_covers_the_time_in_which_a_promise_is_stored() {
+        let mut delays = local();
+        delays.on_prepare(at(1_000));
+        delays.on_prepared(at(2_800));
+        assert!(delays.timeout_us(at(2_800)) > 2_700_000);
     }
 
     #[test]

@@ -15,6 +15,7 @@ use std::fs::{self, File, Metadata, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_cluster::cluster::Seal;
@@ -30,7 +31,7 @@ const FILE_BYTES: usize = 512;
 /// The identity of a copy that the operator trusts, until the node next writes it. No file has it.
 const ACCEPTED_COPY: (u64, u64) = (0, 0);
 
-/// A write syncs the file if that has not happened for so long.
+/// A write starts an fsync of the file if that has not happened for so long.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +85,8 @@ pub(crate) struct SealFile {
     /// The open file and its contents, once this process has written it.
     written: Option<(File, Contents)>,
     synced_at: Instant,
+    /// The periodic fsync. No reply waits for it, because a slow disk would then cause elections.
+    syncing: Option<JoinHandle<io::Result<()>>>,
 }
 
 impl SealFile {
@@ -108,7 +111,7 @@ impl SealFile {
                 without(Seal::unreadable())
             }
         };
-        (SealFile { path, boot, written: None, synced_at: Instant::now() }, found)
+        (SealFile { path, boot, written: None, synced_at: Instant::now(), syncing: None }, found)
     }
 
     /// Records in a copied seal that the operator trusts it.
@@ -135,7 +138,11 @@ impl SealFile {
 
     /// Records that the journal is durable up to the position `next`, and what it then holds.
     pub(crate) fn write(&mut self, next: u64, seal: Seal) -> io::Result<()> {
-        let syncs = self.must_sync(&seal) || self.synced_at.elapsed() >= SYNC_INTERVAL;
+        let syncs = self.must_sync(&seal);
+        // The kernel reports a failure to only one of two concurrent fsyncs.
+        if let Some(earlier) = self.syncing.take_if(|it| syncs || it.is_finished()) {
+            earlier.join().expect("an fsync does not panic")?;
+        }
         let Some((file, contents)) = &mut self.written else {
             let boot = self.boot;
             return self.recreate(Contents {
@@ -150,6 +157,14 @@ impl SealFile {
         file.write_all_at(&contents.encode(), 0)?;
         if syncs {
             file.sync_data()?;
+            self.synced_at = Instant::now();
+        } else if self.syncing.is_none() && self.synced_at.elapsed() >= SYNC_INTERVAL {
+            let sync = |it: File| thread::Builder::new().spawn(move || it.sync_data());
+            match file.try_clone().and_then(sync) {
+                Ok(syncing) => self.syncing = Some(syncing),
+                // A lack of descriptors or threads must not fail the journal.
+                Err(_) => file.sync_data()?,
+            }
             self.synced_at = Instant::now();
         }
         Ok(())
