@@ -286,6 +286,11 @@ async fn sync(
 /// the store's entries.
 pub async fn nothing_at(node: &Node, key: &Blob) -> Result<Failure, Failure> {
     let mut message = format!("key `{}` not found", String::from_utf8_lossy(&key.0));
+    if node.lacks_records().await.map_err(node_failure)? {
+        message +=
+            ", but it may exist: the log is damaged, and is not repaired yet; see `quorate doctor`";
+        return Ok(Failure::new(Code::Storage, message));
+    }
     let sealing = node.sealing().await.map_err(node_failure)?;
     let unread = sealing.map_or(0, |sealing| sealing.sealed + sealing.opening);
     if unread > 0 {

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_core::apps::definition::Definition;
-use quorate_core::apps::record::State;
+use quorate_core::apps::record::{App, State};
 use quorate_core::apps::replicas::may_extract;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
@@ -112,16 +111,21 @@ impl Apps {
         self.node_context.damage.all()
     }
 
-    /// Returns the application's directories, if this node is one of its standbys.
-    fn extracted(&self, definition: &Definition) -> Option<Extracted> {
-        self.local
-            .reports
-            .borrow()
-            .get(&definition.name)
-            .filter(|it| it.state == State::StandingBy)?;
+    /// Returns the application's directories, if it is stopped or this node is one of its standbys.
+    fn extracted(&self, App { definition, stopped, .. }: &App) -> Option<Extracted> {
+        let is_stopped = *stopped && self.databases(&definition.name).is_empty();
+        let state = self.local.reports.borrow().get(&definition.name).map(|it| it.state);
+        if !is_stopped && state != Some(State::StandingBy) {
+            return None;
+        }
         let config = directories(&self.node_context.folder, self.node.id(), definition)?;
         let damage = self.node_context.damage.reporter(&definition.name, &config.state);
-        Some(Extracted { config, pass: self.node_context.extracted_pass.clone(), damage })
+        Some(Extracted {
+            config,
+            pass: self.node_context.extracted_pass.clone(),
+            damage,
+            is_stopped,
+        })
     }
 
     /// Returns the parts, sorted by their names in a cursor.
@@ -133,9 +137,11 @@ impl Apps {
             let closed = ClosedReplica::parts(&self.node_context, &app.definition);
             parts.extend(closed.into_iter().map(|(name, it)| (name, Part::Database(it))));
         }
-        for (name, app) in view.apps().filter(|(name, _)| may_extract(&view, name, self.node.id()))
+        for (name, app) in view
+            .apps()
+            .filter(|(name, app)| app.stopped || may_extract(&view, name, self.node.id()))
         {
-            let extracted = self.extracted(&app.definition);
+            let extracted = self.extracted(app);
             parts.extend(extracted.map(|it| (format!("{name}/extracted"), Part::Extracted(it))));
         }
         for database in self.local.databases.borrow().values().flatten() {

@@ -65,6 +65,7 @@ pub(crate) struct Extracted {
     pub(crate) config: Config,
     pub(crate) pass: ExtractedPass,
     pub(crate) damage: DamageReporter,
+    pub(crate) is_stopped: bool,
 }
 
 impl Extracted {
@@ -78,15 +79,18 @@ impl Extracted {
         let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
         let check = match pass.take().filter(|(of, _)| index > 0 && of == state) {
             Some((_, check)) => Some(check),
+            None if self.is_stopped => StandbyCheck::of_stopped(&self.config)?,
             None => StandbyCheck::new(&self.config)?,
         };
         let Some(mut check) = check else { return Ok((0, None)) };
         let verified = check.step(index)?;
         *pass = verified.next.map(|_| (state.clone(), check));
         if let Some(file) = &verified.damaged {
-            // If this extraction fails, the file is extracted at the next takeover.
             self.damage.rewritten(file);
-            extract_on_standby(&self.config, None, &mut |_, _| check_space(state))?;
+            if !self.is_stopped {
+                // If this extraction fails, the file is extracted at the next takeover.
+                extract_on_standby(&self.config, None, &mut |_, _| check_space(state))?;
+            }
         }
         Ok((verified.bytes, verified.next))
     }

@@ -101,7 +101,7 @@ pub fn extract_on_standby(
     result.map(|()| Some(generation))
 }
 
-/// A pass over the files that a standby has extracted.
+/// A pass over the files that a standby has extracted, or that a stopped program has left.
 #[derive(Debug)]
 pub struct StandbyCheck {
     local: Local,
@@ -128,6 +128,51 @@ impl StandbyCheck {
         Ok(Some(StandbyCheck { local, tree, cursor: Cursor::default() }))
     }
 
+    /// Starts a pass for a stopped application. Returns `None` unless its program stopped cleanly here,
+    /// since this machine's boot.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a directory cannot be opened.
+    pub fn of_stopped(config: &Config) -> Result<Option<StandbyCheck>, String> {
+        let memo = Memo::read(&config.state).filter(|it| it.generation.is_some());
+        let Some(Memo { mut tree, .. }) = memo else { return Ok(None) };
+        let mut existing = config.clone();
+        existing.directories.retain(|(_, path)| path.exists());
+        let local = Local::open(&existing)?;
+        tree.retain(|path, _| local.roots.iter().any(|root| path.starts_with(&root.key)));
+        Ok(Some(StandbyCheck { local, tree, cursor: Cursor::default() }))
+    }
+
+    /// Restores a file as the next start would, unless it was changed by hand. Returns whether it has.
+    fn repair(&mut self, path: &Path, mut memo: Memo) -> Result<bool, String> {
+        let mut archive = Archive::open_replica(&self.local.config.archive)?;
+        if memo.generation != Some(archive.state()?.0) {
+            return Ok(false);
+        }
+        let damaged = self.tree[path].stamp;
+        let mut names = archive.load()?;
+        names.retain(|name, _| self.tree.get(name).is_some_and(|it| it.stamp == damaged));
+        names.values_mut().for_each(|entry| entry.stamp = damaged);
+        let key = self.local.root(path).key.clone();
+        let quarantine = &Quarantine::next(&self.local.config.state);
+        self.local.rereads = true;
+        let mut extraction = Extraction {
+            local: &mut self.local,
+            archive: &archive,
+            remembered: &memo.tree,
+            quarantine,
+            progress: &mut |_, _| Ok(()),
+        };
+        extraction.repair(&key, &names)?;
+        let now = self.local.root(path).locate(path).and_then(|at| at.path.symlink_metadata());
+        let Some(now) = now.ok().map(|it| stamp(&it)).filter(|it| it.file != damaged.file) else {
+            return Ok(false);
+        };
+        memo.tree.values_mut().filter(|it| it.stamp == damaged).for_each(|it| it.stamp = now);
+        Memo::write(&self.local.config.state, memo.generation, &memo.tree).map(|()| true)
+    }
+
     /// Verifies about a megabyte. A damaged file is quarantined, and the next extraction writes it again.
     ///
     /// # Errors
@@ -146,11 +191,14 @@ impl StandbyCheck {
         let Some(_lock) = try_lock(&self.local.config)? else { return Ok(verified) };
         let state = &self.local.config.state;
         let memo = Memo::read(state).unwrap_or_default();
-        // After a clean stop, the file may have been changed by hand.
-        if memo.generation.is_some() || memo.tree.get(&path) != self.tree.get(&path) {
+        if memo.tree.get(&path) != self.tree.get(&path) {
             return Ok(verified);
         }
         let real = self.local.real(&path);
+        if memo.generation.is_some() {
+            verified.damaged = self.repair(&path, memo)?.then_some(real);
+            return Ok(verified);
+        }
         let at = self.local.root(&path).locate(&path);
         at.and_then(|at| Quarantine::next(state).add(&at, &real, false))
             .map_err(|error| format!("cannot quarantine {}: {error}", real.display()))?;

@@ -134,6 +134,21 @@ fn changes_after_a_clean_stop_are_adopted_unless_the_directory_is_empty() {
 }
 
 #[test]
+fn a_scrub_of_a_stopped_application_repairs_damage_and_keeps_edits() {
+    let pair = Pair::new();
+    pair.sh("a", "echo 1 > damaged; echo 2 > edited; touch -d 2001-01-01 *");
+    pair.start("a").stop(&mut |_, _| Ok(())).unwrap();
+    pair.sh("a", "echo 7 > damaged; touch -d 2001-01-01 damaged; echo 8 > edited");
+    let mut check = StandbyCheck::of_stopped(&pair.config("a")).unwrap().unwrap();
+    assert!(check.step(0).unwrap().damaged.unwrap().ends_with("damaged"));
+    assert_eq!(check.step(1).unwrap().damaged, None);
+    assert_eq!(pair.sh("a", "echo $(cat *)"), "1 8");
+    pair.start("a");
+    pair.start("b");
+    assert_eq!(pair.sh("b", "echo $(cat *)"), "1 8");
+}
+
+#[test]
 fn changes_on_a_former_primary_are_not_adopted() {
     let pair = Pair::new();
     pair.run("a", "touch one two");

@@ -94,7 +94,7 @@ async fn start(apps: &Apps, app: &Name, run: Vec<String>) -> Result<pipes::Piped
     let (served, _) = apps.local.serving.get(app).ok_or(Refusal::NotReady)?;
     if served.definition.run.is_empty() || quorate_platform::is_portable() {
         return Err(Refusal::Failed(
-            "that needs Linux, and a program that is started with `run`".to_owned(),
+            "that needs a program that is started with `run`, on Linux. For a container, use `docker exec` on its node, whose commits do not wait for the replicas".to_owned(),
         ));
     }
     let folder = apps.node_context.folder.join(app.as_str());
