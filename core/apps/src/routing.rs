@@ -113,7 +113,7 @@ pub fn plain_hosts<'a>(view: &'a View, name: &Name) -> Vec<&'a HostName> {
 
 fn is_certified(view: &View, name: &Name, host: &HostName) -> bool {
     let record = view.deployments().certificates.get(&(name.clone(), host.clone()));
-    record.is_some_and(|it| it.validity_ms.is_some())
+    record.is_some_and(|it| it.validity_ms.is_some() || it.secret.is_some())
 }
 
 fn hosts(of: &Definition) -> impl Iterator<Item = (&Http, &HostName)> {

@@ -150,6 +150,7 @@ const CASUAL: &[&str] = &[
     "secret set TOKEN --file web.toml",
     "secret list",
     "secret remove TOKEN",
+    "app renew shop",
     "app snapshot create shop",
     "app snapshot list shop",
     "app snapshot export shop exported.db",

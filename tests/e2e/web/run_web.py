@@ -446,6 +446,14 @@ def one_certificate_is_ordered_for_the_cluster(site: Site) -> None:
     until("the warning is gone", lambda: "certificate" not in str(site.status().get("warnings")))
     assert (site.directory / "pebble.log").read_text().count("Issued certificate") == 1
 
+    def served(node: Node) -> bytes:
+        with closing(site.connect(node, tls)) as connection:
+            return bytes(connection.sock.getpeercert(binary_form=True))
+
+    first = served(ada)
+    ben.retry("app", "renew", "notes")
+    until("it is replaced", lambda: first not in map(served, site.nodes), PATIENCE_S, tolerate=(OSError,))
+
     site.dns_answer = "127.0.0.9"
     definition = site.define("1", http="")
     definition.write_text(definition.read_text().replace(HOST, f"typo.{HOST}"))

@@ -41,7 +41,7 @@ pub struct Certificate {
     claimant: Option<Id>,
     /// The ACME directory that has issued it, until another one is required.
     pub directory: Option<String>,
-    /// Whether it must be replaced because the nodes now use another directory.
+    /// Whether it must be replaced before its time.
     is_superseded: bool,
     /// The secret of the last usable certificate, which is served until another one is usable.
     pub secret: Option<String>,
@@ -69,10 +69,15 @@ impl Certificate {
     /// Makes a certificate due that another directory has issued, such as a staging server.
     pub fn require_directory(&mut self, directory: &str) {
         if self.directory.take_if(|issuer| issuer != directory).is_some() {
-            self.is_superseded = true;
-            if !self.is_claimed {
-                self.next_order_ms = 0;
-            }
+            self.supersede();
+        }
+    }
+
+    /// Makes the certificate due now. It is served until the order succeeds.
+    pub fn supersede(&mut self) {
+        self.is_superseded = true;
+        if !self.is_claimed {
+            self.next_order_ms = 0;
         }
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::disk::damage::clear_obstacle;
 use quorate_runtime_tokio::net::streams::identify;
+use quorate_runtime_tokio::node::data_dir::distrust_log;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
@@ -69,6 +70,10 @@ pub async fn watch_for_original(hosted: Hosted, former: Option<String>) -> Failu
                 // The next start then checks that address too.
                 if let Err(error) = write(&hosted.data, Some(&former)) {
                     warn!(%error, "cannot save the original's address");
+                }
+                // Commands could write without a running node.
+                if let Err(error) = distrust_log(&hosted.data) {
+                    warn!(%error, "cannot raise the write fence");
                 }
                 return duplicate(&hosted.data, &former);
             }

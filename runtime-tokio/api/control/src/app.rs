@@ -60,6 +60,7 @@ pub(super) async fn answer(
     let apps = Apps { hosted, registry, replies };
     match request {
         AppAsk::Apply { definition } => apps.apply(*definition).await,
+        AppAsk::Renew { name } => apps.renew(&name).await,
         AppAsk::Rollback { name } => apps.roll_back(&name).await,
         AppAsk::Rebalance { dry_run } => apps.rebalance(dry_run).await,
         AppAsk::Status { name } => apps.status_with_moves(name.as_ref()).await,

@@ -1,4 +1,4 @@
-//! `quorate app apply` and `quorate app rollback`.
+//! `quorate app apply`, `rollback` and `renew`.
 
 use quorate_app_host::check_platform;
 use quorate_app_host::jobs::{check_zone, release_version};
@@ -89,6 +89,22 @@ impl Apps<'_> {
         Ok(())
     }
 
+    pub(super) async fn renew(&self, name: &Name) -> Result<(), Failure> {
+        let view = self.view().await?;
+        let http = view.app(name).ok_or_else(|| missing(name))?.definition.http.as_ref();
+        let Some(http) = http.filter(|it| it.https && it.certificate.is_none()) else {
+            return Err(refused(format!(
+                "`{name}` has no certificate from ACME: `quorate secret set` replaces one of your own"
+            )));
+        };
+        for host in &http.host {
+            let marked =
+                self.registry.update(&certificate_key(name, host), Certificate::supersede).await;
+            marked.map_err(|error| self.failed(host.as_str(), &error))?;
+        }
+        self.done(name, "renews", None).await
+    }
+
     /// Keeps the jobs that are defined again from making up for the time in which they were not.
     async fn restart_schedules(&self, view: &View, next: &Definition) -> Result<(), Failure> {
         let name = &next.name;
@@ -127,7 +143,7 @@ impl Apps<'_> {
         let before = self.define(name, next).await?;
         let has_data = before.app(name).is_some_and(|app| !app.definition.database.is_empty());
         let note = has_data.then(|| {
-            let has_release = before.deployments().releases.contains_key(name);
+            let has_release = before.app(name).is_some_and(|it| !it.definition.release.is_empty());
             let point = if has_release { "--before-release" } else { "--at TIME" };
             format!(
                 "its data is unchanged; `quorate app restore {name} {point}` undoes a migration"
@@ -195,14 +211,18 @@ fn owner_note(view: &View, next: &Definition) -> Option<String> {
     ))
 }
 
-/// Warns of a directory that the new definition no longer has, as after a typing error.
+/// Warns of a directory or a database that the new definition no longer has, as after a typing error.
 fn dropped_note(view: &View, next: &Definition) -> Option<String> {
-    let earlier = &view.app(&next.name)?.definition.files;
-    let dropped = earlier.iter().find(|path| !next.files.contains(path))?;
+    let earlier = &view.app(&next.name)?.definition;
+    let is_dropped = |name| !earlier.is_archive(name) && !next.database.contains_key(name);
+    let databases = earlier.database.iter().filter(|(name, _)| is_dropped(name));
+    let directories = earlier.files.iter().filter(|path| !next.files.contains(path));
+    let dropped = directories.chain(databases.map(|(_, it)| &it.path));
+    let dropped =
+        dropped.map(|it| it.escape_debug().to_string()).reduce(|all, it| all + "`, `" + &it)?;
     Some(format!(
-        "`{}` is no longer replicated, and only the current primary keeps its latest contents. If \
-         that is a mistake, roll back before the application moves",
-        dropped.escape_debug()
+        "`{dropped}` is no longer replicated, and only the current primary keeps its latest contents. If \
+         that is a mistake, roll back before the application moves"
     ))
 }
 

@@ -117,7 +117,11 @@ pub(super) fn assess(
         warnings.push(format!("{} of {} partitions have no owner", ring.unowned, ring.partitions));
     }
     for DatabaseDoc { name: database, copies, .. } in &doc.databases {
-        for copy in copies.iter().filter(|copy| copy.state == "behind" || !copy.why.is_empty()) {
+        // Before the first start there is nothing to be in sync with.
+        let has_begun = copies.iter().any(|copy| copy.state != "behind") || doc.state != "starting";
+        for copy in
+            copies.iter().filter(|copy| copy.state == "behind" && has_begun || !copy.why.is_empty())
+        {
             let node = copy.node.parse::<Id>().map_or(copy.node.clone(), |id| names.node(id.0));
             let why = if copy.why.is_empty() { "the replica is not in sync" } else { &copy.why };
             warnings.push(format!("database {database} on {node}: {why}"));
@@ -260,11 +264,29 @@ fn outage(
     let is_failing = |it: &Report| it.build == app.build && it.failures > 0 && !it.is_stable();
     let (node, report) = view.reports(name).find(|(_, it)| is_failing(it))?;
     let node = names.node(node);
+    if let Some(help) = after_restart(view, app) {
+        let why = format!("the restart is paused: the program failed on {node}: {}", report.why);
+        let help = format!("`quorate app logs {name} --on {node}`; {help}");
+        return (outdated(view, (name, app)) > 0).then_some((why, help));
+    }
     let why = format!("the update is paused: the new version failed on {node}: {}", report.why);
     let help = format!(
         "`quorate app logs {name} --on {node}`; then `quorate app rollback {name}`, or apply a version that works"
     );
     (outdated(view, (name, app)) > 0).then_some((why, help))
+}
+
+/// Returns advice if the failing build has the definition of an earlier one, so that a rollback is no remedy.
+fn after_restart(view: &View, app: &App) -> Option<String> {
+    let name = &app.definition.name;
+    let has_secrets = app.definition.program_secrets().next().is_some();
+    let is_restart = view.update(name).map_or(has_secrets, |update| {
+        update.build < app.build && view.reports(name).all(|(_, it)| it.build >= update.build)
+    });
+    is_restart.then(|| match has_secrets {
+        true => "if you have changed a secret, correct it with `quorate secret set`".to_owned(),
+        false => format!("remove the cause, then `quorate app restart {name}`"),
+    })
 }
 
 /// Returns the cause and a suggested fix if too few replicas are available to commit.

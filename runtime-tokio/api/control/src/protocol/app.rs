@@ -65,6 +65,10 @@ pub enum AppAsk {
     Rollback {
         name: Name,
     },
+    /// Orders new ACME certificates for an application.
+    Renew {
+        name: Name,
+    },
     /// Moves singletons to nodes with less load.
     Rebalance {
         #[serde(default)]
@@ -192,7 +196,7 @@ tagged! { "answer", JsonSchema
         Done {
             name: String,
             /// The outcome: `defined`, `changed`, `unchanged`, `moves`, `restarts`, `stops`,
-            /// `starts`, `restored`, `rolled_back`, `removed`, or `ending` (removed, but some instances are still
+            /// `starts`, `restored`, `rolled_back`, `renews`, `removed`, or `ending` (removed, but some instances are still
             /// running).
             done: String,
             /// An additional note for the user.

@@ -456,6 +456,7 @@ fn of_app(request: &AppAsk) -> Properties<'_> {
         AppAsk::SetSecret { name, .. } => change().audited("set secret", name.as_str()),
         AppAsk::RemoveSecret { name } => change().audited("remove secret", name.as_str()),
         AppAsk::Rebalance { dry_run: false } => change().audited("rebalance", "applications"),
+        AppAsk::Renew { name } => change().audited("renew certificates", name.as_str()),
         AppAsk::Rollback { name } => change().audited("roll back application", name.as_str()),
         AppAsk::Apply { definition } => {
             change().audited("define application", definition.name.as_str())

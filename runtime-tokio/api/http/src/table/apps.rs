@@ -188,6 +188,14 @@ pub(super) const ROUTES: &[Route] = &[
         .cli(&["app rollback"])],
     ),
     commands(
+        "/v1/apps/{name}/renew",
+        &[change("POST", "renewCertificates", "Order an application's certificates again", |it| {
+            Ok(app(AppAsk::Renew { name: it.segment()? }))
+        })
+        .returns(|it| it.variant::<AppAnswer>("done"))
+        .cli(&["app renew"])],
+    ),
+    commands(
         "/v1/rebalance",
         &[
             read(

@@ -128,6 +128,11 @@ pub(super) enum AppCommand {
         /// The application's name
         name: Name,
     },
+    /// Order new certificates with new keys now, as after a theft; renewal is otherwise automatic
+    Renew {
+        /// The application's name
+        name: Name,
+    },
     /// Move singletons to nodes with less load, one at a time; each is down while it moves
     Rebalance {
         /// Only list the moves
@@ -287,6 +292,7 @@ pub(super) fn app_request(command: AppCommand) -> Result<Request, Failure> {
             AppAsk::Logs { name, lines, node: on, follow }
         }
         AppCommand::Move { name, node } => AppAsk::Move { name, node },
+        AppCommand::Renew { name } => AppAsk::Renew { name },
         AppCommand::Rollback { name } => AppAsk::Rollback { name },
         AppCommand::Rebalance { dry_run } => AppAsk::Rebalance { dry_run },
         AppCommand::Restart { name } => AppAsk::Restart { name },

@@ -117,6 +117,9 @@ fn print_outcome(name: &str, done: &str, out: &mut Output) -> io::Result<()> {
             out,
             "{name} has its previous definition; check its progress with `quorate app status {name}`"
         ),
+        "renews" => {
+            writeln!(out, "ordering new certificates; `quorate app status {name}` shows the result")
+        }
         "stops" => writeln!(out, "{name} is stopping"),
         "starts" => writeln!(out, "{name} is starting"),
         done => writeln!(out, "{name} {done}"),
