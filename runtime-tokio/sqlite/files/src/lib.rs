@@ -8,6 +8,7 @@
 //! | `source`, `watch`, `mounts` | reading the directories; their change notifications |
 //! | `history`, `logs`, `writers` | which parts of a file cannot have changed; who has it open for writing |
 //! | `extract`, `quarantine` | making a directory equal to the archive; the files that are in the way |
+//! | `databases` | whether one of the program's databases was replaced |
 //! | `standby` | extracting ahead of a takeover, and verifying the result |
 //! | `root`, `owners` | paths that cannot leave a directory; users and groups |
 //! | `memo` | what this node's directories had when the program last ran here |
@@ -16,6 +17,7 @@
 mod archive;
 mod archiver;
 mod config;
+mod databases;
 mod draft;
 mod extract;
 mod history;

@@ -16,6 +16,7 @@ use quorate_replication::files::{Chunk, Contents, Entry, Path, Tree, below, join
 
 use crate::archive::{Archive, CHUNK_BYTES};
 use crate::config::{Config, Progress};
+use crate::databases::Watched;
 use crate::history::History;
 use crate::logs;
 use crate::owners::Owners;
@@ -54,8 +55,8 @@ pub(crate) struct Local {
     pub(crate) history: History,
     /// The WALs of undeclared databases whose commits wait for a capture.
     gated: BTreeSet<Path>,
-    /// The program's databases, with their device and inode numbers. Empty until it may run.
-    databases: Vec<(PathBuf, (u64, u64))>,
+    /// The program's databases. Empty until it may run.
+    databases: Vec<Watched>,
     /// Whether the program may be running.
     pub(crate) is_live: bool,
     /// The times of the last two polls. A change whose notification was lost came after the first.
@@ -100,27 +101,11 @@ impl Local {
 
     /// Notes that the program may start.
     pub(crate) fn go_live(&mut self) {
-        let identify = |path: &PathBuf| {
-            let file = path.metadata().ok().filter(|it| it.is_file() && path.is_absolute())?;
-            Some((path.clone(), stamp(&file).file))
-        };
-        self.databases = self.config.excluded.iter().filter_map(identify).collect();
+        let archive = self.config.archive.canonicalize().ok();
+        let watch =
+            |path: &PathBuf| Watched::new(path, archive.as_ref().is_none_or(|it| it == path));
+        self.databases = self.config.excluded.iter().filter_map(watch).collect();
         self.is_live = true;
-    }
-
-    /// The node restores a database that was moved or replaced, so the files must not move on either.
-    fn check_databases(&self) -> Result<(), String> {
-        let is_replaced = |(path, id): &&(PathBuf, _)| match path.metadata() {
-            Ok(file) => stamp(&file).file != *id,
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        };
-        self.databases.iter().find(is_replaced).map_or(Ok(()), |(path, _)| {
-            Err(format!(
-                "{} was moved or replaced while it ran, so that database and the files return to their \
-                 replicated state: restore a backup after `quorate app stop`",
-                path.display()
-            ))
-        })
     }
 
     /// Returns the archive's path for a file in one of the directories.
@@ -365,7 +350,7 @@ impl Directories for Source<'_> {
                 changes = None;
             }
         }
-        local.check_databases()?;
+        local.databases.iter_mut().try_for_each(Watched::check)?;
         match (&changes, self.tree) {
             (None, _) => local.history.note_gap(),
             (Some(_), Some(tree)) => local.history.prepare(tree),

@@ -32,6 +32,7 @@ impl Apps<'_> {
     pub(super) async fn apply(&self, mut definition: Definition) -> Result<(), Failure> {
         definition.check().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))?;
         definition.snapshots.iter().try_for_each(|it| check_no_credentials(&it.to))?;
+        check_spelling(&definition)?;
         for node in &mut definition.place.nodes {
             *node = resolve_target(&self.hosted.node, node).await?.to_string();
         }
@@ -198,6 +199,16 @@ fn check_no_credentials(location: &str) -> Result<(), Failure> {
         }
         _ => Ok(()),
     }
+}
+
+/// Refuses a path that the program would not use, so that nothing would be replicated.
+fn check_spelling(definition: &Definition) -> Result<(), Failure> {
+    let mut paths = definition.files.iter().chain(definition.database.values().map(|it| &it.path));
+    let is_url = |path: &str| path.starts_with("file:") || path.starts_with("sqlite:");
+    let Some(path) = paths.find(|it| it.trim() != *it || is_url(it)) else { return Ok(()) };
+    let message =
+        format!("{path:?} is a URL, or begins or ends with white space: give only the path");
+    Err(Failure::new(Code::Usage, message))
 }
 
 /// Warns that the replicated directories stay with the earlier user.

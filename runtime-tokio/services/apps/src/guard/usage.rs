@@ -1,11 +1,15 @@
-//! Notices a program that keeps its data in another SQLite file than the declared ones.
+//! Notices a program that keeps its data elsewhere than in the declared databases or directories.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quorate_files::Config;
 use quorate_gate::{Commit, Flush};
 
 use super::Spec;
+
+/// Number of fsyncs after which a program whose directories are empty has its data elsewhere.
+const SUSPICIOUS_FSYNCS: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct Usage {
@@ -13,17 +17,23 @@ pub(super) struct Usage {
     unused: Vec<PathBuf>,
     /// Another database to which it has committed meanwhile.
     other: Option<String>,
+    /// The directories of a program without databases, until they have a file.
+    empty: Option<Config>,
+    /// The number of its fsyncs meanwhile, and the file of the one that was suspicious.
+    fsyncs: u32,
+    outside: Option<PathBuf>,
 }
 
 impl Usage {
     pub(super) fn new(spec: &Spec) -> Usage {
-        Usage { unused: spec.databases.clone(), other: None }
+        let empty = spec.files.clone().filter(|_| spec.databases.is_empty());
+        Usage { unused: spec.databases.clone(), other: None, empty, fsyncs: 0, outside: None }
     }
 
     /// Notes one of the program's blocked calls. Returns whether that has changed the warning.
     pub(super) fn observe(&mut self, call: &Commit) -> bool {
         if self.unused.is_empty() {
-            return false;
+            return self.observe_fsync(call);
         }
         let other = match call.flush() {
             Some(Flush::File { path: Some(path), .. } | Flush::Commit(path)) => database_of(path),
@@ -38,6 +48,18 @@ impl Usage {
         is_first
     }
 
+    fn observe_fsync(&mut self, call: &Commit) -> bool {
+        let Some(Flush::File { path: Some(path), .. } | Flush::Commit(path)) = call.flush() else {
+            return false;
+        };
+        self.empty.take_if(|directories| directories.has_files());
+        if self.empty.is_none() {
+            return self.outside.take().is_some();
+        }
+        self.fsyncs = self.fsyncs.saturating_add(1);
+        self.fsyncs == SUSPICIOUS_FSYNCS && self.outside.replace(path.clone()).is_none()
+    }
+
     fn is_open_in(&self, thread: u32) -> bool {
         let descriptors =
             fs::read_dir(format!("/proc/{thread}/fd")).into_iter().flatten().flatten();
@@ -45,6 +67,13 @@ impl Usage {
     }
 
     pub(super) fn warning(&self) -> Option<String> {
+        if let Some(path) = &self.outside {
+            return Some(format!(
+                "the program fsyncs {}, but its replicated directories are empty: correct `files`, \
+                 or a failover loses its data",
+                path.display()
+            ));
+        }
         Some(format!(
             "the program commits to {}, which is not a declared database, and has not used {}: \
              correct `path`, or a failover loses its data",
