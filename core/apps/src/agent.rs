@@ -22,7 +22,7 @@ use quorate_machine::{Cx, Effects, Input, Machine, Never, Time, earliest};
 
 use crate::activation::Step;
 use crate::definition::Definition;
-use crate::hooks::Invocation;
+use crate::hooks::{HookRunner, Invocation};
 use crate::placement::pace::Pace;
 use crate::placement::plan_at;
 use crate::record::{Key, Report, Table, View};
@@ -251,6 +251,8 @@ pub struct Agent {
     /// Whether the view has changed since it was last scanned for new instances.
     view_changed: bool,
     instances: SortedMap<Name, Instance>,
+    /// The hooks of stopped applications, which may still owe an `after_move`.
+    paused_hooks: SortedMap<Name, HookRunner>,
     takes_part: bool,
     stopping: bool,
     placing: Option<PlacerState>,
@@ -414,13 +416,20 @@ impl Agent {
                     && self.view.tables.get(name).is_some_and(|it| it.position(cx.me).is_some())
                 {
                     let new = || Instance::new(&app.definition);
-                    self.instances.entry(name.clone()).or_insert_with(new);
+                    let instance = self.instances.entry(name.clone()).or_insert_with(new);
+                    if let Some(hooks) = self.paused_hooks.remove(name) {
+                        instance.hooks = hooks;
+                    }
                 }
             }
+            self.paused_hooks.retain(|name, _| self.view.apps.contains_key(name));
         }
         let (view, stopping) = (&self.view, self.stopping);
         self.instances.retain(|name, instance| {
             instance.reconcile(&mut InstanceContext { cx, view, name, stopping, out: &mut *out });
+            if instance.is_finished() && view.app(name).is_some_and(|app| app.stopped) {
+                self.paused_hooks.insert(name.clone(), core::mem::take(&mut instance.hooks));
+            }
             !instance.is_finished()
         });
         let takes_part = !self.stopping && !self.view.apps.is_empty();
