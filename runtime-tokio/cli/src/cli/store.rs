@@ -91,7 +91,13 @@ pub(super) async fn missing(data: &Path, name: &str) -> Failure {
     {
         while let Ok(Some(reply)) = session.next().await {
             if let Reply::Store(StoreAnswer::Listed(store)) = reply {
-                comes |= store.name == name && !store.archived;
+                if store.name == name && store.archived {
+                    let message = format!(
+                        "this node has no copy of the archived store `{name}`: read it on another member, or restore it from a backup"
+                    );
+                    return Failure::new(Code::NotFound, message);
+                }
+                comes |= store.name == name;
             }
         }
     }
@@ -155,7 +161,7 @@ impl Show for StoreAnswer {
             StoreAnswer::Archived { name, .. } => {
                 writeln!(
                     out,
-                    "archived {name}: each node closes it when this change arrives, and keeps its data on disk"
+                    "archived {name}: each node closes it when this change arrives, and keeps its data on disk. Neither peers nor mirrors replace a lost copy, so make a backup"
                 )
             }
             StoreAnswer::Listed(store) => listed(out, store),

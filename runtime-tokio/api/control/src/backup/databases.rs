@@ -92,9 +92,14 @@ pub(super) async fn export(hosted: &Hosted, view: &View, replies: &Replies) -> R
     Ok(())
 }
 
-/// Returns the primary's warning about the file archive, such as that it cannot read a file.
+/// Returns why the file archive may lack a file, such as that the primary cannot read it.
 fn warning_about_files(view: &View, app: &Name, archive: Option<&Name>) -> Option<String> {
     let replicas = Replicas::of(view, app, archive?);
+    if view.app(app)?.stopped {
+        return Some(format!(
+            "`{app}` is stopped, so the backup lacks any change that was made to its `files` since"
+        ));
+    }
     let why = &replicas.report(replicas.primary()?)?.why;
     (!why.is_empty()).then(|| format!("the backup has only the replicated files of `{app}`: {why}"))
 }

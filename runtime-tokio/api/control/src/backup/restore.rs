@@ -133,6 +133,8 @@ pub(super) async fn restore(
         }
     };
     todo.extend(source.manifest.parts.iter().filter_map(|part| conflicts(part, &options.scope)));
+    let notes = source.manifest.notes.iter();
+    todo.extend(notes.map(|note| format!("check what was noted when the backup was made: {note}")));
     reply(replies, BackupAnswer::Restored { todo }).await
 }
 

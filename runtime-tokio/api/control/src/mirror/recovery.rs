@@ -62,8 +62,7 @@ pub(crate) async fn serve(hosted: &Hosted) {
 /// If this node's store is still empty and the mirror has an earlier one of this node, joins that.
 pub(super) async fn rejoin(hosted: &Hosted, mirror: NodeId, address: &str) -> Result<(), Failure> {
     let status = hosted.node.quick_status().await.map_err(node_failure)?;
-    let is_new =
-        status.node.held == 0 && status.founding.is_some_and(|it| it.founder == hosted.node.id());
+    let is_new = status.node.held == 0;
     let Some(joining) = hosted.joining.as_ref().filter(|_| is_new) else { return Ok(()) };
     let ask = async {
         let stream = joining.streams().open(&format!("{address}/{ROOM}"), mirror).await?;
@@ -77,6 +76,14 @@ pub(super) async fn rejoin(hosted: &Hosted, mirror: NodeId, address: &str) -> Re
             return Ok(());
         }
     };
+    if let Some(founding) = status.founding.filter(|it| it.founder != hosted.node.id()) {
+        if owned.is_empty() || owned.contains(&founding) {
+            return Ok(());
+        }
+        let message = "the mirror has an earlier store of this key, but this data directory was created for \
+            another store. To recover the earlier one, start in an empty directory that contains only `identity.key`";
+        return Err(Failure::new(Code::Refused, message));
+    }
     let ticket = |founding: Founding| {
         let contact =
             Contact { node: mirror, address: replica_address(address, &founding.store()) };
