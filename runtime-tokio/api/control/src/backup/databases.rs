@@ -7,6 +7,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_app_host::Damage;
 use quorate_app_host::registry::Registry;
 use quorate_app_host::{Pages, find_corruption};
 use quorate_backup::{Contents, FileOwner};
@@ -207,6 +208,13 @@ async fn snapshot(hosted: &Hosted, app: &Name, name: &Name) -> io::Result<(Heade
     let pages = Some(pages.map_err(io::Error::other)?);
     let file = File::open(&path)?;
     let corruption = blocking(move || Ok(find_corruption(&path))).await?;
+    // The last replica is copied even if it is not trusted.
+    let view = Registry::new(hosted.node.cluster()).heard().await.map_err(io::Error::other)?;
+    let is_lost = Replicas::of(&view, app, name).report(hosted.node.id()).is_some_and(|it| it.lost);
+    let is_open = |it: &Damage| it.file == database.path() && !it.is_repaired && !it.is_abandoned;
+    let is_damaged = is_lost || apps.damage().iter().any(is_open);
+    let corruption =
+        corruption.or(is_damaged.then(|| "it differs from its last commit".to_owned()));
     let owners = database.ownership().into_iter();
     let owners =
         owners.map(|owner| FileOwner { user: owner.user, group: owner.group, mode: owner.mode });

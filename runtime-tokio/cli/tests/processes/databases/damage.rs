@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use super::{ROWS, TABLE, WAL, all_replicas_in_sync, definition, python, read, until};
 use crate::cluster::three;
 use crate::process::TestNode;
+use crate::process::conditions::cluster_of;
 
 /// A row that the program never touches.
 pub(crate) const NEEDLE: &str = "import sqlite3, sys
@@ -136,4 +137,15 @@ async fn the_only_copy_is_not_used_once_it_is_damaged() {
     let names_backup = |shop: &Json| shop.to_string().contains("app restore shop --at TIME");
     nodes[0].until_shop("the status names a backup", names_backup).await;
     assert_eq!(read(&home.path().join("notes")).begun.len(), 1);
+}
+
+#[tokio::test]
+#[ignore = "slow: runs in the nightly tier"]
+async fn a_backup_of_a_damaged_last_replica_is_incomplete() {
+    let nodes = cluster_of(1);
+    let home = deploy(&nodes, 1).await;
+    damage_needle(&nodes[0]);
+    let backup = home.path().join("damaged.backup");
+    let done = nodes[0].run(&["backup", "create", backup.to_str().unwrap()]);
+    assert!(done.code == 1 && done.out.contains("MISSING"), "{done:?}");
 }
