@@ -12,7 +12,7 @@ use super::step::{Cursor, Owner, RESTORE, Step, blocking};
 use crate::disk::damage::{Finding, Repair};
 use crate::disk::storage::{self, FILE_NAME, Probe, Rewrite, Verified};
 use crate::mirror::Maintenance;
-use crate::node::data_dir::rebuild;
+use crate::node::data_dir::{INSTANCE_FILE, rebuild};
 
 /// Interval between checks of a rewrite.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -29,7 +29,12 @@ pub(super) async fn step(
     let file = dir.join(FILE_NAME);
     // A store that has never been opened here, or is in a bucket, has no log yet.
     if probe.is_none() && file.symlink_metadata().is_err() {
-        return Ok(Step::default());
+        let is_lost = matches!(owner, Owner::Nobody) && dir.join(INSTANCE_FILE).exists();
+        let finding = Finding::new(&file, "it is missing", Repair::Impossible, RESTORE);
+        return Ok(Step {
+            findings: Vec::from_iter(is_lost.then_some(finding)),
+            ..Step::default()
+        });
     }
     let (folder, open) = (dir.to_owned(), probe.clone());
     let verify = move || match open {

@@ -126,6 +126,7 @@ pub fn expected_checksum(disk: &impl Disk) -> Option<u64> {
         Ok(now) => {
             let lacks_commits = now == closed.file
                 || disk.has_sentinel()
+                || !may_descend(&now, &closed.file)
                 || was_overwritten(disk, &now, &closed.file);
             lacks_commits && !disk.has_wal() || had_pages && now.version.0 == 0
         }

@@ -84,6 +84,7 @@ impl Show for ScrubReportDoc {
             writeln!(output, "{:<11}{}", damage.state.as_str(), damage.describe())?;
         }
         let result = match self.damage.len() {
+            0 if self.pass.skipped > 0 => "the pass is incomplete".to_owned(),
             0 => "no damage".to_owned(),
             1 => "1 damaged file".to_owned(),
             count => format!("{count} damaged files"),

@@ -70,7 +70,9 @@ fn no_provider_message(peer_count: usize) -> String {
             format!("the {peer_count} nodes that were reached do not have it or stopped sending it")
         }
     };
-    format!("the blob is not on this node, and {who}: try again when a node that has it is online")
+    format!(
+        "the blob is not on this node or is damaged here, and {who}: try again when a node that has it is online"
+    )
 }
 
 impl From<Stopped> for ContentError {

@@ -53,7 +53,7 @@ async fn awaits_replay(hosted: &Hosted) -> bool {
     status.is_ok_and(|it| it.awaits_replay() && it.leader.is_none() && it.role != Role::Witness)
 }
 
-fn repairs(condition: &Condition, names: &BTreeMap<String, String>) -> Option<CheckDoc> {
+pub(crate) fn repairs(condition: &Condition, names: &BTreeMap<String, String>) -> Option<CheckDoc> {
     let mut findings: Vec<String> = condition.repair.iter().map(ToString::to_string).collect();
     if condition.repair == Some(Repair::LostRecords) {
         findings.push(format!(

@@ -77,6 +77,11 @@ async fn own_failures(hosted: &Hosted) -> Vec<CheckDoc> {
     checks.extend(crate::scrub::examine(hosted, false).await);
     checks.extend(crate::backup::examine(hosted).await);
     checks.retain(|check| !check.ok);
+    // Only the leader knows which members lag or do not answer.
+    if let Ok(condition) = hosted.node.cluster().condition().await {
+        let names = crate::names::all(&hosted.node).await.unwrap_or_default();
+        checks.extend(crate::cluster::condition::repairs(&condition, &names));
+    }
     checks
 }
 

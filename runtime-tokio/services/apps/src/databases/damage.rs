@@ -109,9 +109,18 @@ impl DamageReporter {
 
     /// Marks the findings up to `id` as repaired.
     pub(crate) fn repaired(&self, id: u64) {
+        self.close(&|folder, damage| folder == self.folder && damage.id <= id);
+    }
+
+    /// Marks a file as repaired, whoever has found it damaged.
+    pub(crate) fn repaired_file(&self, file: &Path) {
+        self.close(&|_, damage| damage.file == file);
+    }
+
+    fn close(&self, is_repaired: &dyn Fn(&Path, &Damage) -> bool) {
         self.log.0.send_modify(|all| {
             for (folder, damage) in all {
-                if *folder == self.folder && damage.id <= id && !damage.is_repaired {
+                if is_repaired(folder, damage) && !damage.is_repaired {
                     damage.is_repaired = true;
                     info!(app = %self.app, file = %damage.file.display(), "repaired a damaged file");
                 }

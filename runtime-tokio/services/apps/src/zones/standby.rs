@@ -199,6 +199,8 @@ impl Worker {
     fn note_repairs(&self) {
         if self.files.values().all(|open| open.file.changes().is_some()) {
             self.damage.repaired(u64::MAX);
+            // These may have been found while this zone was the primary.
+            self.files.values().for_each(|open| self.damage.repaired_file(&open.disk.path));
         }
     }
 
