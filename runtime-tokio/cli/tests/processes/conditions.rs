@@ -24,9 +24,11 @@ pub(crate) enum Condition {
     Upgraded,
     /// The nodes listen for their peers only on IPv6.
     Ipv6,
+    /// The commands for keys and values use an encrypted secondary store.
+    Secondary,
 }
 
-use Condition::{Fresh, Ipv6, Killed, Restarted, Restored, Upgraded};
+use Condition::{Fresh, Ipv6, Killed, Restarted, Restored, Secondary, Upgraded};
 
 /// The conditions that need nothing from the machine.
 const DRAWN: [Condition; 4] = [Fresh, Restarted, Killed, Restored];
@@ -39,6 +41,41 @@ const EXEMPT: &[(Condition, &str)] = &[
     // Their network namespaces have only IPv4 addresses.
     (Ipv6, "network::a_node_that_starts_before_its_network"),
     (Ipv6, "network::two_that_cannot_reach_each_other"),
+];
+
+/// The tests that cannot use a secondary store in place of the main one.
+const ON_MAIN_STORE: &[&str] = &[
+    // They also reach the main store through HTTP, a mirror or its files, or encrypt it themselves.
+    "clients::",
+    "http::",
+    "long::",
+    "mirror::",
+    "monitoring::",
+    "permissions::",
+    "sealing::",
+    "tokens::",
+    "keys::a_lease_outlasts",
+    "output_files::no_command",
+    "proofs::an_untrusted",
+    "proofs::http",
+    "proofs::javascript",
+    "disk::a_corrupt_last",
+    "disk::pruning_frees",
+    // They name their stores, or have several meshes or threads.
+    "backups::",
+    "import::every_store",
+    "keys::a_thief",
+    "keys::every_node_rotates",
+    "recovery::",
+    "stores::",
+    "hammer::",
+    // They check the main store's own entries, members or status.
+    "bootstrap::the_cluster_removes",
+    "commands::commands_work_beside",
+    "mesh::a_new_member_starts",
+    "mesh::a_snapshot_in_a_file",
+    "mesh::an_interrupted_sync",
+    "proofs::a_removal",
 ];
 
 thread_local! {
@@ -57,11 +94,12 @@ pub(crate) fn current() -> Condition {
             let hash = Sha256::digest(format!("{seed} {test}"));
             DRAWN[usize::from(hash[0]) % DRAWN.len()]
         }
-        Err(_) => (DRAWN.into_iter().chain([Upgraded, Ipv6]))
+        Err(_) => (DRAWN.into_iter().chain([Upgraded, Ipv6, Secondary]))
             .find(|it| format!("{it:?}").eq_ignore_ascii_case(&chosen))
             .expect("QUORATE_CONDITION is a seed or the name of a condition"),
     };
-    let is_exempt = EXEMPT.iter().any(|(of, name)| *of == condition && test.starts_with(name));
+    let is_exempt = EXEMPT.iter().any(|(of, name)| *of == condition && test.starts_with(name))
+        || condition == Secondary && ON_MAIN_STORE.iter().any(|name| test.starts_with(name));
     if is_exempt || external_registry().is_some() { Fresh } else { condition }
 }
 
@@ -88,7 +126,7 @@ pub(super) fn start_nodes(count: usize, prepare: impl FnOnce(&[TestNode])) -> Ve
     match condition {
         Killed => nodes.iter_mut().for_each(TestNode::kill),
         Restarted | Upgraded => nodes.iter_mut().for_each(|node| assert_eq!(node.terminate(), 0)),
-        Fresh | Restored | Ipv6 => return nodes,
+        Fresh | Restored | Ipv6 | Secondary => return nodes,
     }
     nodes.iter_mut().for_each(TestNode::start);
     nodes

@@ -3,6 +3,8 @@
 
 #[path = "conditions.rs"]
 pub(crate) mod conditions;
+#[path = "secondary.rs"]
+mod secondary;
 
 use std::cell::Cell;
 use std::ffi::{OsStr, OsString};
@@ -60,7 +62,12 @@ fn asked<S: AsRef<OsStr>>(mut command: Command, data: &Path, args: &[S]) -> Comm
     command.env("QUORATE_HTTP", "off").env("QUORATE_APPS", "true");
     // Tests count entries and compare digests, which a write in the background would disturb.
     command.env("QUORATE_NO_AUTO_NAME", "true");
-    command.arg("--data").arg(data).args(args).stdin(Stdio::null());
+    command
+        .arg("--data")
+        .arg(data)
+        .args(secondary::options(data, args))
+        .args(args)
+        .stdin(Stdio::null());
     command
 }
 
@@ -333,6 +340,9 @@ impl TestNode {
 
     /// Reads the status directly from the control socket, so that polling is cheap.
     fn status_of_running(&self, quick: bool) -> std::io::Result<Json> {
+        if secondary::is_used() {
+            return Ok(serde_json::from_str(&self.run(&["status", "--json"]).out)?);
+        }
         let mut socket = UnixStream::connect(self.data.join("control.sock"))?;
         socket.set_read_timeout(Some(PATIENCE))?;
         writeln!(socket, "{}", serde_json::json!({ "request": "status", "quick": quick }))?;

@@ -109,7 +109,16 @@ pub(crate) fn processes(cx: &Context) -> Result {
 /// Every process test in every condition.
 pub(crate) fn conditions(cx: &Context) -> Result {
     tools::need(&["python3", "script"])?;
-    let all = ["fresh", "restarted", "killed", "restored", "ipv6", "upgraded", "service-user"];
+    let all = [
+        "fresh",
+        "restarted",
+        "killed",
+        "restored",
+        "ipv6",
+        "secondary",
+        "upgraded",
+        "service-user",
+    ];
     let mut failed = Vec::new();
     for condition in cx.args_or(&all) {
         let mut run = cmd!(cx.sh, "cargo test -p quorate --test processes");

@@ -83,6 +83,36 @@ async fn a_hook_that_hangs_refuses_a_move_but_not_a_failover() {
 }
 
 #[tokio::test]
+async fn a_failed_hook_is_retried_after_a_stop_and_a_start() {
+    let mut nodes = three();
+    let shop = Shop::new();
+    let hooks = format!("hooks.after_move = {}", sh("rm \"$NOTES.pending\""));
+    nodes[0].run(&["app", "apply", &shop.file(WORK, &hooks)]).ok();
+    let (first, _) = nodes[0].until_ready_beside(&shop, &[]).await;
+    nodes.sort_by_key(|node| node.id != first);
+    let [old, new, _] = &nodes;
+    let is_accepted = |_: &Json| old.run(&["app", "move", "shop", &new.id]).code == 0;
+    old.until_shop("the move is accepted", is_accepted).await;
+    until_reported(old, "is retried").await;
+    old.run(&["app", "stop", "shop"]).ok();
+    old.until_shop("it has stopped", |it| it["state"] == "stopped").await;
+    let pending = shop.notes().with_extension("pending");
+    fs::write(&pending, "").unwrap();
+    old.run(&["app", "start", "shop"]).ok();
+    old.until_shop("the hook has run", |_| !pending.exists()).await;
+}
+
+#[tokio::test]
+async fn fsyncs_outside_empty_directories_are_reported() {
+    let node = alone();
+    let shop = Shop::new();
+    let program = "while echo >> \"$NOTES.data\"; do sync \"$NOTES.data\"; sleep 0.1; done";
+    let settings = "files = ['data']\ndatabase.file-archive = { path = 'archive.db', copies = 1 }";
+    node.run(&["app", "apply", &shop.file(program, settings)]).ok();
+    until_reported(&node, "directories are empty").await;
+}
+
+#[tokio::test]
 async fn a_custom_backend_is_restarted_and_is_stopped_without_its_node() {
     let (mut node, shop) = (alone(), Shop::new());
     let (file, running) = (shop.home.path().join("shop.toml"), shop.notes());
