@@ -53,7 +53,9 @@ impl Definition {
                 pattern.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))
             };
             let is_inside = self.files.iter().any(|it| !pattern.contains('/') || contains(it));
-            let why = if !is_path(pattern) || pattern.contains("**") || pattern.contains(['?', '['])
+            let why = if !is_path(pattern)
+                || pattern.contains("**")
+                || pattern.contains(['?', '[', '{'])
             {
                 "is not a name or a path in which only `*` is special, such as \"*.tmp\""
             } else if pattern.starts_with('!') {

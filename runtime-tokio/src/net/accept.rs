@@ -54,7 +54,7 @@ where
                     continue;
                 }
             };
-            self.rooms.has_accepted.store(true, Ordering::SeqCst);
+            self.rooms.accepted.fetch_add(1, Ordering::SeqCst);
             let mut gives_way = self.handshakes.enter(&addr);
             let (identity, inbox) = (self.identity.clone(), inbox.clone());
             let (closings, rooms) = (Arc::clone(&self.closings), self.rooms.clone());

@@ -11,7 +11,7 @@
 //! all streams to one node share a connection.
 
 use std::fmt;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -41,8 +41,8 @@ pub struct Rooms<S> {
     pub(crate) lines: Connections,
     /// Whether this process dials addresses that may be its own, as it does to join.
     pub(crate) may_dial_itself: Arc<AtomicBool>,
-    /// Set whenever the listener accepts a connection.
-    pub(crate) has_accepted: Arc<AtomicBool>,
+    /// The number of connections that the listener has accepted.
+    pub(crate) accepted: Arc<AtomicUsize>,
 }
 
 impl<S> Rooms<S> {
@@ -104,7 +104,7 @@ impl<S> Clone for Rooms<S> {
             doors: self.doors.clone(),
             lines: self.lines.clone(),
             may_dial_itself: Arc::clone(&self.may_dial_itself),
-            has_accepted: Arc::clone(&self.has_accepted),
+            accepted: Arc::clone(&self.accepted),
         }
     }
 }
@@ -121,7 +121,7 @@ impl<S> Default for Rooms<S> {
             doors: Endpoints(Arc::default()),
             lines: Connections::default(),
             may_dial_itself: Arc::default(),
-            has_accepted: Arc::default(),
+            accepted: Arc::default(),
         }
     }
 }

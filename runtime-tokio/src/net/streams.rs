@@ -72,12 +72,12 @@ impl Streams {
     }
 
     /// Like [`identify`]. Also returns whether the answer may have been this process's own, because its
-    /// listener has accepted a connection meanwhile. Only one task may call it.
+    /// listener has accepted a connection meanwhile.
     #[doc(hidden)]
     pub async fn identify_other(&self, address: &str) -> Option<(NodeId, bool)> {
-        self.rooms.has_accepted.store(false, Ordering::SeqCst);
+        let before = self.rooms.accepted.load(Ordering::SeqCst);
         let node = identify(address).await?;
-        Some((node, self.rooms.has_accepted.load(Ordering::SeqCst)))
+        Some((node, self.rooms.accepted.load(Ordering::SeqCst) != before))
     }
 
     /// Cuts the whole process off from its peers, or reconnects it. For failure drills. Peers that

@@ -132,7 +132,7 @@ impl Node {
             Some((store.founding(), others, store.invitation_positions(&guest)))
         };
         let parts = self.handle.query(move |machine, _| parts(machine)).await?;
-        let (founding, others, positions) =
+        let (founding, mut others, positions) =
             parts.ok_or(NodeError::Write(WriteError::NotAMember))?;
         let entries = self.load(positions).await?;
         let invitation =
@@ -140,6 +140,8 @@ impl Node {
         // Include loopback addresses only if this node's own address is one, since the invitee may
         // then be local too.
         let of_use = |contact: &Contact| is_loopback(&me.address) || !is_loopback(&contact.address);
+        // The guest's own address must fit, so that a clone of it can find the original.
+        others.sort_by_key(|contact| contact.node != guest);
         let others =
             others.into_iter().filter(|contact| contact.node != me.node && of_use(contact));
         let contacts =

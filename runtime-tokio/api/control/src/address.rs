@@ -1,5 +1,5 @@
 //! The file in which a node records its advertised address, so that an invitation ticket can be
-//! created while the node is not running.
+//! created while the node is not running. It also lets a copy of a node find its original.
 
 use std::fs;
 use std::future::pending;
@@ -85,6 +85,21 @@ pub async fn watch_for_original(hosted: Hosted, former: Option<String>) -> Failu
         sleep(PROBE_INTERVAL).await;
     }
     pending().await
+}
+
+/// Refuses to join if another process has this node's key, at the `address` that its ticket has for it.
+pub(crate) async fn check_is_only_guest(hosted: &Hosted, address: &str) -> Result<(), Failure> {
+    let answer = async {
+        match &hosted.backups {
+            Some(running) => running.streams().identify_other(address).await,
+            None => identify(address).await.map(|node| (node, false)),
+        }
+    };
+    if !cfg!(madsim) && timeout(PROBE_TIMEOUT, answer).await == Ok(Some((hosted.node.id(), false)))
+    {
+        return Err(duplicate(&hosted.data, address));
+    }
+    Ok(())
 }
 
 fn duplicate(data: &Path, address: &str) -> Failure {

@@ -17,6 +17,7 @@ use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::read::Keys;
 use quorate_runtime_tokio::node::watch::{Update, WatchError};
 
+use super::address;
 use super::audit;
 use super::concealment;
 use super::failures::{node_failure, write_failure};
@@ -348,6 +349,9 @@ async fn join(hosted: &Hosted, ticket: &str) -> Result<Reply, Failure> {
     // A member may join again for new addresses, and a founder to recover its store from a mirror.
     let founding = node.quick_status().await.map_err(node_failure)?.founding;
     let is_new = founding != Some(ticket.founding) && ticket.founding.founder != node.id();
+    if let Some(own) = ticket.contacts.iter().find(|it| is_new && it.node == node.id()) {
+        address::check_is_only_guest(hosted, &own.address).await?;
+    }
     let store = node.join(ticket).await.map_err(node_failure)?;
     if is_new {
         joining::own_name::request(hosted);

@@ -156,6 +156,20 @@ fn a_copy_stops_when_its_original_starts() {
     original.run(&["put", "key", "value"]).ok();
 }
 
+#[tokio::test]
+async fn a_copy_that_has_never_run_does_not_join_beside_its_original() {
+    let founder = TestNode::up();
+    let mut original = TestNode::new();
+    let mut copy = original.copy();
+    original.start();
+    copy.start();
+    founder.admit(&original);
+    original.synced().await;
+    founder.synced().await;
+    let ticket = founder.run(&["invite", &copy.id]).ok();
+    copy.run(&["join", ticket.trim()]).refused(4);
+}
+
 #[test]
 fn a_backup_schedule_is_healthy_while_the_node_has_no_data() {
     let mut node = TestNode::new();

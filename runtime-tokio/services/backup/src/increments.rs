@@ -3,8 +3,9 @@
 //! An increment is one object: a line of JSON with its time and each change's database and length,
 //! followed by the changes. Only the process that made a backup appends to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -13,9 +14,12 @@ use serde::{Deserialize, Serialize};
 use crate::backend::Backend;
 use crate::envelope::Salt;
 use crate::error::Error;
-use crate::layout::INCREMENTS;
+use crate::layout::{CHUNKS, INCREMENTS};
 use crate::repository::Repository;
 use crate::{IN_FLIGHT, blocking};
+
+/// Number of objects that one request to a bucket lists.
+const LISTED_PER_REQUEST: usize = 1_000;
 
 /// The changes to some databases, relative to the previous increment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +70,9 @@ pub struct IncrementWriter {
     repository: Repository,
     id: String,
     salt: Option<Salt>,
+    chunks: Vec<String>,
+    /// The number of calls to `exists`.
+    checks: AtomicUsize,
 }
 
 impl IncrementWriter {
@@ -84,6 +91,7 @@ impl IncrementWriter {
     }
 
     /// Returns whether the backup is still there, and its increments 1 and `last` unless that is 0.
+    /// The chunks of a large backup are looked for only in some calls.
     ///
     /// # Errors
     ///
@@ -93,6 +101,14 @@ impl IncrementWriter {
         // A bucket's expiry rule deletes the oldest first.
         for number in [1, last].into_iter().filter(|_| last > 0) {
             if backend.get(&object_name(&self.id, number)).await?.is_none() {
+                return Ok(false);
+            }
+        }
+        let period = self.chunks.len().div_ceil(LISTED_PER_REQUEST);
+        if self.checks.fetch_add(1, Ordering::Relaxed).is_multiple_of(period) {
+            let stored = backend.list(CHUNKS).await?.into_iter().filter(|it| it.bytes > 0);
+            let stored: BTreeSet<String> = stored.map(|it| it.name).collect();
+            if !self.chunks.iter().all(|chunk| stored.contains(chunk)) {
                 return Ok(false);
             }
         }
@@ -107,11 +123,18 @@ impl Repository {
     ///
     /// Fails if the backup cannot be read.
     pub async fn append_to(&self, id: &str) -> Result<IncrementWriter, Error> {
-        let (_, salt) = self.manifest_and_salt(id).await?;
+        let (manifest, salt) = self.manifest_and_salt(id).await?;
+        let chunks = manifest.parts.into_iter().flat_map(|part| part.chunks).collect();
         if let Backend::Folder(folder) = self.backend.clone() {
             blocking(move || folder.create(INCREMENTS)).await?;
         }
-        Ok(IncrementWriter { repository: self.clone(), id: id.to_owned(), salt })
+        Ok(IncrementWriter {
+            repository: self.clone(),
+            id: id.to_owned(),
+            salt,
+            chunks,
+            checks: 0.into(),
+        })
     }
 
     /// Returns the number of the last increment, by the id of each backup that has one.

@@ -251,6 +251,12 @@ impl Archiver {
     /// Returns a warning about files that a failover could lose, or an empty string.
     #[must_use]
     pub fn warning(&self) -> String {
+        if let Some(root) = self.local.roots.iter().find(|root| !root.path.exists()) {
+            return format!(
+                "{} no longer exists. If it was deleted by mistake, go back with `quorate app restore --at`",
+                root.path.display()
+            );
+        }
         let restless =
             "keeps changing, so a failover may mix older and newer files: move it out of `files`";
         let unsettled = self.unsettled.iter().filter(|(_, at)| at.elapsed() < REPORT_FOR);

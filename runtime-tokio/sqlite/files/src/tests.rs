@@ -149,6 +149,13 @@ fn a_scrub_of_a_stopped_application_repairs_damage_and_keeps_edits() {
 }
 
 #[test]
+fn the_deletion_of_a_whole_directory_is_reported() {
+    let pair = Pair::new();
+    pair.run("a", "touch file");
+    assert!(pair.run("a", "rm -r ../data").contains("no longer exists"));
+}
+
+#[test]
 fn changes_on_a_former_primary_are_not_adopted() {
     let pair = Pair::new();
     pair.run("a", "touch one two");

@@ -72,8 +72,8 @@ impl Apps<'_> {
             "`{name}` had `files` before. If it has moved or its machine has rebooted since, those files \
              are restored and newer ones quarantined: check `quorate app status {name}`"
         )));
-        let of_change =
-            [owner_note, dropped_note, retry_note, former_note].map(|it| it(&before, &definition));
+        let of_change = [owner_note, dropped_note, path_note, retry_note, former_note]
+            .map(|it| it(&before, &definition));
         let notes = [note, pull_failure, release_note(&before, name)].into_iter().chain(of_change);
         let notes: Vec<String> = notes.flatten().collect();
         self.done(name, done, (!notes.is_empty()).then(|| notes.join("; "))).await
@@ -234,6 +234,19 @@ fn dropped_note(view: &View, next: &Definition) -> Option<String> {
     Some(format!(
         "`{dropped}` is no longer replicated, and only the current primary keeps its latest contents. If \
          that is a mistake, roll back before the application moves"
+    ))
+}
+
+/// Warns that a database does not follow its `path`.
+fn path_note(view: &View, next: &Definition) -> Option<String> {
+    let mut earlier = view.app(&next.name)?.definition.database.iter();
+    let (name, moved) = earlier.find(|(name, it)| {
+        view.synced(&next.name, name).is_some()
+            && next.database.get(name).is_some_and(|now| now.path != it.path)
+    })?;
+    Some(format!(
+        "database `{name}` was at `{}`: the program starts only once a node has that file at the new path",
+        moved.path.escape_debug()
     ))
 }
 

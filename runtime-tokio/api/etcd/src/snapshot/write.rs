@@ -26,7 +26,7 @@ use super::{
     AUTH, AUTH_ENABLED, COMPACTED, KEYS, LEASES, META, ROLES, SAVED_AT, StoredLease, StoredRole,
     StoredUser, USERS,
 };
-use crate::call::{Call, interrupted};
+use crate::call::Call;
 use crate::kv::key_value;
 use crate::proto::{Empty, KeyValue, SnapshotResponse, UserOptions};
 use crate::reply::Reply;
@@ -94,11 +94,8 @@ pub(crate) async fn snapshot(mut call: Call) -> Result<Reply, Status> {
         send(&state, &users, chunks, runtime)
     });
     let responses = stream::try_unfold((call, queue, writer), async |(call, mut queue, writer)| {
-        let chunk = tokio::select! {
-            status = interrupted(&call.backend, false) => return Err(status),
-            chunk = queue.recv() => chunk,
-        };
-        let Some(chunk) = chunk else {
+        // Unlike the endless streams, it may finish while the listener closes.
+        let Some(chunk) = queue.recv().await else {
             let written = writer.await.map_err(|_| errors::stopped())?;
             return written
                 .map(|()| None)
