@@ -446,9 +446,10 @@ def one_certificate_is_ordered_for_the_cluster(site: Site) -> None:
     until("the warning is gone", lambda: "certificate" not in str(site.status().get("warnings")))
     assert (site.directory / "pebble.log").read_text().count("Issued certificate") == 1
 
-    def served(node: Node) -> bytes:
+    def served(node: Node) -> bytes | None:
         with closing(site.connect(node, tls)) as connection:
-            return bytes(connection.sock.getpeercert(binary_form=True))
+            assert isinstance(connection.sock, ssl.SSLSocket)
+            return connection.sock.getpeercert(binary_form=True)
 
     first = served(ada)
     ben.retry("app", "renew", "notes")
