@@ -195,7 +195,7 @@ impl TlsFiles {
                 Err(error) if self_signed::is_trusted(&self.trusted()?, own, &error) => {
                     rustls::client::verify_server_name(&own.try_into()?, &name)?;
                 }
-                verified => drop(verified?),
+                verified => _ = verified?,
             }
         }
         let own = webpki::EndEntityCert::try_from(own).map_err(|error| error.to_string())?;

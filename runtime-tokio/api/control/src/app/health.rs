@@ -116,17 +116,7 @@ pub(super) fn assess(
     if let Some(ring) = doc.ring.as_ref().filter(|ring| ring.unowned > 0) {
         warnings.push(format!("{} of {} partitions have no owner", ring.unowned, ring.partitions));
     }
-    for DatabaseDoc { name: database, copies, .. } in &doc.databases {
-        // Before the first start there is nothing to be in sync with.
-        let has_begun = copies.iter().any(|copy| copy.state != "behind") || doc.state != "starting";
-        for copy in
-            copies.iter().filter(|copy| copy.state == "behind" && has_begun || !copy.why.is_empty())
-        {
-            let node = copy.node.parse::<Id>().map_or(copy.node.clone(), |id| names.node(id.0));
-            let why = if copy.why.is_empty() { "the replica is not in sync" } else { &copy.why };
-            warnings.push(format!("database {database} on {node}: {why}"));
-        }
-    }
+    warnings.extend(replica_warnings(names, &doc));
     warnings.extend(down.iter().map(|node| format!("node {} is unreachable", names.node(*node))));
     if let Some(request) = app.moved.filter(|request| down.contains(&request.to.0)) {
         let target = names.node(request.to.0);
@@ -138,6 +128,22 @@ pub(super) fn assess(
     warnings.extend(deployment::warnings(view, names, &app.definition, &doc.deployment));
     doc.warnings = warnings;
     doc
+}
+
+fn replica_warnings(names: &NodeNames, doc: &AppDoc) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for DatabaseDoc { name: database, copies, .. } in &doc.databases {
+        // Before the first start there is nothing to be in sync with.
+        let has_begun = copies.iter().any(|copy| copy.state != "behind") || doc.state != "starting";
+        for copy in
+            copies.iter().filter(|copy| copy.state == "behind" && has_begun || !copy.why.is_empty())
+        {
+            let node = copy.node.parse::<Id>().map_or(copy.node.clone(), |id| names.node(id.0));
+            let why = if copy.why.is_empty() { "the replica is not in sync" } else { &copy.why };
+            warnings.push(format!("database {database} on {node}: {why}"));
+        }
+    }
+    warnings
 }
 
 /// Corrects the replicas of removed nodes, which the registry lists until a primary replaces them.
