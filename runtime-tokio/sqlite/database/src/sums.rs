@@ -140,7 +140,9 @@ mod tests {
     #[test]
     fn the_checksum_matches_ltx() {
         // "123456789" under CRC-64/GO-ISO.
-        assert_eq!(CRC.checksum(b"123456789"), 0xb909_56c7_75a4_1001);
+        let mut digest = new_digest();
+        digest.update(b"123456789");
+        assert_eq!(digest.finalize(), 0xb909_56c7_75a4_1001);
         assert_eq!([lock_page(4_096), lock_page(65_536)], [262_145, 16_385]);
     }
 }
