@@ -103,8 +103,8 @@ class Postgres(Program):
         run(self.bin / "pg_amcheck", *self.connection, *checks, "postgres")
 
     def commits_per_second(self) -> float:
-        run(self.bin / "pgbench", *self.connection, "--initialize")
-        report = run(self.bin / "pgbench", *self.connection, "--time", BENCHMARK_S)
+        run(self.bin / "pgbench", *self.connection, "--initialize", "postgres")
+        report = run(self.bin / "pgbench", *self.connection, "--time", BENCHMARK_S, "postgres")
         return float(re.findall(r"tps = ([\d.]+)", report)[0])
 
 

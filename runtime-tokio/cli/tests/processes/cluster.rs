@@ -6,6 +6,7 @@ use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Stdio};
 
 use crate::process::conditions::cluster_of;
 use crate::process::{Done, TestNode, external_registry, quorate};
+use crate::stores::until_done;
 use serde_json::{Value as Json, json};
 
 /// Script that prints its lock name, fencing token and lease, then runs until stdin closes. A
@@ -369,9 +370,18 @@ async fn commands_explain_a_lost_quorum_and_a_restart_loses_nothing() {
         &["stepdown", "once", "--timeout", "300ms"],
         &["wait-leader", "once", "--timeout", "300ms"],
     ] {
-        let stderr = ada.refusal(args, 5);
-        let other = |id: &String| stderr["unreachable"].as_array().unwrap().contains(&json!(id));
-        assert!(other(&ben.id) && other(&cai.id), "{stderr}");
+        let is_explained = |done: &Done| {
+            // On a busy machine, a wait can reach its own deadline before the cluster answers.
+            if done.code == 10 {
+                return false;
+            }
+            assert_eq!(done.code, 5, "{done:?}");
+            let error: Json = serde_json::from_str(&done.err).expect("one document");
+            let other = |id: &String| error["unreachable"].as_array().unwrap().contains(&json!(id));
+            assert!(other(&ben.id) && other(&cai.id), "{error}");
+            true
+        };
+        until_done(ada, &[args, &["--json"]].concat(), is_explained).await;
     }
     let stderr = ada.run(&["lock", "once", "--wait", "0s", "--", "true"]).refused(5);
     assert!(stderr.contains(&ben.id[..10]) && stderr.contains(&cai.id[..10]), "{stderr}");

@@ -54,6 +54,7 @@ const ON_MAIN_STORE: &[&str] = &[
     "permissions::",
     "sealing::",
     "tokens::",
+    "events::a_watch_is_limited",
     "keys::a_lease_outlasts",
     "output_files::no_command",
     "proofs::an_untrusted",
@@ -76,6 +77,7 @@ const ON_MAIN_STORE: &[&str] = &[
     "mesh::a_snapshot_in_a_file",
     "mesh::an_interrupted_sync",
     "proofs::a_removal",
+    "rollout::",
 ];
 
 thread_local! {

@@ -61,7 +61,8 @@ fn await_open(data: &Path) -> bool {
     let until = Instant::now() + OPEN_TIMEOUT;
     while Instant::now() < until {
         let began = Instant::now();
-        if run(data, &["--store", STORE, "store", "status"]).code != NOT_FOUND {
+        let done = run(data, &["--store", STORE, "store", "status"]);
+        if done.code != NOT_FOUND && !done.err.contains("not open on this node yet") {
             return true;
         }
         std::thread::sleep(pause_after(began));
