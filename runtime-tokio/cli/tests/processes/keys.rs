@@ -95,7 +95,9 @@ async fn every_node_rotates_under_load_and_no_write_fails() {
 
     let tokens = |shop: &Json| -> Vec<Json> {
         let instances = shop["instances"].as_array().unwrap().iter();
-        instances.map(|it| json!([it["node"], it["token"]])).collect()
+        // Standbys have no token, and may report later than the primary.
+        let holders = instances.filter(|it| !it["token"].is_null());
+        holders.map(|it| json!([it["node"], it["token"]])).collect()
     };
     assert_eq!(tokens(&nodes[0].shop()), tokens(&before), "the application failed over");
     nodes[1].kill();
