@@ -168,6 +168,7 @@ impl Scrubber {
     pub(crate) async fn recheck(&self) {
         let (sender, done) = oneshot::channel();
         if self.0.requests.try_send(Request::Recheck(sender)).is_ok() {
+            // After a timeout, the caller reports the previous state.
             let _ = tokio::time::timeout(RECHECK_TIMEOUT, done).await;
         }
     }

@@ -31,7 +31,7 @@ const FILE_BYTES: usize = 512;
 /// The identity of a copy that the operator trusts, until the node next writes it. No file has it.
 const ACCEPTED_COPY: (u64, u64) = (0, 0);
 
-/// A write starts an fsync of the file if that has not happened for so long.
+/// A write starts an fsync of the file if the previous one is older than this.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,7 +162,7 @@ impl SealFile {
             let sync = |it: File| thread::Builder::new().spawn(move || it.sync_data());
             match file.try_clone().and_then(sync) {
                 Ok(syncing) => self.syncing = Some(syncing),
-                // A lack of descriptors or threads must not fail the journal.
+                // Running out of descriptors or threads must not fail the journal.
                 Err(_) => file.sync_data()?,
             }
             self.synced_at = Instant::now();

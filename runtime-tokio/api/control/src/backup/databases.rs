@@ -93,7 +93,7 @@ pub(super) async fn export(hosted: &Hosted, view: &View, replies: &Replies) -> R
     Ok(())
 }
 
-/// Returns why the file archive may lack a file, such as that the primary cannot read it.
+/// Returns why a file may be missing from the archive, for example because it is unreadable.
 fn warning_about_files(view: &View, app: &Name, archive: Option<&Name>) -> Option<String> {
     let replicas = Replicas::of(view, app, archive?);
     if view.app(app)?.stopped {

@@ -112,7 +112,7 @@ impl DamageReporter {
         self.close(&|folder, damage| folder == self.folder && damage.id <= id);
     }
 
-    /// Marks a file as repaired, whoever has found it damaged.
+    /// Marks a file as repaired, regardless of which check found the damage.
     pub(crate) fn repaired_file(&self, file: &Path) {
         self.close(&|_, damage| damage.file == file);
     }
