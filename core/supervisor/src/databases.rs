@@ -167,7 +167,7 @@ impl Databases {
         replica.published_report()
     }
 
-    /// Returns whether commits have stopped because of this node's disk, or because of its links
+    /// Returns whether commits have stopped because of this node's disk, or because of its links or a full or slow disk
     /// while enough other replicas are standing by.
     pub(crate) fn must_yield(&self, io: &Io<'_>, view: &View) -> bool {
         self.replicas.iter().any(|(name, replica)| {
@@ -177,7 +177,9 @@ impl Databases {
             };
             let standbys = || Replicas::of(view, io.app, name).in_sync().filter(is_queued).count();
             replica.probe.is_stalled()
-                || (replica.probe.is_isolated() || replica.probe.is_full())
+                || (replica.probe.is_isolated()
+                    || replica.probe.is_full()
+                    || replica.probe.is_too_slow())
                     && standbys() >= self.definition.database[name].copies as usize
         })
     }
@@ -226,8 +228,10 @@ impl Databases {
             replica.poll_probe(io, shared, name);
             replica.is_promotable = (replica.status.as_ref())
                 .filter(|_| !waits && !replica.probe.is_stalled())
-                // Otherwise nodes whose disks are all full would keep yielding to each other.
-                .filter(|_| !(replica.probe.is_full() && runs_elsewhere(view, app, name, me)))
+                // Otherwise nodes whose disks are all full or slow would keep yielding to each other.
+                .filter(|_| {
+                    !(replica.probe.warning().is_some() && runs_elsewhere(view, app, name, me))
+                })
                 .is_some_and(|status| is_promotable(status, &others, me, self.has_run));
             replica.poll_write(io, name, lowest_token);
             if let Some(set) = set.filter(|_| is_new) {

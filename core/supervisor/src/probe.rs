@@ -50,6 +50,11 @@ impl Probe {
         self.full_probes >= FULL_PROBES
     }
 
+    /// Waits twice as long as the warning, by when standbys on equally slow disks have withdrawn.
+    pub(crate) fn is_too_slow(&self) -> bool {
+        self.slow_probes >= 2 * SLOW_PROBES
+    }
+
     /// Returns the warning for a full or slow disk.
     pub(crate) fn warning(&self) -> Option<&'static str> {
         let slow = (self.slow_probes >= SLOW_PROBES).then_some(SLOW);

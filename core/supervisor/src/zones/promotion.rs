@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use quorate_apps::record::View;
 use quorate_apps::words::Name;
-use quorate_apps::zone::promotion::{Facts, Obstacle, Owner, Plan, Progress};
+use quorate_apps::zone::promotion::{FAILOVER_MS, Facts, Obstacle, Owner, Plan, Progress};
 use quorate_apps::zone::proof::{Basis, Positions};
 use quorate_apps::zone::{Claim, Followed, SwitchoverRequest, Zone};
 use quorate_cluster::client::Port;
@@ -353,6 +353,14 @@ impl State {
             (_, Some(_)) => return self.keep_waiting(io),
             (Ok(Plan::TakeBack) | Err(Obstacle::NoCopy), None) if io.now() < self.until => {
                 return self.keep_waiting(io);
+            }
+            // Until the primary zone has recovered or its time is up, the method is not known.
+            (Ok(Plan::Handover | Plan::UnconfirmedHandover), None)
+                if owner == Owner::NoReplica
+                    && !lossless
+                    && io.now() < self.until.after_ms(FAILOVER_MS) =>
+            {
+                return Phase::Sleeping(io.after_ms(POLL_MS));
             }
             (Err(obstacle), None) => return Phase::Done(Outcome::Impossible(obstacle)),
             (Ok(plan), None) => plan,
