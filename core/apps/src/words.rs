@@ -237,9 +237,12 @@ impl FromStr for Ready {
             },
         };
         ready.ok_or_else(|| {
+            // A URL can have a password before its host, and a token in its query.
+            let text =
+                text.rsplit('@').next().and_then(|it| it.split('?').next()).unwrap_or_default();
             Wrong(format!(
                 "`{}` is not a valid readiness check: use `started`, `notify`, `tcp:8080` or \
-                 `http://127.0.0.1:8080/health`, on the program's own machine",
+                 `http://127.0.0.1:8080/health`, on the program's own machine and without a login",
                 text.escape_debug()
             ))
         })

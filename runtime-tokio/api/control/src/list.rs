@@ -7,14 +7,14 @@ use quorate_runtime_tokio::node::read::Keys;
 
 use super::failures::node_failure;
 use super::hosted::{Replies, send};
-use super::protocol::{Failure, Reply};
+use super::protocol::{Code, Failure, Reply};
 use super::token::is_listed;
 
 /// Number of bytes of formatted lines that are batched into one reply.
 const LINES_BYTES: usize = 64 << 10;
 
 /// Sends the first `limit` items in `keys`: as preformatted lines if `form` is given, otherwise one
-/// reply per item.
+/// reply per item. Fails afterwards if the log is damaged, since keys may be missing.
 pub(super) async fn list(
     node: &Node,
     keys: Keys,
@@ -22,6 +22,7 @@ pub(super) async fn list(
     form: Option<Form>,
     replies: &Replies,
 ) -> Result<(), Failure> {
+    let is_partial = node.lacks_records().await.map_err(node_failure)?;
     let prefix = keys.prefix.clone();
     let mut pages = node.snapshot().await.map_err(node_failure)?.pages(keys);
     let (mut left, mut text) = (limit, Vec::new());
@@ -54,7 +55,14 @@ pub(super) async fn list(
             }
         }
     }
-    if text.is_empty() { Ok(()) } else { send(replies, Reply::lines(text)).await }
+    if !text.is_empty() {
+        send(replies, Reply::lines(text)).await?;
+    }
+    if is_partial {
+        let message = "the result is incomplete: the log is damaged, and is not repaired yet; see `quorate doctor`";
+        return Err(Failure::new(Code::Storage, message));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ pub(super) async fn run(data: &Path, prefix: Blob) -> Result<(), Failure> {
     };
     let mut output = Output::for_export();
     let exported = match whole {
-        Ok(whole) => show(&mut session, list, None, &mut output).await.and(whole),
+        Ok(whole) => whole.and(show(&mut session, list, None, &mut output).await),
         Err(failure) => Err(failure),
     };
     if let references @ 1.. = output.references() {
