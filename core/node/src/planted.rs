@@ -3,6 +3,16 @@
 // The node filters duplicates before the store does, so this bug has a line in both.
 pub(crate) use quorate_store::planted::duplicate_applied_twice;
 
+pub(crate) use operator::thefts_spare_secondary_stores;
+
+/// The bugs that only the simulated operator reaches.
+#[doc(hidden)]
+pub mod operator {
+    quorate_machine::bugs! {
+        thefts_spare_secondary_stores in node: "`key revoke --since` discards writes only in the main store"
+    }
+}
+
 quorate_machine::bugs! {
     entries_last_whole in checkpoint: "a checkpoint retains both writes of a two-key entry, although one was superseded"
     history_kept_for_no_time in checkpoint: "history is pruned immediately, ignoring the retention period"

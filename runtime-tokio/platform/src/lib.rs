@@ -65,8 +65,7 @@ fn has_subreapers() -> bool {
 /// Returns the machine's host name, without its domain.
 #[must_use]
 pub fn host_name() -> Option<String> {
-    // A simulation must not depend on the machine that runs it.
-    let name = nix::unistd::gethostname().ok().filter(|_| !cfg!(madsim))?.into_string().ok()?;
+    let name = sys::host_name()?;
     name.split('.').next().filter(|name| !name.is_empty()).map(ToOwned::to_owned)
 }
 

@@ -1,5 +1,5 @@
 //! The calls into the standard library that the simulated operator replaces: the standard streams,
-//! exiting, and threads with their channels.
+//! exiting, the wall clock, the host name, and threads with their channels.
 //!
 //! A call through this module is simulated under `cfg(madsim)`. A call through `std` is always
 //! real, so it suits only files, and code that the simulation does not run, such as the watchdog.
@@ -34,6 +34,16 @@ mod real {
     #[must_use]
     pub fn stderr() -> Stderr {
         io::stderr()
+    }
+
+    /// Reads the wall clock.
+    #[must_use]
+    pub fn now() -> std::time::SystemTime {
+        std::time::SystemTime::now()
+    }
+
+    pub(crate) fn host_name() -> Option<String> {
+        nix::unistd::gethostname().ok()?.into_string().ok()
     }
 
     /// Ends the process at once.

@@ -25,7 +25,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_machine::{Cx, Input, Machine, WallTime, earliest};
 use tokio::sync::mpsc;
@@ -296,7 +296,7 @@ impl<E: Edge> Running<E> {
 #[must_use]
 pub fn wall() -> WallTime {
     // A clock set before 1970 reads as the Unix epoch.
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = quorate_platform::sys::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     WallTime(since.as_millis() as u64)
 }
 

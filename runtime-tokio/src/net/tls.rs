@@ -12,7 +12,7 @@ use std::fmt;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_machine::{NodeId, WallTime};
 use quorate_store::identity::Identity as NodeIdentity;
@@ -331,7 +331,7 @@ fn chain_of(presented: &[u8]) -> Result<KeyChain, rustls::Error> {
 }
 
 fn wall() -> WallTime {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = quorate_platform::sys::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
@@ -391,7 +391,7 @@ struct Clock;
 
 impl TimeProvider for Clock {
     fn current_time(&self) -> Option<UnixTime> {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since = quorate_platform::sys::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Some(UnixTime::since_unix_epoch(since))
     }
 }

@@ -12,7 +12,7 @@ const REPAIR_TIME: Duration = Duration::from_secs(120);
 /// The length of a node's id. Tokens and tickets are longer.
 const MAX_WORD_BYTES: usize = 64;
 
-async fn ids(world: &World, host: Host) -> BTreeSet<String> {
+pub async fn ids(world: &World, host: Host) -> BTreeSet<String> {
     let (output, name) = (world.look(host, "audit --json").await, HOSTS[host]);
     require!(Truth, output.is_ok(), "{name} cannot read its audit log: {}", output.stderr);
     let mut words = output.stdout.split(|it: char| !it.is_alphanumeric() && !"-_".contains(it));

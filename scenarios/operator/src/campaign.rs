@@ -105,6 +105,8 @@ impl Runner {
                 *plan = smaller;
             }
         };
+        try_edit(&mut plan, &|plan| plan.drill = None);
+        try_edit(&mut plan, &|plan| plan.steps.clear());
         for length in [16, 8, 4, 2, 1, 1] {
             for start in (0..plan.steps.len()).step_by(length).rev() {
                 try_edit(&mut plan, &|plan| {

@@ -105,7 +105,7 @@ async fn keep_only(world: &World, survivors: &[Host]) {
     }
 }
 
-async fn wipe(world: &World, host: Host, keeps_key: bool) {
+pub async fn wipe(world: &World, host: Host, keeps_key: bool) {
     let (name, key) = (HOSTS[host], format!("{}/identity.key", HOSTS[host]));
     say(format_args!(
         "# {name} gets an empty disk{}",
@@ -163,7 +163,7 @@ async fn recover_quorum(world: &World, survivor: Host) {
 }
 
 /// "Disaster recovery".
-async fn restore_cluster(world: &World) {
+pub async fn restore_cluster(world: &World) {
     let backup = world.backup.borrow().clone().expect("there is a backup");
     for host in CLUSTER {
         world.inject(host, Fault::PowerOff);
@@ -190,21 +190,15 @@ async fn restore_cluster(world: &World) {
     world.shop.borrow_mut().uploads.removed.clear();
     world.shop.borrow_mut().uploads.restore(backup.finished);
     world.shop.borrow_mut().acknowledged = backup.orders.unwrap_or_default();
-    world.start_with(FOUNDER, "up");
-    eventually(PROCEDURE_TIME, async || world.has_started(FOUNDER)).await;
+    world.boot(FOUNDER, "up").await;
     let restored = world.run(FOUNDER, &format!("backup restore backups/ --id {}", backup.id)).await;
     require!(Recovery, restored.is_ok(), "the backup cannot be restored: {}", restored.stderr);
-    world.inject(FOUNDER, Fault::Terminate);
-    require!(
-        Recovery,
-        eventually(PROCEDURE_TIME, async || world.node(FOUNDER).is_none()).await,
-        "the node does not stop"
-    );
+    world.stop(FOUNDER).await;
     CLUSTER.into_iter().for_each(|host| world.start(host));
 }
 
 /// Copies files, links and directories, like `cp -a`.
-fn copy_tree(from: &Path, to: &Path) {
+pub fn copy_tree(from: &Path, to: &Path) {
     let kind = from.symlink_metadata().expect("the file exists").file_type();
     let copied = if kind.is_dir() {
         fs::create_dir(to).and_then(|()| fs::read_dir(from)).map(|entries| {

@@ -11,6 +11,7 @@ mod catalogue;
 mod cluster;
 mod confinement;
 mod disks;
+mod drills;
 mod events;
 mod files;
 mod helper;
@@ -135,7 +136,10 @@ fn regressions(runner: &Runner, directory: &Path) -> Result<ExitCode, String> {
 }
 
 fn bugs() -> impl Iterator<Item = &'static planted::Bug> {
-    planted::all().chain(quorate_control::planted::ALL).chain(quorate_app_host::planted::ALL)
+    planted::all()
+        .chain(quorate_core::node::planted::operator::ALL)
+        .chain(quorate_control::planted::ALL)
+        .chain(quorate_app_host::planted::ALL)
 }
 
 /// The process of one run.

@@ -6,8 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalogue;
 
-/// The hosts `a1` to `a3` form a cluster. `b1` is a second zone, and a mirror.
-pub const HOSTS: [&str; 4] = ["a1", "a2", "a3", "b1"];
+/// The hosts `a1` to `a3` form a cluster. `b1` is a second zone, and a mirror. Only a [`Drill`]
+/// starts `c1` and `c2`.
+pub const HOSTS: [&str; 6] = ["a1", "a2", "a3", "b1", "c1", "c2"];
+pub const SPARE: [Host; 2] = [4, 5];
 pub const CLUSTER: [Host; 3] = [0, 1, 2];
 pub const REMOTE: Host = 3;
 
@@ -24,7 +26,25 @@ pub struct Plan {
     pub remote: bool,
     #[serde(default)]
     pub features: Features,
+    #[serde(default)]
+    pub drill: Option<Drill>,
     pub steps: Vec<Step>,
+}
+
+/// An incident that ends a run, in the state that the steps have left behind.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Drill {
+    ClonedImage,
+    StolenKey(Host),
+    LostFounder(Host),
+    /// Restores a backup from this host, whose registry has its own limits or not.
+    Disaster(Host, bool),
+    CopiedReference(Host),
+    UnmountedSnapshots,
+    SoleOwner,
+    WrongClock,
+    LongAuditLog,
+    Ipv6Seeds,
 }
 
 /// The optional settings of `shop`.
@@ -242,8 +262,28 @@ impl Plan {
             sharing: shop && remote && dice.percent(60),
             snapshots: shop && dice.percent(30),
         };
-        Plan { seed, shop, remote, features, steps }
+        let drill = Some(draw_drill(&mut dice, features));
+        Plan { seed, shop, remote, features, drill, steps }
     }
+}
+
+fn draw_drill(dice: &mut Dice, features: Features) -> Drill {
+    if features.snapshots && dice.percent(50) {
+        return Drill::UnmountedSnapshots;
+    }
+    let invitee = dice.pick(&CLUSTER[1..]);
+    dice.pick(&[
+        Drill::ClonedImage,
+        Drill::StolenKey(invitee),
+        Drill::LostFounder(invitee),
+        Drill::Disaster(invitee, false),
+        Drill::Disaster(invitee, true),
+        Drill::CopiedReference(invitee),
+        Drill::SoleOwner,
+        Drill::WrongClock,
+        Drill::LongAuditLog,
+        Drill::Ipv6Seeds,
+    ])
 }
 
 fn draw_action(dice: &mut Dice, kind: usize) -> Action {

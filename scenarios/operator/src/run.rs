@@ -13,7 +13,9 @@ use crate::disks::FOUNDER;
 use crate::plan::{Action, Definition, Host, Plan, REMOTE};
 use crate::report::{require, say};
 use crate::world::{World, eventually};
-use crate::{apps, audit, cluster, disks, events, inspect, recovery, snapshots, stores, watchdog};
+use crate::{
+    apps, audit, cluster, disks, drills, events, inspect, recovery, snapshots, stores, watchdog,
+};
 
 const SETUP_TIME: Duration = Duration::from_secs(60);
 /// The operator interrupts a casual command, such as a watch, after this time.
@@ -52,6 +54,9 @@ pub fn simulate(plan: Plan) {
         audit::verify(&world).await;
         if plan.features.snapshots {
             snapshots::check_restore(&world).await;
+        }
+        if let Some(drill) = plan.drill {
+            drills::perform(&world, drill).await;
         }
         // The nodes are still running, and cannot be dropped outside the simulation.
         std::process::exit(0);

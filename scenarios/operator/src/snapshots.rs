@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 use crate::plan::{HOSTS, Host, REMOTE};
-use crate::report::require;
+use crate::report::{require, say};
 use crate::world::{World, eventually};
 
 /// Time within which a healthy primary must have shipped a commit, also just after it took over.
@@ -59,4 +59,19 @@ pub async fn check_restore(world: &World) {
     let lost = expected.intersection(&shop.acknowledged).filter(|it| !found.contains(it));
     let lost: Vec<_> = lost.collect();
     require!(Durability, lost.is_empty(), "the snapshots lack the orders {lost:?}");
+}
+
+/// Leaves an empty mount point in place of the snapshots. What is written there would be hidden later.
+pub async fn unmount(world: &World) {
+    sleep(SHIPPING_TIME).await;
+    let host = *world.shop.borrow().running.keys().next().expect("a program runs");
+    let folder = location(host);
+    say("# the disk with the snapshots is unmounted");
+    std::fs::rename(&folder, "unmounted")
+        .and_then(|()| std::fs::create_dir(&folder))
+        .expect("the run's directory is writable");
+    sleep(3 * SHIPPING_TIME).await;
+    let listed = world.look(host, &format!("backup list {folder}/shop/ --json")).await;
+    let is_empty = listed.documents().is_empty();
+    require!(Durability, is_empty, "no snapshot may go to an empty mount point: {}", listed.stdout);
 }

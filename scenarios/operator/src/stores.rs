@@ -27,7 +27,7 @@ pub async fn list(world: &World, host: Host, store: &str) -> Option<Contents> {
 }
 
 /// Returns one of a few blobs, so that some keys share theirs.
-fn blob(choice: usize) -> Vec<u8> {
+pub fn blob(choice: usize) -> Vec<u8> {
     vec![b'a' + (choice % 7) as u8; BLOB_BYTES]
 }
 

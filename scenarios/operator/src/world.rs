@@ -168,6 +168,30 @@ impl World {
         self.run_with(host, line, Vec::new(), PATIENCE).await
     }
 
+    /// Repeats a command on a healthy system until it succeeds.
+    pub async fn must(&self, host: Host, line: &str) -> Output {
+        let mut last = None;
+        insist(async || match last.insert(self.run(host, line).await) {
+            output if output.is_ok() => Ok(()),
+            output => Err(format!("`{line}` must succeed on {}: {}", HOSTS[host], output.stderr)),
+        })
+        .await;
+        last.expect("the command has run")
+    }
+
+    /// Stops a node as its service manager would.
+    pub async fn stop(&self, host: Host) {
+        self.inject(host, Fault::Terminate);
+        let has_stopped = eventually(SETTLE_TIME, async || self.node(host).is_none()).await;
+        require!(Recovery, has_stopped, "the node on {} does not stop", HOSTS[host]);
+    }
+
+    /// Starts a node, and waits until it runs or has exited.
+    pub async fn boot(&self, host: Host, command: &str) {
+        self.start_with(host, command);
+        eventually(SETTLE_TIME, async || self.has_started(host) || self.node(host).is_none()).await;
+    }
+
     pub async fn run_with(
         &self,
         host: Host,

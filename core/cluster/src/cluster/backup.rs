@@ -6,6 +6,8 @@
 //!
 //! **Atomicity.** A restore writes three records: [`Record::Joined`] with [`UNFINISHED`], the snapshot, and `Joined`
 //! with the first revision. The last one is the commit point. A node that starts without it leaves the cluster again.
+//! A registry beyond the limits of feature level 1 is first written to a snapshot file, which a start deletes unless
+//! those records list it.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -14,10 +16,10 @@ use core::fmt;
 use bytes::Bytes;
 use quorate_machine::{Input, Machine, WallTime};
 
-use super::message::{ClusterId, Error, Event, InitialState, Record, State};
+use super::message::{ClusterId, Error, Event, InitialContents, InitialState, Record, State};
 use super::{Cluster, GENERATION, Step};
 use crate::log::{self, Ballot, Checkpoint, Log, Members, Position, Repair, Snapshot};
-use crate::registry::{Item, Registry};
+use crate::registry::{Item, Level, Registry};
 
 /// Revisions stay below this, so that JSON parsers that use doubles read them exactly.
 pub const MAX_REVISION: u64 = 1 << 53;
@@ -84,7 +86,12 @@ impl InitialState {
         items: impl IntoIterator<Item = Item>,
         revision: u64,
     ) -> Result<InitialState, InvalidState> {
-        Ok(InitialState { revision, data: initial_registry(items, revision)?.encode() })
+        let registry = initial_registry(items, revision)?;
+        let contents = match registry.level() < Level::V3 {
+            true => InitialContents::Encoded(registry.encode()),
+            false => InitialContents::Large(Box::new(State(registry))),
+        };
+        Ok(InitialState { revision, contents })
     }
 
     /// Like [`new`](Self::new), but at the latest feature level, so that raising it takes no revision.
@@ -98,7 +105,7 @@ impl InitialState {
         revision: u64,
     ) -> Result<InitialState, InvalidState> {
         let registry = initial_registry(items, revision)?.at_latest_level();
-        Ok(InitialState { revision, data: registry.encode() })
+        Ok(InitialState { revision, contents: InitialContents::Encoded(registry.encode()) })
     }
 }
 
@@ -192,7 +199,21 @@ impl Cluster {
         if let Some(id) = self.id {
             return step.emit_now(Event::Answer { ticket, result: Err(Error::InCluster(id)) });
         }
-        let InitialState { revision, data } = state;
+        let data = match state.contents {
+            InitialContents::Encoded(data) => data,
+            InitialContents::Large(state) if self.files.is_none() => state.encode(),
+            InitialContents::Large(state) => return self.write_initial_file(step, ticket, *state),
+        };
+        self.create_from_snapshot(step, ticket, state.revision, data);
+    }
+
+    pub(super) fn create_from_snapshot(
+        &mut self,
+        step: &mut Step<'_>,
+        ticket: u64,
+        revision: u64,
+        data: Bytes,
+    ) {
         let cluster = ClusterId::random(&step.cx);
         step.fx.persist(Record::Joined { cluster, since: UNFINISHED });
         self.enter(cluster, revision);

@@ -28,10 +28,12 @@ use crate::registry::blocks::BlockWriter;
 
 mod checking;
 mod download;
+mod initial;
 mod jobs;
 mod writing;
 
 use download::Download;
+use initial::InitialFile;
 pub use jobs::{BlockSink, SnapshotDisk, read_blocks, verify_blocks};
 
 use super::message::files::{Done, Job, MAX_FILES, Manifest, SnapshotFile};
@@ -51,6 +53,7 @@ pub(super) struct SnapshotFiles {
     /// The registry for the snapshot that the log is about to restore.
     loaded: Option<Registry>,
     download: Option<Download>,
+    initial: Option<InitialFile>,
     /// The number of pieces that are being read for peers.
     reads: usize,
     /// The files that are being verified.
@@ -67,6 +70,7 @@ impl SnapshotFiles {
 
     pub(super) fn check_at_rest(&self) {
         assert!(self.download.is_none(), "an unneeded snapshot is still being downloaded");
+        assert!(self.initial.is_none(), "a restore has not been answered");
     }
 
     fn new_name(&mut self, entropy: &mut impl Rng) -> FileName {
@@ -107,6 +111,7 @@ impl Cluster {
             swept_at: None,
             loaded,
             download: None,
+            initial: None,
             reads: 0,
             verifying: SortedSet::new(),
             damaged: None,
@@ -161,7 +166,10 @@ impl Cluster {
             }
         }
         match done {
-            Done::Written { name, bytes } => self.on_file_written(name, bytes),
+            Done::Written { name, bytes } => {
+                self.on_file_written(name, bytes);
+                self.on_initial_file_written(step, name, bytes);
+            }
             Done::Read { peer, name, offset, data } => {
                 if data.is_none() {
                     self.on_file_damaged(name);
@@ -194,6 +202,7 @@ impl Cluster {
         }
         let Some(files) = &mut self.files else { return };
         used.extend(files.download.iter().flat_map(Download::names));
+        used.extend(files.initial.iter().map(|it| it.name));
         let unused: Vec<FileName> = files.stored.extract_if(|name| !used.contains(name)).collect();
         files.swept_at = base;
         if !unused.is_empty() {

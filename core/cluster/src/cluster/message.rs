@@ -146,11 +146,18 @@ pub enum Command {
     RewriteSnapshot(FileName),
 }
 
-/// The validated and encoded registry with which a restored cluster starts.
+/// The validated registry with which a restored cluster starts.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct InitialState {
     pub(super) revision: u64,
-    pub(super) data: Bytes,
+    pub(super) contents: InitialContents,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) enum InitialContents {
+    Encoded(Bytes),
+    /// A registry that may exceed a journal record, and so goes to a snapshot file.
+    Large(Box<State>),
 }
 
 impl fmt::Debug for InitialState {

@@ -31,9 +31,6 @@ use super::query::{Holder, Item, SteppingDown};
 use super::versions::Versions;
 use super::{Candidate, Level, Registry, ensure};
 
-/// A restored registry is first written as one journal record, which has less than 4 GiB.
-const MAX_RESTORED_BYTES: u64 = 7 << 29;
-
 /// The encoding of an empty list of files.
 const NO_FILES: u8 = 0;
 
@@ -187,12 +184,7 @@ impl Registry {
             let limits = registry.limits();
             ensure((1..=limits.key_bytes).contains(&key_bytes), "a key is empty or too long")?;
             ensure(value_bytes <= limits.value_bytes, "a value is too long")?;
-            let fits =
-                keys <= limits.keys && registry.bytes + 64 * keys as u64 <= MAX_RESTORED_BYTES;
-            ensure(
-                fits,
-                "there are more keys or bytes than can be restored: the limit is 3.5 GiB",
-            )?;
+            ensure(keys <= limits.keys, "there are too many keys")?;
         }
         registry.clear_history();
         registry.validate().map(|()| registry)

@@ -164,6 +164,7 @@ impl Reconciler {
 
     /// Returns the height at which `key` was stolen, if this node has a later entry.
     fn stolen_at(&self, store: &Store, key: &NodeId) -> Option<u64> {
+        bug!(thefts_spare_secondary_stores => return None);
         let chain = store.chains().of(key)?;
         Some(chain.height_at(WallTime(*self.thefts.get(key)?))).filter(|it| *it < chain.height())
     }

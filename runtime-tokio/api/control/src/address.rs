@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_core::machine::NodeId;
+use quorate_core::machine::{NodeId, bug};
 use quorate_runtime_tokio::disk::damage::clear_obstacle;
 use quorate_runtime_tokio::net::streams::identify;
 use quorate_runtime_tokio::node::data_dir::distrust_log;
@@ -49,7 +49,8 @@ pub fn read(data: &Path) -> Option<String> {
 /// their writes. This node must not be listening yet.
 #[doc(hidden)]
 pub async fn check_original_is_gone(data: &Path, me: NodeId) -> Result<(), Failure> {
-    let Some(address) = read(data).filter(|_| !cfg!(madsim)) else { return Ok(()) };
+    bug!(copied_node_is_admitted => return Ok(()));
+    let Some(address) = read(data) else { return Ok(()) };
     if timeout(PROBE_TIMEOUT, identify(&address)).await != Ok(Some(me)) {
         return Ok(());
     }
@@ -59,7 +60,8 @@ pub async fn check_original_is_gone(data: &Path, me: NodeId) -> Result<(), Failu
 /// Returns once the original of this copy starts at its `former` address. The copy must then stop.
 #[doc(hidden)]
 pub async fn watch_for_original(hosted: Hosted, former: Option<String>) -> Failure {
-    let former = former.filter(|it| !cfg!(madsim) && hosted.node.address() != Some(it));
+    let former = former.filter(|it| hosted.node.address() != Some(it));
+    bug!(copied_node_is_admitted => return pending().await);
     let Some((former, backups)) = former.zip(hosted.backups.as_ref()) else {
         return pending().await;
     };
@@ -89,14 +91,14 @@ pub async fn watch_for_original(hosted: Hosted, former: Option<String>) -> Failu
 
 /// Refuses to join if another process has this node's key, at the `address` that its ticket has for it.
 pub(crate) async fn check_is_only_guest(hosted: &Hosted, address: &str) -> Result<(), Failure> {
+    bug!(copied_node_is_admitted => return Ok(()));
     let answer = async {
         match &hosted.backups {
             Some(running) => running.streams().identify_other(address).await,
             None => identify(address).await.map(|node| (node, false)),
         }
     };
-    if !cfg!(madsim) && timeout(PROBE_TIMEOUT, answer).await == Ok(Some((hosted.node.id(), false)))
-    {
+    if timeout(PROBE_TIMEOUT, answer).await == Ok(Some((hosted.node.id(), false))) {
         return Err(duplicate(&hosted.data, address));
     }
     Ok(())

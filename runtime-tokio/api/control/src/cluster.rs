@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::apps::record::{APPS, NODES, PLACER};
 use quorate_core::apps::service::SERVICES;
-use quorate_core::machine::NodeId;
+use quorate_core::machine::{NodeId, bug};
 use quorate_core::membership::State;
 use quorate_core::registry;
 use quorate_runtime_tokio::node::cluster::{
@@ -285,6 +285,7 @@ async fn status(hosted: &Hosted) -> Result<ClusterDoc, ClusterError> {
     let mut doc = ClusterDoc::of(hosted.node.id().to_string(), &status, &cut_off, &levels, halted);
     for (member, seated) in status.members.iter().zip(&mut doc.members) {
         seated.revoked = seated.cut_off && !was_removed(hosted, member.node).await;
+        bug!(revoked_voter_is_called_removed => seated.revoked = false);
     }
     if status.leader.is_none() {
         doc.local = cluster.local_state().await?.map(Into::into);

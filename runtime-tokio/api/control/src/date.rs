@@ -5,7 +5,7 @@ use quorate_units::parse_millis;
 
 /// Returns the current time in milliseconds since the Unix epoch.
 pub fn now_ms() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    let since = quorate_platform::sys::now().duration_since(std::time::UNIX_EPOCH);
     u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_core::hash::Hash;
-use quorate_core::machine::NodeId;
+use quorate_core::machine::{NodeId, bug};
 use quorate_core::membership::State;
 use quorate_core::mirror::audit::Verdict;
 use quorate_core::mirror::books::{Books, MAX_TRUSTED, MirroredStore, Refusal, Trust};
@@ -395,7 +395,9 @@ async fn start_using(
     };
     let saved =
         move |machine: &Machine| matching_sides(machine, Some(id)).next()?.using.token.clone();
-    let token = token.or(mirror.look(saved).await.map_err(stopped)?);
+    let saved = mirror.look(saved).await.map_err(stopped)?;
+    bug!(mirror_token_is_dropped => let saved = None);
+    let token = token.or(saved);
     recovery::rejoin(hosted, id, &address).await?;
     let query = move |machine: &Machine| {
         machine.sides().any(|side| side.using.mirror == id) || machine.sides().count() < MAX_MIRRORS

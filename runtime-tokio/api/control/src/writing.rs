@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_bulk::lacking::set_counter;
 use quorate_core::entry::{Link, MAX_BODY_BYTES, MAX_OPS};
 use quorate_core::hash::Hash;
+use quorate_core::machine::bug;
 use quorate_core::store::{Change, WriteError};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::NodeError;
@@ -126,6 +127,7 @@ pub(super) async fn write(hosted: &Hosted, changes: Vec<Change>) -> Result<Writt
 
 /// Refuses the text of a blob's reference, unless the store has that blob. It could never be read.
 async fn check_references(node: &Node, changes: &[Change]) -> Result<Vec<Pin>, Failure> {
+    bug!(reference_text_is_stored => return Ok(Vec::new()));
     let reference = |change: &Change| match change {
         Change::Put { key, value } if Reference::read(value).is_some() => {
             Some((key.clone(), Value::Register(value.clone())))

@@ -46,6 +46,28 @@ async fn populated() -> (TestNode, String) {
     (node, large)
 }
 
+#[test]
+fn a_large_registry_is_restored_to_a_snapshot_file_with_its_limits() {
+    let old = TestNode::up();
+    let value = "x".repeat(600_000);
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("all.backup");
+    old.run(&["cluster", "init"]).ok();
+    old.run_with(&["reg", "put", "large", "-"], value.as_bytes()).ok();
+    old.run(&["reg", "limits", "--quota", "8GiB"]).ok();
+    old.run(&["backup", "create", text(&file)]).ok();
+
+    let mut new = TestNode::new();
+    new.start();
+    new.run(&["backup", "restore", text(&file)]).ok();
+    new.kill();
+    new.start();
+    assert_eq!(new.run(&["reg", "get", "large"]).ok().trim(), value);
+    let usage = json(&new, &["reg", "limits"]);
+    assert_eq!(usage["quota_bytes"], 8_u64 << 30);
+    assert_eq!(usage["snapshot_files"], 1);
+}
+
 #[tokio::test]
 async fn everything_comes_back_on_an_empty_node() {
     let (old, large) = populated().await;

@@ -25,6 +25,9 @@ pub enum RestoreError {
     /// The node refused, for example with [`Error::InCluster`], or it stopped.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
+    /// The snapshot file could not be written. Nothing was changed.
+    #[error("the registry could not be written: check the disk's free space and the node's log")]
+    Disk,
 }
 
 impl Cluster {
@@ -95,7 +98,10 @@ impl Cluster {
         self.require_own()?;
         let encoded = spawn_blocking(move || InitialState::new(items, first_revision)).await;
         let state = encoded.map_err(|_| ClusterError::Stopped)??;
-        Ok(self.found_from(state).await?)
+        self.found_from(state).await.map_err(|error| match error {
+            ClusterError::Refused(Error::TooLarge) => RestoreError::Disk,
+            error => error.into(),
+        })
     }
 
     /// Like [`restore`](Self::restore), for a few items, and at the latest feature level.

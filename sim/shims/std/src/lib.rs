@@ -11,6 +11,7 @@ use std::io;
 pub use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
+pub use quorate_madsim_tokio::os::{host_name, now};
 use quorate_madsim_tokio::sync::mpsc;
 pub use quorate_madsim_tokio::sync::mpsc::UnboundedSender as Sender;
 use quorate_madsim_tokio::task::spawn_blocking;

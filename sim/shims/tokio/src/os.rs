@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
+use std::time::{Duration, SystemTime};
 
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
@@ -23,6 +24,7 @@ pub(crate) struct Kernel {
     pub(crate) child_socket: Option<Stream>,
     pub(crate) exec: Option<Exec>,
     pub(crate) last_port: u16,
+    clock_errors: BTreeMap<IpAddr, Duration>,
 }
 
 thread_local! {
@@ -37,6 +39,22 @@ pub(crate) fn kernel<T>(act: impl FnOnce(&mut Kernel) -> T) -> T {
 /// Sets what happens when a simulated process starts another.
 pub fn set_exec(exec: Exec) {
     kernel(|kernel| kernel.exec = Some(exec));
+}
+
+/// Sets how far a machine's wall clock is ahead.
+pub fn set_clock_error(machine: IpAddr, error: Duration) {
+    kernel(|kernel| kernel.clock_errors.insert(machine, error));
+}
+
+/// Reads the wall clock of the running process's machine.
+pub fn now() -> SystemTime {
+    let error_of = |it: Process| kernel(|kernel| kernel.clock_errors.get(&it.machine).copied());
+    SystemTime::now() + Process::try_current().and_then(error_of).unwrap_or_default()
+}
+
+/// Returns the name under which the running process was started.
+pub fn host_name() -> Option<String> {
+    Process::try_current().map(|process| process.name.to_string())
 }
 
 /// What a process has written, and the signals that it handles.
@@ -54,6 +72,7 @@ pub const KILLED: u8 = 137;
 #[derive(Clone)]
 pub struct Process {
     node: NodeId,
+    name: Rc<str>,
     pub machine: IpAddr,
     pub state: Rc<RefCell<State>>,
     pub(crate) exit: watch::Sender<Option<u8>>,
@@ -64,7 +83,7 @@ impl Process {
     pub fn start(name: &str, machine: IpAddr, main: impl Future<Output = u8> + 'static) -> Process {
         let node = Handle::current().create_node().name(name).build();
         let (state, exit) = (Rc::default(), watch::Sender::new(None));
-        let process = Process { node: node.id(), machine, state, exit };
+        let process = Process { node: node.id(), name: name.into(), machine, state, exit };
         kernel(|kernel| kernel.processes.insert(process.node, process.clone()));
         let this = process.clone();
         let main = crate::thread::Local::new(Box::pin(async move { this.end(main.await) }));

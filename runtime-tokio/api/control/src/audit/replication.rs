@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_core::audit::{DAY_MS, Day, Ids, Index, Summary};
-use quorate_core::machine::NodeId;
+use quorate_core::machine::{NodeId, bug};
 use quorate_core::membership::State;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use quorate_runtime_tokio::task;
@@ -88,6 +88,7 @@ impl Replicator {
             sizes.keys().filter(|day| read.get(day) != sizes.get(day)).copied().collect();
         for day in changed {
             let known = read.get(&day).filter(|it| (1..sizes[&day]).contains(*it));
+            bug!(audit_log_is_read_again => let known = None);
             // Reading from the last line break shows whether lines were only added.
             let mut lines = self.tail(day, known.map_or(0, |size| size - 1)).await?;
             let is_extended = lines.starts_with(b"\n") && !lines.windows(2).any(|it| it == b"\n\n");
@@ -103,6 +104,7 @@ impl Replicator {
         }
         *read = sizes;
         let horizon = index.horizon(now_ms() / DAY_MS, self.retention_days);
+        bug!(audit_retention_trusts_the_clock => let horizon = now_ms() / DAY_MS - self.retention_days);
         read.range(..horizon).try_for_each(|(day, _)| self.files.remove(*day))?;
         Ok((horizon, index.summary(horizon)))
     }

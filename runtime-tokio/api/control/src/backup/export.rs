@@ -359,9 +359,11 @@ async fn registry(
     }
     // A registry in etcd has no level.
     let level = cluster.levels().await.map_or(1, |levels| levels.cluster);
+    let mut value = vec![level];
+    serde_json::to_writer(&mut value, &snapshot.registry().quota()).expect("a Vec can grow");
     let level = RegistryItem {
         key: LEVEL_KEY.into(),
-        value: vec![level].into(),
+        value: value.into(),
         create_revision: 1,
         mod_revision: 1,
         version: 1,

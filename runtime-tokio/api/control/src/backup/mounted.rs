@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_core::apps::words::Name;
+use quorate_core::machine::bug;
 
 use super::support::at;
 use crate::backup_state::write_json;
@@ -33,6 +34,7 @@ pub(super) fn check(data: &Path, app: &Name, folder: &Path) -> Result<(), Failur
     let last = last.and_then(|json| serde_json::from_slice::<(PathBuf, u64)>(&json).ok());
     let (path, inode) = identify(folder)?;
     let is_replaced = last.is_some_and(|last| last.0 == path && last.1 != inode);
+    bug!(snapshots_go_to_an_empty_mount_point => return Ok(()));
     if !is_replaced || folder.join(app.as_str()).exists() {
         return Ok(());
     }

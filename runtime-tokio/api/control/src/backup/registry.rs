@@ -2,17 +2,20 @@
 
 use quorate_backup::Contents;
 use quorate_core::apps::record::{APPS, NODES, View};
+use quorate_core::registry::kv::Quota;
 use quorate_runtime_tokio::node::cluster::Item;
 
 use super::records::read_items;
-use super::support::{Source, refused};
+use super::support::{Source, malformed, refused};
 use crate::protocol::Failure;
 
-/// The key under which a backup has the cluster's feature level. Earlier versions did not record it.
+/// The key under which a backup has the cluster's feature level, as one byte, and then its limits as
+/// JSON. Earlier versions did not record them.
 pub(super) const LEVEL_KEY: &str = ".quorate/backup/level";
 
 pub(super) struct SavedRegistry {
     pub(super) level: Option<u8>,
+    pub(super) quota: Option<Quota>,
     pub(super) revision: u64,
     /// The user keys, which are restored unchanged.
     pub(super) items: Vec<Item>,
@@ -32,6 +35,9 @@ impl SavedRegistry {
         let Some((part, revision)) = found else { return Ok(None) };
         let (mut items, mut view) = (read_items(&source.read_all(part).await?)?, View::default());
         let level = items.extract_if(.., |item| item.key == LEVEL_KEY).last();
+        let quota = level.as_ref().and_then(|item| item.value.get(1..)).filter(|it| !it.is_empty());
+        let quota =
+            quota.map(serde_json::from_slice).transpose().map_err(|_| malformed(LEVEL_KEY))?;
         let level = level.and_then(|item| item.value.first().copied());
         let is_secret = |item: &mut Item| item.key.starts_with(super::secrets::SAVED.as_bytes());
         let secrets = items.extract_if(.., is_secret).collect();
@@ -44,6 +50,6 @@ impl SavedRegistry {
                 "a newer version defined the application `{name}`: upgrade this node"
             )));
         }
-        Ok(Some(SavedRegistry { level, revision, items, secrets, view }))
+        Ok(Some(SavedRegistry { level, quota, revision, items, secrets, view }))
     }
 }

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use quorate_core::registry::Level;
 use quorate_platform::limits::memory_bytes;
 use quorate_runtime_tokio::node::cluster::{Role, Status, Usage};
-use quorate_units::format_size;
 
 use crate::hosted::Hosted;
 use crate::protocol::CheckDoc;
@@ -14,8 +13,6 @@ use crate::protocol::ranges::EtcdDoc;
 
 /// The share of the quota from which `doctor` warns, in percent.
 const WARN_PERCENT: u64 = 80;
-/// The size of the largest registry that a restore accepts, in bytes.
-const MAX_RESTORED_BYTES: u64 = 7 << 29;
 
 pub(crate) async fn examine(hosted: &Hosted) -> Vec<CheckDoc> {
     let cluster = hosted.node.cluster();
@@ -51,15 +48,6 @@ fn check_quota(bytes: u64, usage: Usage, setting: &str) -> CheckDoc {
              or lower the limits with {setting} and `quorate reg limits --history-size SIZE`"
         );
         return CheckDoc::warn("quota", finding);
-    }
-    if bytes > MAX_RESTORED_BYTES / 100 * WARN_PERCENT {
-        let finding = format!(
-            "the registry has {}, and a backup of more than {} cannot be restored: delete keys",
-            format_size(bytes),
-            format_size(MAX_RESTORED_BYTES)
-        );
-        let check = if bytes > MAX_RESTORED_BYTES { CheckDoc::fail } else { CheckDoc::warn };
-        return check("quota", finding);
     }
     if percent < WARN_PERCENT {
         return CheckDoc::pass("quota", finding);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::bootstrap::{Action, REQUEST_TIMEOUT_MS, Refusal, Request, Response, Stage};
-use quorate_core::machine::NodeId;
+use quorate_core::machine::{NodeId, bug};
 use quorate_core::node::JoinError;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::task;
@@ -165,6 +165,7 @@ async fn send(
 
 /// Returns advice if the seed has only IPv6 addresses, while nodes are set to listen on IPv4.
 async fn family_advice(hosted: &Hosted, seed: &str) -> Option<String> {
+    bug!(ipv6_seeds_get_no_advice => return None);
     let own: SocketAddrV4 = hosted.node.listens()?.parse().ok()?;
     let is_ipv6 = tokio::net::lookup_host(seed).await.ok()?.all(|address| address.is_ipv6());
     is_ipv6.then(|| {

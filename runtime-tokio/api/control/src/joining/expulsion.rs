@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use quorate_core::machine::NodeId;
+use quorate_core::machine::{NodeId, bug};
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error, List, Read, WriteOptions};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
@@ -38,6 +38,7 @@ fn has_joined_unattended(hosted: &Hosted) -> bool {
 
 /// Returns the ends of a member that only the cluster can remove.
 pub(crate) async fn plan(hosted: &Hosted, node: NodeId) -> Result<Option<Ends>, Failure> {
+    bug!(lost_founder_cannot_be_removed => return Ok(None));
     if node == hosted.node.id() || !has_joined_unattended(hosted) {
         return Ok(None);
     }

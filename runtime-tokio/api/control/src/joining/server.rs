@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::bootstrap::{Proof, Refusal, Request, Response};
-use quorate_core::machine::NodeId;
+use quorate_core::machine::{NodeId, bug};
 use quorate_core::membership::State;
 use quorate_core::store::Change;
 use quorate_runtime_tokio::Node;
@@ -167,6 +167,9 @@ impl Admission {
         signed: &SignedRequest,
     ) -> Result<Response<String>, Failure> {
         let (hosted, node) = (&self.hosted, &self.hosted.node);
+        let ticket = async || {
+            Ok(Response::Ticket(node.ticket(peer).await.map_err(node_failure)?.to_string()))
+        };
         let _inviting = self.inviting.lock().await;
         if node.standing(peer).await.map_err(node_failure)? != Some(State::Active) {
             let mut changes = vec![Change::Invite { node: peer }];
@@ -175,12 +178,13 @@ impl Admission {
             let subject = format!("{peer} with credential {:08x}", signed.credential);
             audit::log(hosted, Audit { action: "admit", subject, frequent: false }).await;
         } else if signed.is_disconnected && is_connected(node, peer).await? {
+            bug!(copied_node_is_admitted => return ticket().await);
             // Both would sign entries with one key, and the mesh would discard them.
             let why = "a node with this id is already connected. If this data directory was copied, as \
                        with a machine image, stop this node and delete the directory";
             return Ok(Response::Unavailable(why.to_owned()));
         }
-        Ok(Response::Ticket(node.ticket(peer).await.map_err(node_failure)?.to_string()))
+        ticket().await
     }
 
     async fn enroll(&self, peer: NodeId, role: JoinRole) -> Result<Response<String>, Failure> {

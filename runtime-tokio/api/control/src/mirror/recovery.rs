@@ -7,7 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use quorate_core::invitation::Invitation;
-use quorate_core::machine::NodeId;
+use quorate_core::machine::{NodeId, bug};
 use quorate_core::mirror::Mirror as Machine;
 use quorate_core::mirror::books::MirroredStore;
 use quorate_core::node::{Contact, JoinError};
@@ -61,6 +61,7 @@ pub(crate) async fn serve(hosted: &Hosted) {
 
 /// If this node's store is still empty and the mirror has an earlier one of this node, joins that.
 pub(super) async fn rejoin(hosted: &Hosted, mirror: NodeId, address: &str) -> Result<(), Failure> {
+    bug!(empty_owner_keeps_its_new_store => return Ok(()));
     let status = hosted.node.quick_status().await.map_err(node_failure)?;
     let is_new = status.node.held == 0;
     let Some(joining) = hosted.joining.as_ref().filter(|_| is_new) else { return Ok(()) };

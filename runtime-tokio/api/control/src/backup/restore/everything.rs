@@ -13,8 +13,9 @@ use quorate_core::apps::record::{Card, Key, View, encode};
 use quorate_core::apps::restore::{Hold, Plan, Target, plan, replacements};
 use quorate_core::apps::words::Id;
 use quorate_core::cluster::{InitialState, short_first_revision};
-use quorate_core::machine::WallTime;
+use quorate_core::machine::{WallTime, bug};
 use quorate_core::registry::Level;
+use quorate_core::registry::kv::{Command, Quota};
 use quorate_runtime_tokio::node::cluster::{Item, Read, first_revision_after_restore};
 use quorate_runtime_tokio::node::read::Value;
 use quorate_runtime_tokio::node::stores::declared::MAX_NAME_BYTES;
@@ -59,9 +60,11 @@ pub(super) async fn restore(
     let mut nodes = Nodes::read(hosted, source).await?;
     let saved = SavedRegistry::read(source).await?;
     let level = saved.as_ref().and_then(|saved| saved.level);
+    let quota = saved.as_ref().and_then(|saved| saved.quota);
     let founding = match saved {
         Some(saved) if resumed.is_some() && is_cluster_created(hosted, saved.revision).await? => {
             raise_level(hosted, level).await?;
+            set_limits(hosted, quota).await?;
             Marker::remove(&hosted.data)?;
             return Ok(vec!["the restore had already finished: see `quorate app status`".into()]);
         }
@@ -97,6 +100,7 @@ pub(super) async fn restore(
         let founded = hosted.node.cluster().restore(items, revision).await;
         founded.map_err(|error| refused(format!("the cluster could not be created: {error}")))?;
         raise_level(hosted, level).await?;
+        set_limits(hosted, quota).await?;
     }
     Marker::remove(&hosted.data)?;
     Ok(todo)
@@ -104,11 +108,25 @@ pub(super) async fn restore(
 
 /// Raises the new cluster's feature level to that of the backup.
 async fn raise_level(hosted: &Hosted, saved: Option<u8>) -> Result<(), Failure> {
+    bug!(restore_forgets_the_level => return Ok(()));
     let Some(level) = saved.filter(|level| *level > 1) else { return Ok(()) };
     let raised = hosted.node.cluster().upgrade_to(level.min(Level::LATEST.number())).await;
     raised
         .map(drop)
         .map_err(|error| refused(format!("the feature level could not be raised: {error}")))
+}
+
+async fn set_limits(hosted: &Hosted, saved: Option<Quota>) -> Result<(), Failure> {
+    bug!(restore_forgets_the_limits => return Ok(()));
+    let Some(quota) = saved.filter(|it| *it != Quota::default()) else { return Ok(()) };
+    let command = Command::SetQuota {
+        bytes: Some(quota.bytes),
+        history_bytes: Some(quota.history_bytes),
+        history_ms: Some(quota.history_ms),
+    };
+    let set = hosted.node.cluster().execute(command).await;
+    set.map(drop)
+        .map_err(|error| refused(format!("the registry's limits could not be set: {error}")))
 }
 
 /// Returns whether an interrupted restore had already created the cluster.
@@ -171,6 +189,7 @@ impl Nodes {
         if let Some(host) = given.or_else(quorate_platform::host_name) {
             new.entry(Id(hosted.node.id())).or_insert(host);
         }
+        bug!(restore_ignores_the_host_name => new.clear());
         let origin = source.manifest.origin.node.parse().map_err(|_| malformed("the node's id"))?;
         nodes.replacements = replacements(&old, &new, (origin, Id(hosted.node.id())));
         nodes.former = inherited;
@@ -217,13 +236,14 @@ impl ClusterPlan {
     fn plan(
         hosted: &Hosted,
         source: &Source<'_>,
-        SavedRegistry { level, revision, mut items, secrets, view }: SavedRegistry,
+        SavedRegistry { level, revision, mut items, secrets, view, .. }: SavedRegistry,
         nodes: &mut Nodes,
         options: &RestoreOptions,
         todo: &mut Vec<String>,
     ) -> Result<ClusterPlan, Failure> {
         let taken = WallTime(source.manifest.origin.created_ms);
         // An earlier version may already have restored a backup of its own, with longer revisions.
+        bug!(restored_revisions_are_long => let level = None);
         let first =
             if level.is_some() { short_first_revision } else { first_revision_after_restore };
         let revision = first(revision, taken, WallTime(now_ms()))
