@@ -9,10 +9,9 @@
 //! [`FIRST_BYTES`], or after its current window if that has grown.
 //!
 //! **Window size.** A sender that runs out of credit reports that it is blocked. If the receiver is
-//! keeping up, the window is too small for the connection's latency, and it doubles. A window grows
+//! keeping up, and the link is fast or then falls idle, the window is too small and doubles. It grows
 //! up to [`MOST_BYTES`], as long as the total stays within [`ALL_BYTES`]. One busy stream can thus
-//! saturate a high-latency connection, while a thousand idle streams cost almost nothing. No clock
-//! is needed.
+//! saturate a high-latency connection, while a thousand idle streams cost almost nothing.
 //!
 //! **Scheduling.** Streams of one [`Class`] are served round-robin, [`TURN_BYTES`] at a time, so
 //! two busy streams get equal shares regardless of their write sizes. Control traffic takes
@@ -42,6 +41,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use quorate_machine::Time;
 use quorate_machine::sorted::{SortedMap, SortedSet};
 
 use frame::{ALIVE, BLOCKED, CREDIT, DATA, DATA_LAST, END, OPEN, RESET, head, length};
@@ -51,6 +51,7 @@ use stream::{SendState, Stream};
 pub use frame::Violation;
 
 mod frame;
+mod growth;
 mod shares;
 mod stream;
 #[cfg(test)]
@@ -165,6 +166,8 @@ pub struct Mux {
     carried: Carried,
     /// Times that a stream ran out of credit since the last call of [`Mux::stalls`].
     stalls: u64,
+    /// When the latest bytes arrived.
+    now: Time,
 }
 
 /// Traffic counters of a connection, with bytes indexed by [class](Class::ALL).
@@ -205,6 +208,7 @@ impl Mux {
             changes: Vec::new(),
             carried: Carried::default(),
             stalls: 0,
+            now: Time::ZERO,
         }
     }
 
@@ -402,6 +406,11 @@ impl Mux {
         }
     }
 
+    /// Sets the time at which the next bytes arrive. Without it, every link counts as fast.
+    pub fn set_time(&mut self, now: Time) {
+        self.now = now;
+    }
+
     /// Processes bytes received from the connection.
     ///
     /// # Errors
@@ -457,7 +466,7 @@ impl Mux {
             }
             BLOCKED => {
                 if let Some(stream) = self.streams.get_mut(&id) {
-                    stream.peer_blocked = true;
+                    stream.peer_blocked |= stream.burst.on_blocked(self.now, stream.window);
                     self.grant(id);
                 }
             }
@@ -518,6 +527,7 @@ impl Mux {
         if stream.left {
             return Ok(());
         }
+        stream.peer_blocked |= stream.burst.on_data(self.now, bytes.len() as u64);
         stream.to_read.extend(bytes);
         self.unread_bytes += bytes.len() as u64;
         bug!(credit_for_what_has_come => {

@@ -19,8 +19,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
-use quorate_machine::NodeId;
 use quorate_machine::sorted::SortedMap;
+use quorate_machine::{NodeId, Time};
 use quorate_mesh::mux::upload::Turn;
 use quorate_mesh::mux::{Change, Mux, StreamId, Violation};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
@@ -379,6 +379,8 @@ impl Connection {
             state.last_received = Instant::now();
             let is_first = !std::mem::replace(&mut state.is_answered, true);
             let unread_bytes = state.mux.all_unread_bytes();
+            let age = state.last_received - state.began;
+            state.mux.set_time(Time(age.as_micros() as u64));
             let received = state.mux.receive(&bytes[..count]);
             state.count(peer);
             if let Err(violation) = received {

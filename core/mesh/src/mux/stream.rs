@@ -3,6 +3,7 @@
 
 use alloc::collections::VecDeque;
 
+use super::growth::Burst;
 use super::{Class, FIRST_BYTES};
 
 #[derive(Clone, Debug, Default)]
@@ -25,6 +26,7 @@ pub(super) struct Stream {
     /// Whether the peer has reported being blocked, and the report has not been acted on because
     /// too much was still unread.
     pub(super) peer_blocked: bool,
+    pub(super) burst: Burst,
     pub(super) ended: bool,
     pub(super) reset: bool,
     /// Whether the local handle has been released.

@@ -303,3 +303,35 @@ fn protocol_violations_are_detected() {
     mux.gather(&mut Vec::new());
     assert!(mux.is_sent(id));
 }
+
+#[test]
+fn a_stream_fills_a_link_without_a_long_queue() {
+    const END_MS: u64 = 8_000;
+    for (bytes_per_ms, delay_ms) in [(625, 20), (625, 250), (2_500, 1), (2_500, 100), (12_500, 25)]
+    {
+        let [mut sender, mut receiver] = TestConnection::new().ends;
+        let id = sender.open().unwrap();
+        let mut queue = VecDeque::new();
+        let mut wires = [(); 2].map(|()| VecDeque::from(vec![Vec::new(); delay_ms]));
+        let mut buffer = vec![0; WAITING_BYTES];
+        let mut idle_ms = 0;
+        for now_ms in 0..END_MS {
+            let mut batch = Vec::new();
+            while sender.write(id, Class::Bulk, &buffer).unwrap() > 0 || !sender.is_silent() {
+                sender.gather(&mut batch);
+                queue.extend(batch.drain(..));
+            }
+            let queued_ms = queue.len() / bytes_per_ms;
+            assert!(queued_ms <= 150 + 8 * delay_ms, "{bytes_per_ms}, {delay_ms}: {queued_ms} ms");
+            idle_ms += u64::from(queued_ms == 0 && now_ms >= END_MS / 2);
+            wires[0].push_back(queue.drain(..bytes_per_ms.min(queue.len())).collect());
+            receiver.set_time(Time::ZERO.after_ms(now_ms));
+            receiver.receive(&wires[0].pop_front().unwrap()).unwrap();
+            receiver.read(id, &mut buffer);
+            receiver.gather(&mut batch);
+            wires[1].push_back(batch);
+            sender.receive(&wires[1].pop_front().unwrap()).unwrap();
+        }
+        assert!(idle_ms < END_MS / 20, "{bytes_per_ms}, {delay_ms}: idle for {idle_ms} ms");
+    }
+}
