@@ -51,8 +51,7 @@ pub enum Office {
         /// The fencing token of the grant.
         token: u64,
     },
-    /// The lock must be released soon, because lease renewals are unanswered or a handover was
-    /// requested.
+    /// The lock must be released soon, as when a handover was requested.
     Ending {
         /// The time remaining, in milliseconds.
         within_ms: u64,
@@ -60,6 +59,11 @@ pub enum Office {
     /// The node has released the lock or left its queue, or has left either to expire with the
     /// lease.
     Left,
+    /// Like `Ending`, because lease renewals are unanswered or the node's commits make no progress.
+    Lapsing {
+        /// The time remaining, in milliseconds.
+        within_ms: u64,
+    },
 }
 
 /// A command from the host to the agent.

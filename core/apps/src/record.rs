@@ -308,6 +308,9 @@ pub struct Details {
     /// Whether that transfer has failed repeatedly.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub is_transfer_failing: bool,
+    /// Whether the instance stops because it is losing its lease, and not on request.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub is_lapsing: bool,
 }
 
 /// The state of an application's instance on a node.

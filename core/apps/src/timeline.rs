@@ -56,7 +56,7 @@ pub enum MoveKind {
     Start,
     /// The old instance was stopped in order, as by a move, a drain or its node's shutdown.
     Switchover,
-    /// The old instance kept failing, or its node was lost.
+    /// The old instance kept failing or lost its lease, or its node was lost.
     Failover,
 }
 
@@ -262,6 +262,8 @@ impl History {
     fn observe_departures(&mut self, Revision { view, name, now_ms, .. }: &Revision<'_>) {
         for (node, host) in &mut self.hosts {
             let report = view.report(name, *node).map(|it| (it.state, it.since_ms));
+            let details = view.report(name, *node).and_then(|it| it.details.as_ref());
+            let is_lapsing = details.is_some_and(|it| it.is_lapsing);
             let ready_ms = self.reports.get(node).map_or(0, |it| it.since_ms);
             *host = match (*host, report) {
                 (_, Some((State::Ready, _)))
@@ -274,7 +276,7 @@ impl History {
                     Host::Lost { ready_ms, observed_ms: *now_ms }
                 }
                 (Host::Serving, Some((state, at_ms))) => {
-                    Host::Left { at_ms, failed: state != State::Stopping }
+                    Host::Left { at_ms, failed: state != State::Stopping || is_lapsing }
                 }
             };
         }

@@ -134,7 +134,7 @@ pub struct Gate {
 }
 
 /// A cluster's record of an application's zones.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Zone {
     /// The ID of this cluster.
     pub own: ZoneId,
@@ -191,6 +191,14 @@ pub struct ZoneAnnouncement {
     pub turn: u64,
     /// The sender's endpoints.
     pub gates: Vec<Gate>,
+}
+
+/// Omits the secret.
+impl fmt::Debug for Zone {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let public = Zone { secret: String::new(), ..self.clone() };
+        f.write_str(&serde_json::to_string(&public).map_err(|_| fmt::Error)?)
+    }
 }
 
 impl Zone {

@@ -83,6 +83,7 @@ impl Replication {
         let round_trip_us = step.cx.now.since_us(leading.started_at).min(MAX_ROUND_TRIP_US);
         leading.until = Some(step.cx.now.after_us(self.config.patience_us.max(2 * round_trip_us)));
         let token = leading.token;
+        self.peers.values_mut().for_each(|peer| peer.round_trip_us = round_trip_us);
         self.peers.keys().for_each(|peer| step.fx.send(*peer, Message::Seal { token }));
         self.check_member_answers(step);
     }

@@ -242,9 +242,17 @@ impl Election {
         }
         if is_zone_ending {
             io.notice(Notice::ZoneLeaseEnding);
+        } else if !is_ending || loss == Some(Loss::Expired) {
+            let why =
+                "the lease was not renewed in time, so the program stops: see `quorate doctor`";
+            io.notice(Notice::Failed(why.into()));
         }
         self.phase = Phase::Ending;
-        Some(Office::Ending { within_ms: deadline.since_us(io.now()) / 1_000 })
+        let within_ms = deadline.since_us(io.now()) / 1_000;
+        Some(match loss {
+            Some(Loss::SteppedDown) => Office::Ending { within_ms },
+            _ => Office::Lapsing { within_ms },
+        })
     }
 }
 

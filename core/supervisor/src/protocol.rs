@@ -26,7 +26,7 @@ pub const STOPPED_THERE: &str = "somebody has stopped it there";
 pub const REQUEST_TIMEOUT_MS: u64 = 5_000;
 
 /// A request to another zone.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ZoneRequest {
     /// The application.
     pub app: Name,
@@ -34,6 +34,16 @@ pub struct ZoneRequest {
     pub secret: String,
     /// The kind of request, with its arguments.
     pub what: RequestKind,
+}
+
+/// Omits the secret.
+impl core::fmt::Debug for ZoneRequest {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_struct("ZoneRequest")
+            .field("app", &self.app)
+            .field("what", &self.what)
+            .finish_non_exhaustive()
+    }
 }
 
 /// What a [`ZoneRequest`] asks for.

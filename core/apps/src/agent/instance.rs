@@ -105,6 +105,7 @@ enum LockState {
     Ending {
         token: u64,
         by: Time,
+        is_lapsing: bool,
     },
     Leaving,
 }
@@ -486,8 +487,12 @@ impl Instance {
                 self.prerequisite_failed = false;
                 LockState::Holder { token }
             }
-            (LockState::Holder { token }, Office::Ending { within_ms }) => {
-                LockState::Ending { token, by: now.after_ms(within_ms) }
+            (
+                LockState::Holder { token },
+                Office::Ending { within_ms } | Office::Lapsing { within_ms },
+            ) => {
+                let is_lapsing = matches!(news, Office::Lapsing { .. });
+                LockState::Ending { token, by: now.after_ms(within_ms), is_lapsing }
             }
             (_, Office::Left) => LockState::Aside,
             // Ignore updates about a campaign that has since been abandoned.

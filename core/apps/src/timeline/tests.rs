@@ -224,3 +224,14 @@ fn only_the_latest_moves_of_existing_applications_are_kept() {
     cluster.timeline.merge(&shop(), &first);
     assert_eq!(cluster.timeline.moves(&shop()), []);
 }
+
+#[test]
+fn a_move_after_a_lost_lease_is_a_failover() {
+    let mut cluster = Cluster::new(Mode::Singleton);
+    let mut report = cluster.view.report(&shop(), node(1)).unwrap().clone();
+    report.state = State::Stopping;
+    report.details = Some(crate::record::Details { is_lapsing: true, ..<_>::default() }.into());
+    cluster.write(5_000, &Key::Report(shop(), node(1)), Some(&encode(&report)));
+    cluster.start(8_000, 2);
+    assert_eq!(cluster.timeline.moves(&shop()).last().unwrap().kind, MoveKind::Failover);
+}

@@ -66,6 +66,8 @@ pub struct Candidate {
     lease: Option<u64>,
     /// When the last acknowledged grant or renewal of the lease was sent.
     sent: Time,
+    /// How long that request took, in milliseconds.
+    latency_ms: u64,
     state: State,
     renewal: Renewal,
     observer: Observer,
@@ -137,6 +139,7 @@ impl Candidate {
             campaign,
             lease: None,
             sent: Time::ZERO,
+            latency_ms: 0,
             state: State::New,
             renewal: Renewal::NotBefore(Time::ZERO),
             observer: Observer::None,
@@ -200,6 +203,7 @@ impl Candidate {
             State::Granting { ticket, sent } => match port.answer(ticket) {
                 Some(Ok(Reply::Granted { lease, .. })) => {
                     (self.lease, self.sent) = (Some(lease), sent);
+                    self.latency_ms = port.now().since_us(sent) / 1_000;
                     self.join_queue(port);
                 }
                 Some(other) => self.fail(port, other),
@@ -213,7 +217,7 @@ impl Candidate {
                 }
                 Some(Err(error)) if is_gone(&error) => self.enter(port),
                 Some(other) => self.fail(port, other),
-                None => {}
+                None => _ = self.renew_while_waiting(port),
             },
             State::Queued => self.poll_queue(port),
             State::Validating(token) => match self.poll_renewal(port) {
@@ -277,7 +281,9 @@ impl Candidate {
     fn poll_renewal(&mut self, port: &mut Port) -> Option<Renewed> {
         match self.renewal {
             Renewal::NotBefore(at) => {
-                if port.reached(at.max(self.sent.after_ms(self.campaign.ttl_ms / 3))) {
+                // A holder that is far from the leader asks earlier, so that the answer is in time.
+                let interval_ms = (self.campaign.ttl_ms / 3).saturating_sub(self.latency_ms);
+                if port.reached(at.max(self.sent.after_ms(interval_ms))) {
                     self.renew(port);
                 }
                 None
@@ -287,6 +293,7 @@ impl Candidate {
                 self.renewal = Renewal::NotBefore(port.now().after_ms(RETRY_MS));
                 Some(match answer {
                     Ok(Reply::Renewed { stepping_down, .. }) if stepping_down.is_empty() => {
+                        self.latency_ms = port.now().since_us(at) / 1_000;
                         let has_lapsed = self.lease_until() <= port.now();
                         (self.sent, self.renewal) = (self.sent.max(at), Renewal::NotBefore(at));
                         if has_lapsed { Renewed::AfterLapse } else { Renewed::InTime }
@@ -300,13 +307,21 @@ impl Candidate {
         }
     }
 
-    fn poll_queue(&mut self, port: &mut Port) {
+    /// Keeps the lease of a candidate without the lock alive. Returns whether its state is unchanged.
+    fn renew_while_waiting(&mut self, port: &mut Port) -> bool {
         match self.poll_renewal(port) {
-            Some(Renewed::Gone) => return self.enter(port),
-            Some(Renewed::AfterLapse) => return self.join_queue(port),
+            Some(Renewed::Gone) => self.enter(port),
+            Some(Renewed::AfterLapse) => self.join_queue(port),
             // The lock was granted and is already wanted back, so starting work is pointless.
-            Some(Renewed::SteppingDown) => return self.release(port, None, true),
-            Some(Renewed::InTime | Renewed::Failed(_)) | None => {}
+            Some(Renewed::SteppingDown) => self.release(port, None, true),
+            Some(Renewed::InTime | Renewed::Failed(_)) | None => return true,
+        }
+        false
+    }
+
+    fn poll_queue(&mut self, port: &mut Port) {
+        if !self.renew_while_waiting(port) {
+            return;
         }
         let lease = self.lease.expect("a queued candidate has a lease");
         let own_token = |holder: &Holder| (holder.lease == lease).then_some(holder.token);

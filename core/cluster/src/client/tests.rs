@@ -150,3 +150,25 @@ fn a_lagging_watch_does_not_revive_a_grant_that_a_step_down_has_ended() {
     port.step(server.now(), Some(Response::Watched(watch, granted)), |port| candidate.poll(port));
     assert_eq!(candidate.stage(), Stage::Queued);
 }
+
+#[test]
+fn a_holder_far_from_the_leader_never_has_to_stop() {
+    const LATENCY_MS: u64 = TTL_MS * 28 / 100;
+    let mut server = Server::default();
+    let mut port = Port::new(ME, 0);
+    let mut candidate = Candidate::new(Campaign::new("shop".into(), TTL_MS));
+    let mut answers = alloc::collections::VecDeque::new();
+    while server.now_ms < 10 * TTL_MS {
+        let answer = answers.pop_front_if(|(at_ms, _)| *at_ms <= server.now_ms);
+        port.step(server.now(), answer.map(|(_, it)| it), |port| candidate.poll(port));
+        for call in port.take_calls() {
+            let Call::Ask(asked) = call else { continue };
+            let answer = Response::Answer(asked.ticket, server.execute(asked.request));
+            answers.push_back((server.now_ms + LATENCY_MS, answer));
+        }
+        let needed = server.now().after_ms(TTL_MS * u64::from(crate::hooks::PARTING_PERCENT) / 100);
+        assert!(candidate.guard().is_none_or(|it| it.valid_until() > needed), "{}", server.now_ms);
+        server.pass(10);
+    }
+    assert!(matches!(candidate.stage(), Stage::Granted(_)));
+}

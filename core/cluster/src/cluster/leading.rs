@@ -14,6 +14,10 @@ use super::{BEAT_MS, COLLECT_MS, Cluster, MAX_WAITING, REPEAT_MS, RETRY_MS, Step
 use crate::log::{self, Ballot, Position};
 use crate::registry::{Act, Command, Origin, Proposal, Query, Registry, Reply};
 
+/// How long renewals wait for the beat in progress, in milliseconds. On a slow network, waiting for its
+/// commit would cost their holders another round trip.
+const OVERLAP_MS: u64 = 50;
+
 /// State that exists only while this node is the leader.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Leading {
@@ -39,7 +43,7 @@ pub(super) struct Leading {
     collecting: Option<Time>,
     /// Backoff deadline after the log rejected a beat. No beat is proposed before it.
     beat_backoff_until: Time,
-    /// Whether a beat has been proposed and not yet applied.
+    /// Whether a beat has been proposed since the last one was applied.
     pub(super) beating: bool,
     /// Queue of membership changes, each with its deadline. They run one at a time.
     pub(super) changes: VecDeque<(Requester, Request, Time)>,
@@ -177,8 +181,11 @@ impl Leading {
 
     /// Returns when the next beat is due.
     pub(super) fn beat_at(&self, registry: &Registry) -> Option<Time> {
-        if self.beating || !self.is_ready() {
+        if !self.is_ready() {
             return None;
+        }
+        if self.beating {
+            return Some(self.collecting?.after_ms(OVERLAP_MS).max(self.beat_backoff_until));
         }
         let deadline = registry.next_deadline_ms();
         let ends = deadline.and_then(|at_ms| self.local_time_of(at_ms));

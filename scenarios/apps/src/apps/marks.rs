@@ -58,7 +58,7 @@ quorate_sim::marks! {
         Command::Office { news: Office::Behind, .. } => "replica is missing commits",
         Command::Office { news: Office::Queued, .. } => "queued",
         Command::Office { news: Office::Won { .. }, .. } => "lock acquired",
-        Command::Office { news: Office::Ending { .. }, .. } => "lock expiring",
+        Command::Office { news: Office::Ending { .. } | Office::Lapsing { .. }, .. } => "lock expiring",
         Command::Office { news: Office::Left, .. } => "lock released",
         Command::Ended { result: Ok(()), .. } => "step done",
         Command::Ended { result: Err(_), .. } => "step failed",

@@ -128,6 +128,7 @@ impl Instance {
             in_artifact: self.in_artifact.clone().filter(|_| state == State::Ready),
             transfer: self.ring.transfer_status(),
             is_transfer_failing: self.ring.is_transfer_failing(),
+            is_lapsing: matches!(self.lock, LockState::Ending { is_lapsing: true, .. }),
         };
         let details = (details != Details::default()).then(|| details.into());
         Some(Report { state, build, token, priority, failures, since_ms, why, details })
