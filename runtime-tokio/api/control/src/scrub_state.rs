@@ -63,7 +63,8 @@ impl State {
         };
         let all = &mut self.status.damage;
         let known = all.iter().position(|it| it.file == file && it.state != DamageState::Repaired);
-        if known.is_some_and(|at| all[at].state == state) {
+        if let Some(at) = known.filter(|at| all[*at].state == state) {
+            all[at].remedy.clone_from(&finding.remedy);
             return None;
         }
         if known.is_none() && all.len() >= MAX_DAMAGE {

@@ -190,6 +190,7 @@ impl Host<'_> {
             paused,
             damage,
             restore_points: <_>::default(),
+            closed_history_pass: std::sync::Arc::default(),
             closed_pass: std::sync::Arc::default(),
             extracted_pass: std::sync::Arc::default(),
         };

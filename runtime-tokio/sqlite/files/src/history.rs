@@ -1,6 +1,6 @@
 //! What the notifications say about the contents of files.
 //!
-//! A `chmod` or a rename must not replicate damage that a file has taken since it was archived. So a
+//! A `chmod`, a new time or a rename must not replicate damage that a file has taken since it was archived. So a
 //! file to which nothing can have written keeps its archived contents, and is not read. In doubt it
 //! is read: an inode number, a length and a time can all recur.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code))]
@@ -91,16 +91,11 @@ impl History {
         self.candidates = unwritten.map(|(_, entry)| (entry.stamp.file, entry.clone())).collect();
     }
 
-    /// Returns the archived contents of the file at `path`, if it cannot have been written to.
-    pub(crate) fn contents(
-        &self,
-        path: &[u8],
-        stamp: Stamp,
-        modified_ns: i64,
-    ) -> Option<&Contents> {
+    /// Returns the archived version of the file at `path`, if only a memory mapping can have written
+    /// to it since.
+    pub(crate) fn unwritten(&self, path: &[u8], stamp: Stamp) -> Option<&Entry> {
         let archived = self.candidates.get(&stamp.file)?;
-        let is_same = archived.stamp.length == stamp.length && archived.modified_ns == modified_ns;
-        (is_same && !self.is_written(path)).then_some(&archived.contents)
+        (archived.stamp.length == stamp.length && !self.is_written(path)).then_some(archived)
     }
 
     /// Drops the records of changes that `tracker` no longer has pending.

@@ -18,10 +18,11 @@ use crate::archive::{Archive, CHUNK_BYTES};
 use crate::config::{Config, Progress};
 use crate::databases::Watched;
 use crate::history::History;
-use crate::logs;
 use crate::owners::Owners;
 use crate::root::{LastParent, Location, Root, nanoseconds, path_of, stamp};
+use crate::verify::is_mapped;
 use crate::watch::{Watcher, await_notifications};
+use crate::{logs, writers};
 
 /// Maximum number of entries with a warning.
 const MAX_WARNINGS: usize = 1_000;
@@ -260,9 +261,12 @@ impl Source<'_> {
             watcher.follow(at, id, path, log.is_some())?;
             *metadata = at.path.symlink_metadata()?;
         }
-        let archived = self.local.history.contents(path, stamp(metadata), modified_ns(metadata));
-        if let Some(contents) = archived.filter(|_| metadata.nlink() == 1) {
-            return Ok(Some(contents.clone()));
+        let unwritten = self.local.history.unwritten(path, stamp(metadata));
+        let unwritten = unwritten.filter(|_| metadata.nlink() == 1).cloned();
+        if let Some(archived) =
+            unwritten.as_ref().filter(|it| it.modified_ns == modified_ns(metadata))
+        {
+            return Ok(Some(archived.contents.clone()));
         }
         let unchanged =
             log.map(|it| self.local.history.logs.unchanged(at, path, it)).transpose()?;
@@ -284,6 +288,15 @@ impl Source<'_> {
             }
             chunks => chunks?,
         };
+        // Only its time was set, so the difference is damage. A write since the poll causes another read.
+        if let Some(archived) = unwritten.filter(|it| it.chunks() != chunks)
+            && archived.stamp.length == metadata.len()
+            && stamp(metadata).changed_ns == modified_ns(metadata)
+            && !is_mapped(&file)?
+            && writers::find(|_| true).iter().all(|it| it.file != id)
+        {
+            return Ok(Some(archived.contents));
+        }
         let has_changed = earlier.is_some_and(|it| it.chunks() != chunks);
         if has_changed && !self.local.gated.contains(path) && takes_commits(&file, path) {
             self.local.warn(path, UNDECLARED);

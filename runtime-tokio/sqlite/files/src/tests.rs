@@ -202,16 +202,16 @@ fn only_a_write_replicates_new_contents() {
     let pair = Pair::new();
     pair.run(
         "a",
-        "mkdir d; for name in mode moved d/below copied saved; do echo good > $name; done",
+        "mkdir d; for name in mode dated moved d/below copied saved; do echo good > $name; done",
     );
     // A write through a name that is not watched is as silent as damage.
-    let damage = "for name in mode moved d/below; do
+    let damage = "for name in mode dated moved d/below; do
         ln $name ../other; touch -r $name ../time; echo evil > ../other; touch -r ../time ../other; rm ../other
     done";
     let mut archiver = pair.start("a");
     for script in [
         damage,
-        "chmod 600 mode; mv moved renamed",
+        "chmod 600 mode; touch -c dated; mv moved renamed",
         "mv d e",
         "touch -r copied ../time; echo next > copied; touch -r ../time copied; chmod 600 copied",
         // The new file may get the inode of the old one.
@@ -223,8 +223,8 @@ fn only_a_write_replicates_new_contents() {
     drop(archiver);
     pair.start("b");
     assert_eq!(
-        pair.sh("b", "echo $(cat mode renamed e/below copied new)"),
-        "good good good next next"
+        pair.sh("b", "echo $(cat mode dated renamed e/below copied new)"),
+        "good good good good next next"
     );
 }
 

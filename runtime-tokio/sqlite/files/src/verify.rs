@@ -95,7 +95,7 @@ pub(crate) fn differs(file: &File, entry: &Entry, index: usize) -> bool {
 
 /// Returns whether a process may write to the file through its memory, which leaves no trace until it
 /// is closed.
-fn is_mapped(file: &File) -> io::Result<bool> {
+pub(crate) fn is_mapped(file: &File) -> io::Result<bool> {
     let inode = file.metadata()?.ino().to_string();
     let maps_it = |line: &str| {
         let mut fields = line.split_ascii_whitespace();

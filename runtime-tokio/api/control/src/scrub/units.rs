@@ -151,6 +151,9 @@ fn app_finding(damage: &Damage, view: &View) -> Finding {
     }
     let repair = if damage.is_repaired { Repair::Done } else { Repair::Pending };
     let remedy = match damage.file.extension().is_some_and(|it| it == "ltx") {
+        _ if !damage.is_repaired && view.app(app).is_some_and(|it| it.stopped) => {
+            &format!("it is repaired at `quorate app start {app}`")
+        }
         true => "removed, so its times can no longer be restored on this node",
         false if damage.is_repaired => "rebuilt from an intact copy",
         false => "an intact copy supplies the data",

@@ -236,7 +236,9 @@ impl BackgroundTasks<'_> {
         .await;
         if let Ok((done, now)) = tidied {
             *past = Some(now);
-            if let Err(error) = done {
+            if let Err(quorate_database::Error::BadChange { path, what }) = &done {
+                self.spec.history_damage(self.node_context).found(path, what);
+            } else if let Err(error) = done {
                 warn!(%error, "cannot compact the database's history");
             }
         }

@@ -18,7 +18,7 @@ use quorate_core::apps::record::{Key, Synced, encode};
 use quorate_core::apps::replicas::better_node_for_restore;
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::replication::local;
-use quorate_database::{Folder, To, copy_backup};
+use quorate_database::{Error, Folder, To, copy_backup};
 use quorate_platform::fs::{self, Permissions};
 use quorate_platform::sys::Sender;
 use quorate_runtime_tokio::node::cluster::WriteOptions;
@@ -27,6 +27,7 @@ use quorate_runtime_tokio::task;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::damage::DamageReporter;
 use super::job::Job;
 use super::{
     Database, DatabaseSpec, blocking, error_text, history, ownership, quarantine, run_job, serve,
@@ -115,7 +116,8 @@ impl Database {
         let _busy = self.pending_restore.busy.lock().await;
         self.forget_wish();
         let spec = Arc::clone(&self.spec);
-        let to = blocking(move || prepare(&spec, &source)).await?;
+        let damage = spec.history_damage(&self.node_context);
+        let to = blocking(move || prepare(&spec, &source, &damage)).await?;
         let (done, ended) = oneshot::channel();
         self.pending_restore.replace(Some((to, done)));
         Ok(ended)
@@ -178,7 +180,8 @@ impl Database {
         let closed = closed.map_err(|_| unchanged("its replica is still in use".to_owned()))?;
         let _closed = closed.map_err(|error| unchanged(error_text(error)))?;
         let from = source.clone();
-        let prepared = blocking(move || prepare(&spec, &from)).await.map_err(unchanged)?;
+        let damage = spec.history_damage(&self.node_context);
+        let prepared = blocking(move || prepare(&spec, &from, &damage)).await.map_err(unchanged)?;
         if guard.check().is_err() {
             remove(&prepared);
             return Err(unchanged("this node has lost the application's lock".to_owned()));
@@ -253,7 +256,11 @@ fn state_at(folder: &Path, at_ms: u64) -> Result<Option<(u64, u64)>, String> {
 }
 
 /// Writes the requested database next to the current one, and returns its path.
-fn prepare(spec: &DatabaseSpec, source: &Source) -> Result<PathBuf, String> {
+fn prepare(
+    spec: &DatabaseSpec,
+    source: &Source,
+    damage: &DamageReporter,
+) -> Result<PathBuf, String> {
     ownership::create_directories(&spec.folder, &spec.path).map_err(error_text)?;
     let file = quarantine::with_suffix(&spec.path, ".restoring");
     match source {
@@ -262,9 +269,15 @@ fn prepare(spec: &DatabaseSpec, source: &Source) -> Result<PathBuf, String> {
             remove(&file);
             let state = state_at(&spec.history_dir, *at_ms)?;
             let (state, _) = state.ok_or("this node no longer has the state at that time")?;
-            Folder::beside_its_writer(&spec.history_dir)
-                .restore(To::Txid(state), &file)
-                .map_err(error_text)?;
+            let restored =
+                Folder::beside_its_writer(&spec.history_dir).restore(To::Txid(state), &file);
+            if let Err(error @ Error::BadChange { path, what }) = &restored {
+                damage.found(path, what);
+                return Err(format!(
+                    "{error}. Each node has its own history: stop the application, and restore on another"
+                ));
+            }
+            restored.map_err(error_text)?;
         }
         Source::File(from) => {
             copy_backup(from, &file).map_err(error_text)?;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::apps::definition::Definition;
-use quorate_core::replication::local::{MAX_BLOCKING_VERIFY_BYTES, expected_checksum};
+use quorate_core::replication::local::{Disk, MAX_BLOCKING_VERIFY_BYTES, expected_checksum};
 use quorate_database::{Error, Folder, FolderCheck, PartialChecksum};
 use quorate_files::{StandbyCheck, Verified};
 use quorate_platform::fs;
@@ -14,13 +14,15 @@ use tracing::warn;
 
 use super::damage::{DamageReporter, is_damage};
 use super::job::Job;
-use super::{Database, DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, run_job};
+use super::{
+    Database, DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, log_check, run_job,
+};
 
 /// Number of bytes of a log that one call verifies.
 const LOG_BYTES: u64 = 1 << 20;
 
 /// The pass over a history that is in progress.
-pub(super) type HistoryPass = Arc<Mutex<Option<FolderCheck>>>;
+pub(crate) type HistoryPass = Arc<Mutex<Option<FolderCheck>>>;
 
 /// The scrubber's pass over a standby's directories, with the application's own directory.
 pub(crate) type ExtractedPass = Arc<Mutex<Option<(PathBuf, StandbyCheck)>>>;
@@ -32,10 +34,13 @@ pub(crate) enum DatabasePart {
     History(Database),
     /// The file of an application that is stopped.
     Closed(ClosedReplica),
+    ClosedLog(ClosedReplica),
+    ClosedHistory(ClosedReplica),
     /// The directories whose archive this is.
     Directories(Database),
 }
 
+#[derive(Clone)]
 pub(crate) struct ClosedReplica {
     node_context: NodeContext,
     spec: Arc<DatabaseSpec>,
@@ -52,7 +57,10 @@ impl DatabasePart {
     pub(crate) fn damage(&self) -> DamageReporter {
         match self {
             DatabasePart::Replica(it) | DatabasePart::Log(it) => it.spec.damage(&it.node_context),
-            DatabasePart::Closed(it) => it.spec.damage(&it.node_context),
+            DatabasePart::Closed(it) | DatabasePart::ClosedLog(it) => {
+                it.spec.damage(&it.node_context)
+            }
+            DatabasePart::ClosedHistory(it) => it.spec.history_damage(&it.node_context),
             DatabasePart::Directories(it) => it.directory_damage(),
             DatabasePart::History(it) => it.spec.history_damage(&it.node_context),
         }
@@ -85,6 +93,17 @@ impl DatabasePart {
                 let spec = Arc::clone(spec);
                 let damage = self.damage();
                 blocking(move || scrub_closed(&spec, &partial, index, &damage)).await
+            }
+            DatabasePart::ClosedLog(it) => {
+                let spec = Arc::clone(&it.spec);
+                let damage = self.damage();
+                blocking(move || scrub_closed_log(&spec, &damage)).await
+            }
+            DatabasePart::ClosedHistory(it) => {
+                let folder = Folder::beside_its_writer(&it.spec.history_dir);
+                let pass = Arc::clone(&it.node_context.closed_history_pass);
+                let damage = self.damage();
+                blocking(move || scrub_history(&folder, &pass, index, &damage)).await
             }
             DatabasePart::Directories(it) => {
                 let Some(watchdog) = it.watchdog.borrow().clone() else { return Ok((0, None)) };
@@ -153,6 +172,21 @@ fn scrub_closed(
     Ok((0, None))
 }
 
+fn scrub_closed_log(spec: &DatabaseSpec, damage: &DamageReporter) -> Progress {
+    let lock = fs::open(&spec.folder).map_err(error_text)?;
+    lock.try_lock().map_err(error_text)?;
+    let disk = spec.disk();
+    // Opening a log would create it.
+    let found = match disk.has_log() {
+        true => log_check::find_damage(&spec.folder).map_err(error_text)?,
+        false => log_check::is_missing(&disk).then(|| log_check::MISSING.to_owned()),
+    };
+    if let Some(what) = found {
+        damage.found(&spec.folder.join(FILE_NAME), &what);
+    }
+    Ok((0, None))
+}
+
 impl ClosedReplica {
     /// Returns the parts for the databases of an application whose replicas are not open here.
     pub(crate) fn parts(
@@ -163,17 +197,18 @@ impl ClosedReplica {
             .database
             .keys()
             .filter_map(|name| DatabaseSpec::of(node_context, definition, name));
-        let part = |spec: DatabaseSpec| {
+        let mut parts = Vec::new();
+        for spec in specs.filter(|spec| spec.folder.exists()) {
             let name = format!("{}/database/{}/closed", spec.app, spec.name);
-            (
-                name,
-                DatabasePart::Closed(ClosedReplica {
-                    node_context: node_context.clone(),
-                    spec: Arc::new(spec),
-                }),
-            )
-        };
-        specs.filter(|spec| spec.folder.exists()).map(part).collect()
+            let replica =
+                ClosedReplica { node_context: node_context.clone(), spec: Arc::new(spec) };
+            if replica.spec.history_dir.exists() {
+                parts.push((format!("{name}/past"), DatabasePart::ClosedHistory(replica.clone())));
+            }
+            parts.push((format!("{name}/log"), DatabasePart::ClosedLog(replica.clone())));
+            parts.push((name, DatabasePart::Closed(replica)));
+        }
+        parts
     }
 }
 

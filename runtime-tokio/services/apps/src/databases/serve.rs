@@ -190,13 +190,12 @@ impl ReplicaTask {
         }
         let (mut disk, damage) = (self.spec.disk(), self.spec.damage(&self.node_context));
         let distrust = move || {
-            let was_used = disk.has(StateFile::Applied) || disk.has(StateFile::Lent);
-            let is_missing = was_used && !disk.has_log() && !disk.has(StateFile::Reset);
+            let is_missing = log_check::is_missing(&disk);
             local::distrust_if_new(&mut disk).map(|()| (disk, is_missing))
         };
         let (mut disk, is_missing) = blocking(distrust).await?;
         let found = open_log(folder, log_check::find_damage).await?;
-        if let Some(what) = found.as_deref().or(is_missing.then_some("it is missing or empty")) {
+        if let Some(what) = found.as_deref().or(is_missing.then_some(log_check::MISSING)) {
             damage.found(&folder.join(FILE_NAME), what);
         }
         let config = Config { copies: *copies, ..Config::default() };
