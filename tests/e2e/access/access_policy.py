@@ -66,6 +66,11 @@ SAME_ACTIONS = [
     ("GET /v1/registry/leader", "election/leader"),
     ("POST /v1/nodes/{node}/transfer-leader", "maintenance/transfer-leadership"),
 ]
+SAME_WRITES = {
+    "putRegistryKey": ("PUT /v1/registry/keys/{key}", "kv/put"),
+    "deleteRegistryKey": ("DELETE /v1/registry/keys/{key}", "kv/deleterange"),
+    "txn": ("POST /v1/registry/txn", "kv/txn"),
+}
 # The HTTP API has several operations for what is one in etcd's protocol.
 ETCD_OPERATIONS = {
     "getRegistryKey": "readRegistryRange",
@@ -151,6 +156,19 @@ def audit_differences(node: Guarded) -> Iterator[str]:
             yield f"the audit records of `{kind}` differ: only HTTP has {http - etcd}, and only etcd {etcd - http}"
 
 
+def line_differences(node: Guarded) -> Iterator[str]:
+    """Makes the same writes with one token on each listener, and compares their log lines."""
+    token = node.text("token", "create", "deployer")
+    requests = dict([*http_requests(node, token), *etcd_requests()])
+    for operation, pair in SAME_WRITES.items():
+        for name in pair:
+            node.run("reg", "put", KEY, "1")
+            node.ask(requests[name], token)
+        lines = re.findall(rf"audit: done.*\b{operation} {KEY}.*deployer.*", node.log.read_text())
+        if len(lines) != len(pair) or len(set(lines)) != 1:
+            yield f"the log lines of `{operation}` differ: {lines}"
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
@@ -173,6 +191,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as root, Guarded(options.binary.resolve(), Path(root) / "node") as node:
         node.open()
         problems.extend(audit_differences(node))
+        problems.extend(line_differences(node))
     print(*problems, f"{len(decided)} operations", sep="\n")
     return int(bool(problems))
 

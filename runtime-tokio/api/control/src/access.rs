@@ -9,7 +9,7 @@ mod rate;
 
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 pub use quorate_access::{Denial, Permission, Resource, Rights};
@@ -22,8 +22,8 @@ use tracing::{info, warn};
 
 use super::audit::{self, Initiator};
 use super::hosted::Hosted;
+use super::protocol::Failure;
 use super::protocol::token::{Rate, TokenDoc};
-use super::protocol::{Code, Failure};
 use super::token::{self, Seen};
 use rate::Rates;
 
@@ -125,7 +125,19 @@ impl Caller {
         }
         let actor = self.actor();
         if audit::within_rate_limit(&actor) {
-            info!(change = "write", whom = describe(), actor, "audit: done");
+            let (by, token, name) = self.log_fields();
+            info!(change = "write", whom = describe(), actor, by, token, name, "audit: done");
+        }
+    }
+
+    /// Returns the fields `by`, `token` and `name` of the log lines about this caller.
+    #[must_use]
+    pub fn log_fields(&self) -> (&'static str, Option<&str>, Option<&str>) {
+        match &self.0 {
+            Identity::Token(token) => ("token", Some(&token.id), Some(&token.name)),
+            Identity::App(app) => ("app", None, Some(app.grant.app.as_str())),
+            Identity::User(rights) => ("user", None, Some(&rights.name)),
+            Identity::Owner | Identity::Anonymous => ("owner", None, None),
         }
     }
 
@@ -190,6 +202,47 @@ impl Caller {
     }
 }
 
+/// What one request changes, for its audit line. Clones share it, and the default records nothing.
+#[derive(Clone, Debug, Default)]
+pub struct Written(Option<Arc<Notes>>);
+
+#[derive(Debug, Default)]
+struct Notes {
+    renamed: OnceLock<(&'static str, &'static str)>,
+    subject: OnceLock<Vec<u8>>,
+}
+
+impl Written {
+    #[must_use]
+    pub fn by(caller: &Caller) -> Written {
+        Written((!caller.is_owner()).then(Arc::default))
+    }
+
+    /// Notes a key, a lease or a revision. Only the first is kept.
+    pub fn note(&self, subject: impl AsRef<[u8]>) {
+        if let Some(notes) = &self.0 {
+            notes.subject.get_or_init(|| subject.as_ref().to_vec());
+        }
+    }
+
+    /// Logs the operation `from` as `to`, where one call stands for several of the HTTP API.
+    pub fn rename(&self, from: &'static str, to: &'static str) {
+        if let Some(notes) = &self.0 {
+            notes.renamed.get_or_init(|| (from, to));
+        }
+    }
+
+    /// Audits the request, which has succeeded, if it needed `needs` or has noted a change.
+    pub fn audit(&self, caller: &Caller, needs: Permission, operation: &str) {
+        let Some(Notes { renamed, subject }) = self.0.as_deref() else { return };
+        let operation = renamed.get().filter(|it| it.0 == operation).map_or(operation, |it| it.1);
+        match subject.get().map(|it| it.escape_ascii()) {
+            Some(it) => caller.audit_success(Permission::Write, || format!("{operation} {it}")),
+            None => caller.audit_success(needs, || operation.to_owned()),
+        }
+    }
+}
+
 /// Why a token is not accepted.
 #[derive(Debug)]
 pub enum Rejection {
@@ -248,7 +301,7 @@ impl Authenticator {
         let Some(grant) = self.apps.as_ref().and_then(|apps| apps.grant(token)) else {
             let message =
                 "an application's token is valid only on its node, until its program stops";
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         };
         let app = App { prefix: grant.prefix(), grant, token: token.to_owned() };
         Ok(Caller(Identity::App(Arc::new(app))))

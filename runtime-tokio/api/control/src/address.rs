@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use crate::hosted::Hosted;
-use crate::protocol::{Code, Failure};
+use crate::protocol::Failure;
 
 const ADDRESS_FILE: &str = "address";
 /// How long a start waits for an answer from the node's previous address.
@@ -110,5 +110,5 @@ fn duplicate(data: &Path, address: &str) -> Failure {
          writes. To add a node, start with an empty data directory; to move this one, stop the original",
         data.display()
     );
-    Failure::new(Code::Refused, message)
+    Failure::refused(message)
 }

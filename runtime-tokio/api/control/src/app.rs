@@ -149,7 +149,7 @@ impl Apps<'_> {
             Ok(false) => Ok(()),
             Ok(true) => {
                 let why = restoring::explanation(name.as_str());
-                Err(Failure::new(Code::Refused, format!("cannot start `{name}`: {why}")))
+                Err(Failure::refused(format!("cannot start `{name}`: {why}")))
             }
             Err(error) => Err(self.failed(name.as_str(), &error)),
         }
@@ -326,7 +326,7 @@ impl Apps<'_> {
                 "`{name}` runs in another zone: stop it there, or stop replicating it to this \
                  zone with `quorate app remove {name}`"
             );
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         }
         let stopped = |app: &mut App, _| {
             std::mem::replace(&mut app.stopped, true)
@@ -340,7 +340,7 @@ fn too_new(name: &Name) -> Failure {
     let message = format!(
         "`{name}` was defined by a newer version of Quorate: upgrade this node, or use an upgraded node"
     );
-    Failure::new(Code::Refused, message)
+    Failure::refused(message)
 }
 
 pub(crate) fn missing(name: &Name) -> Failure {
@@ -348,5 +348,5 @@ pub(crate) fn missing(name: &Name) -> Failure {
         "there is no application `{name}`: `quorate app list` shows all applications, and \
          `quorate app apply FILE` defines one"
     );
-    Failure::new(Code::NotFound, message)
+    Failure::not_found(message)
 }

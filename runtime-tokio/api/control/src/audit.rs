@@ -22,7 +22,7 @@ use super::hosted::{Hosted, Replies, blocking, send};
 use super::nodes::resolve;
 use super::protocol::audit::{AuditQuery, AuditRecord};
 use super::protocol::properties::Audit;
-use super::protocol::{CheckDoc, Code, Failure, Reply};
+use super::protocol::{CheckDoc, Failure, Reply};
 use files::Files;
 pub use replication::serve;
 
@@ -246,7 +246,7 @@ pub async fn denied(hosted: &Hosted, initiator: Initiator, operation: &'static s
         let (_, recorded) = recent.get_or_insert_with(|| (Instant::now(), BTreeSet::new()));
         recorded.len() < MAX_DENIALS && recorded.insert((initiator.actor.clone(), operation))
     };
-    let failure = Failure::new(Code::Refused, format!("{} lacks permission", initiator.actor));
+    let failure = Failure::refused(format!("{} lacks permission", initiator.actor));
     let audit = Audit { action: "access", subject: operation.to_owned(), frequent: !is_new };
     let _ = initiator.scope(around::<()>(hosted, Some(audit), async { Err(failure) })).await;
 }
@@ -256,7 +256,9 @@ pub fn written(method: &str, path: &str) {
     line(Audit { action: "write", subject: format!("{method} {path}"), frequent: true }, None);
 }
 
-fn line(Audit { action, subject, frequent }: Audit, failure: Option<&Failure>) {
+/// Writes the log line of a change, without a record.
+#[doc(hidden)]
+pub fn line(Audit { action, subject, frequent }: Audit, failure: Option<&Failure>) {
     if frequent && !within_rate_limit("") {
         return;
     }
@@ -296,9 +298,8 @@ pub(super) async fn answer(
         }
     }
     let (files, query) = (Files::of(&hosted.data), Arc::new(query));
-    let failed = |error: std::io::Error| {
-        Failure::new(Code::Storage, format!("cannot read the audit log: {error}"))
-    };
+    let failed =
+        |error: std::io::Error| Failure::storage(format!("cannot read the audit log: {error}"));
     let (of, selected) = (files.clone(), Arc::clone(&query));
     for (day, skip) in blocking(move || of.plan(&selected)).await.map_err(failed)? {
         let (of, selected) = (files.clone(), Arc::clone(&query));

@@ -7,7 +7,7 @@ use quorate_core::apps::record::{APPS, NODES, PLACER};
 use quorate_core::apps::service::SERVICES;
 use quorate_core::machine::{NodeId, bug};
 use quorate_core::membership::State;
-use quorate_core::registry;
+use quorate_core::registry::{self, Command};
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Compare, Error, Happened, Item, List, Op, Outcome, Page, Query, Read,
     Refusal, Relation, Request, Seat, Subject, WatchEnd, WatchUpdate, kv,
@@ -61,7 +61,7 @@ async fn check_replayed(hosted: &Hosted, read: ReadDoc) -> Result<(), Failure> {
         && hosted.node.cluster().volatile_status().await.is_ok_and(is_blank)
         && !has_leader(hosted, ELECTION_WAIT).await
     {
-        return Err(Failure::new(Code::Unreachable, condition::NOT_REPLAYED));
+        return Err(Failure::unreachable(condition::NOT_REPLAYED));
     }
     Ok(())
 }
@@ -106,7 +106,7 @@ pub(super) async fn stream(
     let stream = Stream { cluster, me: hosted.node.id(), replies };
     match request {
         Ask::List { limit: Some(0), .. } => {
-            Err(Failure::new(Code::Usage, "`--limit` must be at least 1; omit it to list all keys"))
+            Err(Failure::usage("`--limit` must be at least 1; omit it to list all keys"))
         }
         Ask::List { prefix, limit, keys_only, read } => {
             let list = List { prefix: prefix.0.into(), keys_only, ..List::default() };
@@ -143,7 +143,7 @@ async fn execute_checked(
         if joining.is_etcd_member() && matches!(request, Ask::Init | Ask::InitAbove { .. }) {
             let message = "an etcd member founds a cluster only at its first start, or its clients \
                            could get a second one: see `quorate doctor`";
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         }
         // A node that is still joining may found a cluster only if no seed can have one.
         let is_blocked = match request {
@@ -152,7 +152,7 @@ async fn execute_checked(
         };
         if is_blocked && let Some(progress) = joining.progress() {
             let message = format!("this node has not finished joining. It is {progress}");
-            return Err(Failure::new(Code::Unreachable, message));
+            return Err(Failure::unreachable(message));
         }
     }
     if let Ask::Get { read, .. } = request {
@@ -182,6 +182,9 @@ async fn execute_unchecked(
     let failed = |error: ClusterError| {
         external::explain(&cluster, failure(me, &subject, fence.as_ref(), &error))
     };
+    let submit =
+        |request| async { to_answer(&subject, cluster.request(request).await.map_err(failed)?) };
+    let change = |command| submit(Request::Change(command));
     match operation {
         Ask::Init => {
             let cluster = cluster.init().await.map_err(failed)?;
@@ -227,7 +230,7 @@ async fn execute_unchecked(
         Ask::Cas { key, expected, value, lease, fence } => {
             let key = Bytes::from(key.0);
             let expected_value = Subject::Value(expected.0.into());
-            let txn = registry::Command::Txn {
+            let txn = Command::Txn {
                 compare: vec![Compare {
                     key: key.clone(),
                     subject: expected_value,
@@ -271,10 +274,53 @@ async fn execute_unchecked(
         Ask::RevokeChosen => ranges::revoke_chosen(&cluster).await.map_err(failed),
         Ask::Limits(limits) => ranges::limits(&cluster, me, limits, &hosted.etcd).await,
         Ask::InitAbove { revision } => ranges::init_above(&cluster, me, revision).await,
-        other => {
-            let reply = cluster.request(request(other)).await.map_err(failed)?;
-            to_answer(&subject, reply)
+        Ask::Get { key, read } => {
+            let query = Query::Get { key: key.0.into() };
+            submit(Request::Query { query, read: read.into() }).await
         }
+        Ask::Name { name } => {
+            let query = Query::Name { name: name.0.into() };
+            submit(Request::Query { query, read: Read::Linearizable }).await
+        }
+        Ask::KeepAlive { lease } => submit(Request::KeepAlive { lease }).await,
+        Ask::Put { key: Blob(key), value: Blob(value), lease, given } => {
+            change(Command::Put {
+                key: key.into(),
+                value: value.into(),
+                lease,
+                previous: given.previous,
+                fence: given.fence.map(Into::into),
+            })
+            .await
+        }
+        Ask::Delete { key, given: GivenDoc { previous, fence } } => {
+            let fence = fence.map(Into::into);
+            change(Command::Delete { key: key.0.into(), previous, fence }).await
+        }
+        Ask::Txn(TxnDoc { compare, then, otherwise, fence }) => {
+            let compare = compare.into_iter().map(Into::into).collect();
+            let then = then.into_iter().map(Into::into).collect();
+            let otherwise = otherwise.into_iter().map(Into::into).collect();
+            change(Command::Txn { compare, then, otherwise, fence: fence.map(Into::into) }).await
+        }
+        // The node replaces this placeholder with its own id as the lease's owner.
+        Ask::Grant { ttl_ms } => change(Command::Grant { ttl_ms, node: NodeId([0; 32]) }).await,
+        Ask::Revoke { lease } => change(Command::Revoke { lease }).await,
+        Ask::Campaign { name, lease, priority, value } => {
+            let name = name.0.into();
+            change(Command::Campaign { name, lease, priority, value: value.0.into() }).await
+        }
+        Ask::Release { name, token } => {
+            change(Command::Release { name: name.0.into(), token }).await
+        }
+        Ask::Withdraw { name, lease } => {
+            change(Command::Withdraw { name: name.0.into(), lease }).await
+        }
+        Ask::List { .. }
+        | Ask::Watch { .. }
+        | Ask::Range { .. }
+        | Ask::DeleteRange { .. }
+        | Ask::WatchRange { .. } => Err(Failure::usage("this request has several replies")),
     }
 }
 
@@ -302,71 +348,6 @@ async fn status(hosted: &Hosted) -> Result<ClusterDoc, ClusterError> {
     Ok(doc)
 }
 
-/// Converts a control request into the corresponding registry request.
-fn request(request: Ask) -> Request {
-    use registry::Command;
-    let name = |blob: Blob| Bytes::from(blob.0);
-    Request::Change(match request {
-        Ask::Get { key, read } => {
-            return Request::Query { query: Query::Get { key: key.0.into() }, read: read.into() };
-        }
-        Ask::Name { name } => {
-            let query = Query::Name { name: name.0.into() };
-            return Request::Query { query, read: Read::Linearizable };
-        }
-        Ask::KeepAlive { lease } => return Request::KeepAlive { lease },
-        Ask::Put { key, value, lease, given: GivenDoc { previous, fence } } => Command::Put {
-            key: key.0.into(),
-            value: value.0.into(),
-            lease,
-            previous,
-            fence: fence.map(Into::into),
-        },
-        Ask::Delete { key, given: GivenDoc { previous, fence } } => {
-            Command::Delete { key: key.0.into(), previous, fence: fence.map(Into::into) }
-        }
-        Ask::Txn(TxnDoc { compare, then, otherwise, fence }) => Command::Txn {
-            compare: compare.into_iter().map(Into::into).collect(),
-            then: then.into_iter().map(Into::into).collect(),
-            otherwise: otherwise.into_iter().map(Into::into).collect(),
-            fence: fence.map(Into::into),
-        },
-        // The node replaces this placeholder with its own id as the lease's owner.
-        Ask::Grant { ttl_ms } => Command::Grant { ttl_ms, node: NodeId([0; 32]) },
-        Ask::Revoke { lease } => Command::Revoke { lease },
-        Ask::Campaign { name: of, lease, priority, value } => {
-            Command::Campaign { name: name(of), lease, priority, value: value.0.into() }
-        }
-        Ask::Release { name: of, token } => Command::Release { name: name(of), token },
-        Ask::Withdraw { name: of, lease } => Command::Withdraw { name: name(of), lease },
-        Ask::Init
-        | Ask::Add { .. }
-        | Ask::Remove { .. }
-        | Ask::Dissolve
-        | Ask::Upgrade
-        | Ask::Recover { .. }
-        | Ask::Promote { .. }
-        | Ask::TransferLeader { .. }
-        | Ask::Status
-        | Ask::List { .. }
-        | Ask::Cas { .. }
-        | Ask::Watch { .. }
-        | Ask::StepDown { .. }
-        | Ask::WaitLeader { .. }
-        | Ask::Range { .. }
-        | Ask::DeleteRange { .. }
-        | Ask::WatchRange { .. }
-        | Ask::Compact { .. }
-        | Ask::Limits(_)
-        | Ask::RevokeChosen
-        | Ask::GrantId { .. }
-        | Ask::InitAbove { .. }
-        | Ask::Import { .. } => {
-            unreachable!("this request does not map to a single registry request")
-        }
-    })
-}
-
 /// Converts a registry reply into a control answer.
 fn to_answer(subject: &str, reply: registry::Reply) -> Result<Answer, Failure> {
     use registry::Reply as R;
@@ -374,7 +355,7 @@ fn to_answer(subject: &str, reply: registry::Reply) -> Result<Answer, Failure> {
         R::Done { revision } => Answer::Done { revision },
         R::Written { revision, version } => Answer::Written { revision, version },
         R::Deleted { existed: false, .. } | R::Value { item: None, .. } => {
-            return Err(Failure::new(Code::NotFound, format!("key `{subject}` not found")));
+            return Err(Failure::not_found(format!("key `{subject}` not found")));
         }
         R::Deleted { revision, .. } => Answer::Deleted { revision },
         R::Value { item: Some(item), .. } => Answer::Item(item.into()),
@@ -427,7 +408,7 @@ fn cas_answer(key: &Bytes, reply: registry::Reply) -> Result<Answer, Failure> {
 }
 
 fn unexpected_reply() -> Failure {
-    Failure::new(Code::Failed, ClusterError::BadReply.to_string())
+    Failure::failed(ClusterError::BadReply.to_string())
 }
 
 /// The context of a cluster request that streams several replies.
@@ -513,11 +494,11 @@ impl Stream<'_> {
                 }
                 WatchUpdate::Ended(WatchEnd::NoData) => {
                     let message = "this node stores no cluster data, so it cannot serve watches";
-                    return Err(Failure::new(Code::Refused, message));
+                    return Err(Failure::refused(message));
                 }
                 WatchUpdate::Ended(WatchEnd::TooMany) => {
                     let message = "this node has reached its limit of concurrent watches";
-                    return Err(Failure::new(Code::Refused, message));
+                    return Err(Failure::refused(message));
                 }
             }
         }
@@ -537,7 +518,7 @@ impl Stream<'_> {
             return Ok(());
         }
         let message = format!("revision {from} does not exist yet: the latest is {last}");
-        Err(Failure::new(Code::NotFound, message).with("current", last))
+        Err(Failure::not_found(message).with("current", last))
     }
 
     /// Sends the current state of the watched target, and returns the revision at which it was
@@ -592,7 +573,7 @@ fn refused(key: &Blob) -> Failure {
         "`{key}` is reserved, like all keys and lock names that begin with `.quorate/`: use \
          `quorate app`, `quorate node` or `quorate service` to change them"
     );
-    Failure::new(Code::Refused, message)
+    Failure::refused(message)
 }
 
 /// Returns whether a list or watch of `prefix` includes `key`. Reserved keys are included only if

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::hosted::{Hosted, Replies, send};
 use crate::protocol::dev::{DevAsk, DevNodeDoc};
-use crate::protocol::{Code, Failure, Reply};
+use crate::protocol::{Failure, Reply};
 use crate::{lines, socket};
 
 /// Marks a directory as created by `quorate dev`, and is locked while it runs.
@@ -27,9 +27,9 @@ pub async fn request(dir: &Path, ask: &DevAsk) -> Result<Vec<DevNodeDoc>, Failur
     let until = Instant::now() + STARTUP_GRACE;
     let stopped = || {
         let message = format!("no cluster is running in {}: run `quorate dev`", dir.display());
-        Failure::new(Code::Unreachable, message)
+        Failure::unreachable(message)
     };
-    let failed = |error: std::io::Error| Failure::new(Code::Failed, error.to_string());
+    let failed = |error: std::io::Error| Failure::failed(error.to_string());
     let mut stream = loop {
         match socket::connect(dir).map_err(failed)? {
             Some(stream) => break BufReader::new(stream),
@@ -42,7 +42,7 @@ pub async fn request(dir: &Path, ask: &DevAsk) -> Result<Vec<DevNodeDoc>, Failur
 }
 
 pub(crate) async fn answer(hosted: &Hosted, ask: DevAsk, replies: &Replies) -> Result<(), Failure> {
-    let other = || Failure::new(Code::NotFound, "this node was not started by `quorate dev`");
+    let other = || Failure::not_found("this node was not started by `quorate dev`");
     for node in request(directory_of(&hosted.data).ok_or_else(other)?, &ask).await? {
         send(replies, Reply::DevNode(node)).await?;
     }

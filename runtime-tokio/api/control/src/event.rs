@@ -48,7 +48,7 @@ pub(super) async fn answer(
 pub fn events(hosted: &Hosted) -> Result<&Events, Failure> {
     hosted.events.as_ref().ok_or_else(|| {
         let message = "events require a running node and are available only in the main store";
-        Failure::new(Code::Unreachable, message)
+        Failure::unreachable(message)
     })
 }
 

@@ -26,9 +26,9 @@ use super::ids::full_id;
 use super::list::list;
 use super::nodes::{check_not_removed, resolve, resolve_strictly};
 use super::protocol::key::KeyAsk;
-use super::protocol::{Blob, Code, Failure, Pattern, Reply, Request};
+use super::protocol::{Blob, Failure, Pattern, Reply, Request};
 use super::token::is_listed;
-use super::writing::{changes, is_open, write};
+use super::writing::{change, is_open};
 use super::{
     app, backup, cluster, doctor, event, import, joining, long, mirror, naming, proof, recorder,
     refusals, report, rollout, service, snapshot, store, stores, token, zone,
@@ -65,10 +65,6 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
     }
     is_open(hosted, &request)?;
     let node = &hosted.node;
-    let request = match changes(request) {
-        Ok(changes) => return send(replies, Reply::Written(write(hosted, changes).await?)).await,
-        Err(request) => request,
-    };
     match request {
         Request::Put { .. }
         | Request::Delete { .. }
@@ -77,7 +73,9 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         | Request::SetAdd { .. }
         | Request::SetRemove { .. }
         | Request::SetChange { .. }
-        | Request::Batch { .. } => unreachable!("write requests are handled above"),
+        | Request::Batch { .. } => {
+            send(replies, Reply::Written(change(hosted, request, None).await?)).await
+        }
         Request::PutLong { .. } => {
             unreachable!("blob uploads are handled by the transport that receives them")
         }
@@ -153,17 +151,17 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
 async fn isolate(hosted: &Hosted, isolated: bool) -> Result<(), Failure> {
     hosted.joining.iter().for_each(|joining| joining.streams().isolate(isolated));
     if !isolated {
-        for contact in hosted.node.contacts().await.map_err(node_failure)? {
+        for contact in hosted.node.contacts().await? {
             // Unblocking also resets the pause between connection attempts.
-            hosted.node.block(contact.node, false).await.map_err(node_failure)?;
+            hosted.node.block(contact.node, false).await?;
         }
     }
     Ok(())
 }
 
 async fn peers(node: &Node, replies: &Replies) -> Result<(), Failure> {
-    let (peers, metrics) = node.peers().await.map_err(node_failure)?;
-    let let_go = node.let_go().await.map_err(node_failure)?.into_iter().collect();
+    let (peers, metrics) = node.peers().await?;
+    let let_go = node.let_go().await?.into_iter().collect();
     for peer in report::peers(peers, &let_go, &metrics) {
         send(replies, Reply::Peer(Box::new(peer))).await?;
     }
@@ -171,8 +169,8 @@ async fn peers(node: &Node, replies: &Replies) -> Result<(), Failure> {
 }
 
 async fn get(node: &Node, key: &Blob, replies: &Replies) -> Result<(), Failure> {
-    let snapshot = node.snapshot().await.map_err(node_failure)?;
-    match snapshot.get(&key.0).await.map_err(node_failure)? {
+    let snapshot = node.snapshot().await?;
+    match snapshot.get(&key.0).await? {
         Some(item) => send(replies, Reply::Item(item.into())).await,
         None => Err(nothing_at(node, key).await?),
     }
@@ -185,12 +183,12 @@ async fn versions(
     limit: Option<u64>,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let snapshot = node.snapshot().await.map_err(node_failure)?;
+    let snapshot = node.snapshot().await?;
     let versions = match limit {
         Some(limit) => snapshot.history(&key.0, usize::try_from(limit).unwrap_or(usize::MAX)).await,
         None => snapshot.heads(&key.0).await,
     };
-    let versions = versions.map_err(node_failure)?;
+    let versions = versions?;
     if versions.is_empty() {
         return Err(nothing_at(node, key).await?);
     }
@@ -207,10 +205,10 @@ async fn watch(node: &Node, pattern: Pattern, replies: &Replies) -> Result<(), F
         Pattern::Glob(glob) => watch::Pattern::Glob(glob.0.into()),
     };
     let prefix = pattern.prefix().to_vec();
-    let mut watcher = node.watch(pattern).await.map_err(node_failure)?;
+    let mut watcher = node.watch(pattern).await?;
     loop {
         let update = watcher.next().await.map_err(|error| match error {
-            WatchError::TooMany => Failure::new(Code::Refused, error.to_string()),
+            WatchError::TooMany => Failure::refused(error.to_string()),
             WatchError::Node(error) => node_failure(error),
         })?;
         let key = match &update {
@@ -237,25 +235,25 @@ async fn sync(
         None => None,
     };
     let limit = Duration::from_millis(limit_ms);
-    let mut synced = node.sync(peer, limit).await.map_err(node_failure)?;
+    let mut synced = node.sync(peer, limit).await?;
     stores::sync_secondary(hosted, &mut synced, peer, limit).await?;
     if synced.is_empty() {
         let problem = match peer {
             None => "no other node is connected".to_owned(),
             Some(peer) => format!("{} is not connected", peer.short()),
         };
-        let status = node.status().await.map_err(node_failure)?.node;
+        let status = node.status().await?.node;
         let is_member = match peer.filter(|peer| *peer != node.id()) {
-            Some(peer) => node.standing(peer).await.map_err(node_failure)? == Some(State::Active),
+            Some(peer) => node.standing(peer).await? == Some(State::Active),
             None => false,
         };
-        let (peers, _) = node.peers().await.map_err(node_failure)?;
+        let (peers, _) = node.peers().await?;
         if status.large && is_member && peers.iter().any(|peer| peer.open) {
             let message = format!(
                 "{problem}: in a large mesh each node connects to only a few neighbours. Run \
                  `quorate sync` without a node to sync with those"
             );
-            return Err(Failure::new(Code::Unreachable, message));
+            return Err(Failure::unreachable(message));
         }
         let why = status.disconnected.into_keys();
         let refused = why.filter_map(|why| match why {
@@ -264,7 +262,7 @@ async fn sync(
         });
         let refused: String = refused.collect();
         let message = format!("{problem}{refused}; see `quorate peers` for details");
-        return Err(Failure::new(Code::Unreachable, message));
+        return Err(Failure::unreachable(message));
     }
     let late = synced.iter().filter(|one| !one.in_sync && !one.full).count();
     let blobs = match synced.iter().any(|one| one.in_sync) {
@@ -278,7 +276,7 @@ async fn sync(
     }
     if late > 0 {
         let message = format!("{late} of the peers did not finish syncing within {limit_ms} ms");
-        return Err(Failure::new(Code::Unreachable, message));
+        return Err(Failure::unreachable(message));
     }
     Ok(())
 }
@@ -287,23 +285,19 @@ async fn sync(
 /// the store's entries.
 pub async fn nothing_at(node: &Node, key: &Blob) -> Result<Failure, Failure> {
     let mut message = format!("key `{}` not found", String::from_utf8_lossy(&key.0));
-    if node.lacks_records().await.map_err(node_failure)? {
+    if node.lacks_records().await? {
         message +=
             ", but it may exist: the log is damaged, and is not repaired yet; see `quorate doctor`";
-        return Ok(Failure::new(Code::Storage, message));
+        return Ok(Failure::storage(message));
     }
-    let sealing = node.sealing().await.map_err(node_failure)?;
+    let sealing = node.sealing().await?;
     let unread = sealing.map_or(0, |sealing| sealing.sealed + sealing.opening);
     if unread > 0 {
         message += &format!(
             ", but it may exist: this node cannot decrypt {unread} of the store's entries"
         );
     }
-    Ok(Failure::new(Code::NotFound, message))
-}
-
-fn usage(error: &dyn std::error::Error) -> Failure {
-    Failure::new(Code::Usage, error.to_string())
+    Ok(Failure::not_found(message))
 }
 
 /// Invites the node with the given id, as a member or as a mirror, and returns the ticket.
@@ -317,15 +311,14 @@ async fn invite(hosted: &Hosted, text: &str, mirror: bool) -> Result<Reply, Fail
         }
     };
     if invited == hosted.node.id() {
-        return Err(Failure::new(
-            Code::Usage,
+        return Err(Failure::usage(
             "that is this node's own id: run `quorate id` on the node that you want to invite",
         ));
     }
     if !is_key(&invited) {
         let message =
             format!("`{invited}` is not a valid node id: it is not an Ed25519 public key");
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     if let (Some(main), false) = (&hosted.first, mirror) {
         check_not_removed(main, invited).await?;
@@ -345,14 +338,14 @@ async fn invite(hosted: &Hosted, text: &str, mirror: bool) -> Result<Reply, Fail
 
 async fn join(hosted: &Hosted, ticket: &str) -> Result<Reply, Failure> {
     let node = &hosted.node;
-    let ticket: Ticket = ticket.parse().map_err(|error| usage(&error))?;
+    let ticket = ticket.parse::<Ticket>().map_err(|error| Failure::usage(error.to_string()))?;
     // A member may join again for new addresses, and a founder to recover its store from a mirror.
-    let founding = node.quick_status().await.map_err(node_failure)?.founding;
+    let founding = node.quick_status().await?.founding;
     let is_new = founding != Some(ticket.founding) && ticket.founding.founder != node.id();
     if let Some(own) = ticket.contacts.iter().find(|it| is_new && it.node == node.id()) {
         address::check_is_only_guest(hosted, &own.address).await?;
     }
-    let store = node.join(ticket).await.map_err(node_failure)?;
+    let store = node.join(ticket).await?;
     if is_new {
         joining::own_name::request(hosted);
     }
@@ -379,16 +372,16 @@ async fn remove(hosted: &Hosted, text: &str, leave: bool) -> Result<Reply, Failu
     let removed = resolve_strictly(node, text).await?;
     if removed == node.id() && !leave {
         let message = "that is this node, which would leave the mesh and could never write again: pass --leave to confirm";
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     if removed != node.id() && leave {
         let message = format!("{removed} is another node: --leave applies only to this node");
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
-    let members = node.status().await.map_err(node_failure)?.members;
+    let members = node.status().await?.members;
     let Some(member) = members.into_iter().find(|member| member.node == removed) else {
         let message = format!("{removed} is not a member; `quorate status` lists the members");
-        return Err(Failure::new(Code::NotFound, message));
+        return Err(Failure::not_found(message));
     };
     let already = member.state == State::Removed;
     if let Some(ends) = joining::expulsion::plan(hosted, removed).await? {

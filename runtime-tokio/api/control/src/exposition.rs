@@ -89,6 +89,23 @@ impl Exposition {
         self
     }
 
+    /// Writes the only sample of the current metric, if its value is known.
+    pub fn optional(&mut self, value: Option<impl Display>) {
+        value.into_iter().for_each(|value| self.line("", &[], &value));
+    }
+
+    /// Writes a sample for each item, with the item's name as the value of `label`.
+    pub fn each<T, V: Display>(
+        &mut self,
+        label: &'static str,
+        items: &[(impl AsRef<str>, T)],
+        read: impl Fn(&T) -> V,
+    ) {
+        for (name, item) in items {
+            self.sample(&[(label, name.as_ref())], read(item));
+        }
+    }
+
     /// Writes the buckets, sum and count of the current histogram.
     pub fn durations(&mut self, labels: Labels<'_>, durations: &Durations) -> &mut Exposition {
         for (end_us, count) in durations.up_to() {

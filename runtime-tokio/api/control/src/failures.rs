@@ -5,6 +5,7 @@ use std::path::Path;
 use quorate_core::store::WriteError;
 use quorate_runtime_tokio::disk::storage::{FILE_NAME, StorageError};
 use quorate_runtime_tokio::host::HostError;
+use quorate_runtime_tokio::host::handle::Stopped;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::content::ContentError;
 use quorate_runtime_tokio::node::data_dir::{DataDirError, awaits_rebuild, home_of};
@@ -28,15 +29,15 @@ pub(super) fn write_failure(hosted: &Hosted, error: NodeError) -> Failure {
                  `quorate doctor --trust-disk`",
                 hosted.data.display()
             );
-            Failure::new(Code::Refused, message)
+            Failure::refused(message)
         }
         NodeError::Write(WriteError::NotAMember) if home_of(&hosted.data).is_some() => {
             let message = "this node is not a member of the store yet: a member that has the store \
                            invites it as soon as they are connected. Try again in a moment";
-            Failure::new(Code::Refused, message)
+            Failure::refused(message)
         }
         NodeError::Write(lost @ WriteError::Lost { .. }) => {
-            Failure::new(Code::Refused, lost_entries_message(&lost))
+            Failure::refused(lost_entries_message(&lost))
         }
         // The entry may have reached the disk before the node stopped.
         stopped @ NodeError::Stopped => node_failure(stopped).unanswered(),
@@ -81,6 +82,18 @@ pub fn node_failure(error: NodeError) -> Failure {
     };
     let failure = Failure::new(code, error.to_string());
     if is_disk_full(&error) { failure.with(DISK_FULL, true) } else { failure }
+}
+
+impl From<NodeError> for Failure {
+    fn from(error: NodeError) -> Failure {
+        node_failure(error)
+    }
+}
+
+impl From<Stopped> for Failure {
+    fn from(error: Stopped) -> Failure {
+        Failure::unreachable(error.to_string())
+    }
 }
 
 /// The detail of a failure whose cause is a full disk, which has the same code as a failing one.
@@ -154,7 +167,7 @@ fn damaged_log(data: &Path, error: &StorageError) -> Failure {
             restore_advice(&home_of(data).unwrap_or_else(|| data.to_owned()))
         ),
     };
-    Failure::new(Code::Storage, format!("{}: {error}. {remedy}", data.join(FILE_NAME).display()))
+    Failure::storage(format!("{}: {error}. {remedy}", data.join(FILE_NAME).display()))
 }
 
 fn storage_code(error: &StorageError) -> Code {

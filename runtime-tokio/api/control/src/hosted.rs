@@ -21,7 +21,7 @@ use super::backup_state::Backups;
 use super::concealment::filter_reply;
 use super::joining_state::Joining;
 use super::protocol::ranges::EtcdDoc;
-use super::protocol::{Code, Failure, Reply};
+use super::protocol::{Failure, Reply};
 use super::scrub_state::Scrubber;
 
 /// Maximum number of replies queued for a client.
@@ -145,7 +145,7 @@ pub type Replies = mpsc::Sender<Reply>;
 
 /// Sends a reply.
 pub(super) async fn send(replies: &Replies, reply: Reply) -> Result<(), Failure> {
-    let disconnected = |_| Failure::new(Code::Failed, "the client has disconnected");
+    let disconnected = |_| Failure::failed("the client has disconnected");
     replies.send(filter_reply(reply)).await.map_err(disconnected)
 }
 

@@ -2,7 +2,7 @@
 
 use quorate_core::machine::NodeId;
 
-use super::protocol::{Code, Failure, unhex};
+use super::protocol::{Failure, unhex};
 
 /// Minimum number of id digits required by destructive commands, such as removing a node.
 pub(super) const SURE_DIGITS: usize = 8;
@@ -14,7 +14,7 @@ pub(super) fn full_id(text: &str) -> Result<NodeId, Failure> {
         let message = format!(
             "`{text}` is not a node id, which has 64 hexadecimal digits or is an Ed25519 did:key; `quorate id` shows a node's id"
         );
-        Failure::new(Code::Usage, message)
+        Failure::usage(message)
     })
 }
 
@@ -26,5 +26,5 @@ pub(super) fn check_prefix_length(text: &str, id: &dyn std::fmt::Display) -> Res
     let message = format!(
         "`{text}` is too short for a destructive command: give at least {SURE_DIGITS} digits if you mean {id}"
     );
-    Err(Failure::new(Code::Usage, message))
+    Err(Failure::usage(message))
 }

@@ -18,7 +18,7 @@ use quorate_runtime_tokio::node::read::{Item, Value};
 
 use super::failures::{node_failure, write_failure};
 use super::hosted::{Hosted, Replies, send};
-use super::protocol::{Code, Failure, IMPORTED, ImportedDoc, RefusedDoc, Reply, Request};
+use super::protocol::{Failure, IMPORTED, ImportedDoc, RefusedDoc, Reply, Request};
 use super::token::{is_reserved, reserved};
 
 /// Maximum number of changes packed into one entry: half of an entry's capacity, because some
@@ -58,8 +58,7 @@ pub(super) async fn answer(
         }
         _ => unreachable!("only import requests are routed here"),
     };
-    let rows = rows
-        .ok_or_else(|| Failure::new(Code::Usage, "the import data is not a valid page of rows"))?;
+    let rows = rows.ok_or_else(|| Failure::usage("the import data is not a valid page of rows"))?;
     let imported = write(hosted, rows, options).await?;
     let refused = imported.refused.first().map(|refused| refused.why.clone());
     send(replies, Reply::Imported(imported)).await?;
@@ -81,7 +80,7 @@ async fn write(
     let mut done = ImportedDoc { dry_run, ..ImportedDoc::default() };
     // The pins keep the data from being collected before the rows that refer to it are written.
     let (missing, _pins) = missing_values(&hosted.node, &rows).await?;
-    let all = lacking(&hosted.node, &rows).await.map_err(node_failure)?;
+    let all = lacking(&hosted.node, &rows).await?;
     let mut wanted = Vec::with_capacity(all.len());
     for (item, row) in all {
         let key = &rows[item as usize].0;
@@ -94,7 +93,7 @@ async fn write(
                      the data, or restore a backup",
                     String::from_utf8_lossy(key)
                 );
-                Failure::new(Code::Refused, message)
+                Failure::refused(message)
             }
             Ok(lacking) => {
                 wanted.push((item, lacking));

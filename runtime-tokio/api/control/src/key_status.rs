@@ -8,7 +8,6 @@ use quorate_runtime_tokio::keys::to_request;
 use quorate_runtime_tokio::node::keys::KeyStatus;
 
 use super::date::now_ms;
-use super::failures::node_failure;
 use super::hosted::Hosted;
 use super::protocol::key::{KeyDoc, KeysDoc, PeerKeyDoc};
 use super::protocol::{Failure, StatusDoc};
@@ -30,8 +29,7 @@ pub(super) fn own_key(status: &KeyStatus) -> KeyDoc {
 ///
 /// Fails if the node has stopped.
 pub async fn status(hosted: &Hosted) -> Result<KeysDoc, Failure> {
-    let status =
-        hosted.first.as_ref().unwrap_or(&hosted.node).key_status().await.map_err(node_failure)?;
+    let status = hosted.first.as_ref().unwrap_or(&hosted.node).key_status().await?;
     let doc = |node: &NodeId, state: State, key: &KnownKey| {
         let state = match state {
             _ if key.revoked => "revoked",

@@ -38,10 +38,7 @@ pub fn parse_node_id(text: &str) -> Result<NodeId, Failure> {
 
 pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer, Failure> {
     if hosted.first.is_some() {
-        return Err(Failure::new(
-            Code::Usage,
-            "a node has one key for all its stores: omit --store",
-        ));
+        return Err(Failure::usage("a node has one key for all its stores: omit --store"));
     }
     let node = &hosted.node;
     let decided = |of: NodeId, result: Result<Decision, KeyError>| {
@@ -75,7 +72,7 @@ pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer
         KeyAsk::Approve { request } => {
             let chain = from_request(&request).ok_or_else(|| {
                 let message = "the request is incomplete or mistyped: copy it again from `quorate key status` on that node";
-                Failure::new(Code::Usage, message)
+                Failure::usage(message)
             })?;
             check_support(hosted, true).await?;
             KeyAnswer::Approved(decided(chain.node(), node.approve_key(chain).await)?)
@@ -83,10 +80,7 @@ pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer
         KeyAsk::Forget { node: named } => match full_id(&named)? {
             of if node.forget_key(&of) => KeyAnswer::Forgotten { node: of.to_string() },
             of => {
-                return Err(Failure::new(
-                    Code::NotFound,
-                    format!("no key of {} is remembered", of.short()),
-                ));
+                return Err(Failure::not_found(format!("no key of {} is remembered", of.short())));
             }
         },
     })
@@ -94,7 +88,7 @@ pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer
 
 /// Returns whether the founder of the mesh has been removed.
 pub(super) async fn has_lost_founder(hosted: &Hosted) -> Result<bool, Failure> {
-    let members = hosted.node.quick_status().await.map_err(node_failure)?.members;
+    let members = hosted.node.quick_status().await?.members;
     Ok(members
         .iter()
         .any(|member| member.invited_by == member.node && member.state == State::Removed))
@@ -128,8 +122,7 @@ async fn keep_tokens_revoked(
         let until = Instant::now() + SWITCH_WAIT.0;
         while hosted.running
             && Instant::now() < until
-            && store.hosted.node.standing(revoked).await.map_err(node_failure)?
-                == Some(State::Active)
+            && store.hosted.node.standing(revoked).await? == Some(State::Active)
         {
             sleep(SWITCH_WAIT.1).await;
         }
@@ -156,7 +149,7 @@ async fn unlock(
         KeyFile::decode(&bytes).ok_or_else(|| file_failure(&KeyFileError::Corrupt(bytes.len())))?;
     let data = hosted.data.clone();
     let unlocked = blocking(move || Ok(file.unlock(&data))).await;
-    let unlocked = unlocked.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
+    let unlocked = unlocked.map_err(|error| Failure::failed(error.to_string()))?;
     Ok(Some(unlocked.map_err(|error| file_failure(&error))?.0))
 }
 
@@ -184,7 +177,7 @@ async fn rotate(hosted: &Hosted, window: Duration, force: bool) -> Result<Rotate
     }
     let chain =
         hosted.node.rotate_key(window, force).await.map_err(|error| failure(hosted, error))?;
-    let needs_approval = hosted.node.current_key().await.map_err(node_failure)?.is_none();
+    let needs_approval = hosted.node.current_key().await?.is_none();
     let until = Instant::now() + SWITCH_WAIT.0;
     let mut pending_stores = pending_stores(hosted, chain.newest()).await?;
     while hosted.running && !needs_approval && !pending_stores.is_empty() && Instant::now() < until
@@ -192,7 +185,7 @@ async fn rotate(hosted: &Hosted, window: Duration, force: bool) -> Result<Rotate
         sleep(SWITCH_WAIT.1).await;
         pending_stores = self::pending_stores(hosted, chain.newest()).await?;
     }
-    let own = own_key(&hosted.node.key_status().await.map_err(node_failure)?);
+    let own = own_key(&hosted.node.key_status().await?);
     Ok(RotatedDoc { own, needs_approval, pending_stores })
 }
 
@@ -212,7 +205,7 @@ pub(super) async fn examine(hosted: &Hosted) -> Result<Vec<CheckDoc>, Failure> {
     if hosted.first.is_some() {
         return Ok(Vec::new());
     }
-    let (status, me) = (hosted.node.key_status().await.map_err(node_failure)?, hosted.node.id());
+    let (status, me) = (hosted.node.key_status().await?, hosted.node.id());
     let (mut checks, newest) = (Vec::new(), status.own.newest());
     let current = status.members.get(&me).map(|(_, key)| key);
     if current.is_some_and(|current| status.own.keys().all(|key| key != current.key)) {
@@ -263,12 +256,8 @@ fn failure(hosted: &Hosted, error: KeyError) -> Failure {
 #[must_use]
 pub fn file_failure(error: &KeyFileError) -> Failure {
     match error {
-        KeyFileError::Io(error) => {
-            Failure::new(Code::Storage, format!("cannot change the key file: {error}"))
-        }
-        KeyFileError::WrongCode | KeyFileError::Corrupt(_) => {
-            Failure::new(Code::Usage, error.to_string())
-        }
-        _ => Failure::new(Code::Refused, error.to_string()),
+        KeyFileError::Io(error) => Failure::storage(format!("cannot change the key file: {error}")),
+        KeyFileError::WrongCode | KeyFileError::Corrupt(_) => Failure::usage(error.to_string()),
+        _ => Failure::refused(error.to_string()),
     }
 }

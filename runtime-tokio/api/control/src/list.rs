@@ -5,9 +5,8 @@ use quorate_bulk::lines::{self, Form};
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::read::Keys;
 
-use super::failures::node_failure;
 use super::hosted::{Replies, send};
-use super::protocol::{Code, Failure, Reply};
+use super::protocol::{Failure, Reply};
 use super::token::is_listed;
 
 /// Number of bytes of formatted lines that are batched into one reply.
@@ -22,13 +21,13 @@ pub(super) async fn list(
     form: Option<Form>,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let is_partial = node.lacks_records().await.map_err(node_failure)?;
+    let is_partial = node.lacks_records().await?;
     let prefix = keys.prefix.clone();
-    let mut pages = node.snapshot().await.map_err(node_failure)?.pages(keys);
+    let mut pages = node.snapshot().await?.pages(keys);
     let (mut left, mut text) = (limit, Vec::new());
     while left > 0 {
         let Some(form) = form else {
-            let page = pages.next().await.map_err(node_failure)?;
+            let page = pages.next().await?;
             if page.is_empty() {
                 break;
             }
@@ -39,7 +38,7 @@ pub(super) async fn list(
             }
             continue;
         };
-        let page = pages.next_rows().await.map_err(node_failure)?;
+        let page = pages.next_rows().await?;
         if page.is_empty() {
             break;
         }
@@ -60,7 +59,7 @@ pub(super) async fn list(
     }
     if is_partial {
         let message = "the result is incomplete: the log is damaged, and is not repaired yet; see `quorate doctor`";
-        return Err(Failure::new(Code::Storage, message));
+        return Err(Failure::storage(message));
     }
     Ok(())
 }

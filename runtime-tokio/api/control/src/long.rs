@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use super::failures::node_failure;
 use super::hosted::{Hosted, Replies, send};
 use super::lines::read_payload;
-use super::protocol::{Blob, Code, Failure, Reply, Request, WrittenDoc};
+use super::protocol::{Blob, Failure, Reply, Request, WrittenDoc};
 use super::writing::{change, is_open, may_write};
 
 /// Maximum size of one piece, in bytes.
@@ -103,7 +103,7 @@ pub(super) async fn send_blob(
 }
 
 async fn next_piece(source: &mut Pieces) -> Result<Option<Bytes>, Failure> {
-    let unreadable = |error| Failure::new(Code::Failed, format!("cannot read the value: {error}"));
+    let unreadable = |error| Failure::failed(format!("cannot read the value: {error}"));
     let piece = source.recv().await.transpose().map_err(unreadable)?;
     Ok(piece.filter(|piece| !piece.is_empty()))
 }
@@ -120,10 +120,10 @@ async fn begin(hosted: &Hosted, key: &Blob) -> Result<Upload, Failure> {
 
 async fn finish(hosted: &Hosted, key: Blob, upload: Upload) -> Result<WrittenDoc, Failure> {
     let done = upload.finish().await.map_err(NodeError::from);
-    let (reference, _pin) = done.map_err(node_failure)?;
+    let (reference, _pin) = done?;
     if is_artifact(&key) {
         let written = hosted.node.put(&key.0, reference.text().as_bytes()).await;
-        let Link { author, seq, hash } = written.map_err(node_failure)?;
+        let Link { author, seq, hash } = written?;
         return Ok(WrittenDoc {
             author: author.to_string(),
             seq,
@@ -147,7 +147,7 @@ pub(super) async fn read(
     replies: &Replies,
 ) -> Result<(), Failure> {
     if Reference::read(&reference.0).is_none() {
-        return Err(Failure::new(Code::Usage, "this is not a blob reference"));
+        return Err(Failure::usage("this is not a blob reference"));
     }
     let value = Value::Register(reference.0.into());
     let item = Item { key: Vec::new(), value, conflict: false };

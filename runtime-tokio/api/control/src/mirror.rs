@@ -21,7 +21,7 @@ use quorate_core::ticket::TicketError;
 use quorate_runtime_tokio::host::handle::Stopped;
 use quorate_runtime_tokio::mirror::{Mirror, TokenError};
 
-use super::failures::{node_failure, write_failure};
+use super::failures::write_failure;
 use super::hosted::{Hosted, Replies, send};
 use super::ids::{check_prefix_length, full_id};
 use super::nodes::resolve_strictly;
@@ -41,7 +41,7 @@ pub(super) async fn answer(
     request: MirrorAsk,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let Some(mirror) = &hosted.mirror else { return Err(stopped(Stopped)) };
+    let Some(mirror) = &hosted.mirror else { return Err(Stopped.into()) };
     let answers = match request {
         MirrorAsk::Status { owner, store } => status(mirror, owner, store).await?,
         MirrorAsk::Trust { node, quota_bytes, trusted } => {
@@ -53,15 +53,15 @@ pub(super) async fn answer(
             };
             let trust = trusted.then_some(Trust { quota_bytes });
             check_quota(mirror, node, quota_bytes.filter(|_| trusted)).await?;
-            mirror.command(Command::Trust { node, trust }).await.map_err(stopped)?;
+            mirror.command(Command::Trust { node, trust }).await?;
             let query = move |machine: &Machine| {
                 machine.books().is_some_and(|books| books.trusted().contains_key(&node))
             };
             let wanted = trusted;
-            let trusted = mirror.look(query).await.map_err(stopped)?;
+            let trusted = mirror.look(query).await?;
             if wanted && !trusted {
                 let message = format!("the limit of {MAX_TRUSTED} trusted nodes has been reached");
-                return Err(Failure::new(Code::Refused, message));
+                return Err(Failure::refused(message));
             }
             let shared_by = shared_by(mirror, node).await?;
             vec![MirrorAnswer::Trusted { node: node.to_string(), trusted, shared_by }]
@@ -72,8 +72,7 @@ pub(super) async fn answer(
             let lifetime = Duration::from_millis(lifetime_ms);
             let token = mirror.give_token(node, quota_bytes, lifetime).await;
             let token = token.map_err(token_failure)?.ok_or_else(|| {
-                Failure::new(
-                    Code::Unreachable,
+                Failure::unreachable(
                     "this node has no listen address, so a token holder could not connect to it",
                 )
             })?;
@@ -109,18 +108,18 @@ pub(super) async fn answer(
         MirrorAsk::List => annotate_problems(hosted, sides(mirror, None).await?).await?,
         MirrorAsk::Renew { mirror: named } => {
             let named = resolve_mirror(mirror, named.as_deref()).await?;
-            mirror.command(Command::Renew(named)).await.map_err(stopped)?;
+            mirror.command(Command::Renew(named)).await?;
             let answered = mirror.until(RESPONSE_TIMEOUT, move |machine| {
                 leases(machine, named).all(|side| !side.linked || !side.is_asked()).then_some(())
             });
-            if answered.await.map_err(stopped)?.is_none() {
+            if answered.await?.is_none() {
                 return Err(no_response());
             }
             let refusal = move |machine: &Machine| {
                 leases(machine, named).find_map(|it| Some((it.using.mirror, it.refusal?)))
             };
-            if let Some((id, why)) = mirror.look(refusal).await.map_err(stopped)? {
-                return Err(Failure::new(Code::Refused, format!("{}: {why}", id.short())));
+            if let Some((id, why)) = mirror.look(refusal).await? {
+                return Err(Failure::refused(format!("{}: {why}", id.short())));
             }
             annotate_problems(hosted, sides(mirror, named).await?).await?
         }
@@ -134,8 +133,8 @@ pub(super) async fn answer(
         MirrorAsk::Collect { low_bytes } => {
             let plan = plan(mirror, low_bytes).await?;
             let low_bytes = low_watermark(mirror, low_bytes).await?;
-            mirror.command(Command::Collect { low_bytes }).await.map_err(stopped)?;
-            mirror.look(|_| ()).await.map_err(stopped)?;
+            mirror.command(Command::Collect { low_bytes }).await?;
+            mirror.look(|_| ()).await?;
             plan
         }
         MirrorAsk::History => history(mirror).await?,
@@ -156,7 +155,7 @@ fn shared_doc((owner, mirror): (NodeId, NodeId)) -> SharedDoc {
 
 async fn shared_by(mirror: &Mirror, node: NodeId) -> Result<Option<String>, Failure> {
     let found = mirror.look(move |it| it.shared_owners().find(|(owner, _)| *owner == node));
-    Ok(found.await.map_err(stopped)?.map(|(_, other)| other.to_string()))
+    Ok(found.await?.map(|(_, other)| other.to_string()))
 }
 
 /// Returns the status of each mirror that this node uses, including any problem.
@@ -175,7 +174,7 @@ pub(super) async fn quota_usage(mirror: &Mirror) -> Result<Option<(bool, String)
     let query = |machine: &Machine| {
         machine.books().map(|books| (books.held_bytes(), books.terms().quota_bytes))
     };
-    let found = mirror.look(query).await.map_err(stopped)?;
+    let found = mirror.look(query).await?;
     Ok(found.map(|(used, quota)| {
         (used < quota, format!("mirrored stores use {used} bytes of a quota of {quota}"))
     }))
@@ -184,7 +183,7 @@ pub(super) async fn quota_usage(mirror: &Mirror) -> Result<Option<(bool, String)
 /// Returns the eviction history: which stores were evicted, and why.
 async fn history(mirror: &Mirror) -> Result<Vec<MirrorAnswer>, Failure> {
     let query = |machine: &Machine| machine.evictions().copied().collect::<Vec<_>>();
-    let evictions = mirror.look(query).await.map_err(stopped)?;
+    let evictions = mirror.look(query).await?;
     let doc = |eviction: quorate_core::mirror::Eviction| EvictionDoc {
         at_ms: eviction.at.0,
         store: eviction.store.to_string(),
@@ -194,10 +193,6 @@ async fn history(mirror: &Mirror) -> Result<Vec<MirrorAnswer>, Failure> {
         told: eviction.told,
     };
     Ok(evictions.into_iter().map(|eviction| MirrorAnswer::Evicted(doc(eviction))).collect())
-}
-
-fn stopped(error: Stopped) -> Failure {
-    Failure::new(Code::Unreachable, error.to_string())
 }
 
 fn token_failure(error: TokenError) -> Failure {
@@ -231,7 +226,7 @@ async fn resolve_owner(hosted: &Hosted, mirror: &Mirror, text: &str) -> Result<N
 
 fn no_mirror() -> Failure {
     let message = "this node is not a mirror: start it with `quorate mirror serve`";
-    Failure::new(Code::Refused, message)
+    Failure::refused(message)
 }
 
 /// Checks that the mirror can reserve `quota_bytes` for `node` in addition to the quotas reserved
@@ -257,13 +252,13 @@ async fn check_quota(
         "cannot reserve {wanted} bytes: of the total quota of {all}, only {left} are available for {}",
         node.short()
     );
-    Err(Failure::new(Code::Refused, message))
+    Err(Failure::refused(message))
 }
 
 fn no_response() -> Failure {
     let message =
         "a mirror did not respond: `quorate mirror list` shows which mirrors are connected";
-    Failure::new(Code::Unreachable, message)
+    Failure::unreachable(message)
 }
 
 async fn is_mirror(mirror: &Mirror) -> Result<(), Failure> {
@@ -276,7 +271,7 @@ async fn with_accounting<T: Send + 'static>(
     query: impl FnOnce(&Machine, &Books) -> T + Send + 'static,
 ) -> Result<T, Failure> {
     let found = mirror.look(move |machine| machine.books().map(|books| query(machine, books)));
-    found.await.map_err(stopped)?.ok_or_else(no_mirror)
+    found.await?.ok_or_else(no_mirror)
 }
 
 async fn status(
@@ -324,7 +319,7 @@ async fn status(
         answers
     });
     match (answers.await?, nothing) {
-        (none, Some(nothing)) if none.is_empty() => Err(Failure::new(Code::NotFound, nothing)),
+        (none, Some(nothing)) if none.is_empty() => Err(Failure::not_found(nothing)),
         (answers, _) => Ok(answers),
     }
 }
@@ -369,47 +364,48 @@ async fn start_using(
     named: &str,
     (priority, selection): (u8, Option<Selection>),
 ) -> Result<NodeId, Failure> {
-    let usage = |message: String| Failure::new(Code::Usage, message);
     let (id, address, token) = match named.parse::<Signed>() {
         Ok(signed) => {
             let token = signed
                 .token()
-                .ok_or_else(|| usage("that is not a valid mirror token".to_owned()))?;
+                .ok_or_else(|| Failure::usage("that is not a valid mirror token".to_owned()))?;
             (token.mirror, token.address.clone(), Some(signed.clone()))
         }
         Err(TicketError::NotATicket) => {
             let (id, address) = named.split_once('@').ok_or_else(|| {
-                usage(format!("`{named}` is neither a mirror token nor a mirror address of the form ID@HOST:PORT"))
+                Failure::usage(format!("`{named}` is neither a mirror token nor a mirror address of the form ID@HOST:PORT"))
             })?;
             let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
             if port.is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
-                return Err(usage(format!("`{address}` is not an address of the form HOST:PORT")));
+                return Err(Failure::usage(format!(
+                    "`{address}` is not an address of the form HOST:PORT"
+                )));
             }
             (full_id(id)?, address.to_owned(), None)
         }
         Err(TicketError::Damaged) => {
             let message = "the token is incomplete or mistyped: copy it again in full";
-            return Err(usage(message.to_owned()));
+            return Err(Failure::usage(message.to_owned()));
         }
-        Err(error) => return Err(usage(error.to_string())),
+        Err(error) => return Err(Failure::usage(error.to_string())),
     };
     let saved =
         move |machine: &Machine| matching_sides(machine, Some(id)).next()?.using.token.clone();
-    let saved = mirror.look(saved).await.map_err(stopped)?;
+    let saved = mirror.look(saved).await?;
     bug!(mirror_token_is_dropped => let saved = None);
     let token = token.or(saved);
     recovery::rejoin(hosted, id, &address).await?;
     let query = move |machine: &Machine| {
         machine.sides().any(|side| side.using.mirror == id) || machine.sides().count() < MAX_MIRRORS
     };
-    if !mirror.look(query).await.map_err(stopped)? {
+    if !mirror.look(query).await? {
         let message = format!("the limit of {MAX_MIRRORS} mirrors in use has been reached");
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
-    match hosted.node.standing(id).await.map_err(node_failure)? {
+    match hosted.node.standing(id).await? {
         Some(State::Active) => {
             let message = format!("{}: {}", id.short(), Refusal::Member);
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         }
         Some(State::Removed) => {
             // A removed mirror stays removed until it is explicitly readmitted, which this command
@@ -420,9 +416,9 @@ async fn start_using(
         _ => {}
     }
     let using = Using { mirror: id, address, token, priority, leaving: false };
-    mirror.command(Command::Use(Box::new(using))).await.map_err(stopped)?;
+    mirror.command(Command::Use(Box::new(using))).await?;
     if let Some(stores) = selection {
-        mirror.command(Command::Select { mirror: id, stores }).await.map_err(stopped)?;
+        mirror.command(Command::Select { mirror: id, stores }).await?;
     }
     Ok(id)
 }
@@ -434,7 +430,7 @@ async fn await_receipts(hosted: &Hosted, mirror: &Mirror, id: NodeId) -> Result<
         let side = machine.sides().find(|side| side.using.mirror == id)?;
         is_answered(side).then(|| (machine.selection(&id), side.refusal))
     });
-    match answered.await.map_err(stopped)? {
+    match answered.await? {
         Some((selection, None)) => {
             let wanted = stores::selected(hosted, &selection).len();
             let all = mirror.until(RESPONSE_TIMEOUT / 4, move |machine| {
@@ -442,11 +438,11 @@ async fn await_receipts(hosted: &Hosted, mirror: &Mirror, id: NodeId) -> Result<
                 let sides = sides.filter(|side| side.using.mirror == id && !side.using.leaving);
                 (sides.filter(|side| is_answered(side)).count() == wanted).then_some(())
             });
-            all.await.map(drop).map_err(stopped)
+            all.await.map(drop).map_err(Failure::from)
         }
         Some((_, Some(reason))) => {
             let message = format!("{}: {reason}; the request is retried periodically", id.short());
-            Err(Failure::new(Code::Refused, message))
+            Err(Failure::refused(message))
         }
         None => {
             let message = format!(
@@ -454,7 +450,7 @@ async fn await_receipts(hosted: &Hosted, mirror: &Mirror, id: NodeId) -> Result<
                  ignores a key that has been rotated since it was saved: use the latest `identity.key`",
                 id.short()
             );
-            Err(Failure::new(Code::Unreachable, message))
+            Err(Failure::unreachable(message))
         }
     }
 }
@@ -477,7 +473,7 @@ fn leases(machine: &Machine, named: Option<NodeId>) -> impl Iterator<Item = &Sid
 async fn sides(mirror: &Mirror, named: Option<NodeId>) -> Result<Vec<MirrorAnswer>, Failure> {
     let query =
         move |machine: &Machine| matching_sides(machine, named).map(side_doc).collect::<Vec<_>>();
-    let sides = mirror.look(query).await.map_err(stopped)?;
+    let sides = mirror.look(query).await?;
     Ok(sides.into_iter().map(|side| MirrorAnswer::Side(Box::new(side))).collect())
 }
 
@@ -493,19 +489,19 @@ async fn annotate_problems(
         }
         if let MirrorAnswer::Side(side) = answer
             && let Ok(mirror) = full_id(&side.mirror)
-            && hosted.node.standing(mirror).await.map_err(node_failure)? == Some(State::Removed)
+            && hosted.node.standing(mirror).await? == Some(State::Removed)
         {
             let removed = "it was removed from the store and receives no new entries; `quorate mirror use` readmits it";
             side.refusal = Some(removed.to_owned());
         }
     }
-    let (peers, _) = hosted.node.peers().await.map_err(node_failure)?;
+    let (peers, _) = hosted.node.peers().await?;
     let full = peers.iter().filter(|peer| peer.full);
     let full: Vec<String> = full.map(|peer| peer.node.to_string()).collect();
     if full.is_empty() {
         return Ok(answers);
     }
-    let entries = hosted.node.quick_status().await.map_err(node_failure)?.node.held;
+    let entries = hosted.node.quick_status().await?.node.held;
     for answer in &mut answers {
         if let MirrorAnswer::Side(side) = answer
             && full.contains(&side.mirror)
@@ -557,10 +553,10 @@ fn verdict_name(verdict: Verdict) -> &'static str {
 /// prefix is given.
 async fn resolve_mirror(mirror: &Mirror, named: Option<&str>) -> Result<Option<NodeId>, Failure> {
     let query = |machine: &Machine| machine.sides().map(|side| side.using.mirror).collect();
-    let all: Vec<NodeId> = mirror.look(query).await.map_err(stopped)?;
+    let all: Vec<NodeId> = mirror.look(query).await?;
     let Some(named) = named else {
         let none = "this node does not use any mirror: add one with `quorate mirror use`";
-        return if all.is_empty() { Err(Failure::new(Code::NotFound, none)) } else { Ok(None) };
+        return if all.is_empty() { Err(Failure::not_found(none)) } else { Ok(None) };
     };
     let found: Vec<_> = all.iter().filter(|id| id.to_string().starts_with(named)).collect();
     match found[..] {
@@ -569,7 +565,7 @@ async fn resolve_mirror(mirror: &Mirror, named: Option<&str>) -> Result<Option<N
             let (count, many) = (found.len(), "give more digits");
             let message = format!("{count} mirrors in use have an id that begins with `{named}`");
             let message = if count > 1 { format!("{message}: {many}") } else { message };
-            Err(Failure::new(Code::NotFound, message))
+            Err(Failure::not_found(message))
         }
     }
 }
@@ -579,23 +575,23 @@ async fn audit(mirror: &Mirror, named: Option<String>) -> Result<Vec<MirrorAnswe
     let named = resolve_mirror(mirror, named.as_deref()).await?;
     let count = |side: &Side| side.audits.values().sum::<u64>();
     let before = move |machine: &Machine| leases(machine, named).map(count).collect::<Vec<u64>>();
-    let before = mirror.look(before).await.map_err(stopped)?;
-    mirror.command(Command::Audit(named)).await.map_err(stopped)?;
+    let before = mirror.look(before).await?;
+    mirror.command(Command::Audit(named)).await?;
     let judged = mirror.until(RESPONSE_TIMEOUT, move |machine| {
         let now = leases(machine, named).map(count);
         now.zip(&before).all(|(now, before)| now > *before).then_some(())
     });
-    if judged.await.map_err(stopped)?.is_none() {
+    if judged.await?.is_none() {
         return Err(no_response());
     }
     let sides = sides(mirror, named).await?;
     let has_failed = move |machine: &Machine| {
         leases(machine, named).any(|side| side.verdict == Some(Verdict::Failed))
     };
-    if mirror.look(has_failed).await.map_err(stopped)? {
+    if mirror.look(has_failed).await? {
         let message = "a mirror failed the audit: it does not have data that it acknowledged. `quorate \
              mirror list` shows which mirror";
-        return Err(Failure::new(Code::Failed, message));
+        return Err(Failure::failed(message));
     }
     Ok(sides)
 }
@@ -608,20 +604,20 @@ async fn delete(
     store: &str,
     named: Option<String>,
 ) -> Result<MirrorAnswer, Failure> {
-    let own = hosted.node.status().await.map_err(node_failure)?.founding;
+    let own = hosted.node.status().await?.founding;
     let own = own.map(|founding| founding.store().to_string());
     let wanted = store.to_ascii_lowercase();
     let held = |machine: &Machine| {
         let stores = machine.books().into_iter().flat_map(|books| books.stores());
         stores.map(|(store, _)| *store).collect::<Vec<Hash>>()
     };
-    let held = mirror.look(held).await.map_err(stopped)?;
+    let held = mirror.look(held).await?;
     let here: Vec<Hash> =
         held.into_iter().filter(|store| store.to_string().starts_with(&wanted)).collect();
     let own = own.filter(|own| own.starts_with(&wanted));
     if wanted.is_empty() || here.len() + usize::from(own.is_some()) > 1 {
         let message = format!("more than one store has an id that begins with `{store}`");
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     if let Some(own) = own {
         check_prefix_length(&wanted, &own)?;
@@ -629,15 +625,15 @@ async fn delete(
         let query = move |machine: &Machine| {
             matching_sides(machine, named).map(|side| side.using.mirror).collect::<Vec<_>>()
         };
-        for mirror_id in mirror.look(query).await.map_err(stopped)? {
-            mirror.command(Command::Leave(mirror_id)).await.map_err(stopped)?;
+        for mirror_id in mirror.look(query).await? {
+            mirror.command(Command::Leave(mirror_id)).await?;
         }
         let has_left =
             move |machine: &Machine| matching_sides(machine, named).next().is_none().then_some(());
-        if mirror.until(RESPONSE_TIMEOUT, has_left).await.map_err(stopped)?.is_none() {
+        if mirror.until(RESPONSE_TIMEOUT, has_left).await?.is_none() {
             let message = "a mirror has not responded yet: it will be notified as soon as it is reachable; \
                  repeat this command to drop it without notifying it";
-            return Err(Failure::new(Code::Unreachable, message));
+            return Err(Failure::unreachable(message));
         }
         let mirror = named.map(|named| named.to_string());
         return Ok(MirrorAnswer::Deleted { store: own, mirror, returns: Vec::new() });
@@ -645,7 +641,7 @@ async fn delete(
     is_mirror(mirror).await?;
     let [found] = here[..] else {
         let message = format!("this mirror has no store whose id begins with `{store}`");
-        return Err(Failure::new(Code::NotFound, message));
+        return Err(Failure::not_found(message));
     };
     check_prefix_length(&wanted, &found)?;
     let returns = with_accounting(mirror, move |machine, books| {
@@ -664,8 +660,8 @@ async fn delete(
             .collect()
     });
     let returns = returns.await?;
-    mirror.command(Command::Evict(found)).await.map_err(stopped)?;
-    mirror.look(|_| ()).await.map_err(stopped)?;
+    mirror.command(Command::Evict(found)).await?;
+    mirror.look(|_| ()).await?;
     Ok(MirrorAnswer::Deleted { store: found.to_string(), mirror: None, returns })
 }
 

@@ -13,10 +13,9 @@ use quorate_core::store::Change;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::read::{Keys, Value};
 
-use super::failures::node_failure;
 use super::ids::{SURE_DIGITS, full_id};
+use super::protocol::Failure;
 use super::protocol::cluster::SeatDoc;
-use super::protocol::{Code, Failure};
 
 pub(super) const NAMES: &str = ".quorate/names/";
 /// Maximum length of an alias, in bytes.
@@ -45,7 +44,7 @@ async fn used_and_freed(node: &Node) -> Result<(Aliases, Aliases), Failure> {
     if used.is_empty() {
         return Ok(Default::default());
     }
-    let members = node.quick_status().await.map_err(node_failure)?.members;
+    let members = node.quick_status().await?.members;
     let removed = members.iter().filter(|member| member.state == State::Removed);
     let freed = removed.filter_map(|member| used.remove_entry(&member.node.to_string())).collect();
     Ok((used, freed))
@@ -54,11 +53,11 @@ async fn used_and_freed(node: &Node) -> Result<(Aliases, Aliases), Failure> {
 async fn stored(node: &Node) -> Result<Aliases, Failure> {
     // Do not wait for the node to catch up: status output shows aliases, and must be available
     // before then.
-    let snapshot = node.snapshot_at_once().await.map_err(node_failure)?;
+    let snapshot = node.snapshot_at_once().await?;
     let keys = Keys { prefix: NAMES.as_bytes().to_vec(), ..Keys::default() };
     let (mut all, mut last) = (BTreeMap::new(), None::<Vec<u8>>);
     loop {
-        let page = snapshot.page(&keys, last.as_deref()).await.map_err(node_failure)?;
+        let page = snapshot.page(&keys, last.as_deref()).await?;
         let Some(item) = page.last() else { return Ok(all) };
         last = Some(item.key.clone());
         for item in page {
@@ -88,8 +87,8 @@ pub struct Member {
 /// Returns the members of the cluster, according to this node's local state.
 pub async fn members(node: &Node) -> Result<Vec<Member>, Failure> {
     let cluster = node.cluster().status().await;
-    let cluster = cluster.map_err(|error| Failure::new(Code::Unreachable, error.to_string()))?;
-    let (peers, _) = node.peers().await.map_err(node_failure)?;
+    let cluster = cluster.map_err(|error| Failure::unreachable(error.to_string()))?;
+    let (peers, _) = node.peers().await?;
     let names = all(node).await?;
     let members = cluster.members.iter().map(|member| {
         let address = if member.node == node.id() {
@@ -127,7 +126,7 @@ pub(super) async fn named(node: &Node, name: &str) -> Result<Option<NodeId>, Fai
         [one] => Ok(Some(one)),
         _ => {
             let message = format!("{} nodes are named `{name}`: use a node id", found.len());
-            Err(Failure::new(Code::Usage, message))
+            Err(Failure::usage(message))
         }
     }
 }
@@ -144,7 +143,7 @@ pub fn validate(name: &str) -> Result<(), Failure> {
         "`{name}` is not a valid name: use letters, digits, `-`, `_` and `.`, at most {MAX_BYTES} \
          bytes, and nothing that looks like the first {SURE_DIGITS} digits of an id"
     );
-    Err(Failure::new(Code::Usage, message))
+    Err(Failure::usage(message))
 }
 
 #[cfg(test)]

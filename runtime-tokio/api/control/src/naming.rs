@@ -9,7 +9,7 @@ use super::hosted::{Hosted, Replies, send};
 use super::ids::full_id;
 use super::names::{NAMES, all, assign, validate};
 use super::nodes::{check_not_removed, resolve};
-use super::protocol::{Code, Failure, NameAsk, Reply};
+use super::protocol::{Failure, NameAsk, Reply};
 
 pub(super) async fn answer(
     hosted: &Hosted,
@@ -34,11 +34,11 @@ pub(super) async fn answer(
             for (other, of) in all(&hosted.node).await? {
                 if of == name && other != who && !take_over(hosted, &other, &who).await? {
                     let message = format!("`{name}` is already the name of {other}");
-                    return Err(Failure::new(Code::Refused, message));
+                    return Err(Failure::refused(message));
                 }
             }
             let changes = assign(&hosted.node, &who, &name).await?;
-            hosted.node.write(changes).await.map_err(node_failure)?;
+            hosted.node.write(changes).await?;
             send(replies, Reply::Name { who, name }).await
         }
         NameAsk::Take { who } => {
@@ -52,7 +52,7 @@ pub(super) async fn answer(
 async fn resolve_subject(node: &Node, who: &str) -> Result<String, Failure> {
     if who.starts_with("npub") {
         let wrong = |error: quorate_runtime_tokio::rollout::keys::KeyError| {
-            Failure::new(Code::Usage, error.to_string())
+            Failure::usage(error.to_string())
         };
         return parse_public(who).map(|key| npub(&key)).map_err(wrong);
     }

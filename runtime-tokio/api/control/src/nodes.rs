@@ -7,10 +7,9 @@ use quorate_core::membership::State;
 use quorate_runtime_tokio::Node;
 use tokio::time::{Instant, sleep};
 
-use super::failures::node_failure;
 use super::ids::{check_prefix_length, full_id};
 use super::names::named;
-use super::protocol::{Code, Failure};
+use super::protocol::Failure;
 
 /// Maximum time to wait for an invitation made on another member to reach this node.
 const INVITATION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,7 +25,7 @@ pub(super) async fn resolve(node: &Node, text: &str) -> Result<NodeId, Failure> 
     if let Some(id) = named(node, text).await? {
         return Ok(id);
     }
-    let found = node.find(text).await.map_err(node_failure)?;
+    let found = node.find(text).await?;
     match found[..] {
         [one] => Ok(one),
         [] => {
@@ -34,12 +33,12 @@ pub(super) async fn resolve(node: &Node, text: &str) -> Result<NodeId, Failure> 
                 "no known node has the name or id prefix `{text}`; `quorate status` lists the \
                  nodes, and `quorate name NODE-ID NAME` gives a node a name"
             );
-            Err(Failure::new(Code::NotFound, message))
+            Err(Failure::not_found(message))
         }
         _ => {
             let message =
                 format!("the ids of {} nodes begin with `{text}`: give more digits", found.len());
-            Err(Failure::new(Code::Usage, message))
+            Err(Failure::usage(message))
         }
     }
 }
@@ -47,7 +46,7 @@ pub(super) async fn resolve(node: &Node, text: &str) -> Result<NodeId, Failure> 
 /// Resolves a node that a command gives work or a role to, and refuses one that can never take it.
 pub(super) async fn resolve_target(mesh: &Node, text: &str) -> Result<NodeId, Failure> {
     let node = resolve(mesh, text).await?;
-    let why = match mesh.standing(node).await.map_err(node_failure)? {
+    let why = match mesh.standing(node).await? {
         Some(State::Active) | None => return Ok(node),
         Some(State::Removed) => REMOVED,
         Some(State::Forked) => "has forked its chain and must be replaced",
@@ -58,7 +57,7 @@ pub(super) async fn resolve_target(mesh: &Node, text: &str) -> Result<NodeId, Fa
 
 /// Fails if `node` was removed from the mesh.
 pub(super) async fn check_not_removed(mesh: &Node, node: NodeId) -> Result<(), Failure> {
-    match mesh.standing(node).await.map_err(node_failure)? {
+    match mesh.standing(node).await? {
         Some(State::Removed) => Err(unusable(node, REMOVED)),
         _ => Ok(()),
     }
@@ -68,7 +67,7 @@ pub(super) async fn check_not_removed(mesh: &Node, node: NodeId) -> Result<(), F
 pub(super) fn unusable(node: NodeId, why: &str) -> Failure {
     let message =
         format!("{} {why}: choose another node; `quorate status` lists them", node.short());
-    Failure::new(Code::Refused, message)
+    Failure::refused(message)
 }
 
 /// Resolves a node for a destructive command. An id prefix must be long enough to rule out a typo.
@@ -84,7 +83,7 @@ pub(super) async fn resolve_strictly(node: &Node, text: &str) -> Result<NodeId, 
 pub(super) async fn is_member(mesh: &Node, node: NodeId) -> Result<(), Failure> {
     let until = Instant::now() + INVITATION_TIMEOUT;
     loop {
-        let state = mesh.standing(node).await.map_err(node_failure)?;
+        let state = mesh.standing(node).await?;
         match state {
             Some(State::Active) => return Ok(()),
             None if Instant::now() < until => sleep(POLL_INTERVAL).await,
@@ -95,7 +94,7 @@ pub(super) async fn is_member(mesh: &Node, node: NodeId) -> Result<(), Failure> 
                      with `quorate invite` and let it join first; `quorate status` lists the \
                      members"
                 );
-                return Err(Failure::new(Code::Refused, message));
+                return Err(Failure::refused(message));
             }
         }
     }

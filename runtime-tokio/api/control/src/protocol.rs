@@ -54,6 +54,7 @@ use joining::{JoinTokenAnswer, JoinTokenAsk};
 use key::{KeyAnswer, KeyAsk};
 use mirror::{MirrorAnswer, MirrorAsk};
 use proof::{ProofDoc, RootDoc};
+use properties::{Confirmation, Effect, Properties, change, read, store_write};
 use rollout::{RolloutAnswer, RolloutAsk};
 use scrub::ScrubReportDoc;
 use service::{ServiceAnswer, ServiceAsk};
@@ -291,6 +292,89 @@ tagged! { "request"
     }
 }
 
+impl Request {
+    /// Returns the effects and requirements of this request.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub fn properties(&self) -> Properties<'_> {
+        match self {
+            Request::Get { .. }
+            | Request::GetLong { .. }
+            | Request::List { .. }
+            | Request::History { .. }
+            | Request::Heads { .. }
+            | Request::Ping
+            | Request::Root { publish: false }
+            | Request::Prove { .. }
+            | Request::Audit { .. }
+            | Request::Status { .. }
+            | Request::Peers
+            | Request::Doctor { trust_disk: false }
+            | Request::Import { dry_run: true, .. }
+            | Request::ImportPage { dry_run: true, .. } => read(),
+            Request::Watch { .. } | Request::Sync { .. } => read().online(),
+            Request::Put { .. }
+            | Request::PutLong { .. }
+            | Request::Delete { .. }
+            | Request::CounterAdd { .. }
+            | Request::CounterSet { .. }
+            | Request::SetAdd { .. }
+            | Request::SetRemove { .. }
+            | Request::SetChange { .. }
+            | Request::Batch { .. }
+            | Request::Import { dry_run: false, .. }
+            | Request::ImportPage { dry_run: false, .. } => store_write(),
+            Request::Snapshot { ask } => ask.properties(),
+            Request::Event { ask } => ask.properties().online(),
+            Request::Invite { node, mirror: false } => store_write().audited("invite", node),
+            Request::Invite { node, mirror: true } => store_write().audited("invite mirror", node),
+            Request::Root { publish: true } => {
+                store_write().audited_frequent("publish root", String::new())
+            }
+            Request::Join { .. } => store_write().audited("join", ""),
+            Request::Remove { node, .. } => {
+                let question =
+                    "Permanently remove {} from the mesh? Its future writes will have no effect.";
+                let confirmation = Confirmation::AboutId(question, node);
+                store_write().audited("remove", node).confirmed(confirmation)
+            }
+            Request::Names { ask } => ask.properties(),
+            Request::Doctor { trust_disk: true } => {
+                let question = "Resume writing from the data on this disk? Anything missing from it will be lost.";
+                change().audited("trust disk", "").confirmed(Confirmation::Question(question))
+            }
+            Request::Scrub { .. } => read().online().audited("scrub", ""),
+            Request::Store { ask } => ask.properties(),
+            Request::Token { ask } => ask.properties(),
+            Request::Cluster { ask, .. } => ask.properties(),
+            Request::Rollout { ask } => ask.properties().online(),
+            Request::Mirror { ask } => ask.properties().online(),
+            Request::App { ask, .. } => ask.properties().online(),
+            Request::Service { ask, .. } => ask.properties().online(),
+            Request::Zone { ask } => ask.properties().online(),
+            Request::Backup { ask } => ask.properties().online(),
+            Request::JoinToken { ask } => ask.properties(),
+            Request::Key { ask } => ask.properties(),
+            // A capture changes nothing, but is audited because it discloses data and store keys.
+            Request::Capture => read().online().audited("capture capsule", ""),
+            Request::Dev { ask } => ask.properties().online(),
+            Request::Isolate { isolated } => change()
+                .online()
+                .audited(if *isolated { "isolate node" } else { "reconnect node" }, ""),
+        }
+    }
+
+    /// Returns whether the request writes to the store that it is sent to.
+    pub fn writes(&self) -> bool {
+        self.properties().effect == Effect::StoreWrite
+    }
+
+    /// Returns whether the request changes any state, so that its outcome is unknown if no reply
+    /// arrives.
+    pub fn changes(&self) -> bool {
+        self.properties().effect != Effect::Read
+    }
+}
+
 tagged! { "names"
     /// A request about the aliases of nodes and maintainers.
     #[serde(deny_unknown_fields)]
@@ -298,6 +382,17 @@ tagged! { "names"
         List,
         Give { who: String, name: String },
         Take { who: String },
+    }
+}
+
+impl NameAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn properties(&self) -> Properties<'_> {
+        match self {
+            NameAsk::List => read(),
+            NameAsk::Give { who, name } => store_write().audited("name", &format!("{who} {name}")),
+            NameAsk::Take { who } => store_write().audited("take name", who),
+        }
     }
 }
 

@@ -6,18 +6,17 @@ use bytes::Bytes;
 use quorate_runtime_tokio::node::recorder::PANIC_FILE;
 use quorate_units::format_size;
 
-use super::failures::node_failure;
 use super::hosted::{Hosted, Replies, send};
-use super::protocol::{CheckDoc, Code, Failure, Reply};
+use super::protocol::{CheckDoc, Failure, Reply};
 
 /// Size of the pieces in which a capsule is sent, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 
 pub(super) async fn capture(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
-    let capsule = hosted.node.capture().await.map_err(node_failure)?.ok_or_else(|| {
+    let capsule = hosted.node.capture().await?.ok_or_else(|| {
         let message = "the flight recorder is off: restart the node with `--flight-recorder 64MB`, \
                        or set `flight_recorder` in quorate.toml";
-        Failure::new(Code::Refused, message)
+        Failure::refused(message)
     })?;
     let capsule = Bytes::from(capsule);
     for piece in capsule.chunks(PIECE_BYTES) {

@@ -16,7 +16,7 @@ pub(super) fn only_witness(name: &Name) -> Failure {
     let message = format!(
         "this zone is only the witness for `{name}` and has no replica of it: run the command in another zone"
     );
-    Failure::new(Code::Refused, message)
+    Failure::refused(message)
 }
 
 /// Converts a cluster error into a failure. `subject` is the key or lock name that the request
@@ -30,10 +30,10 @@ pub(super) fn failure(
     let error = match error {
         ClusterError::Refused(error) => error,
         ClusterError::Stopped => {
-            return Failure::new(Code::Unreachable, error.to_string()).unanswered();
+            return Failure::unreachable(error.to_string()).unanswered();
         }
         ClusterError::BadReply => {
-            return Failure::new(Code::Failed, error.to_string()).unanswered();
+            return Failure::failed(error.to_string()).unanswered();
         }
         ClusterError::TimedOut => {
             let message = format!("timed out waiting for `{subject}`");
@@ -83,39 +83,39 @@ fn rejection(me: NodeId, error: &Error) -> Failure {
             let message = "this node is not in a cluster: have a member add it with `quorate cluster add`, \
                  or if `quorate cluster status` finds no cluster in the mesh, create one with \
                  `quorate cluster init`";
-            Failure::new(Code::Refused, message)
+            Failure::refused(message)
         }
         Error::NotAMember(node) => {
             let message = format!("{} is not a member of the cluster", node.short());
-            Failure::new(Code::NotFound, message)
+            Failure::not_found(message)
         }
         Error::InCluster(id) => {
             let message = format!("this node is already in cluster {id}");
-            Failure::new(Code::Refused, message)
+            Failure::refused(message)
         }
         Error::OtherSeat(node) => {
             let message = format!(
                 "{} is already a member with a different role: remove it first",
                 node.short()
             );
-            Failure::new(Code::Refused, message)
+            Failure::refused(message)
         }
         Error::WrongSeat(node) => {
             let message =
                 format!("the role of {} in the cluster does not allow this", node.short());
-            Failure::new(Code::Refused, message)
+            Failure::refused(message)
         }
         Error::Behind { entries } => {
             let message = format!("the node is still {entries} entries behind: try again");
-            Failure::new(Code::Refused, message).with("entries", *entries)
+            Failure::refused(message).with("entries", *entries)
         }
-        Error::TooLarge => Failure::new(Code::Usage, error.to_string()),
+        Error::TooLarge => Failure::usage(error.to_string()),
         Error::Unreachable(node) => {
             let message =
                 format!("the leader is not connected to {}: is that node running?", node.short());
-            Failure::new(Code::Unreachable, message)
+            Failure::unreachable(message)
         }
-        Error::Halted => Failure::new(Code::Storage, error.to_string()),
+        Error::Halted => Failure::storage(error.to_string()),
         Error::OldCopy => {
             let message = format!(
                 "this node does not participate in its cluster: its data directory is a copy or \
@@ -125,7 +125,7 @@ fn rejection(me: NodeId, error: &Error) -> Failure {
                  this directory exists, run on this node: `quorate doctor --trust-disk`",
                 id = me.short()
             );
-            Failure::new(Code::Refused, message).with("reason", "old_copy")
+            Failure::refused(message).with("reason", "old_copy")
         }
         Error::Elsewhere(node) => {
             let message = format!(
@@ -133,16 +133,16 @@ fn rejection(me: NodeId, error: &Error) -> Failure {
                  only member, run `quorate cluster dissolve` on it",
                 node.short()
             );
-            Failure::new(Code::Refused, message)
+            Failure::refused(message)
         }
         Error::NotLost(reach) => not_lost(me, reach),
         Error::LastVoter => {
             let message = "that node is the last voter that stores data, so removing it would lose the \
                  cluster's data. To dissolve the cluster, remove the other members, then run on \
                  this node: `quorate cluster dissolve`";
-            Failure::new(Code::Refused, message)
+            Failure::refused(message)
         }
-        _ => Failure::new(Code::Refused, error.to_string()),
+        _ => Failure::refused(error.to_string()),
     }
 }
 
@@ -163,7 +163,7 @@ fn not_lost(me: NodeId, reach: &Reach) -> Failure {
             if leader.is_some() { 2 * wait_s } else { wait_s }
         ),
     };
-    Failure::new(Code::Refused, unreachable_failure(me, &why, reach).message)
+    Failure::refused(unreachable_failure(me, &why, reach).message)
 }
 
 /// Converts a refusal by the registry into a failure.
@@ -243,7 +243,7 @@ fn unreachable_failure(me: NodeId, problem: &str, reach: &Reach) -> Failure {
         )
     };
     let ids = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
-    Failure::new(Code::Unreachable, message)
+    Failure::unreachable(message)
         .with("leader", leader.map(|leader| leader.to_string()))
         .with("reachable", ids(reachable))
         .with("unreachable", ids(unreachable))
@@ -266,7 +266,7 @@ pub(super) fn recovery_warning(voters: &[NodeId], last: u64) -> Failure {
         named.join(" ")
     );
     let ids: Vec<String> = voters.iter().map(NodeId::to_string).collect();
-    Failure::new(Code::Refused, message).with("gives_up", ids)
+    Failure::refused(message).with("gives_up", ids)
 }
 
 /// Returns the failure for a node that cannot be removed from the mesh because it could not be

@@ -24,7 +24,7 @@ use super::protocol::rollout::{
     ConflictDoc, FallbackDoc, HappenedDoc, MaintainerDoc, OutcomeDoc, ProposalDoc, ReportDoc,
     RolloutAnswer, RolloutAsk, RolloutDoc, VoteDoc, WaveDoc,
 };
-use super::protocol::{Code, Failure, Reply};
+use super::protocol::{Failure, Reply};
 
 /// Maximum number of past proposals, which no longer have votes, shown in the status.
 const MAX_PAST: usize = 8;
@@ -44,7 +44,7 @@ pub(super) async fn answer(
         RolloutAsk::Status { version: Some(text) } => {
             let version = parse_version(&text)?;
             respond(status_answer(standing(hosted, rollout, Some(version.clone())).await?)).await?;
-            for report in reports(rollout, version).await.map_err(stopped)? {
+            for report in reports(rollout, version).await? {
                 respond(RolloutAnswer::Report(report)).await?;
             }
             Ok(())
@@ -57,21 +57,20 @@ pub(super) async fn answer(
             respond(maintainers(rollout).await?).await
         }
         RolloutAsk::Hold => {
-            rollout.command(Command::Hold).await.map_err(stopped)?;
+            rollout.command(Command::Hold).await?;
             respond(RolloutAnswer::Held { held: is_paused(rollout).await? }).await
         }
         RolloutAsk::Resume => {
-            rollout.command(Command::Resume).await.map_err(stopped)?;
+            rollout.command(Command::Resume).await?;
             respond(RolloutAnswer::Held { held: is_paused(rollout).await? }).await
         }
         RolloutAsk::Retry { version } => respond(retry(rollout, version).await?).await,
         RolloutAsk::Away { node, away } => {
             let node = resolve_listed(hosted, rollout, &node).await?;
-            rollout.command(Command::Away { node, away }).await.map_err(stopped)?;
+            rollout.command(Command::Away { node, away }).await?;
             // The change is durable once this query returns.
             let away = rollout.look(move |machine| machine.kept().away().contains(&node)).await;
-            respond(RolloutAnswer::Away { node: node.to_string(), away: away.map_err(stopped)? })
-                .await
+            respond(RolloutAnswer::Away { node: node.to_string(), away: away? }).await
         }
     }
 }
@@ -83,21 +82,17 @@ fn status_answer(status: RolloutDoc) -> RolloutAnswer {
 fn rollouts_disabled() -> Failure {
     let message =
         "this node does not participate in rollouts: start it with `quorate up --rollout CONFIG`";
-    Failure::new(Code::Refused, message)
-}
-
-fn stopped(error: Stopped) -> Failure {
-    Failure::new(Code::Unreachable, error.to_string())
+    Failure::refused(message)
 }
 
 async fn is_paused(rollout: &Rollout) -> Result<bool, Failure> {
-    rollout.look(|machine| machine.kept().is_held()).await.map_err(stopped)
+    rollout.look(|machine| machine.kept().is_held()).await.map_err(Failure::from)
 }
 
 async fn maintainers(rollout: &Rollout) -> Result<RolloutAnswer, Failure> {
     let current = rollout.look(|machine| machine.kept().maintainers().clone()).await;
     let network = rollout.settings().network.clone();
-    Ok(RolloutAnswer::Maintainers { network, current: Box::new(current.map_err(stopped)?) })
+    Ok(RolloutAnswer::Maintainers { network, current: Box::new(current?) })
 }
 
 /// Schedules a release that failed on this node to run again.
@@ -109,16 +104,16 @@ async fn retry(rollout: &Rollout, version: Option<String>) -> Result<RolloutAnsw
         let of = runs.filter(|run| wanted.as_ref().is_none_or(|of| run.proposal.version == *of));
         of.max_by_key(|run| (run.outcome.is_none(), run.at)).cloned()
     };
-    let Some(run) = rollout.look(last).await.map_err(stopped)? else {
+    let Some(run) = rollout.look(last).await? else {
         let message = match version {
             Some(version) => format!("{version} has not run on this node"),
             None => "no release has run on this node".to_owned(),
         };
-        return Err(Failure::new(Code::NotFound, message));
+        return Err(Failure::not_found(message));
     };
     let (id, proposal) = (run.proposal.id(), run.proposal);
     let version = &proposal.version;
-    let refused = |why: String| Err(Failure::new(Code::Refused, why));
+    let refused = |why: String| Err(Failure::refused(why));
     match run.outcome {
         None => return refused(format!("{version} is currently running on this node")),
         Some(Outcome::Success) => {
@@ -126,14 +121,14 @@ async fn retry(rollout: &Rollout, version: Option<String>) -> Result<RolloutAnsw
         }
         Some(_) => {}
     }
-    rollout.command(Command::Retry(id)).await.map_err(stopped)?;
+    rollout.command(Command::Retry(id)).await?;
     let wanted = proposal.clone();
     let query = move |machine: &Quorum| {
         let state = machine.kept();
         let taken = state.runs().get(&id).is_none_or(|run| !run.may_run_again());
         (taken && *machine.stage() == Stage::Waiting, state.admits(&wanted))
     };
-    match rollout.look(query).await.map_err(stopped)? {
+    match rollout.look(query).await? {
         (_, Err(why)) => refused(format!("{version} can no longer run on this node: {why}")),
         (true, _) => {
             refused(format!("the release before {version} has not been restored yet: try again"))
@@ -148,12 +143,12 @@ async fn retry(rollout: &Rollout, version: Option<String>) -> Result<RolloutAnsw
 /// Adopts the next set of maintainers, and publishes the succession in the store for other nodes.
 async fn adopt(hosted: &Hosted, rollout: &Rollout, succession: Succession) -> Result<(), Failure> {
     let current = || rollout.look(|machine| machine.kept().maintainers().clone());
-    let before = current().await.map_err(stopped)?;
-    rollout.command(Command::Succeed(succession.clone())).await.map_err(stopped)?;
-    if current().await.map_err(stopped)? != succession.next {
+    let before = current().await?;
+    rollout.command(Command::Succeed(succession.clone())).await?;
+    if current().await? != succession.next {
         let network = rollout.settings().network.clone();
         let why = succession.lacks(&before, &network, verify);
-        return Err(Failure::new(Code::Refused, format!("not adopted: {why}")));
+        return Err(Failure::refused(format!("not adopted: {why}")));
     }
     if rollout.settings().store {
         let network = &rollout.settings().network;
@@ -167,7 +162,7 @@ async fn adopt(hosted: &Hosted, rollout: &Rollout, succession: Succession) -> Re
 pub fn parse_version(text: &str) -> Result<Version, Failure> {
     Version::parse(text).map_err(|_| {
         let message = format!("`{text}` is not a semantic version such as 1.2.0");
-        Failure::new(Code::Usage, message)
+        Failure::usage(message)
     })
 }
 
@@ -180,12 +175,12 @@ async fn resolve_listed(hosted: &Hosted, rollout: &Rollout, text: &str) -> Resul
         _ => resolve(&hosted.node, text).await?,
     };
     if node == hosted.node.id() {
-        return Err(Failure::new(Code::Usage, "that is this node, which cannot be marked as away"));
+        return Err(Failure::usage("that is this node, which cannot be marked as away"));
     }
     if !nodes.contains_key(&node) {
         let message =
             format!("{node} is not in any of the clusters listed in the rollout settings");
-        return Err(Failure::new(Code::NotFound, message));
+        return Err(Failure::not_found(message));
     }
     Ok(node)
 }
@@ -201,7 +196,7 @@ async fn watch(hosted: &Hosted, rollout: &Rollout, replies: &Replies) -> Result<
                 None => continue,
             },
             Err(RecvError::Lagged(n)) => event_doc("lagged", format!("fell behind by {n} events")),
-            Err(RecvError::Closed) => return Err(stopped(Stopped)),
+            Err(RecvError::Closed) => return Err(Stopped.into()),
         };
         send(replies, Reply::Rollout(RolloutAnswer::Happened(happened))).await?;
     }
@@ -212,12 +207,12 @@ async fn certificate(rollout: &Rollout, version: Option<String>) -> Result<Rollo
     let wanted = version.clone();
     let found =
         rollout.look(move |machine| certificate_of(machine, wanted.as_ref()).cloned()).await;
-    let Some(Certificate { signals }) = found.map_err(stopped)? else {
+    let Some(Certificate { signals }) = found? else {
         let message = match version {
             Some(version) => format!("this node has not seen a signature quorum for {version}"),
             None => "no release currently has a signature quorum: specify a version".to_owned(),
         };
-        return Err(Failure::new(Code::NotFound, message));
+        return Err(Failure::not_found(message));
     };
     Ok(RolloutAnswer::Certificate { signals })
 }
@@ -288,11 +283,11 @@ pub(super) async fn standing(
         let view = View { machine, counts, outputs };
         view.to_doc(node, settings.network, wanted.as_ref())
     };
-    let status = rollout.look(query).await.map_err(stopped)?;
+    let status = rollout.look(query).await?;
     match version {
         Some(version) if status.proposals.is_empty() => {
             let message = format!("this node knows of no signed proposal for {version}");
-            Err(Failure::new(Code::NotFound, message))
+            Err(Failure::not_found(message))
         }
         _ => Ok(status),
     }

@@ -23,7 +23,7 @@ use super::cluster::answer;
 use super::execute::execute;
 use super::hosted::{Hosted, REPLY_QUEUE};
 use super::pipeline::Pipeline;
-use super::protocol::{Code, Failure, Reply, Request};
+use super::protocol::{Failure, Reply, Request};
 use super::{lines, long, socket, traces};
 
 /// Maximum number of connections served concurrently. Further connections wait. A lock holder keeps
@@ -217,7 +217,7 @@ async fn serve_requests(
                     Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                         let message =
                             format!("the running node does not understand the request: {error}");
-                        let failure = Failure::new(Code::Usage, message);
+                        let failure = Failure::usage(message);
                         return lines::write(&mut writer, &Reply::Failure(failure)).await;
                     }
                     Err(error) => return Err(error),

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::hosted::{Hosted, Replies, send};
 use super::protocol::service::{InstanceDoc, ServiceAnswer, ServiceAsk, ServiceChange};
-use super::protocol::{Code, Failure, Reply};
+use super::protocol::{Failure, Reply};
 use super::refusals::failure;
 
 /// Maximum time to wait for a newly started cluster member to load the service catalogue.
@@ -66,14 +66,14 @@ pub async fn known(hosted: &Hosted) -> Result<Known, Failure> {
         return Ok(catalog);
     }
     let message = "this node has not loaded its replica of the registry yet. After a restart that needs a quorum: see `quorate status`";
-    Err(Failure::new(Code::Unreachable, message))
+    Err(Failure::unreachable(message))
 }
 
 fn services(hosted: &Hosted) -> Result<&Services, Failure> {
     hosted.services.as_ref().ok_or_else(|| {
         let message =
             "service discovery requires a running node and is available only in the main store";
-        Failure::new(Code::Unreachable, message)
+        Failure::unreachable(message)
     })
 }
 
@@ -139,7 +139,7 @@ impl ServiceHandler<'_> {
                         .to_owned()
                 }
             };
-            return Err(Failure::new(Code::NotFound, message));
+            return Err(Failure::not_found(message));
         }
         for instance in found {
             self.send(instance).await?;
@@ -198,7 +198,7 @@ impl ServiceHandler<'_> {
         id: &Name,
         registration: Registration,
     ) -> Result<(), Failure> {
-        registration.check().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))?;
+        registration.check().map_err(|wrong| Failure::usage(wrong.to_string()))?;
         let (existing, is_kept) =
             (self.read_instance(service, id.as_str()).await?, self.services.is_kept(service, id));
         if let Some((_, other)) = existing.as_ref().filter(|(_, it)| !is_kept && it.ttl.is_none()) {
@@ -207,7 +207,7 @@ impl ServiceHandler<'_> {
                  deregister it on that node, or choose another id",
                 other.node.0.short()
             );
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         }
         let Some(ttl) = registration.ttl else {
             return self
@@ -231,13 +231,13 @@ impl ServiceHandler<'_> {
         {
             return self.services.forget(service, &id).await.map_err(|error| save_failure(&error));
         }
-        let refused = |message| Err(Failure::new(Code::Refused, message));
+        let refused = |message| Err(Failure::refused(message));
         match self.read_instance(service, id).await? {
             None => {
                 let message = format!(
                     "`{service}` has no instance `{id}`: `quorate service find {service} --all` lists its instances"
                 );
-                Err(Failure::new(Code::NotFound, message))
+                Err(Failure::not_found(message))
             }
             Some((_, Instance { origin: Some(_), .. })) => {
                 refused(format!("`{id}` is imported from another zone: deregister it there"))
@@ -271,7 +271,7 @@ fn id_of(hosted: &Hosted, registration: &Registration) -> Name {
 }
 
 fn save_failure(error: &std::io::Error) -> Failure {
-    Failure::new(Code::Storage, format!("cannot save this node's service registrations: {error}"))
+    Failure::storage(format!("cannot save this node's service registrations: {error}"))
 }
 
 fn listed(catalog: &Catalog, stale: bool) -> Vec<ServiceAnswer> {

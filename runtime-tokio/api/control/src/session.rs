@@ -24,7 +24,7 @@ use tracing::info;
 use super::execute::execute;
 use super::failures::{data_dir_failure, host_code, open_failure, store_failure};
 use super::hosted::{Hosted, REPLY_QUEUE};
-use super::protocol::{Blob, Code, Failure, Reply, Request};
+use super::protocol::{Blob, Failure, Reply, Request};
 use super::{lines, long, socket, traces};
 
 /// Maximum time a command waits for another command that has the data directory open.
@@ -197,6 +197,20 @@ impl Session {
         self.send(request).await.map_err(|failure| self.with_outcome(failure))
     }
 
+    /// Sends a request, and returns the last of its replies.
+    pub async fn last_reply(&mut self, request: Request) -> Result<Option<Reply>, Failure> {
+        self.ask(request).await?;
+        self.drain().await
+    }
+
+    async fn drain(&mut self) -> Result<Option<Reply>, Failure> {
+        let mut last = None;
+        while let Some(reply) = self.next().await? {
+            last = Some(reply);
+        }
+        Ok(last)
+    }
+
     fn changing(&mut self) -> &mut bool {
         match self {
             Session::Remote(remote) => &mut remote.changing,
@@ -248,11 +262,7 @@ impl Session {
                 return long::put(&local.hosted, key, source).await.map(Reply::Written);
             }
         }
-        let mut written = None;
-        while let Some(reply) = self.next().await? {
-            written = Some(reply);
-        }
-        written.ok_or_else(ended)
+        self.drain().await?.ok_or_else(ended)
     }
 
     /// Returns the next reply, or `None` after the last one.
@@ -339,7 +349,7 @@ fn is_in_use(data: &Path) -> bool {
 pub fn act_as_owner(data: &Path) -> Result<(), Failure> {
     let switched = quorate_platform::users::act_as_owner(data).map_err(|error| {
         let message = format!("cannot act as the owner of {}: {error}", data.display());
-        Failure::new(Code::Refused, message)
+        Failure::refused(message)
     })?;
     if let Some(user) = switched {
         info!(user, "running as the data directory's owner; `chown -R root` it to run as root");
@@ -407,12 +417,12 @@ fn offline(data: &Path) -> Options {
 
 fn not_running(data: &Path) -> Failure {
     let message = format!("no node is running on {}: start it with `quorate up`", data.display());
-    Failure::new(Code::Unreachable, message)
+    Failure::unreachable(message)
 }
 
 fn unreachable(data: &Path, error: &io::Error) -> Failure {
     let message = format!("cannot reach the node running on {}: {error}", data.display());
-    Failure::new(Code::Unreachable, message)
+    Failure::unreachable(message)
 }
 
 fn not_responding(data: &Path) -> Failure {
@@ -420,17 +430,17 @@ fn not_responding(data: &Path) -> Failure {
         "the node running on {} is not responding: is it suspended or overloaded?",
         data.display()
     );
-    Failure::new(Code::Unreachable, message).unanswered()
+    Failure::unreachable(message).unanswered()
 }
 
 fn broken(error: &io::Error) -> Failure {
     let message =
         format!("lost the connection to the running node: {error}; check its log for the cause");
-    Failure::new(Code::Unreachable, message).unanswered()
+    Failure::unreachable(message).unanswered()
 }
 
 /// Returns the failure for a node that stopped before replying.
 pub fn ended() -> Failure {
     let message = "the node stopped before replying; check its log for the cause";
-    Failure::new(Code::Unreachable, message).unanswered()
+    Failure::unreachable(message).unanswered()
 }

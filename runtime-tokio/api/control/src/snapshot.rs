@@ -5,7 +5,7 @@ use quorate_core::checkpoint::{LoadError, Part};
 use super::failures::node_failure;
 use super::hosted::{Hosted, Replies, send};
 use super::protocol::snapshot::{SnapshotAnswer, SnapshotAsk};
-use super::protocol::{Blob, Code, Failure, Reply};
+use super::protocol::{Blob, Failure, Reply};
 
 pub(super) async fn answer(
     hosted: &Hosted,
@@ -17,25 +17,25 @@ pub(super) async fn answer(
         SnapshotAsk::Load { part } => {
             let part: Result<Part, _> = postcard::from_bytes(&part.0);
             let part = part.map_err(|_| node_failure(LoadError::Damaged.into()))?;
-            let (entries, of) = hosted.node.load_part(part).await.map_err(node_failure)?;
+            let (entries, of) = hosted.node.load_part(part).await?;
             send(replies, Reply::Snapshot(SnapshotAnswer::Taken { entries, of })).await
         }
         SnapshotAsk::End => {
-            hosted.node.load_part(Part::End).await.map_err(node_failure)?;
+            hosted.node.load_part(Part::End).await?;
             Ok(())
         }
     }
 }
 
 async fn save(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
-    let mut saving = hosted.node.save().await.map_err(node_failure)?.ok_or_else(|| {
+    let mut saving = hosted.node.save().await?.ok_or_else(|| {
         let message = "the store has no checkpoint to save: `quorate store prune` creates one";
-        Failure::new(Code::NotFound, message)
+        Failure::not_found(message)
     })?;
     let of = saving.certificate().checkpoint.entries;
-    while let Some(part) = saving.next().await.map_err(node_failure)? {
+    while let Some(part) = saving.next().await? {
         let part = postcard::to_allocvec(&part);
-        let part = part.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
+        let part = part.map_err(|error| Failure::failed(error.to_string()))?;
         send(replies, Reply::Snapshot(SnapshotAnswer::Part { part: Blob(part), of })).await?;
     }
     Ok(())

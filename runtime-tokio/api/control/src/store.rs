@@ -35,17 +35,16 @@ pub(super) async fn answer(
         StoreAsk::Seal { newcomers_read } => Change::Seal { newcomers: newcomers_read.into() },
         StoreAsk::RotateKey => Change::RotateKey,
         StoreAsk::Prune { dry_run, absent_after_ms, older_than_ms } => {
-            let plan = node.prune_older(older_than_ms, absent_after_ms, !dry_run).await;
-            let plan = plan.map_err(node_failure)?;
+            let plan = node.prune_older(older_than_ms, absent_after_ms, !dry_run).await?;
             let (done, missing) = match dry_run {
                 true => (false, plan.missing.clone()),
-                false => match confirmed(node).await.map_err(node_failure)? {
+                false => match confirmed(node).await? {
                     Proposal::Settled => (true, Vec::new()),
                     Proposal::Open(missing) => (false, missing),
                     Proposal::Dropped => {
                         let message = "another member pruned concurrently, and its checkpoint covers less \
                              than this one: run the command again";
-                        return Err(Failure::new(Code::Failed, message));
+                        return Err(Failure::failed(message));
                     }
                 },
             };
@@ -54,7 +53,7 @@ pub(super) async fn answer(
             return send(replies, Reply::Store(answer)).await;
         }
         StoreAsk::Status => {
-            let status = node.status().await.map_err(node_failure)?;
+            let status = node.status().await?;
             let store = status.founding.map(|founding| founding.store().to_string());
             let sealing = status.node.sealing.map(Into::into);
             return send(replies, Reply::Store(StoreAnswer::Status { store, sealing })).await;
@@ -63,7 +62,7 @@ pub(super) async fn answer(
             let mut nodes = BTreeSet::new();
             for node in &only_for {
                 let id = resolve(&hosted.node, node).await?;
-                let why = match hosted.node.standing(id).await.map_err(node_failure)? {
+                let why = match hosted.node.standing(id).await? {
                     Some(State::Active) => {
                         nodes.insert(id);
                         continue;
@@ -71,11 +70,11 @@ pub(super) async fn answer(
                     Some(State::Removed) => "was removed from the mesh: choose another node",
                     _ => "is not a member: invite it first",
                 };
-                return Err(Failure::new(Code::NotFound, format!("{id} {why}")));
+                return Err(Failure::not_found(format!("{id} {why}")));
             }
             let only_for = Some(nodes).filter(|nodes| !nodes.is_empty());
             let made = stores(hosted)?.create(&name, only_for).await.map_err(stores_failure)?;
-            let founding = made.status().await.map_err(node_failure)?.founding;
+            let founding = made.status().await?.founding;
             let store = founding.map_or_else(String::new, |of| of.store().to_string());
             return send(replies, Reply::Store(StoreAnswer::Created { name, store })).await;
         }
@@ -85,7 +84,7 @@ pub(super) async fn answer(
         }
         StoreAsk::List => return list(hosted, replies).await,
     };
-    let before = node.status().await.map_err(node_failure)?.node;
+    let before = node.status().await?.node;
     node.write(vec![change]).await.map_err(|error| write_failure(hosted, error))?;
     let answer = match request {
         StoreAsk::Seal { .. } => {
@@ -113,19 +112,14 @@ async fn confirmed(node: &Node) -> Result<Proposal, NodeError> {
 
 fn stores(hosted: &Hosted) -> Result<&Stores, Failure> {
     hosted.stores.as_ref().ok_or_else(|| match hosted.running {
-        true => Failure::new(
-            Code::Usage,
-            "secondary stores are managed through the main store: omit --store",
-        ),
-        false => {
-            Failure::new(Code::Unreachable, "secondary stores require a running node: `quorate up`")
-        }
+        true => Failure::usage("secondary stores are managed through the main store: omit --store"),
+        false => Failure::unreachable("secondary stores require a running node: `quorate up`"),
     })
 }
 
 async fn list(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
     let stores = stores(hosted)?;
-    let first = hosted.node.quick_status().await.map_err(node_failure)?;
+    let first = hosted.node.quick_status().await?;
     let mut all = vec![StoreDoc {
         name: FIRST.to_owned(),
         store: first.founding.map_or_else(String::new, |of| of.store().to_string()),
@@ -137,7 +131,7 @@ async fn list(hosted: &Hosted, replies: &Replies) -> Result<(), Failure> {
     }];
     for declared in stores.list().await.map_err(stores_failure)? {
         let entries = match stores.get(&declared.name) {
-            Some(node) => Some(node.quick_status().await.map_err(node_failure)?.node.held),
+            Some(node) => Some(node.quick_status().await?.node.held),
             None => None,
         };
         let ids = |nodes: BTreeSet<NodeId>| nodes.iter().map(ToString::to_string).collect();

@@ -17,7 +17,7 @@ use quorate_runtime_tokio::node::data_dir::{DataDir, distrust_log};
 use quorate_runtime_tokio::node::stores::declared::{self, Declared};
 use quorate_runtime_tokio::node::stores::{FIRST, Opened, StoreStatus, directory, opened_before};
 
-use super::failures::{data_dir_failure, host_code, node_failure};
+use super::failures::{data_dir_failure, host_code};
 use super::hosted::Hosted;
 use super::protocol::{Code, Failure, StatusDoc, StoreStatusDoc};
 use super::report;
@@ -47,7 +47,7 @@ impl Store {
     /// Returns the other active mesh members that should have this store.
     async fn other_members(&self) -> Result<BTreeSet<NodeId>, Failure> {
         let main = self.hosted.first.as_ref().unwrap_or(&self.hosted.node);
-        let members = main.quick_status().await.map_err(node_failure)?.members;
+        let members = main.quick_status().await?.members;
         let active =
             members.iter().filter(|member| member.state == State::Active).map(|member| member.node);
         let is_for =
@@ -108,7 +108,7 @@ where
 
 fn running(main: &Hosted, status: StoreStatus) -> Result<Store, Failure> {
     let recent_failure = status.recent_failure().map(str::to_owned);
-    let Opened { node, data } = status.opened.map_err(|why| Failure::new(Code::Storage, why))?;
+    let Opened { node, data } = status.opened.map_err(Failure::storage)?;
     let hosted = Hosted::further(node, data, Some(main.node.clone()));
     Ok(Store { hosted, declared: Some(status.declared), recent_failure })
 }
@@ -117,10 +117,9 @@ fn running(main: &Hosted, status: StoreStatus) -> Result<Store, Failure> {
 /// been on this node.
 async fn stores_on_disk(main: &Hosted) -> Result<Vec<Declared>, Failure> {
     let me = main.node.id();
-    let state = main.node.standing(me).await.map_err(node_failure)?;
-    let opened = opened_before(&main.data)
-        .map_err(|error| Failure::new(Code::Storage, error.to_string()))?;
-    let mut all = declared::all(&main.node).await.map_err(node_failure)?;
+    let state = main.node.standing(me).await?;
+    let opened = opened_before(&main.data).map_err(|error| Failure::storage(error.to_string()))?;
+    let mut all = declared::all(&main.node).await?;
     all.retain(|store| {
         let was_here = store.founding.founder == me
             || opened.contains(&store.founding.store().to_string())
@@ -142,10 +141,10 @@ where
     let data = directory(&main.data, &declared);
     if !data.exists() {
         let message = "its directory is missing: `quorate up` fetches it from the other members";
-        return Err(Failure::new(Code::Storage, message));
+        return Err(Failure::storage(message));
     }
     let opened = DataDir::open(&data, false).map_err(|error| data_dir_failure(&error))?;
-    let (node, running) = Node::start(opened, Options::offline()).await.map_err(node_failure)?;
+    let (node, running) = Node::start(opened, Options::offline()).await?;
     if node.was_suspect() {
         distrust_log(&data).map_err(|error| data_dir_failure(&error))?;
     }
@@ -190,7 +189,7 @@ pub async fn check_disk(hosted: &Hosted) -> Result<(), Failure> {
 /// Leaves out the connections whose peers do not answer.
 #[doc(hidden)]
 pub async fn count_links(hosted: &Hosted, doc: &mut StatusDoc) -> Result<(), Failure> {
-    let (peers, metrics) = hosted.node.peers().await.map_err(node_failure)?;
+    let (peers, metrics) = hosted.node.peers().await?;
     let silent = peers.iter().filter(|it| !it.open && metrics.links.contains_key(&it.node));
     doc.links = metrics.links.len().saturating_sub(silent.count()) as u64;
     Ok(())
@@ -200,13 +199,13 @@ pub async fn count_links(hosted: &Hosted, doc: &mut StatusDoc) -> Result<(), Fai
 pub(super) async fn status(hosted: &Hosted, quick: bool) -> Result<StatusDoc, Failure> {
     check_disk(hosted).await?;
     let status = if quick { hosted.node.quick_status().await } else { hosted.node.status().await };
-    let mut doc = report::status(hosted, status.map_err(node_failure)?);
+    let mut doc = report::status(hosted, status?);
     super::key_status::annotate(hosted, &mut doc).await?;
     count_links(hosted, &mut doc).await?;
     doc.write_refusal = Store::addressed(hosted).writability().await?.refusal();
     doc.writable &= doc.write_refusal.is_none();
     if hosted.running {
-        let counters = hosted.node.counters().await.map_err(node_failure)?;
+        let counters = hosted.node.counters().await?;
         doc.deduplication = Some(report::deduplication(&counters));
     }
     if quick && !hosted.running {
@@ -214,7 +213,7 @@ pub(super) async fn status(hosted: &Hosted, quick: bool) -> Result<StatusDoc, Fa
         return Ok(doc);
     }
     let summary = |store: Store| async move {
-        let entries = store.hosted.node.quick_status().await.map_err(node_failure)?.node.held;
+        let entries = store.hosted.node.quick_status().await?.node.held;
         Ok((Some(entries), store.writability().await?))
     };
     for (name, result) in visit_secondary(hosted, summary).await? {

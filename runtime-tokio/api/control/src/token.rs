@@ -22,11 +22,11 @@ use serde::{Deserialize, Serialize};
 
 use super::audit;
 use super::date::{now_ms, utc};
-use super::failures::{node_failure, write_failure};
+use super::failures::write_failure;
 use super::hosted::{Hosted, Replies, send};
 use super::protocol::properties::Audit;
 use super::protocol::token::{TokenAnswer, TokenAsk, TokenDoc};
-use super::protocol::{Code, Failure, Reply};
+use super::protocol::{Failure, Reply};
 
 /// The prefix of Quorate's reserved keys. Over HTTP, only the node's owner can access them.
 const RESERVED: &str = ".quorate/";
@@ -92,7 +92,7 @@ pub(super) async fn answer(
             let Some(TokenDoc { id, name, .. }) = found else {
                 let message = "this store has no token with that id: `quorate token list` shows its tokens. \
                      Each secondary store has its own, selected with `--store`";
-                return Err(Failure::new(Code::NotFound, message));
+                return Err(Failure::not_found(message));
             };
             let deleted = hosted.node.delete(key(&id).as_bytes()).await;
             deleted.map_err(|error| write_failure(hosted, error))?;
@@ -120,13 +120,13 @@ impl Seen {
         if let Some(cached) = self.all().get(id).filter(|cached| cached.moves == moves) {
             return Ok(cached.record.clone());
         }
-        if node.lacks_records().await.map_err(node_failure)? {
+        if node.lacks_records().await? {
             let message = "this node's log is damaged and may lack a revocation, so it accepts no \
                            token until its peers have repaired it: use another node, and see \
                            `quorate doctor`";
-            return Err(Failure::new(Code::Unreachable, message));
+            return Err(Failure::unreachable(message));
         }
-        let heads = node.stands_at(key(id).as_bytes()).await.map_err(node_failure)?.heads;
+        let heads = node.stands_at(key(id).as_bytes()).await?.heads;
         if let Some(cached) = self.all().get_mut(id).filter(|cached| cached.heads == heads) {
             cached.moves = moves;
             return Ok(cached.record.clone());
@@ -150,13 +150,13 @@ impl Seen {
 /// [`Code::Refused`].
 pub async fn check(node: &Node, seen: &Seen, presented: &str) -> Result<TokenDoc, Failure> {
     let Some((id, _)) = parts(presented) else {
-        return Err(refused(
+        return Err(Failure::refused(
             "the token is malformed or incomplete: it must have the form qrt_ID_SECRET",
         ));
     };
     let TokenRecord { hash, token, .. } = seen.cached_record(node, id).await?;
     if !constant_time_eq(&hash, &hash_of(node, presented, &token)) {
-        return Err(refused(match token.admin {
+        return Err(Failure::refused(match token.admin {
             true => "the token is invalid: its secret does not match, or this node has a new key",
             false => "the token is invalid: its id exists, but the secret does not match",
         }));
@@ -194,7 +194,7 @@ pub(super) fn reserved(key: &[u8]) -> Failure {
     let message = format!(
         "`{key}` is a reserved key, written only by `quorate name`, `token`, `store` and `proof`"
     );
-    Failure::new(Code::Refused, message)
+    Failure::refused(message)
 }
 
 /// Returns whether a listing of `prefix` includes `key`. Reserved keys and rollout keys are
@@ -219,21 +219,21 @@ async fn create(hosted: &Hosted, token: TokenDoc) -> Result<TokenAnswer, Failure
     let TokenDoc { id, name, expires_ms, .. } = token.clone();
     if name.is_empty() || name.len() > MAX_NAME_BYTES {
         let message = format!("a token's name must be 1 to {MAX_NAME_BYTES} bytes long");
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     if token.read_only && token.write_only {
         let message = "a token cannot be both read-only and write-only";
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     let is_restricted = token.read_only || token.write_only || !token.prefix.0.is_empty();
     if token.admin && (is_restricted || hosted.first.is_some()) {
         let message = "an admin token has every right of the node's owner, so it cannot be \
                        read-only, write-only, or limited to a prefix or a secondary store";
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     if is_reserved(&token.prefix.0) {
         let message = format!("a token cannot grant access to keys that begin with `{RESERVED}`");
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     let whole = format!("{MARK}{id}_{}", Hash(secret()));
     let issuer = token.admin.then(|| issuer_of(&hosted.node));
@@ -249,7 +249,7 @@ async fn free_id(hosted: &Hosted) -> Result<String, Failure> {
     let all = all(&hosted.node).await?;
     if all.len() >= MAX_TOKENS {
         let message = format!("the limit of {MAX_TOKENS} tokens has been reached: revoke some");
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     loop {
         let id = Hash(secret()).to_string()[..ID_DIGITS].to_owned();
@@ -277,10 +277,10 @@ pub(super) async fn revoke_again(hosted: &Hosted, valid: &BTreeSet<String>) -> R
 /// Returns all tokens, including expired ones, ordered by id.
 async fn all(node: &Node) -> Result<Vec<TokenDoc>, Failure> {
     let keys = Keys { prefix: TOKENS.into(), from: None, to: None };
-    let snapshot = node.snapshot().await.map_err(node_failure)?;
+    let snapshot = node.snapshot().await?;
     let (mut tokens, mut after) = (Vec::new(), None::<Vec<u8>>);
     loop {
-        let page = snapshot.page(&keys, after.as_deref()).await.map_err(node_failure)?;
+        let page = snapshot.page(&keys, after.as_deref()).await?;
         let Some(last) = page.last() else { return Ok(tokens) };
         after = Some(last.key.clone());
         for TokenRecord { token, issuer, .. } in page.into_iter().filter_map(read) {
@@ -292,22 +292,22 @@ async fn all(node: &Node) -> Result<Vec<TokenDoc>, Failure> {
 
 async fn kept(node: &Node, id: &str) -> Result<TokenRecord, Failure> {
     let key = key(id);
-    let found = node.get(key.as_bytes()).await.map_err(node_failure)?.and_then(read);
+    let found = node.get(key.as_bytes()).await?.and_then(read);
     if let Some(record) = found.as_ref().filter(|record| !record.token.admin) {
         return Ok(record.clone());
     }
-    let snapshot = node.snapshot().await.map_err(node_failure)?;
-    let heads = snapshot.heads(key.as_bytes()).await.map_err(node_failure)?;
-    if let Some(record) = snapshot.get(key.as_bytes()).await.map_err(node_failure)?.and_then(read) {
+    let snapshot = node.snapshot().await?;
+    let heads = snapshot.heads(key.as_bytes()).await?;
+    if let Some(record) = snapshot.get(key.as_bytes()).await?.and_then(read) {
         return match !record.token.admin || heads.iter().all(|it| it.author == node.id()) {
             true => Ok(record),
-            false => Err(refused(
+            false => Err(Failure::refused(
                 "an admin token is valid only on the node that created it: use that node, or \
                  create one here",
             )),
         };
     }
-    Err(refused(match heads.is_empty() {
+    Err(Failure::refused(match heads.is_empty() {
         false => "the token was revoked",
         true => {
             "this node does not know the token for this store: it is invalid, belongs to another \
@@ -326,14 +326,10 @@ fn read(item: Item) -> Option<TokenRecord> {
 fn check_expiry(token: TokenDoc) -> Result<TokenDoc, Failure> {
     match token.expires_ms {
         Some(at_ms) if at_ms <= now_ms() => {
-            Err(refused(&format!("the token expired on {}", utc(at_ms))))
+            Err(Failure::refused(format!("the token expired on {}", utc(at_ms))))
         }
         _ => Ok(token),
     }
-}
-
-fn refused(why: &str) -> Failure {
-    Failure::new(Code::Refused, why)
 }
 
 fn key(id: &str) -> String {

@@ -15,7 +15,7 @@ use quorate_runtime_tokio::node::read::Value;
 use super::failures::write_failure;
 use super::hosted::Hosted;
 use super::import::missing_values;
-use super::protocol::{BatchChange, Blob, Code, Failure, Request, WrittenDoc};
+use super::protocol::{BatchChange, Blob, Failure, Request, WrittenDoc};
 use super::token::{is_reserved, reserved};
 
 /// Executes a write request. If `expected` is given, the write succeeds only if that key still has
@@ -51,10 +51,10 @@ pub(super) fn is_open(hosted: &Hosted, request: &Request) -> Result<(), Failure>
     {
         let progress = joining.progress().unwrap_or_default();
         let message = format!("this node has not joined its mesh yet. It is {progress}");
-        return Err(Failure::new(Code::Unreachable, message));
+        return Err(Failure::unreachable(message));
     }
     match hosted.closed.as_ref().filter(|_| request.writes()) {
-        Some(why) => Err(Failure::new(Code::Refused, format!("{why}: it is read-only"))),
+        Some(why) => Err(Failure::refused(format!("{why}: it is read-only"))),
         None => Ok(()),
     }
 }
@@ -106,10 +106,7 @@ pub(super) async fn write(hosted: &Hosted, changes: Vec<Change>) -> Result<Writt
         _ => None,
     };
     if changes.is_empty() {
-        return Err(Failure::new(
-            Code::Usage,
-            "there is nothing to write: give at least one change",
-        ));
+        return Err(Failure::usage("there is nothing to write: give at least one change"));
     }
     // Deletions are exempt, so that stray reserved keys can be cleaned up.
     if let Some(key) = changes.iter().filter_map(key).find(|key| is_reserved(key)) {
@@ -144,7 +141,7 @@ async fn check_references(node: &Node, changes: &[Change]) -> Result<Vec<Pin>, F
     }
     let message = "the value refers to a blob that no connected member of this store has: copy the blob's \
                    contents instead, as `quorate get` prints them without --json";
-    Err(Failure::new(Code::Refused, message))
+    Err(Failure::refused(message))
 }
 
 /// Deletes `key`. A set too large to delete in one entry is deleted in several; if that is

@@ -50,10 +50,6 @@ pub(super) async fn answer(
     }
 }
 
-fn refused(message: impl Into<String>) -> Failure {
-    Failure::new(Code::Refused, message)
-}
-
 struct Zones<'a> {
     hosted: &'a Hosted,
     registry: Registry,
@@ -124,7 +120,7 @@ impl Zones<'_> {
             sleep(POLL_INTERVAL).await;
         };
         if gates.is_empty() {
-            return Err(refused(
+            return Err(Failure::refused(
                 "no node of this cluster runs applications: start one with `quorate up --apps`",
             ));
         }
@@ -134,7 +130,7 @@ impl Zones<'_> {
 
     fn apps(&self) -> Result<&quorate_app_host::Apps, Failure> {
         self.hosted.apps.as_ref().ok_or_else(|| {
-            refused(
+            Failure::refused(
                 "this node does not run applications: run the command on one that does, or start \
                  this node with `quorate up --apps`",
             )
@@ -153,7 +149,7 @@ impl Zones<'_> {
     /// Makes this zone the application's witness, and replies once the primary zone runs under its
     /// leases.
     async fn witness(&self, ticket: &str, terms: Terms) -> Result<(), Failure> {
-        terms.check().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))?;
+        terms.check().map_err(|wrong| Failure::usage(wrong.to_string()))?;
         let name = self.join(ticket, None, Some(terms)).await?;
         let until =
             Instant::now() + WITNESS_TIMEOUT + Duration::from_millis(2 * terms.renewal_ms());
@@ -181,47 +177,46 @@ impl Zones<'_> {
         definition: Option<Box<Definition>>,
         witnesses: Option<Terms>,
     ) -> Result<Name, Failure> {
-        let pass: ZoneTicket =
-            ticket.parse().map_err(|wrong: String| Failure::new(Code::Usage, wrong))?;
+        let pass: ZoneTicket = ticket.parse().map_err(Failure::usage)?;
         let name = pass.app.clone();
         let own = self.own(&name).await?;
         if own == pass.zone {
-            return Err(refused(
+            return Err(Failure::refused(
                 "this ticket was issued by this cluster: use it on another cluster",
             ));
         }
         let unreached = |why| {
             let message = format!("the cluster that issued the ticket is not responding: {why}");
-            Failure::new(Code::Unreachable, message)
+            Failure::unreachable(message)
         };
         let met = self.apps()?.meet(&pass).await.map_err(unreached)?;
         let theirs = met.definition();
         let definition = definition.map(|own| *own).or_else(|| theirs.clone());
         let definition = definition.ok_or_else(|| {
-            refused(
+            Failure::refused(
                 "the other zone's definition was written by a newer version of Quorate: upgrade \
                  this node, or supply your own definition",
             )
         })?;
-        definition.check().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))?;
+        definition.check().map_err(|wrong| Failure::usage(wrong.to_string()))?;
         is_followable(&definition)?;
         if let (Some(settings), Some(_)) = (&definition.zones, witnesses) {
-            settings.check_witness().map_err(|wrong| refused(wrong.to_string()))?;
+            settings.check_witness().map_err(|wrong| Failure::refused(wrong.to_string()))?;
         }
         if definition.name != name {
             let message = format!(
                 "the definition is for `{}`, but the ticket is for `{name}`",
                 definition.name
             );
-            return Err(Failure::new(Code::Usage, message));
+            return Err(Failure::usage(message));
         }
         if theirs.as_ref().is_some_and(|theirs| theirs.files != definition.files) {
             let message = "the definition's `files` differ from those in the other zone: their paths must match";
-            return Err(Failure::new(Code::Usage, message));
+            return Err(Failure::usage(message));
         }
         if theirs.is_some_and(|theirs| !theirs.database.keys().eq(definition.database.keys())) {
             let message = "the definition's databases differ from those in the other zone: their names must match";
-            return Err(Failure::new(Code::Usage, message));
+            return Err(Failure::usage(message));
         }
         let failed = |error: ClusterError| self.failed(&name, &error);
         let (existing, previous, revision) = self.registry.app(&name).await.map_err(failed)?;
@@ -230,7 +225,7 @@ impl Zones<'_> {
                 "this cluster already has an application `{name}`, either its own or from another \
                  ticket: run `quorate app remove {name}` first"
             );
-            return Err(refused(message));
+            return Err(Failure::refused(message));
         }
         let mut zone = Zone::new(own, pass.secret);
         (zone.claim, zone.began) = (met.said.claim, met.said.began);
@@ -248,7 +243,7 @@ impl Zones<'_> {
         let part = |app: &mut App| match &app.zone {
             None => Err(no_other_zones(name)),
             // Unlinking now would start the program here while it may also run in the other zone.
-            Some(zone) if zone.gives.is_some() => Err(refused(format!(
+            Some(zone) if zone.gives.is_some() => Err(Failure::refused(format!(
                 "`{name}` is being handed over to another zone, which may have started it: wait \
                  for the handover to finish, or take it back first with `quorate zone promote \
                  {name}`"
@@ -261,7 +256,7 @@ impl Zones<'_> {
                 let message = format!(
                     "this is not the primary zone of `{name}`: run `quorate app remove {name}` to stop replicating it"
                 );
-                Err(refused(message))
+                Err(Failure::refused(message))
             }
         };
         self.change(name, part).await?;
@@ -299,7 +294,7 @@ impl Zones<'_> {
 /// Checks that an application can be replicated across zones. Only singletons can.
 fn is_followable(definition: &Definition) -> Result<(), Failure> {
     if definition.artifact.is_some() {
-        return Err(refused(
+        return Err(Failure::refused(
             "an `artifact` is not copied to other zones: install the program on the nodes",
         ));
     }
@@ -308,7 +303,7 @@ fn is_followable(definition: &Definition) -> Result<(), Failure> {
     }
     let message =
         "only a singleton can be replicated across zones: each zone runs its own pools and rings";
-    Err(refused(message))
+    Err(Failure::refused(message))
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -320,7 +315,7 @@ fn missing(name: &Name) -> Failure {
         "there is no application `{name}`: `quorate app list` shows all applications, and \
          `quorate zone follow TICKET` replicates one from another cluster"
     );
-    Failure::new(Code::NotFound, message)
+    Failure::not_found(message)
 }
 
 /// Returns what to do in a standby zone whose ticket the primary zone no longer accepts.
@@ -335,5 +330,5 @@ fn no_other_zones(name: &Name) -> Failure {
     let message = format!(
         "`{name}` is not replicated to any other zone: add a standby zone with `quorate zone invite {name}`"
     );
-    Failure::new(Code::Refused, message)
+    Failure::refused(message)
 }

@@ -5,17 +5,18 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, ORIGIN};
 use quorate_control::access::budget::Reservation;
 use quorate_control::access::connections::Connection;
 use quorate_control::access::{
-    Authenticator, Caller, Denial, Permission, Rejection, Resource, Rights, log_refusal, resource,
+    Authenticator, Caller, Denial, Permission, Rejection, Resource, Rights, Written, log_refusal,
+    resource,
 };
 use quorate_control::audit::{self, Initiator};
 use quorate_control::date::now_ms;
+use quorate_control::protocol::cluster::Ask;
 use quorate_control::protocol::properties::Audit;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::machine::sorted::SortedSet;
@@ -83,8 +84,7 @@ impl Client {
 pub(crate) struct Access {
     pub(crate) caller: Caller,
     pub(crate) peer: SocketAddr,
-    /// The first key that the call writes, for the audit line of a token.
-    written: Option<Arc<OnceLock<Bytes>>>,
+    pub(crate) written: Written,
     /// For an etcd user, the [credential](quorate_etcd_admin::users::User::credential) at the start.
     credential: Option<[u8; 32]>,
 }
@@ -154,7 +154,12 @@ async fn identify_user(
 
 impl Access {
     pub(crate) fn anonymous(client: &Client) -> Access {
-        Access { caller: Caller::default(), peer: client.peer, written: None, credential: None }
+        Access {
+            caller: Caller::default(),
+            peer: client.peer,
+            written: Written::default(),
+            credential: None,
+        }
     }
 
     pub(crate) async fn of(
@@ -196,7 +201,7 @@ impl Access {
             log_refusal("an etcd client", client.peer, &full);
             return Err(Status::resource_exhausted(full.to_string()));
         }
-        let written = (!caller.is_owner()).then(Arc::default);
+        let written = Written::by(&caller);
         Ok(Access { caller, peer: client.peer, written, credential })
     }
 
@@ -271,10 +276,8 @@ impl Access {
     }
 
     pub(crate) fn writes(&self, keys: &kv::Keys) -> Result<(), Status> {
-        if let Some(written) = &self.written {
-            let (kv::Keys::One(key) | kv::Keys::Range { start: key, .. }) = keys;
-            written.get_or_init(|| key.clone());
-        }
+        let (kv::Keys::One(key) | kv::Keys::Range { start: key, .. }) = keys;
+        self.written.note(key);
         self.check(Permission::Write, &[resource(keys)])
     }
 
@@ -360,13 +363,18 @@ impl Access {
             .await;
     }
 
-    /// Audits a call that has succeeded, if it needed `needs` or has written a key.
-    pub(crate) fn audit_success(&self, needs: Permission, operation: &str) {
-        let key = self.written.as_ref().and_then(|it| it.get());
-        let needs = if key.is_some() { Permission::Write } else { needs };
-        self.caller.audit_success(needs, || match key {
-            Some(key) => format!("{operation} {}", key.escape_ascii()),
-            None => operation.to_owned(),
-        });
+    /// Logs a call's result as the other listeners log that of `request`, which has the same effect.
+    pub(crate) fn audit_as<T>(
+        &self,
+        request: &Ask,
+        result: Result<T, Status>,
+    ) -> Result<T, Status> {
+        if let Some(change) = request.properties().audit {
+            self.written.note(&change.subject);
+            let (by, token, name) = self.caller.log_fields();
+            let _span = tracing::info_span!("etcd", by, token, name).entered();
+            audit::line(change, result.as_ref().err().map(errors::failure).as_ref());
+        }
+        result
     }
 }

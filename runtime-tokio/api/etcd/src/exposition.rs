@@ -40,15 +40,12 @@ pub(crate) async fn export(backend: &Backend) -> Result<String, Status> {
     let host = backend.hosted.node.metrics().await.map_err(|_| errors::stopped())?;
     let id = |node: NodeId| format!("{:x}", backend.member_id(node));
     let links = lock(&backend.metrics.links).clone();
-    let traffic = || host.peers.iter().filter(|(node, _)| links.contains_key(node));
+    let traffic = host.peers.iter().filter(|(node, _)| links.contains_key(node));
+    let traffic: Vec<_> = traffic.map(|(node, traffic)| (id(*node), traffic)).collect();
     out.counter("etcd_network_peer_received_bytes_total", "Bytes received from the member");
-    for (node, traffic) in traffic() {
-        out.sample(&[("From", &id(*node))], traffic.bytes_in);
-    }
+    out.each("From", &traffic, |traffic| traffic.bytes_in);
     out.counter("etcd_network_peer_sent_bytes_total", "Bytes sent to the member");
-    for (node, traffic) in traffic() {
-        out.sample(&[("To", &id(*node))], traffic.bytes_out);
-    }
+    out.each("To", &traffic, |traffic| traffic.bytes_out);
     let help = "Checks, one per second, at which the member was unreachable";
     out.counter("etcd_network_peer_sent_failures_total", help);
     for (node, link) in &links {

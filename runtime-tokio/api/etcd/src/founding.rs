@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_core::cluster::short_first_revision;
 use quorate_etcd_admin::Record;
 use quorate_etcd_admin::condition::Condition;
@@ -34,7 +34,7 @@ const LEASE_BATCH: usize = 256;
 
 pub(crate) async fn open(path: PathBuf) -> Result<SnapshotFile, Failure> {
     let opened = spawn_blocking(move || SnapshotFile::open(&path)).await;
-    opened.map_err(|error| Failure::new(Code::Failed, error.to_string()))?
+    opened.map_err(|error| Failure::failed(error.to_string()))?
 }
 
 /// Creates a cluster that has `records`, and whose revisions are above those of `snapshot`.
@@ -43,9 +43,8 @@ pub(crate) async fn found(
     mut records: Vec<(String, Vec<u8>)>,
     snapshot: Option<PathBuf>,
 ) -> Result<(), Failure> {
-    let failed = |why: &dyn std::fmt::Display| {
-        Failure::new(Code::Failed, format!("cannot found a cluster: {why}"))
-    };
+    let failed =
+        |why: &dyn std::fmt::Display| Failure::failed(format!("cannot found a cluster: {why}"));
     let mut revision = 1;
     if let Some(path) = snapshot {
         let snapshot = open(path).await?;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
 use quorate_control::access::budget::{self, Reservation};
+use quorate_control::protocol::cluster::Ask;
 use quorate_runtime_tokio::node::cluster::{Item, Query, Read, Refusal, Relation, kv};
 use tokio::task::spawn_blocking;
 use tonic::Status;
@@ -312,6 +313,9 @@ pub(crate) async fn delete(
     access: &Access,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Status> {
+    if request.range_end.is_empty() {
+        access.written.rename("deleteRegistryRange", "deleteRegistryKey");
+    }
     let op = RequestOp { request_delete_range: Some(request), ..RequestOp::default() };
     let (header, op) = single(backend, access, op).await?;
     Ok(DeleteRangeResponse { header, ..op.response_delete_range.unwrap_or_default() })
@@ -319,12 +323,13 @@ pub(crate) async fn delete(
 
 pub(crate) async fn compact(
     backend: &Arc<Backend>,
-    _: &Access,
+    access: &Access,
     request: RevisionRequest,
 ) -> Result<HeaderResponse, Status> {
     let revision =
         u64::try_from(request.revision).map_err(|_| status(kv::Error::Compacted { oldest: 0 }))?;
-    let reply = backend.execute(kv::Command::Compact(revision)).await?;
+    let reply = backend.execute(kv::Command::Compact(revision)).await;
+    let reply = access.audit_as(&Ask::Compact { revision }, reply)?;
     Ok(HeaderResponse { header: Some(backend.header(reply.revision)) })
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::stream::{self, FuturesOrdered, StreamExt};
+use quorate_control::protocol::cluster::Ask;
 use quorate_core::registry::{Query, Reply as RegistryReply};
 use quorate_etcd_admin::condition::Effect;
 use quorate_runtime_tokio::node::cluster::{Read, Refusal, kv};
@@ -31,11 +32,14 @@ const MAX_RENEWALS: usize = 1_024;
 
 pub(crate) async fn grant(
     backend: &Arc<Backend>,
-    _: &Access,
+    access: &Access,
     request: LeaseGrantRequest,
 ) -> Result<LeaseResponse, Status> {
     let id = match request.id {
-        0 => random_id(),
+        0 => {
+            access.written.rename("grantChosenLease", "grantLease");
+            random_id()
+        }
         ..0 => return Err(Status::invalid_argument("quorate: a lease id must be positive")),
         id => id,
     };
@@ -60,13 +64,11 @@ pub(crate) async fn revoke(
     request: LeaseId,
 ) -> Result<HeaderResponse, Status> {
     backend.check_alarms(Effect::NeedsNoSpace)?;
-    access.uses_leases(backend, [lease_id(request.id)]).await?;
-    let revoke = quorate_core::registry::Command::Revoke { lease: lease_id(request.id) };
-    let done = backend
-        .cluster
-        .request(quorate_core::cluster::Request::Change(revoke))
-        .await
-        .map_err(status)?;
+    let lease = lease_id(request.id);
+    access.uses_leases(backend, [lease]).await?;
+    let revoke = quorate_core::registry::Command::Revoke { lease };
+    let done = backend.cluster.request(quorate_core::cluster::Request::Change(revoke)).await;
+    let done = access.audit_as(&Ask::Revoke { lease }, done.map_err(status))?;
     let RegistryReply::Done { revision } = done else { return Err(errors::stopped()) };
     Ok(HeaderResponse { header: Some(backend.header(revision)) })
 }

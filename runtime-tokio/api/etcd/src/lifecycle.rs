@@ -4,8 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_control::failures::node_failure;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_control::report;
 use quorate_etcd_admin::condition::{Expected, Start};
 use quorate_runtime_tokio::node::cluster::{Read, Role, Seat};
@@ -43,7 +42,7 @@ pub(crate) async fn run(
         until_ready(backend).await?;
     }
     if !is_member && backend.options.snapshot.is_some() && !has_served(backend).await? {
-        backend.hosted.node.put(SERVED_KEY, b"").await.map_err(node_failure)?;
+        backend.hosted.node.put(SERVED_KEY, b"").await?;
     }
     backend.is_open.send_replace(true);
     on_ready();
@@ -92,8 +91,8 @@ async fn until_ready(backend: &Arc<Backend>) -> Result<(), Failure> {
                 load(backend, &mut snapshot).await?;
                 continue;
             }
-            Ok(Start::LacksSnapshot) => return Err(refused(LACKS_SNAPSHOT)),
-            Ok(Start::OtherOrigin) => return Err(refused(OTHER_ORIGIN)),
+            Ok(Start::LacksSnapshot) => return Err(Failure::refused(LACKS_SNAPSHOT)),
+            Ok(Start::OtherOrigin) => return Err(Failure::refused(OTHER_ORIGIN)),
             Ok(_) => "the founder is loading its snapshot, or too few members have joined".into(),
             Err(_) if is_outside(backend).await => {
                 "this member is in no cluster, and may have been removed".into()
@@ -121,16 +120,16 @@ async fn is_outside(backend: &Backend) -> bool {
 /// A member that was removed while it was stopped learns that only from its peers' refusals, or from
 /// the mark that they have left.
 async fn check_not_removed(backend: &Backend) -> Result<(), Failure> {
-    let status = backend.hosted.node.quick_status().await.map_err(node_failure)?;
+    let status = backend.hosted.node.quick_status().await?;
     let status = report::status(&backend.hosted, status);
     if status.standing == "removed" || status.reaches_nobody {
-        return Err(refused(REMOVED));
+        return Err(Failure::refused(REMOVED));
     }
-    let is_marked = removal::is_marked(backend, backend.me()).await.map_err(node_failure)?;
+    let is_marked = removal::is_marked(backend, backend.me()).await?;
     if is_marked && is_outside(backend).await {
         removal::remove_from_mesh(backend, backend.me()).await;
         sleep(FAREWELL_TIMEOUT).await;
-        return Err(refused(REMOVED));
+        return Err(Failure::refused(REMOVED));
     }
     Ok(())
 }
@@ -139,11 +138,11 @@ async fn check_not_removed(backend: &Backend) -> Result<(), Failure> {
 async fn prepare(backend: &Backend) -> Result<(), Failure> {
     let Backend { hosted, options, .. } = backend;
     check_not_removed(backend).await?;
-    let status = hosted.node.quick_status().await.map_err(node_failure)?;
+    let status = hosted.node.quick_status().await?;
     let is_alone = options.peer.is_none() && has_joined(backend) && status.members.len() <= 1;
     if is_alone && !status.in_cluster {
         if has_served(backend).await? {
-            return Err(refused(OUTDATED_SNAPSHOT));
+            return Err(Failure::refused(OUTDATED_SNAPSHOT));
         }
         founding::found(&hosted.node, Vec::new(), options.snapshot.clone()).await?;
     }
@@ -151,7 +150,7 @@ async fn prepare(backend: &Backend) -> Result<(), Failure> {
 }
 
 async fn has_served(backend: &Backend) -> Result<bool, Failure> {
-    Ok(backend.hosted.node.get(SERVED_KEY).await.map_err(node_failure)?.is_some())
+    Ok(backend.hosted.node.get(SERVED_KEY).await?.is_some())
 }
 
 /// Makes one attempt to load the snapshot. `opened` keeps the file for the next.
@@ -178,10 +177,6 @@ const LACKS_SNAPSHOT: &str =
     "this member has not finished loading its snapshot: start it with the same file again";
 const OTHER_ORIGIN: &str = "the cluster exists, and was not founded from this snapshot. To restore \
     it, start every member with the snapshot and an empty data directory. Otherwise omit it";
-
-fn refused(message: &str) -> Failure {
-    Failure::new(Code::Refused, message)
-}
 
 /// A new member has verified its file, and one that has loaded it no longer needs it.
 fn expected_of(snapshot: &Path) -> Expected {

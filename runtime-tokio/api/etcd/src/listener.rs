@@ -139,7 +139,7 @@ impl Server {
         hosted.etcd.flag_sets_quota.store(options.quota_bytes.is_some(), Ordering::Relaxed);
         hosted.etcd.flag_sets_history_age.store(options.retention.is_some(), Ordering::Relaxed);
         let backend = Backend::new(hosted, options).await;
-        let backend = backend.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
+        let backend = backend.map_err(|error| Failure::failed(error.to_string()))?;
         let tasks = TaskTracker::new();
         let own = || Arc::clone(&backend);
         let background = [

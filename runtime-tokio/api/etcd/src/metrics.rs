@@ -45,6 +45,7 @@ impl Probes {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Metrics {
     pub(crate) started_ms: u64,
     /// By gRPC path. Only routes are recorded, so clients cannot make it grow.
@@ -80,19 +81,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Metrics {
     pub(crate) fn new() -> Arc<Metrics> {
-        Arc::new(Metrics {
-            started_ms: now_ms(),
-            calls: Mutex::default(),
-            links: Mutex::default(),
-            unstarted: Mutex::default(),
-            health: Mutex::default(),
-            checks: Mutex::default(),
-            received_bytes: AtomicU64::new(0),
-            sent_bytes: AtomicU64::new(0),
-            ranges: AtomicU64::new(0),
-            puts: AtomicU64::new(0),
-            deletes: AtomicU64::new(0),
-        })
+        Arc::new(Metrics { started_ms: now_ms(), ..Metrics::default() })
     }
 
     pub(crate) fn start(self: &Arc<Metrics>, path: &'static str) -> Meter {

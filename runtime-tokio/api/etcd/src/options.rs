@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper::header::{HeaderMap, HeaderValue, ORIGIN};
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_core::registry::MAX_OPS;
 use quorate_runtime_tokio::node::cluster::kv::MAX_VALUE_BYTES;
 
@@ -166,5 +166,5 @@ impl From<Config> for Options {
 }
 
 pub(crate) fn usage(message: &str) -> Failure {
-    Failure::new(Code::Usage, format!("etcd: {message}"))
+    Failure::usage(format!("etcd: {message}"))
 }

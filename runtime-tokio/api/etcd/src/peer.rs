@@ -9,8 +9,8 @@ use base64::prelude::BASE64_STANDARD;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_control::joining::JoinPolicy;
+use quorate_control::protocol::Failure;
 use quorate_control::protocol::joining::JoinRole;
-use quorate_control::protocol::{Code, Failure};
 use quorate_core::apps::service::host_of;
 use quorate_core::machine::NodeId;
 use quorate_etcd_admin::Record;
@@ -52,7 +52,7 @@ pub(crate) fn texts(urls: &[Url]) -> Vec<String> {
 }
 
 fn refused(why: impl std::fmt::Display) -> Failure {
-    Failure::new(Code::Refused, why.to_string())
+    Failure::refused(why.to_string())
 }
 
 fn statement(from: NodeId, to: NodeId, urls: &[String]) -> String {

@@ -235,7 +235,7 @@ async fn call(
     let result = (route.handler)(call).await;
     match &result {
         Ok(_) if route.operation != lease::KEEP_ALIVE => {
-            access.audit_success(route.needs, route.operation);
+            access.written.audit(&access.caller, route.needs, route.operation);
         }
         Err(status) if status.code() == Code::PermissionDenied => {
             access.audit_denial(backend, route.operation).await;

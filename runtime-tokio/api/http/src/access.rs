@@ -31,7 +31,7 @@ use super::owner::owners_process;
 use super::problem::Problem;
 use super::proxies::{Process, is_relayed};
 use quorate_control::access::connections::Connection;
-use quorate_control::access::{self, Denial, Rejection, Resource};
+use quorate_control::access::{self, Denial, Rejection, Resource, Written};
 use quorate_control::audit::Initiator;
 use quorate_control::concealment;
 use quorate_control::protocol::{Code, Failure};
@@ -108,7 +108,7 @@ const PROBES: [&str; 3] = ["/livez", "/readyz", "/metrics"];
 
 /// A request's sender, whose denials are HTTP errors.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Caller(access::Caller, Option<Arc<Connection>>);
+pub(super) struct Caller(access::Caller, Option<Arc<Connection>>, Written);
 
 impl Deref for Caller {
     type Target = access::Caller;
@@ -134,7 +134,13 @@ impl Caller {
             let problem = Problem::new(status, Code::Refused, full.to_string());
             return Err(problem.with(header::RETRY_AFTER, HeaderValue::from_static("1")));
         }
-        Ok(Caller(caller, ends.place.clone()))
+        let written =
+            if request.method.is_safe() { Written::default() } else { Written::by(&caller) };
+        Ok(Caller(caller, ends.place.clone(), written))
+    }
+
+    pub(super) fn written(&self) -> &Written {
+        &self.2
     }
 
     pub(super) fn connection(&self) -> Option<&Connection> {
@@ -203,13 +209,8 @@ impl Caller {
 
     /// Returns a tracing span that adds the caller to log lines.
     fn span(&self) -> Span {
-        match (self.token(), self.grant()) {
-            (Some(token), _) => {
-                info_span!("http", by = "token", token = token.id, name = token.name)
-            }
-            (_, Some(grant)) => info_span!("http", by = "app", name = %grant.app),
-            _ => info_span!("http", by = "owner"),
-        }
+        let (by, token, name) = self.log_fields();
+        info_span!("http", by, token, name)
     }
 }
 
@@ -283,15 +284,12 @@ async fn serve(
             hold_response(response, caller.connection()).await
         };
     }
-    let (body, charge) = Charge::of(body, operation.takes == Some("application/octet-stream"))?;
-    let span = caller.span();
-    let uri = parts.uri.clone();
-    let response = next.run(Request::from_parts(parts, body)).instrument(span.clone()).await;
+    let (body, charge) = Charge::of(body, operation.takes_bytes)?;
+    let response = next.run(Request::from_parts(parts, body)).instrument(caller.span()).await;
     if !response.status().is_success() {
         charge.finish()?;
     } else if !operation.is_routine {
-        let path = uri.path_and_query().map_or(uri.path(), |whole| whole.as_str());
-        span.in_scope(|| caller.audit_success(needs, || format!("{} {path}", operation.method)));
+        caller.written().audit(caller, needs, operation.id);
     }
     Ok(response)
 }
@@ -354,7 +352,7 @@ async fn admit(
             require_complete(&parts.headers)?;
         }
     }
-    if operation.operation.command.is_some() {
+    if operation.operation.command().is_some() {
         parts.extensions.insert(operation);
     }
     Ok(())
@@ -371,7 +369,7 @@ async fn bearer(
     let token = authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     let Some((_, token)) = token else {
         let message = "the `Authorization` header must be `Bearer`, a space, and a token";
-        return Err(invalid_token(Failure::new(Code::Refused, message)));
+        return Err(invalid_token(Failure::refused(message)));
     };
     state.authenticator.bearer(token.trim(), peer).await.map_err(|rejection| match rejection {
         Rejection::Failed(failure) => invalid_token(failure),

@@ -2,7 +2,6 @@
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use quorate_core::apps::definition::Definition;
@@ -28,11 +27,6 @@ const LOG_LINES: u64 = 200;
 type Answer = Result<Json<Document>, Problem>;
 
 #[derive(Debug, Deserialize)]
-pub(super) struct MoveQuery {
-    node: String,
-}
-
-#[derive(Debug, Deserialize)]
 pub(super) struct LogQuery {
     lines: Option<u64>,
     node: Option<String>,
@@ -45,16 +39,8 @@ impl LogQuery {
     }
 }
 
-pub(super) async fn status(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
-    one(&state, AppAsk::Status { name: Some(name) }).await
-}
-
 /// Applies the definition in the body: either bare, or wrapped as [`show`] returns it.
-pub(super) async fn apply(
-    State(state): State<Front>,
-    Segment(name): Segment<Name>,
-    body: Body,
-) -> Answer {
+pub(super) async fn apply(state: Front, Segment(name): Segment<Name>, body: Body) -> Answer {
     let mut fields: Map<String, Document> = document(body).await?;
     if let (1, Some(Document::Object(inner))) = (fields.len(), fields.get("definition")) {
         fields = inner.clone();
@@ -70,30 +56,14 @@ pub(super) async fn apply(
     one(&state, AppAsk::Apply { definition: Box::new(definition) }).await
 }
 
-pub(super) async fn remove(State(state): State<Front>, Segment(name): Segment<Name>) -> Answer {
-    one(&state, AppAsk::Remove { name }).await
-}
-
-pub(super) async fn move_to(
-    State(state): State<Front>,
-    Segment(name): Segment<Name>,
-    QueryParams(MoveQuery { node }): QueryParams<MoveQuery>,
-) -> Answer {
-    one(&state, AppAsk::Move { name, node }).await
-}
-
 /// Returns the owner of a key in a ring.
-pub(super) async fn owner(
-    State(state): State<Front>,
-    Segment(name): Segment<Name>,
-    key: Key,
-) -> Answer {
+pub(super) async fn owner(state: Front, Segment(name): Segment<Name>, key: Key) -> Answer {
     one(&state, AppAsk::Owner { name, key: key.blob() }).await
 }
 
 /// Returns a program's output as text, or as documents if `Accept` prefers JSON.
 pub(super) async fn logs(
-    State(state): State<Front>,
+    state: Front,
     Segment(name): Segment<Name>,
     QueryParams(query): QueryParams<LogQuery>,
     headers: HeaderMap,
@@ -113,7 +83,7 @@ pub(super) async fn logs(
 
 /// Streams a program's output as server-sent events.
 pub(super) async fn follow_logs(
-    State(state): State<Front>,
+    state: Front,
     Segment(name): Segment<Name>,
     QueryParams(query): QueryParams<LogQuery>,
     caller: Caller,
@@ -122,7 +92,7 @@ pub(super) async fn follow_logs(
     Events::relay(state, caller, query.request(name, true), is_output).await
 }
 
-fn request(ask: AppAsk) -> Request {
+pub(super) fn request(ask: AppAsk) -> Request {
     Request::App { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) }
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::{Body, Bytes};
-use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
@@ -17,7 +16,7 @@ use quorate_control::backup::stage;
 use quorate_control::execute::execute;
 use quorate_control::hosted::REPLY_QUEUE;
 use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, RestoreOptions, RestoreScope};
-use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::task;
 use serde::Deserialize;
@@ -36,14 +35,8 @@ const WAITING_PIECES: usize = 8;
 /// Maximum time an upload may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the backup schedule and the latest backup.
-pub(super) async fn status(State(state): State<Front>) -> Result<Response, Problem> {
-    let replies = state.run_request(Request::Backup { ask: BackupAsk::Status }).await?;
-    Ok(Json(documents(&replies).pop()).into_response())
-}
-
 /// Runs the scheduled backup now.
-pub(super) async fn run(State(state): State<Front>) -> Result<Response, Problem> {
+pub(super) async fn run(state: Front) -> Result<Response, Problem> {
     answer(&state, BackupAsk::Run).await
 }
 
@@ -53,7 +46,7 @@ async fn answer(state: &Front, ask: BackupAsk) -> Result<Response, Problem> {
     if let Some(Reply::Backup(BackupAnswer::Created(created))) = replies.last()
         && let Some(defect) = defect(created)
     {
-        return Err(Failure::new(Code::Failed, defect).into());
+        return Err(Failure::failed(defect).into());
     }
     Ok(Json(documents(&replies).pop()).into_response())
 }
@@ -73,7 +66,7 @@ impl Write for BodyWriter {
 
 /// Streams a backup. If the backup fails or is incomplete, the transfer is aborted so that the
 /// client reports an error.
-pub(super) async fn download(State(state): State<Front>) -> Result<Response, Problem> {
+pub(super) async fn download(state: Front) -> Result<Response, Problem> {
     let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
     let export =
         execute(Arc::clone(&state.hosted), Request::Backup { ask: BackupAsk::Export }, sender);
@@ -96,7 +89,7 @@ pub(super) async fn download(State(state): State<Front>) -> Result<Response, Pro
         }
         let created = saver.finish(false, None).await?;
         if let Some(defect) = defect(&created) {
-            return Err(Failure::new(Code::Failed, defect));
+            return Err(Failure::failed(defect));
         }
         state.run_request(Request::Backup { ask: BackupAsk::Record((&created).into()) }).await
     };
@@ -129,7 +122,7 @@ pub(super) struct RestoreQuery {
 
 /// Restores the backup in the request body.
 pub(super) async fn restore(
-    State(state): State<Front>,
+    state: Front,
     QueryParams(query): QueryParams<RestoreQuery>,
     body: Body,
 ) -> Result<Response, Problem> {
@@ -151,7 +144,7 @@ pub(super) async fn restore(
         let piece = piece.map_err(|_| cut_short())?;
         let written = spawn_blocking(move || staged.write_all(&piece).map(|()| staged)).await;
         let written = written.map_err(io::Error::other).and_then(|written| written);
-        staged = written.map_err(|error| Failure::new(Code::Storage, error.to_string()))?;
+        staged = written.map_err(|error| Failure::storage(error.to_string()))?;
     }
     let options = RestoreOptions { scope, overwrite, stopped, allow_incomplete, min_revision: 0 };
     let request = BackupAsk::Restore { file: stage::name_of(&staged), options };
@@ -159,15 +152,8 @@ pub(super) async fn restore(
     Ok(Json(documents(&replies[replies.len().saturating_sub(1)..]).pop()).into_response())
 }
 
-pub(super) async fn snapshots(
-    State(state): State<Front>,
-    Segment(app): Segment<Name>,
-) -> Result<Response, Problem> {
-    answer(&state, BackupAsk::ListSnapshots { app }).await
-}
-
 pub(super) async fn snapshot(
-    State(state): State<Front>,
+    state: Front,
     Segment(app): Segment<Name>,
 ) -> Result<Response, Problem> {
     answer(&state, BackupAsk::CreateSnapshot { app }).await
@@ -181,7 +167,7 @@ pub(super) struct ExportQuery {
 
 /// Streams a database. If its source fails or it is corrupt, the transfer is aborted.
 pub(super) async fn export(
-    State(state): State<Front>,
+    state: Front,
     Segment(app): Segment<Name>,
     QueryParams(ExportQuery { database, id }): QueryParams<ExportQuery>,
 ) -> Result<Response, Problem> {

@@ -42,7 +42,7 @@ pub(super) async fn read_value(state: &Front, body: Body) -> Result<(Blob, Optio
             None => return Ok((Blob(value), None)),
         }
     }
-    let mut upload = state.hosted.node.upload().await.map_err(node_failure)?;
+    let mut upload = state.hosted.node.upload().await?;
     let mut piece = Some(Bytes::from(value));
     while let Some(now) = piece {
         upload.write(now).await.map_err(failed)?;

@@ -1,7 +1,6 @@
 //! Watches a store over server-sent events. Each event's id is a bookmark, from which any node of
 //! the mesh can resume the watch.
 
-use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use quorate_runtime_tokio::node::read::Item;
@@ -14,7 +13,6 @@ use tracing::debug;
 use super::Front;
 use super::events::{Disconnected, Events, KEEP_ALIVE_INTERVAL, WatchTarget, last_id, unknown_id};
 use super::problem::Problem;
-use quorate_control::failures::node_failure;
 use quorate_control::protocol::Reply;
 
 /// Maximum length of an event id, in bytes. The client sends it back as one header line, which
@@ -27,13 +25,12 @@ const START_OVER: &str = "AAAAAAAA";
 /// changes since that event instead. A `reset` event means that those changes are no longer known,
 /// and that a full listing follows.
 pub(super) async fn watch(
-    State(state): State<Front>,
+    state: Front,
     watched: WatchTarget,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let from = last_id(&headers)?.map(str::parse).transpose().map_err(|_| unknown_id())?;
-    let reader = state.hosted.node.read_on(watched.pattern.clone(), from).await;
-    let reader = reader.map_err(node_failure)?;
+    let reader = state.hosted.node.read_on(watched.pattern.clone(), from).await?;
     let (events, response) = Events::open(state, watched.caller.clone());
     drop(task::spawn(stream_updates(reader, watched, events)));
     Ok(response)

@@ -5,11 +5,11 @@ use std::str::FromStr;
 
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::{FromRequestParts, RawPathParams, Request as HttpRequest, State};
+use axum::extract::{FromRequestParts, RawPathParams, Request as HttpRequest};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use quorate_control::protocol::properties::Confirmation;
-use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::protocol::{Failure, Reply, Request};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -47,13 +47,13 @@ struct Consent {
 }
 
 pub(super) async fn run(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let (mut parts, body) = request.into_parts();
     let matched = parts.extensions.get::<MatchedOperation>();
-    let command = matched.and_then(|it| Some((it.needs, it.operation.command?)));
+    let command = matched.and_then(|it| Some((it.needs, it.operation.command()?)));
     let (needs, (build, replies)) = command.expect("the table gives this route a command");
     let QueryParams(Consent { yes }) = QueryParams::from_request_parts(&mut parts, &()).await?;
     let path = RawPathParams::from_request_parts(&mut parts, &()).await;
@@ -66,7 +66,9 @@ pub(super) async fn run(
     {
         registry::authorize(&state, &caller, ask).await?;
     }
-    let is_preview = match request.properties().confirmation {
+    let properties = request.properties();
+    properties.audit.iter().for_each(|audit| caller.written().note(&audit.subject));
+    let is_preview = match properties.confirmation {
         Some(Confirmation::Question(question)) if !yes => return Err(unconfirmed(question).into()),
         Some(Confirmation::AboutId(question, id)) if !yes => {
             return Err(unconfirmed(&question.replace("{}", id)).into());
@@ -87,6 +89,7 @@ pub(super) async fn run(
             return Err(unconfirmed("Review `preview`.").with("preview", last()).into());
         }
         Replies::One | Replies::List | Replies::Stream => Json(last()).into_response(),
+        Replies::Field(name) => Json(serde_json::json!({ name: documents(&all) })).into_response(),
         Replies::Bytes => {
             ([(header::CONTENT_TYPE, "application/octet-stream")], pieces(&all)).into_response()
         }
@@ -94,10 +97,7 @@ pub(super) async fn run(
 }
 
 fn unconfirmed(question: &str) -> Failure {
-    Failure::new(
-        Code::Refused,
-        format!("{question} Nothing was changed: pass `?yes=true` to confirm"),
-    )
+    Failure::refused(format!("{question} Nothing was changed: pass `?yes=true` to confirm"))
 }
 
 fn pieces(replies: &[Reply]) -> Bytes {

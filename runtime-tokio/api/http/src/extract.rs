@@ -5,6 +5,7 @@
 //!
 //! Extracting a key or prefix also [checks](Caller::check_key) that the caller may access it.
 
+use std::convert::Infallible;
 use std::fmt::Display;
 use std::str::FromStr;
 
@@ -14,6 +15,7 @@ use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::Front;
 use super::access::Caller;
 use super::problem::Problem;
 use quorate_control::protocol::{Blob, unhex};
@@ -66,6 +68,14 @@ struct PrefixQuery {
     prefix_hex: Option<String>,
 }
 
+impl FromRequestParts<Front> for Front {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(_: &mut Parts, state: &Front) -> Result<Front, Infallible> {
+        Ok(state.clone())
+    }
+}
+
 impl<S: Send + Sync> FromRequestParts<S> for Key {
     type Rejection = Problem;
 
@@ -90,6 +100,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Key {
         };
         let Ok(caller) = Caller::from_request_parts(parts, state).await;
         caller.check_key(&key)?;
+        caller.written().note(&key);
         Ok(Key(key))
     }
 }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{OriginalUri, State};
+use axum::extract::OriginalUri;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::Response;
 use quorate_core::apps::service::backoff::Backoff;
@@ -42,7 +42,7 @@ const MAX_BODY_BYTES: usize = 8 << 20;
 
 /// Proxies a request to a service.
 pub(super) async fn call(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     OriginalUri(uri): OriginalUri,
     method: Method,

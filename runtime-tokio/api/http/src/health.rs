@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use axum::extract::{RawQuery, State};
+use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
@@ -21,7 +21,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Reports whether the process is responsive. Deliberately ignores quorum, disk space and peers:
 /// restarting a node for those reasons would only remove one more node.
-pub(super) async fn livez(State(state): State<Front>) -> Response {
+pub(super) async fn livez(state: Front) -> Response {
     match state.hosted.node.metrics().await {
         Ok(_) => "ok\n".into_response(),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response(),
@@ -49,7 +49,7 @@ async fn quorum(shared: &Front, status: &Status) -> (bool, String) {
 
 /// Reports whether this node should receive requests: every store accepts writes and, in a cluster,
 /// a leader answers. `?verbose` lists every check, and `?exclude=NAME` skips one.
-pub(super) async fn readyz(State(shared): State<Front>, RawQuery(query): RawQuery) -> Response {
+pub(super) async fn readyz(shared: Front, RawQuery(query): RawQuery) -> Response {
     if stores::check_disk(&shared.hosted).await.is_err() {
         let text = "[-] log: the disk does not answer\nnot ready\n";
         return (StatusCode::SERVICE_UNAVAILABLE, text).into_response();

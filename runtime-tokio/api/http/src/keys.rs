@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::{Body, Bytes, HttpBody as _, to_bytes};
-use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join;
@@ -25,7 +24,6 @@ use super::problem::Problem;
 use super::tags::{check_preconditions, is_unmodified, negotiated, tag_in, tag_of, tagged};
 use quorate_control::access::budget::Reservation;
 use quorate_control::execute::nothing_at;
-use quorate_control::failures::node_failure;
 use quorate_control::protocol::{Blob, Code, ItemDoc, Request, WrittenDoc};
 use quorate_control::writing;
 
@@ -42,14 +40,10 @@ const KIND: HeaderName = HeaderName::from_static("quorate-type");
 const CONFLICT: HeaderName = HeaderName::from_static("quorate-conflict");
 /// Returns a key's raw value or, with `Accept: application/json`, the document that `--json`
 /// prints.
-pub(super) async fn get(
-    State(state): State<Front>,
-    key: Key,
-    headers: HeaderMap,
-) -> Result<Response, Problem> {
+pub(super) async fn get(state: Front, key: Key, headers: HeaderMap) -> Result<Response, Problem> {
     let node = &state.hosted.node;
     loop {
-        let snapshot = node.snapshot().await.map_err(node_failure)?;
+        let snapshot = node.snapshot().await?;
         let tag = tag_in(&snapshot.stands_at(&key.0));
         // A missing key is a 404 regardless of the preconditions.
         if tag.is_some() && is_unmodified(&headers, tag.as_deref())? {
@@ -58,7 +52,7 @@ pub(super) async fn get(
         let item = match snapshot.get(&key.0).await {
             // The value has just been replaced and pruned, so retry with a new snapshot.
             Err(NodeError::Forgotten) => continue,
-            item => item.map_err(node_failure)?,
+            item => item?,
         };
         let Some(item) = item else {
             return Err(nothing_at(node, &key.blob()).await?.into());
@@ -120,7 +114,7 @@ pub(super) fn stored(bytes: Bytes) -> Response {
 
 /// Stores the request body at a key. For a counter, the body is the new number.
 pub(super) async fn put(
-    State(state): State<Front>,
+    state: Front,
     key: Key,
     headers: HeaderMap,
     body: Body,
@@ -131,7 +125,7 @@ pub(super) async fn put(
 
 /// Deletes a key.
 pub(super) async fn delete(
-    State(state): State<Front>,
+    state: Front,
     key: Key,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -148,7 +142,7 @@ pub(super) async fn change(
     request: Request,
 ) -> Result<Response, Problem> {
     let node = &state.hosted.node;
-    node.caught_up().await.map_err(node_failure)?;
+    node.caught_up().await?;
     let puts = matches!(request, Request::Put { .. });
     // `join` polls its first future first, so the heads are read before the write.
     let (before, written) = join(node.stands_at(&key.0), write(state, key, headers, request)).await;
@@ -182,7 +176,7 @@ pub(super) async fn write(
         return Ok(writing::change(hosted, request, None).await?);
     }
     loop {
-        let seen = hosted.node.stands_at(&key.0).await.map_err(node_failure)?;
+        let seen = hosted.node.stands_at(&key.0).await?;
         check_preconditions(headers, tag_in(&seen).as_deref())?;
         let done = writing::change(hosted, request.clone(), Some((&key.0, &seen.heads))).await;
         if done.is_err()
@@ -257,18 +251,18 @@ pub(super) struct KeyPage {
 
 /// Lists keys and their values in key order, one page at a time.
 pub(super) async fn list(
-    State(state): State<Front>,
+    state: Front,
     prefix: Prefix,
     QueryParams(part): QueryParams<PageQuery>,
 ) -> Result<Response, Problem> {
     let mut after = bytes("after", part.after, part.after_hex)?;
     let limit = part.limit.map_or(PAGE, |limit| limit.get().min(PAGE));
-    let snapshot = state.hosted.node.snapshot().await.map_err(node_failure)?;
+    let snapshot = state.hosted.node.snapshot().await?;
     let keys = Keys { prefix: prefix.0.clone(), from: None, to: None };
     let (mut items, mut more, mut size) = (Vec::new(), true, 0);
     let mut reservation = Reservation::new(true);
     while items.len() <= limit && size <= PAGE_BYTES {
-        let page = snapshot.page(&keys, after.as_deref()).await.map_err(node_failure)?;
+        let page = snapshot.page(&keys, after.as_deref()).await?;
         let Some(last) = page.last() else {
             more = false;
             break;

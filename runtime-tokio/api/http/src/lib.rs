@@ -13,7 +13,7 @@
 //! - `hangup`: clients that stop sending.
 //! - `events`: streaming responses.
 //! - The handlers, one file per subject.
-//! - `command`, `lists` and `bodies`: the one handler of the routes that only send a control request.
+//! - `command` and `lists`: the one handler of the routes that only send a control request.
 //! - `schemas` and `openapi`: the OpenAPI document.
 //! - `table`: all routes.
 //! - `router`: the middleware that every request passes through.
@@ -37,7 +37,6 @@ mod access;
 mod apps;
 mod backups;
 mod blobs;
-mod bodies;
 pub mod calls;
 mod changes;
 mod command;
@@ -51,7 +50,6 @@ mod extract;
 mod gateway;
 mod hangup;
 mod health;
-mod join_tokens;
 mod keys;
 mod listener;
 mod lists;
@@ -76,7 +74,6 @@ mod routing;
 mod schemas;
 mod services;
 mod store_routers;
-mod stores;
 mod table;
 mod tags;
 mod tls;

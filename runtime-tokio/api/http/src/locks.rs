@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 use quorate_runtime_tokio::node::cluster::{Happened, Target, WatchUpdate};
@@ -63,11 +62,7 @@ pub(super) struct ReleaseQuery {
 }
 
 /// Grants a new lease.
-pub(super) async fn grant(
-    State(state): State<Front>,
-    caller: Caller,
-    body: Body,
-) -> Result<Response, Problem> {
+pub(super) async fn grant(state: Front, caller: Caller, body: Body) -> Result<Response, Problem> {
     let Grant { ttl_ms } = document(body).await?;
     let answer = authorized_request(&state, &caller, Ask::Grant { ttl_ms }).await?;
     if let Answer::Granted { lease, .. } = answer {
@@ -78,7 +73,7 @@ pub(super) async fn grant(
 
 /// Renews a lease for its full TTL.
 pub(super) async fn keep_alive(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     lease: LastSegment,
 ) -> Result<Response, Problem> {
@@ -89,7 +84,7 @@ pub(super) async fn keep_alive(
 
 /// Revokes a lease. Its keys are deleted, and its locks pass to the next candidates.
 pub(super) async fn revoke(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     lease: LastSegment,
 ) -> Result<Response, Problem> {
@@ -99,11 +94,7 @@ pub(super) async fn revoke(
 }
 
 /// Returns the holder of a lock.
-pub(super) async fn holder(
-    State(state): State<Front>,
-    caller: Caller,
-    name: Key,
-) -> Result<Response, Problem> {
+pub(super) async fn holder(state: Front, caller: Caller, name: Key) -> Result<Response, Problem> {
     authorized_request(&state, &caller, Ask::Name { name: name.blob() }).await.map(json_response)
 }
 
@@ -111,7 +102,7 @@ pub(super) async fn holder(
 /// connected. A timeout is an error response, so that a script cannot mistake it for acquiring the
 /// lock.
 pub(super) async fn campaign(
-    State(state): State<Front>,
+    state: Front,
     Extension(waiting): Extension<Waiting>,
     caller: Caller,
     name: Key,
@@ -154,7 +145,7 @@ pub(super) async fn campaign(
 
 /// Releases a lock, or withdraws from its queue.
 pub(super) async fn resign(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     name: Key,
     QueryParams(by): QueryParams<ReleaseQuery>,

@@ -17,7 +17,6 @@ mod usage;
 
 use std::fs;
 
-use axum::extract::State;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use nix::sys::statvfs::statvfs;
@@ -42,7 +41,6 @@ use super::access::Caller;
 use super::operation::Permission;
 use super::problem::Problem;
 use quorate_control::exposition::{Exposition, Format};
-use quorate_control::failures::node_failure;
 use quorate_control::protocol::health::Verdict;
 use quorate_control::protocol::{Reply, Request};
 
@@ -54,13 +52,13 @@ const OTHERS: &str = "others";
 
 /// Responds with all metrics.
 pub(super) async fn metrics(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let node = &state.hosted.node;
-    let status = node.quick_status().await.map_err(node_failure)?;
-    let (peers, _) = node.peers().await.map_err(node_failure)?;
+    let status = node.quick_status().await?;
+    let (peers, _) = node.peers().await?;
     let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let format = Format::wanted(accepted);
     let mut out = Exposition::new(format);
@@ -139,9 +137,7 @@ fn backups(out: &mut Exposition, state: &Front) {
         "quorate_backup_interval_seconds",
         "Time between scheduled backups, if there are any",
     );
-    if let Some(every_ms) = status.every_ms {
-        out.sample(&[], every_ms as f64 / 1e3);
-    }
+    out.optional(status.every_ms.map(|every_ms| every_ms as f64 / 1e3));
     out.gauge("quorate_backup_bytes", "Size of the latest complete backup, before compression");
     out.sample(&[], status.last.as_ref().map_or(0, |last| last.bytes));
     out.counter(
@@ -192,13 +188,9 @@ fn process(out: &mut Exposition, state: &Front) {
     );
     out.sample(&[], state.started_ms as f64 / 1e3);
     out.gauge("quorate_memory_bytes", "Resident memory of the process");
-    if let Some(bytes) = quorate_platform::limits::resident_bytes() {
-        out.sample(&[], bytes);
-    }
+    out.optional(quorate_platform::limits::resident_bytes());
     out.gauge("quorate_open_files", "Open file descriptors, including sockets");
-    if let Some(open) = quorate_platform::limits::open_files() {
-        out.sample(&[], open);
-    }
+    out.optional(quorate_platform::limits::open_files());
     out.gauge("quorate_disk_free_bytes", "Free space on the disk of the data directory");
     if let Ok(disk) = statvfs(&state.hosted.data) {
         #[allow(clippy::useless_conversion, reason = "the integer types differ between platforms")]
@@ -215,8 +207,8 @@ fn process(out: &mut Exposition, state: &Front) {
 async fn all_stores(state: &Front) -> Result<Vec<StoreState>, Problem> {
     let read = |store: Store| async move {
         let node = &store.hosted.node;
-        let status = node.quick_status().await.map_err(node_failure)?;
-        Ok((status, node.counters().await.map_err(node_failure)?))
+        let status = node.quick_status().await?;
+        Ok((status, node.counters().await?))
     };
     let all = visit_all(&state.hosted, read).await?.into_iter();
     let open = all.filter_map(|(name, read)| Some((name, read.ok()?)));
@@ -227,13 +219,9 @@ async fn all_stores(state: &Front) -> Result<Vec<StoreState>, Problem> {
 async fn writes(out: &mut Exposition, shared: &Front) -> Result<(), Problem> {
     let stores = writability(&shared.hosted).await?;
     out.gauge("quorate_writable", "Whether the store accepts writes on this node");
-    for (store, state) in &stores {
-        out.sample(&[("store", store)], u8::from(*state == Writability::Writable));
-    }
+    out.each("store", &stores, |state| u8::from(*state == Writability::Writable));
     out.gauge("quorate_writes_refused", "Whether the store refuses all writes because of a fault");
-    for (store, state) in &stores {
-        out.sample(&[("store", store)], u8::from(matches!(state, Writability::Refused(..))));
-    }
+    out.each("store", &stores, |state| u8::from(matches!(state, Writability::Refused(..))));
     Ok(())
 }
 
@@ -352,9 +340,7 @@ fn each_peer(out: &mut Exposition, status: &Status, peers: &[PeerStatus]) {
     let named: Vec<(String, &PeerStatus)> =
         peers.iter().map(|peer| (peer.node.to_string(), peer)).collect();
     out.gauge("quorate_peer_connected", "Whether the peer is connected");
-    for (id, peer) in &named {
-        out.sample(&[("peer", id)], u8::from(peer.open));
-    }
+    out.each("peer", &named, |peer| u8::from(peer.open));
     out.gauge("quorate_peer_round_trip_seconds", "Round-trip time to the peer");
     for (id, rtt_us) in named.iter().filter_map(|(id, peer)| Some((id, peer.rtt_us?))) {
         out.sample(&[("peer", id)], rtt_us as f64 / 1e6);
@@ -367,9 +353,7 @@ fn each_peer(out: &mut Exposition, status: &Status, peers: &[PeerStatus]) {
         out.sample(&[("peer", id)], ms as f64 / 1e3);
     }
     out.gauge("quorate_peer_backlog", "Authors with entries waiting to be sent to the peer");
-    for (id, peer) in &named {
-        out.sample(&[("peer", id)], peer.backlog);
-    }
+    out.each("peer", &named, |peer| peer.backlog);
     out.gauge(
         "quorate_peer_trees",
         "Active authors whose entries are eagerly pushed from (in) or to (out) the peer",
@@ -402,17 +386,13 @@ fn each_peer(out: &mut Exposition, status: &Status, peers: &[PeerStatus]) {
         "quorate_received_bytes_total",
         "Bytes received from the peer, excluding encryption overhead",
     );
-    for (id, traffic) in &traffic {
-        out.sample(&[("peer", id)], traffic.bytes_in);
-    }
+    out.each("peer", &traffic, |traffic| traffic.bytes_in);
     out.sample(&[("peer", OTHERS)], host.other_peers.bytes_in);
     out.counter(
         "quorate_sent_bytes_total",
         "Bytes sent to the peer, excluding encryption overhead",
     );
-    for (id, traffic) in &traffic {
-        out.sample(&[("peer", id)], traffic.bytes_out);
-    }
+    out.each("peer", &traffic, |traffic| traffic.bytes_out);
     out.sample(&[("peer", OTHERS)], host.other_peers.bytes_out);
     out.gauge("quorate_queued_bytes", "Bytes queued for sending to the peer");
     for (peer, link) in &host.links {
@@ -537,9 +517,7 @@ fn of_cluster(out: &mut Exposition, status: &cluster::Status) {
         ),
     ] {
         out.gauge(name, help);
-        if is_member {
-            out.sample(&[], value);
-        }
+        out.optional(is_member.then_some(value));
     }
     for (name, help, value) in [
         (
@@ -592,8 +570,6 @@ async fn feature_level(out: &mut Exposition, state: &Front, is_member: bool) {
         ),
     ] {
         out.gauge(name, help);
-        if is_member {
-            out.sample(&[], value);
-        }
+        out.optional(is_member.then_some(value));
     }
 }

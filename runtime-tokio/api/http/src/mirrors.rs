@@ -1,7 +1,6 @@
 //! HTTP handlers with which a mirror's operator manages the stores that it keeps for others.
 
 use axum::Json;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use serde_json::json;
@@ -24,13 +23,13 @@ pub(super) struct StatusQuery {
 /// The query that sets the target usage, in bytes, of a garbage collection.
 #[derive(Debug, Deserialize)]
 pub(super) struct CollectQuery {
-    until_bytes: Option<u64>,
+    pub(super) until_bytes: Option<u64>,
 }
 
 /// Returns the mirror's status with all owners and stores, or only the details of one owner or one
 /// store.
 pub(super) async fn status(
-    State(state): State<Front>,
+    state: Front,
     QueryParams(StatusQuery { owner, store }): QueryParams<StatusQuery>,
 ) -> Result<Response, Problem> {
     let replies =
@@ -49,25 +48,19 @@ pub(super) async fn status(
     Ok(Json(document).into_response())
 }
 
-/// Lists the stores that a garbage collection would evict.
-pub(super) async fn plan(
-    State(state): State<Front>,
-    QueryParams(CollectQuery { until_bytes }): QueryParams<CollectQuery>,
-) -> Result<Response, Problem> {
-    evictions(&state, MirrorAsk::Plan { low_bytes: until_bytes }).await
-}
-
-/// Runs a garbage collection and lists the evicted stores.
+/// Runs a garbage collection and lists the evicted stores. As a command it would need `?yes=true`.
 pub(super) async fn collect(
-    State(state): State<Front>,
+    state: Front,
     QueryParams(CollectQuery { until_bytes }): QueryParams<CollectQuery>,
 ) -> Result<Response, Problem> {
-    evictions(&state, MirrorAsk::Collect { low_bytes: until_bytes }).await
+    let request = Request::Mirror { ask: MirrorAsk::Collect { low_bytes: until_bytes } };
+    let items = documents(&state.run_request(request).await?);
+    Ok(Json(json!({ "items": items })).into_response())
 }
 
 /// Deletes a store from this mirror.
 pub(super) async fn delete(
-    State(state): State<Front>,
+    state: Front,
     LastSegment(store): LastSegment,
 ) -> Result<Response, Problem> {
     if store.len() != ID_DIGITS {
@@ -81,9 +74,4 @@ pub(super) async fn delete(
     let deleted =
         state.run_request(Request::Mirror { ask: MirrorAsk::Delete { store, mirror: None } });
     Ok(Json(documents(&deleted.await?).pop()).into_response())
-}
-
-async fn evictions(state: &Front, request: MirrorAsk) -> Result<Response, Problem> {
-    let items = documents(&state.run_request(Request::Mirror { ask: request }).await?);
-    Ok(Json(json!({ "items": items })).into_response())
 }

@@ -6,29 +6,20 @@ use schemars::generate::Contract;
 use serde_json::{Map, Value as Document, json};
 
 use super::constraints::constrain_bodies;
-use super::operation::{Operation, Permission, Replies, Route};
-use super::schemas::{COMPONENTS, Schemas};
+use super::operation::{BYTES, JSON, Operation, Permission, Replies, Route};
+use super::schemas::{COMPONENTS, Schemas, list, object};
 
-/// A request header of an operation: the operation's id, the header's name, and its description.
-pub(super) type Header = (&'static str, &'static str, &'static str);
-
-const JSON: &str = "application/json";
 /// The temporary prefix of references to the schemas of requests.
 const INPUTS: &str = "#/inputs/";
 
-struct Generator<'a> {
-    headers: &'a [Header],
+struct Generator {
     requests: Schemas,
     responses: Schemas,
 }
 
 /// Builds the complete OpenAPI document.
-pub(super) fn document(
-    routes: impl Iterator<Item = &'static Route>,
-    headers: &[Header],
-) -> Document {
+pub(super) fn document(routes: impl Iterator<Item = &'static Route>) -> Document {
     let mut generator = Generator {
-        headers,
         requests: Schemas::new(Contract::Deserialize, &INPUTS[1..]),
         responses: Schemas::new(Contract::Serialize, &COMPONENTS[1..]),
     };
@@ -37,7 +28,7 @@ pub(super) fn document(
         let path = route.path.replace("{*", "{").replace("/stores/main/", "/stores/{store}/");
         let described =
             |it: &Operation| (it.method.to_lowercase(), generator.operation(&path, route, it));
-        let operations = route.operations.iter().map(described).collect();
+        let operations = route.operations.iter().copied().map(described).collect();
         paths.insert(path, operations);
     }
     let mut paths = Document::Object(paths);
@@ -83,7 +74,7 @@ fn name_variants(name: &str, schema: &mut Document) -> Vec<(String, Document)> {
     named.collect()
 }
 
-impl Generator<'_> {
+impl Generator {
     /// Returns the named schemas that `paths` needs. A type that is both sent and received has two,
     /// because fields with a default are optional only in requests.
     fn components(mut self, paths: &mut Document) -> Map<String, Document> {
@@ -117,9 +108,9 @@ impl Generator<'_> {
     }
 
     fn operation(&mut self, path: &str, route: &Route, operation: &Operation) -> Document {
-        let Operation { id, needs, summary, takes, example, .. } = *operation;
+        let Operation { id, needs, summary, takes_bytes, example, .. } = *operation;
         // Operation ids must be unique, so the variant with the key in the query gets a suffix.
-        let by_query = !operation.about.is_empty() && !route.path.contains("{*");
+        let by_query = route.path != operation.path;
         let problem = json!({ "schema": { "$ref": format!("{COMPONENTS}Problem") } });
         let mut described = json!({
             "operationId": format!("{id}{}", if by_query { "ByQuery" } else { "" }),
@@ -130,20 +121,18 @@ impl Generator<'_> {
                 "default": { "description": "An error", "content": { "application/problem+json": problem } },
             },
         });
-        for (status, description) in other_successes(id) {
+        for (status, description) in operation.statuses {
             described["responses"][status] = json!({ "description": description });
         }
-        let body = match (operation.request.map(|derive| derive(&mut self.requests)), takes) {
-            (Some(schema), _) => Some((JSON, schema)),
-            (None, Some(JSON)) => panic!("`{id}` has no schema for its body"),
-            (None, takes) => {
-                takes.map(|kind| (kind, json!({ "type": "string", "format": "binary" })))
-            }
+        let body = match operation.request {
+            Some(derive) => Some((JSON, derive(&mut self.requests))),
+            None if example.is_some() => panic!("`{id}` has no schema for its body"),
+            None => takes_bytes.then(|| (BYTES, json!({ "type": "string", "format": "binary" }))),
         };
         if let Some((kind, schema)) = body {
             // An empty body is an empty value, or for a command an empty object.
             let required = kind == JSON
-                && (operation.command.is_none() || self.requests.needs_fields(&schema));
+                && (operation.command().is_none() || self.requests.needs_fields(&schema));
             described["requestBody"] =
                 json!({ "required": required, "content": { kind: { "schema": schema } } });
         }
@@ -176,7 +165,7 @@ impl Generator<'_> {
             let (schema, required) = (self.requests.query_parameter(operation.id, name), text.contains("(required)"));
             json!({ "name": name, "in": "query", "description": text, "required": required, "schema": schema })
         });
-        let in_header = self.headers.iter().filter(|(of, ..)| *of == operation.id).map(|(_, name, text)| {
+        let in_header = operation.headers.iter().map(|(name, text)| {
             json!({ "name": name, "in": "header", "description": text, "schema": { "type": "string" } })
         });
         all.extend(in_query.chain(in_header));
@@ -185,17 +174,20 @@ impl Generator<'_> {
 
     /// Returns the media types of a successful response, with their schemas.
     fn content(&mut self, operation: &Operation) -> Document {
-        let Operation { id, gives, command, .. } = *operation;
+        let Operation { id, gives, .. } = *operation;
         let mut content = match gives {
             JSON => json!({}),
-            "application/octet-stream" => {
+            BYTES => {
                 json!({ gives: { "schema": { "type": "string", "format": "binary" } } })
             }
             _ => json!({ gives: {} }),
         };
-        match (operation.response.map(|derive| derive(&mut self.responses)), command) {
+        match (operation.response.map(|derive| derive(&mut self.responses)), operation.command()) {
             (Some(item), Some((_, Replies::List))) => {
-                content[JSON]["schema"] = json!({ "type": "array", "items": item });
+                content[JSON]["schema"] = list(item);
+            }
+            (Some(item), Some((_, Replies::Field(name)))) => {
+                content[JSON]["schema"] = object([(name, list(item))]);
             }
             (Some(schema), _) => content[JSON]["schema"] = schema,
             (None, _) => assert_ne!(gives, JSON, "`{id}` has no schema for its response"),
@@ -210,17 +202,5 @@ impl Generator<'_> {
                 json!({ "anyOf": [document, { "type": "array", "items": {} }] });
         }
         content
-    }
-}
-
-/// Returns the statuses other than 200 with which an operation does not fail.
-fn other_successes(id: &str) -> &'static [(&'static str, &'static str)] {
-    const UNCHANGED: (&str, &str) = ("304", "The value still has the ETag in `If-None-Match`");
-    match id {
-        "getKey" => &[("206", "The bytes in `Range`"), UNCHANGED],
-        "getRegistryKey" => &[UNCHANGED],
-        "count" => &[("204", "Success, for a write-only token")],
-        "readyz" | "livez" => &[("503", "The probe has failed")],
-        _ => &[],
     }
 }

@@ -3,31 +3,51 @@
 
 use axum::body::Bytes;
 use axum::http::Uri;
-use axum::routing::MethodRouter;
 use percent_encoding::percent_decode_str;
 pub(super) use quorate_control::access::Permission;
 use quorate_control::protocol::Request;
 
 use super::Front;
 use super::problem::Problem;
+use super::routing::Erased;
 use super::schemas::Derive;
 
-/// A path with its handlers and operations.
+pub(super) const JSON: &str = "application/json";
+pub(super) const BYTES: &str = "application/octet-stream";
+pub(super) const EVENTS: &str = "text/event-stream";
+
+/// Parameters, headers or statuses, each with its description.
+type Described = &'static [(&'static str, &'static str)];
+
+/// A path with its operations.
 pub(super) struct Route {
     pub(super) path: &'static str,
-    pub(super) handlers: fn() -> MethodRouter<Front>,
-    pub(super) operations: &'static [Operation],
+    pub(super) operations: Vec<&'static Operation>,
 }
 
 impl Route {
+    /// Groups operations by their paths.
+    pub(super) fn group(operations: impl Iterator<Item = &'static Operation>) -> Vec<Route> {
+        let mut routes: Vec<Route> = Vec::new();
+        for operation in operations {
+            for path in [operation.path].into_iter().chain(operation.by_query.map(|it| it.0)) {
+                match routes.iter_mut().find(|route| route.path == path) {
+                    Some(route) => route.operations.push(operation),
+                    None => routes.push(Route { path, operations: vec![operation] }),
+                }
+            }
+        }
+        routes
+    }
+
     /// Returns an operation's query parameters on this route, including those that name the key if
     /// the path does not.
     pub(super) fn parameters(
         &self,
         operation: &Operation,
     ) -> impl Iterator<Item = &'static (&'static str, &'static str)> {
-        let about = if self.path.contains("{*") { &[] } else { operation.about };
-        about.iter().chain(operation.query)
+        let by_query = operation.by_query.filter(|(path, _)| *path == self.path);
+        by_query.into_iter().flat_map(|(_, names)| names).chain(operation.query)
     }
 }
 
@@ -35,22 +55,25 @@ impl Route {
 #[derive(Clone, Copy)]
 pub(super) struct Operation {
     pub(super) method: &'static str,
+    pub(super) path: &'static str,
     pub(super) id: &'static str,
     pub(super) needs: Permission,
     /// A one-sentence summary for the OpenAPI document.
     pub(super) summary: &'static str,
-    /// The query parameters that name the key, on the route variant that has no key in its path.
-    pub(super) about: &'static [(&'static str, &'static str)],
-    /// The operation's other query parameters, each with its description.
-    pub(super) query: &'static [(&'static str, &'static str)],
-    /// The media type of the request body, if there is one.
-    pub(super) takes: Option<&'static str>,
+    /// A second path that has no key in it, and the query parameters that name the key there.
+    by_query: Option<(&'static str, Described)>,
+    /// The operation's other query parameters.
+    query: Described,
+    pub(super) headers: Described,
+    /// The statuses other than 200 with which it does not fail.
+    pub(super) statuses: Described,
+    /// Whether the request body is raw bytes.
+    pub(super) takes_bytes: bool,
     /// An example request body, if the body is JSON.
     pub(super) example: Option<&'static str>,
     /// The media type of the response.
     pub(super) gives: &'static str,
-    /// The control request that it sends, if its handler is `command::run`.
-    pub(super) command: Option<(Build, Replies)>,
+    pub(super) action: Action,
     /// The schema of its JSON body.
     pub(super) request: Option<Derive>,
     /// The schema of its JSON response. For a list of replies it is that of one.
@@ -61,7 +84,144 @@ pub(super) struct Operation {
     pub(super) is_routine: bool,
 }
 
+/// What serves an operation.
+#[derive(Clone, Copy)]
+pub(super) enum Action {
+    /// `command::run` sends this control request.
+    Command(Build, Replies),
+    Handler(fn() -> Erased<Front>),
+}
+
+/// The start of a row. It becomes an [`Operation`] only once it has an [`Action`].
+pub(super) struct Endpoint {
+    method: &'static str,
+    path: &'static str,
+    id: &'static str,
+    needs: Permission,
+    summary: &'static str,
+}
+
+pub(super) const fn on(
+    method: &'static str,
+    path: &'static str,
+    id: &'static str,
+    needs: Permission,
+) -> Endpoint {
+    Endpoint { method, path, id, needs, summary: "" }
+}
+
+pub(super) const fn get(path: &'static str, id: &'static str, needs: Permission) -> Endpoint {
+    on("GET", path, id, needs)
+}
+
+pub(super) const fn put(path: &'static str, id: &'static str, needs: Permission) -> Endpoint {
+    on("PUT", path, id, needs)
+}
+
+pub(super) const fn post(path: &'static str, id: &'static str, needs: Permission) -> Endpoint {
+    on("POST", path, id, needs)
+}
+
+pub(super) const fn delete(path: &'static str, id: &'static str, needs: Permission) -> Endpoint {
+    on("DELETE", path, id, needs)
+}
+
+impl Endpoint {
+    pub(super) const fn summary(self, summary: &'static str) -> Endpoint {
+        Endpoint { summary, ..self }
+    }
+
+    /// Sends a control request, and returns one document. See [`Replies`] for the other forms.
+    pub(super) const fn sends(self, build: Build) -> Operation {
+        self.served_by(Action::Command(build, Replies::One))
+    }
+
+    pub(super) const fn lists(self, build: Build) -> Operation {
+        self.served_by(Action::Command(build, Replies::List))
+    }
+
+    pub(super) const fn lists_in(self, field: &'static str, build: Build) -> Operation {
+        self.served_by(Action::Command(build, Replies::Field(field)))
+    }
+
+    pub(super) const fn streams(self, build: Build) -> Operation {
+        self.served_by(Action::Command(build, Replies::Stream)).gives(EVENTS)
+    }
+
+    pub(super) const fn downloads(self, build: Build) -> Operation {
+        self.served_by(Action::Command(build, Replies::Bytes)).gives(BYTES)
+    }
+
+    pub(super) const fn handler(self, handler: fn() -> Erased<Front>) -> Operation {
+        self.served_by(Action::Handler(handler))
+    }
+
+    const fn served_by(self, action: Action) -> Operation {
+        let Endpoint { method, path, id, needs, summary } = self;
+        assert!(!summary.is_empty(), "an operation needs a summary");
+        Operation {
+            method,
+            path,
+            id,
+            needs,
+            summary,
+            by_query: None,
+            query: &[],
+            headers: &[],
+            statuses: &[],
+            takes_bytes: false,
+            example: None,
+            gives: JSON,
+            action,
+            request: None,
+            response: None,
+            cli: &[],
+            is_routine: false,
+        }
+    }
+}
+
 impl Operation {
+    pub(super) fn command(&self) -> Option<(Build, Replies)> {
+        match self.action {
+            Action::Command(build, replies) => Some((build, replies)),
+            Action::Handler(_) => None,
+        }
+    }
+
+    pub(super) const fn by_query(self, path: &'static str, names: Described) -> Operation {
+        Operation { by_query: Some((path, names)), ..self }
+    }
+
+    pub(super) const fn query(self, query: Described) -> Operation {
+        Operation { query, ..self }
+    }
+
+    pub(super) const fn headers(self, headers: Described) -> Operation {
+        Operation { headers, ..self }
+    }
+
+    pub(super) const fn statuses(self, statuses: Described) -> Operation {
+        Operation { statuses, ..self }
+    }
+
+    pub(super) const fn gives(self, gives: &'static str) -> Operation {
+        Operation { gives, ..self }
+    }
+
+    /// Adds the parameter that confirms a destructive command.
+    pub(super) const fn confirmed(self) -> Operation {
+        self.query(&[("yes", "`true` confirms it; otherwise nothing is changed")])
+    }
+
+    pub(super) const fn takes_bytes(self) -> Operation {
+        Operation { takes_bytes: true, ..self }
+    }
+
+    pub(super) const fn example(self, body: &'static str) -> Operation {
+        Operation { example: Some(body), ..self }
+    }
+
     pub(super) const fn accepts(self, request: Derive) -> Operation {
         Operation { request: Some(request), ..self }
     }
@@ -100,6 +260,8 @@ pub(super) enum Replies {
     One,
     /// An array of all replies.
     List,
+    /// An object that has such an array in this field.
+    Field(&'static str),
     /// Server-sent events.
     Stream,
     /// The bytes of all pieces.

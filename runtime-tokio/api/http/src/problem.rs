@@ -5,6 +5,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
 use quorate_control::protocol::{Code, Failure};
+use quorate_runtime_tokio::node::NodeError;
 
 /// The media type of error responses.
 const KIND: &str = "application/problem+json";
@@ -76,6 +77,12 @@ impl Problem {
     pub(super) fn with(mut self, name: HeaderName, value: HeaderValue) -> Problem {
         self.headers.push((name, value));
         self
+    }
+}
+
+impl From<NodeError> for Problem {
+    fn from(error: NodeError) -> Problem {
+        Failure::from(error).into()
     }
 }
 

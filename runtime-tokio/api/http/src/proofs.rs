@@ -1,7 +1,6 @@
 //! HTTP handlers that return proofs.
 
 use axum::Json;
-use axum::extract::State;
 use quorate_control::protocol::{Blob, Request};
 use serde_json::Value;
 
@@ -10,15 +9,12 @@ use super::problem::Problem;
 use super::{Front, documents};
 
 /// Proves the value or the absence of a key.
-pub(super) async fn key(State(state): State<Front>, key: Key) -> Result<Json<Value>, Problem> {
+pub(super) async fn key(state: Front, key: Key) -> Result<Json<Value>, Problem> {
     prove(&state, Request::Prove { key: key.blob(), prefix: false }).await
 }
 
 /// Proves the complete listing of a prefix.
-pub(super) async fn listing(
-    State(state): State<Front>,
-    Prefix(prefix): Prefix,
-) -> Result<Json<Value>, Problem> {
+pub(super) async fn listing(state: Front, Prefix(prefix): Prefix) -> Result<Json<Value>, Problem> {
     prove(&state, Request::Prove { key: Blob(prefix), prefix: true }).await
 }
 

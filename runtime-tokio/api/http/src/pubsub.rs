@@ -4,7 +4,6 @@ use std::str::FromStr;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use quorate_app_host::events::Listener;
@@ -27,7 +26,7 @@ use quorate_control::protocol::{Blob, Request};
 
 /// Publishes the request body to the subject in the path.
 pub(super) async fn publish(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     LastSegment(subject): LastSegment,
     QueryParams(query): QueryParams<Pairs>,
@@ -55,7 +54,7 @@ pub(super) async fn publish(
 /// Streams future events for the subjects in the query. A client that reconnects with
 /// `Last-Event-ID` also receives the events that it missed.
 pub(super) async fn listen(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     QueryParams(query): QueryParams<Pairs>,
     headers: HeaderMap,

@@ -9,12 +9,11 @@ use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use quorate_core::apps::record::APPS;
-use quorate_core::registry::kv::MAX_VALUE_BYTES;
+use quorate_core::registry::kv::{Keys, MAX_VALUE_BYTES};
 use quorate_runtime_tokio::node::cluster::List;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -75,7 +74,7 @@ pub(super) struct Page {
 
 /// Returns a key's raw value or, with `Accept: application/json`, the value and its revisions.
 pub(super) async fn get(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     key: Key,
     QueryParams(read_query): QueryParams<ReadQuery>,
@@ -97,7 +96,7 @@ pub(super) async fn get(
 
 /// Stores the request body at a key, if the preconditions hold.
 pub(super) async fn put(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     key: Key,
     QueryParams(with): QueryParams<WriteQuery>,
@@ -120,7 +119,7 @@ pub(super) async fn put(
 
 /// Deletes a key, if the preconditions hold.
 pub(super) async fn delete(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     key: Key,
     QueryParams(with): QueryParams<WriteQuery>,
@@ -168,12 +167,12 @@ async fn change_if(
         }
     }
     let message = "other clients kept changing the key, and this change was not made: try again";
-    Err(Failure::new(Code::Refused, message).into())
+    Err(Failure::refused(message).into())
 }
 
 /// Lists registry keys and their values in key order, one page at a time.
 pub(super) async fn list(
-    State(state): State<Front>,
+    state: Front,
     prefix: Prefix,
     QueryParams(part): QueryParams<RegistryListQuery>,
 ) -> Result<Response, Problem> {
@@ -197,11 +196,7 @@ pub(super) async fn list(
 }
 
 /// Executes an atomic transaction.
-pub(super) async fn txn(
-    State(state): State<Front>,
-    caller: Caller,
-    body: Body,
-) -> Result<Response, Problem> {
+pub(super) async fn txn(state: Front, caller: Caller, body: Body) -> Result<Response, Problem> {
     let txn: TxnDoc = document(body).await?;
     if txn.ops().any(|step| matches!(step, OpDoc::Get { .. }))
         || txn.conditions().any(|compare| matches!(compare.subject, SubjectDoc::Value(_)))
@@ -235,8 +230,16 @@ pub(super) async fn authorize(
     | Ask::DeleteRange { keys, .. }
     | Ask::WatchRange { keys, .. } = request
     {
-        caller.check(Permission::Known, &[resource(&keys.clone().try_into()?)])?;
+        let keys: Keys = keys.clone().try_into()?;
+        caller.check(Permission::Known, &[resource(&keys)])?;
+        if request.changes() {
+            let (Keys::One(first) | Keys::Range { start: first, .. }) = keys;
+            caller.written().note(first);
+        }
     }
+    let properties = request.properties();
+    properties.registry_changes.iter().for_each(|(key, _)| caller.written().note(&key.0));
+    properties.audit.iter().for_each(|audit| caller.written().note(&audit.subject));
     let (keys, leases) = referenced_keys_and_leases(request, caller);
     keys.into_iter().try_for_each(|key| caller.check_key(&key.0))?;
     for lease in leases {
@@ -269,7 +272,7 @@ async fn check_lease(state: &Front, caller: &Caller, lease: u64) -> Result<(), P
         Ok(()) => Ok(()),
         Err(denial @ Denial::ForeignLease) => {
             let message = format!("this token has no lease {lease}: {}", caller.explain(denial));
-            Err(Failure::new(Code::NotFound, message).into())
+            Err(Failure::not_found(message).into())
         }
         Err(denial) => Err(forbidden(caller.explain(denial))),
     }

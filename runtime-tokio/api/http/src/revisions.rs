@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use quorate_core::watch::Pattern;
@@ -66,7 +65,7 @@ pub(super) struct Since {
 /// streams the changes from that position instead. A `reset` event means that those changes are no
 /// longer known, and that a full listing follows.
 pub(super) async fn watch(
-    State(state): State<Front>,
+    state: Front,
     watched: WatchTarget,
     QueryParams(Since { from }): QueryParams<Since>,
     headers: HeaderMap,

@@ -2,17 +2,19 @@
 
 use std::time::Instant;
 
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{MatchedPath, Request};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use axum::routing::MethodRouter;
 use axum::{Router, middleware};
 
 use super::measure::traces;
-use super::operation::MatchedOperation;
+use super::operation::{Action, MatchedOperation, Route};
 use super::problem::Problem;
-use super::table::{handlers, routes};
-use super::{Front, access};
+use super::routing::erased;
+use super::table::routes;
+use super::{Front, access, command};
 use quorate_control::protocol::{Code, Failure};
 
 /// Builds the router for all routes in the table.
@@ -28,9 +30,20 @@ pub(super) fn router(state: Front) -> Router {
         .with_state(state)
 }
 
+fn handlers(route: &Route) -> MethodRouter<Front> {
+    route.operations.iter().fold(MethodRouter::new(), |all, operation| {
+        let handler = match operation.action {
+            Action::Command(..) => erased(command::run),
+            Action::Handler(handler) => handler(),
+        };
+        let method = operation.method.parse::<Method>().ok().and_then(|it| it.try_into().ok());
+        all.on(method.expect("the table has only standard methods"), handler)
+    })
+}
+
 /// Middleware that authorizes, measures and traces a request, and adds security headers to the
 /// response. These share one layer, because each layer adds overhead to every request.
-async fn handle(State(state): State<Front>, request: Request, next: Next) -> Response {
+async fn handle(state: Front, request: Request, next: Next) -> Response {
     let path = request.extensions().get::<MatchedPath>();
     let matched = path.and_then(|path| find_operation(path.as_str(), request.method()));
     let is_head = request.method() == Method::HEAD;
@@ -70,13 +83,13 @@ fn find_operation(path: &str, method: &Method) -> Option<MatchedOperation> {
     Some(MatchedOperation { needs: operation.needs, route, operation })
 }
 
-async fn not_found(State(_): State<Front>) -> Problem {
+async fn not_found(_: Front) -> Problem {
     let message = "no such endpoint; /v1/openapi.json lists all endpoints";
     // A client with a wrong base path must not take this for a missing key.
-    Failure::new(Code::NotFound, message).with("missing", "path").into()
+    Failure::not_found(message).with("missing", "path").into()
 }
 
-async fn method_not_allowed(State(_): State<Front>) -> Problem {
+async fn method_not_allowed(_: Front) -> Problem {
     let message =
         "this method is not allowed on this endpoint; /v1/openapi.json lists the allowed methods";
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, Code::Usage, message)

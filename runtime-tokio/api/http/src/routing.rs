@@ -12,7 +12,7 @@ use axum::routing::{MethodFilter, MethodRouter, on};
 use futures_util::future::BoxFuture;
 
 #[derive(Clone)]
-struct Erased<S>(Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>);
+pub(crate) struct Erased<S>(Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>);
 
 impl<S: Clone + 'static> Handler<(), S> for Erased<S> {
     type Future = BoxFuture<'static, Response>;
@@ -22,19 +22,12 @@ impl<S: Clone + 'static> Handler<(), S> for Erased<S> {
     }
 }
 
-macro_rules! methods {
-    ($($name:ident $filter:ident)*) => {$(
-        pub(crate) fn $name<T, S>(handler: impl Handler<T, S>) -> MethodRouter<S>
-        where
-            S: Clone + Send + Sync + 'static,
-            T: 'static,
-        {
-            let erased = Erased(Arc::new(move |request, state| {
-                Box::pin(handler.clone().call(request, state))
-            }));
-            on(MethodFilter::$filter, erased)
-        }
-    )*};
+pub(crate) fn erased<T: 'static, S: 'static>(handler: impl Handler<T, S>) -> Erased<S> {
+    Erased(Arc::new(move |request, state| Box::pin(handler.clone().call(request, state))))
 }
 
-methods!(delete DELETE get GET patch PATCH post POST put PUT);
+pub(crate) fn get<T: 'static, S: Clone + Send + Sync + 'static>(
+    handler: impl Handler<T, S>,
+) -> MethodRouter<S> {
+    on(MethodFilter::GET, erased(handler))
+}

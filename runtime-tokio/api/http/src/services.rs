@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{OriginalUri, State};
+use axum::extract::OriginalUri;
 use axum::response::Response;
 use percent_encoding::percent_decode_str;
 use quorate_app_host::services::prometheus::targets;
@@ -27,16 +27,10 @@ const TIMEOUT_MS: u64 = 5_000;
 /// Query parameters as name-value pairs. A name may be repeated.
 pub(super) type Pairs = Vec<(String, String)>;
 
-/// Lists all services.
-pub(super) async fn list(State(state): State<Front>) -> Result<Json<Document>, Problem> {
-    let services = ask(&state, ServiceAsk::List).await?;
-    Ok(Json(json!({ "services": documents(&services) })))
-}
-
 /// Returns the healthy instances of a service or, with `all`, every instance. The list is empty if
 /// there are none.
 pub(super) async fn find(
-    State(state): State<Front>,
+    state: Front,
     OriginalUri(uri): OriginalUri,
     QueryParams(query): QueryParams<Pairs>,
 ) -> Result<Json<Document>, Problem> {
@@ -46,7 +40,7 @@ pub(super) async fn find(
 
 /// Like [`find`], across all services.
 pub(super) async fn search(
-    State(state): State<Front>,
+    state: Front,
     QueryParams(query): QueryParams<Pairs>,
 ) -> Result<Json<Document>, Problem> {
     instances(&state, filter(query)?).await
@@ -62,7 +56,7 @@ async fn instances(state: &Front, wanted: Filter) -> Result<Json<Document>, Prob
 
 /// Registers a service instance, or renews its registration.
 pub(super) async fn register(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     OriginalUri(uri): OriginalUri,
     body: Body,
@@ -74,7 +68,7 @@ pub(super) async fn register(
     // requests.
     if !caller.is_owner() && matches!(registration.check, Some(Ready::Http { .. })) {
         let message = "with a token, `check` must be `tcp:PORT`: only the user who owns the node may register HTTP checks";
-        return Err(Failure::new(Code::Usage, message).into());
+        return Err(Failure::usage(message).into());
     }
     let registration = Box::new(registration);
     let done = ask(&state, ServiceAsk::Register { service, id: Some(id), registration }).await?;
@@ -83,10 +77,12 @@ pub(super) async fn register(
 
 /// Deregisters a service instance.
 pub(super) async fn deregister(
-    State(state): State<Front>,
+    state: Front,
+    caller: Caller,
     OriginalUri(uri): OriginalUri,
 ) -> Result<Json<Document>, Problem> {
     let (service, id) = parse_path(uri.path())?;
+    caller.written().note(format!("{service} {id}"));
     let done = ask(&state, ServiceAsk::Deregister { service, id }).await?;
     Ok(first(&done))
 }
@@ -94,7 +90,7 @@ pub(super) async fn deregister(
 /// Returns targets for Prometheus's `http_sd`. Fails while this node has no service catalogue, so
 /// that Prometheus keeps its previous targets.
 pub(super) async fn prometheus(
-    State(state): State<Front>,
+    state: Front,
     QueryParams(query): QueryParams<Pairs>,
 ) -> Result<Json<Document>, Problem> {
     let wanted = filter(query)?;
@@ -106,18 +102,22 @@ pub(super) async fn prometheus(
 
 /// Streams the matching instances, then `live`, then each change.
 pub(super) async fn watch(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     QueryParams(query): QueryParams<Pairs>,
 ) -> Result<Response, Problem> {
     let wanted = Filter { is_well: false, ..filter(query)? };
-    let request = Request::Service { timeout_ms: TIMEOUT_MS, ask: ServiceAsk::Watch { wanted } };
+    let request = request(ServiceAsk::Watch { wanted });
     let is_change = |reply: &Reply| matches!(reply, Reply::Service(ServiceAnswer::Change(_)));
     Events::relay(state, caller, request, is_change).await
 }
 
-async fn ask(state: &Front, request: ServiceAsk) -> Result<Vec<Reply>, Failure> {
-    state.run_request(Request::Service { timeout_ms: TIMEOUT_MS, ask: request }).await
+pub(super) fn request(ask: ServiceAsk) -> Request {
+    Request::Service { timeout_ms: TIMEOUT_MS, ask }
+}
+
+async fn ask(state: &Front, ask: ServiceAsk) -> Result<Vec<Reply>, Failure> {
+    state.run_request(request(ask)).await
 }
 
 fn first(done: &[Reply]) -> Json<Document> {

@@ -112,7 +112,7 @@ fn in_store(uri: &str) -> Option<(&str, String)> {
 }
 
 fn unknown(name: &str) -> Problem {
-    let failure = Failure::new(Code::NotFound, format!("there is no store `{name}`"));
+    let failure = Failure::not_found(format!("there is no store `{name}`"));
     // This detail lets clients distinguish a missing store from a missing key.
     failure.with("missing", "store").into()
 }

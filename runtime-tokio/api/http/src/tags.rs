@@ -12,7 +12,6 @@ use quorate_runtime_tokio::node::read::KeyState;
 use super::Front;
 use super::extract::Key;
 use super::problem::Problem;
-use quorate_control::failures::node_failure;
 use quorate_control::protocol::Code;
 
 /// A header that duplicates `ETag`, because compressing proxies modify or drop the standard one.
@@ -62,7 +61,7 @@ pub(super) fn matches_tag(list: &HeaderValue, tag: &str) -> bool {
 pub(super) async fn tag(state: &Front, key: &Key) -> Result<Option<String>, Problem> {
     // The heads need not be durable yet: if a crash undoes them, the tag matches nothing, and the
     // client reads again.
-    let key_state = state.hosted.node.stands_at(&key.0).await.map_err(node_failure)?;
+    let key_state = state.hosted.node.stands_at(&key.0).await?;
     Ok(tag_in(&key_state))
 }
 

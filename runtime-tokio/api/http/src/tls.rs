@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use quorate_control::access::certificates::FileVersion;
 use quorate_control::failures::pem_key_error;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 /// The paths of a TLS certificate chain and its private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ fn versions(files: &Certificate) -> Option<[FileVersion; 2]> {
 fn read(files: &Certificate) -> Result<TlsAcceptor, Failure> {
     let wrong = |path: &Path, why: &dyn std::fmt::Display| {
         let message = format!("cannot load the HTTP certificate from {}: {why}", path.display());
-        Failure::new(Code::Usage, message)
+        Failure::usage(message)
     };
     let text = |path: &Path| quorate_platform::pem::read(path).map_err(|error| wrong(path, &error));
     let chain = CertificateDer::pem_slice_iter(&text(&files.chain)?)

@@ -3,7 +3,6 @@
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use schemars::JsonSchema;
@@ -37,7 +36,7 @@ pub(super) struct Members {
 
 /// Adds to a counter or sets it, and responds with its new value.
 pub(super) async fn count(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     key: Key,
     mut headers: HeaderMap,
@@ -55,12 +54,12 @@ pub(super) async fn count(
     for name in [header::IF_MATCH, header::IF_NONE_MATCH, header::RANGE] {
         headers.remove(name);
     }
-    get(State(state), key, headers).await.map_err(Problem::outcome_unknown)
+    get(state, key, headers).await.map_err(Problem::outcome_unknown)
 }
 
 /// Adds members to a set and removes others.
 pub(super) async fn members(
-    State(state): State<Front>,
+    state: Front,
     key: Key,
     headers: HeaderMap,
     body: Body,
@@ -85,7 +84,7 @@ pub(super) struct Batch {
 }
 
 pub(super) async fn batch(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     headers: HeaderMap,
     body: Body,
@@ -95,5 +94,6 @@ pub(super) async fn batch(
     }
     let Batch { changes } = document(body).await?;
     changes.iter().try_for_each(|change| caller.check_key(&change.key().0))?;
+    changes.iter().for_each(|change| caller.written().note(&change.key().0));
     Ok(Json(writing::change(&state.hosted, Request::Batch { changes }, None).await?))
 }

@@ -3,7 +3,6 @@
 use std::num::NonZeroU64;
 
 use axum::Json;
-use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use serde_json::json;
@@ -27,14 +26,14 @@ pub(super) struct HistoryQuery {
 
 /// Returns a key's heads, starting with the one that reads return. More than one head is a
 /// conflict.
-pub(super) async fn heads(State(state): State<Front>, key: Key) -> Result<Response, Problem> {
+pub(super) async fn heads(state: Front, key: Key) -> Result<Response, Problem> {
     let heads = state.run_request(Request::Heads { key: key.blob() }).await?;
     Ok(Json(json!({ "items": documents(&heads) })).into_response())
 }
 
 /// Returns the writes to a key, oldest first.
 pub(super) async fn history(
-    State(state): State<Front>,
+    state: Front,
     key: Key,
     QueryParams(latest): QueryParams<HistoryQuery>,
 ) -> Result<Response, Problem> {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::State;
 use quorate_core::apps::words::Name;
 use serde::Deserialize;
 use serde_json::Value as Document;
@@ -13,7 +12,7 @@ use super::extract::{QueryParams, Segment};
 use super::problem::Problem;
 use super::{Front, documents};
 use quorate_control::protocol::zone::{ZoneAnswer, ZoneAsk, ZoneDoc};
-use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::report::Overview;
 
 /// Timeout of the zone status for the page and the metrics, which are better incomplete than slow.
@@ -26,21 +25,10 @@ pub(super) struct Confirmation {
     lossless: bool,
 }
 
-pub(super) async fn list(State(state): State<Front>) -> Result<Json<Vec<Document>>, Problem> {
-    Ok(Json(documents(&ask(&state, ZoneAsk::Status { name: None }).await?)))
-}
-
-pub(super) async fn status(
-    State(state): State<Front>,
-    Segment(name): Segment<Name>,
-) -> Result<Json<Option<Document>>, Problem> {
-    Ok(Json(documents(&ask(&state, ZoneAsk::Status { name: Some(name) }).await?).pop()))
-}
-
 /// Promotes this zone. Without a confirmation it fails as the command does, so that a script cannot
 /// take the preview for a promotion.
 pub(super) async fn promote(
-    State(state): State<Front>,
+    state: Front,
     Segment(name): Segment<Name>,
     QueryParams(Confirmation { yes, lossless }): QueryParams<Confirmation>,
 ) -> Result<Json<Option<Document>>, Problem> {
@@ -54,7 +42,7 @@ pub(super) async fn promote(
     }
     let message = "nothing was changed: review `preview`, then pass `?lossless=true`, or \
                    `?yes=true` to proceed even if commits would be lost";
-    Err(Failure::new(Code::Refused, message).with("preview", answer).into())
+    Err(Failure::refused(message).with("preview", answer).into())
 }
 
 /// Returns the zone status of all applications, or nothing if the cluster does not answer quickly.

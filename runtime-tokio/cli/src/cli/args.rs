@@ -1,14 +1,20 @@
-//! The top-level commands and global options. Each subcommand's arguments are defined in its own
-//! module. The doc comments on clap items are the `--help` text.
+//! The global options, and the top-level commands with their requests and the text of their replies.
+//! Each family of subcommands has its own module. The doc comments on clap items are the `--help` text.
 
 use std::ffi::OsString;
+use std::io::{self, Write};
 use std::num::NonZeroU64;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use quorate_bulk::lines;
+use quorate_bulk::lines::Form;
+use quorate_runtime_tokio::node::values::{Row, RowValue};
 
-use super::app::{AppCommand, NodeCommand};
+use super::app_commands::{AppCommand, NodeCommand};
+use super::ask::{ask, success};
 use super::audit::Audit;
 use super::backup::BackupCommand;
 use super::blobs::{ByteRange, part};
@@ -17,18 +23,26 @@ use super::debug::DebugCommand;
 use super::dev::Dev;
 use super::events::EventCommand;
 use super::import::Import;
+use super::input::blob;
 use super::join_token::JoinTokenCommand;
-use super::mirror::args::{GcCommand, MirrorCommand};
+use super::mirror::{GcCommand, MirrorCommand};
 use super::mount::MountArgs;
+use super::output::{Output, OutputKind, Show};
 use super::proof::ProofCommand;
-use super::rollout::args::RolloutCommand;
+use super::rollout::RolloutCommand;
 use super::services::ServiceCommand;
 use super::settings::ConfigFile;
 use super::settings::flags::Up;
 use super::store::StoreCommand;
+use super::text::short;
 use super::token::TokenCommand;
 use super::zones::ZoneCommand;
-use quorate_control::protocol::{Code, Failure};
+use super::{
+    app, app_commands, audit, backup, batch, blobs, cluster, debug, demo, dev, etcd, events,
+    export, import, join_token, key, mirror, mount, print, proof, rollout, scrub, services,
+    settings, snapshot, store, token, up, zones,
+};
+use quorate_control::protocol::{Failure, ItemDoc, NameAsk, Pattern, Reply, Request};
 
 const AFTER_HELP: &str = "\
 Run `quorate help COMMAND` for a command's arguments and examples.
@@ -435,5 +449,199 @@ pub(super) enum SetCommand {
 pub(super) fn usage(error: &clap::Error) -> Failure {
     let text = error.to_string();
     let text = text.split("\n\n").next().unwrap_or_default();
-    Failure::new(Code::Usage, text.strip_prefix("error: ").unwrap_or(text).trim())
+    Failure::usage(text.strip_prefix("error: ").unwrap_or(text).trim())
+}
+
+/// Runs a command on the directory `data`. Most become one control request.
+#[expect(clippy::too_many_lines, reason = "one short match arm for each of many commands")]
+pub(super) async fn run(
+    data: &Path,
+    global: &Global,
+    command: Command,
+    out: &mut Output,
+) -> Result<ExitCode, Failure> {
+    let request = match command {
+        Command::Etcd { .. } | Command::Shell | Command::Sim { .. } => {
+            unreachable!("these have a command line of their own")
+        }
+        Command::Leader(leader) => return Box::pin(cluster::lead(data, leader, global.json)).await,
+        Command::Lock(lock) => return Box::pin(cluster::lock(data, lock, global.json)).await,
+        Command::App(it) => return app_commands::run(data, it, out).await,
+        Command::Up(up) => return up::run(data, up, out).await.map(success),
+        Command::Init(file) => {
+            return settings::init(data, file.config.as_deref(), out).map(success);
+        }
+        Command::Config { command: ConfigCommand::Show(up) } => {
+            return settings::Settings::of(data, &up)?.show(out).map(success);
+        }
+        Command::Id { node, did } => return key::id(data, node, did, out).map(success),
+        Command::Key(it) => return key::run(data, it, out).await.map(success),
+        Command::Node(it) => return app_commands::node(data, it, out).await.map(success),
+        Command::Dev(dev) => return dev::run(data, dev, out).await.map(success),
+        Command::Debug(it) => return debug::run(data, it, out).await.map(success),
+        Command::Mount(args) => return mount::run(data, args).await.map(success),
+        Command::Scrub => return scrub::run(data, out).await.map(success),
+        Command::Demo => return demo::run(global.json).await.map(success),
+        Command::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "quorate", &mut script);
+            return out.raw(&script).map(success);
+        }
+        Command::Proof(it) => return proof::run(data, it, out).await.map(success),
+        Command::Rollout(it) => return rollout::run(data, it, out).await.map(success),
+        Command::Mirror(it) => return mirror::run(data, it, out).await.map(success),
+        Command::Store(StoreCommand::Snapshot(it)) => {
+            return snapshot::run(data, it, out).await.map(success);
+        }
+        Command::Backup(it) => {
+            return backup::run(data, global.store.clone(), it, out).await.map(success);
+        }
+        Command::Import(import) => return import::run(data, import, out).await.map(success),
+        Command::Reg(RegCommand::Import(import)) => {
+            return etcd::import(data, import, out).await.map(success);
+        }
+        Command::Export { prefix } => {
+            return export::run(data, blob(prefix.unwrap_or_default())).await.map(success);
+        }
+        Command::Put { key, value } if value == "-" => {
+            return blobs::put(data, blob(key), out).await.map(success);
+        }
+        Command::Get { key, range } => {
+            return blobs::get(data, blob(key), range, out).await.map(success);
+        }
+        Command::Name { who, name, .. } => Request::Names { ask: alias_request(who, name) },
+        Command::Status => Request::Status { quick: false },
+        Command::Audit(args) => audit::request(args),
+        Command::Peers => Request::Peers,
+        Command::Doctor { trust_disk, .. } => Request::Doctor { trust_disk },
+        Command::Put { key, value } => Request::Put { key: blob(key), value: blob(value) },
+        Command::Delete { key } => Request::Delete { key: blob(key) },
+        Command::List { prefix, from, to, limit } => Request::List {
+            prefix: prefix.map(blob).unwrap_or_default(),
+            from: from.map(blob),
+            to: to.map(blob),
+            limit,
+            lines: true,
+            plain: false,
+        },
+        Command::History { key, limit } => Request::History { key: blob(key), limit: limit.get() },
+        Command::Heads { key } => Request::Heads { key: blob(key) },
+        Command::Watch { prefix, key, glob, once: _ } => Request::Watch {
+            pattern: match (key, glob) {
+                (Some(key), _) => Pattern::Key(blob(key)),
+                (None, Some(glob)) => Pattern::Glob(blob(glob)),
+                (None, None) => Pattern::Prefix(prefix.map(blob).unwrap_or_default()),
+            },
+        },
+        Command::Counter { command: CounterCommand::Add { key, delta } } => {
+            Request::CounterAdd { key: blob(key), delta }
+        }
+        Command::Counter { command: CounterCommand::Set { key, value } } => {
+            Request::CounterSet { key: blob(key), value }
+        }
+        Command::Set { command: SetCommand::Add { key, member } } => {
+            Request::SetAdd { key: blob(key), member: blob(member) }
+        }
+        Command::Set { command: SetCommand::Remove { key, member } } => {
+            Request::SetRemove { key: blob(key), member: blob(member) }
+        }
+        Command::Batch { changes } => batch::request(changes)?,
+        Command::Invite { node, mirror } => Request::Invite { node, mirror },
+        Command::Join { ticket } => Request::Join { ticket: ticket.concat() },
+        Command::Remove { node, leave } => Request::Remove { node, leave },
+        Command::Sync { node, wait } => Request::Sync { node, limit_ms: wait.as_millis() as u64 },
+        Command::Store(command) => store::request(command),
+        Command::Token(command) => token::request(command),
+        Command::JoinToken(command) => join_token::request(command),
+        Command::Cluster(command) => cluster::args::cluster_request(command),
+        Command::Secret(command) => app::secret::request(command)?,
+        Command::Service(command) => services::request(command),
+        Command::Zone(command) => zones::request(command)?,
+        Command::Event(command) => events::request(command)?,
+        Command::Reg(command) => cluster::args::reg_request(command)?,
+        Command::Stepdown(step_down) => cluster::args::step_down_request(step_down),
+        Command::WaitLeader(wait) => cluster::args::wait_leader_request(wait),
+        Command::Gc(command) => mirror::gc_request(command),
+    };
+    ask(data, request, out).await.map(success)
+}
+
+fn alias_request(who: Option<String>, name: Option<String>) -> NameAsk {
+    match (who, name) {
+        (None, _) => NameAsk::List,
+        (Some(who), Some(name)) => NameAsk::Give { who, name },
+        (Some(who), None) => NameAsk::Take { who },
+    }
+}
+
+impl Show for Reply {
+    fn show(&self, output: &mut Output) -> io::Result<()> {
+        match self {
+            Reply::Item(item) if output.shows() == OutputKind::Value => {
+                print::print_raw_value(output, item)
+            }
+            Reply::Item(ItemDoc { key, value, conflict, .. }) => {
+                let (value, mut text) = (value.clone().into(), Vec::new());
+                let row = Row { key: &key.0, value: RowValue::from(&value), conflict: *conflict };
+                lines::add(&mut text, &row, Form::Plain);
+                output.write_all(&text)
+            }
+            Reply::Version(version) => version.show(output),
+            Reply::Update(update) => update.show(output),
+            Reply::Written(written) if written.reaches_nobody => output.print_note(
+                "another member reports that this node was removed: no other node accepts \
+                 its writes",
+            ),
+            Reply::Written(_)
+            | Reply::Lines { .. }
+            | Reply::Piece { .. }
+            | Reply::Starting { .. }
+            | Reply::Failure(_)
+            | Reply::End => Ok(()),
+            Reply::Imported(imported) => imported.show(output),
+            Reply::Removed { node, already, votes } => {
+                print::removed(output, node, *already, *votes)
+            }
+            Reply::Ticket { ticket, node, local } => {
+                print::print_ticket(output, ticket, node, *local)
+            }
+            Reply::Joined { store } => {
+                let store = short(store);
+                writeln!(output, "joined the store {store}; its data arrives as this node syncs")
+            }
+            Reply::Synced { node, in_sync, full, missing_blobs, .. } => {
+                let state = match (in_sync, full) {
+                    (true, _) => "in sync",
+                    (false, true) => "full: it has no space for new entries",
+                    (false, false) => "not yet in sync",
+                };
+                let blobs = missing_blobs.map(|count| {
+                    format!("; warning: it does not fetch {count} of this node's blobs")
+                });
+                writeln!(output, "{}  {state}{}", short(node), blobs.unwrap_or_default())
+            }
+            Reply::Name { who, name } => writeln!(output, "{who}  {name}"),
+            Reply::Store(answer) => answer.show(output),
+            Reply::Snapshot(answer) => answer.show(output),
+            Reply::Audit(record) => record.show(output),
+            Reply::Root(root) => root.show(output),
+            Reply::Proof(document) => writeln!(output, "{}", document.proof),
+            Reply::Token(answer) => answer.show(output),
+            Reply::Status(status) => status.show(output),
+            Reply::Peer(peer) => peer.show(output),
+            Reply::Check(check) => check.show(output),
+            Reply::DevNode(node) => writeln!(output, "{}  {}", node.name, node.state),
+            Reply::Scrub(report) => report.show(output),
+            Reply::Cluster(answer) => answer.show(output),
+            Reply::Rollout(answer) => answer.show(output),
+            Reply::Mirror(answer) => answer.show(output),
+            Reply::Key(answer) => answer.show(output),
+            Reply::Backup(answer) => answer.show(output),
+            Reply::JoinToken(answer) => answer.show(output),
+            Reply::App(answer) => answer.show(output),
+            Reply::Service(answer) => answer.show(output),
+            Reply::Event(answer) => answer.show(output),
+            Reply::Zone(answer) => answer.show(output),
+        }
+    }
 }

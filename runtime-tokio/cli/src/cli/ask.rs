@@ -1,6 +1,7 @@
 //! Sends one request to the node and prints its replies. Most commands need nothing more.
 
 use std::path::Path;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -198,5 +199,10 @@ async fn within<T>(
 /// Returns the failure for a running node that does not reply in time.
 pub(super) fn no_reply() -> Failure {
     let message = "the running node did not answer in time: is it stopped, or overloaded?";
-    Failure::new(Code::Unreachable, message).unanswered()
+    Failure::unreachable(message).unanswered()
+}
+
+/// Returns the exit code of a command that has none of its own.
+pub(super) fn success((): ()) -> ExitCode {
+    ExitCode::SUCCESS
 }

@@ -7,6 +7,7 @@ pub(super) mod snapshot;
 
 use std::ffi::OsString;
 use std::fs;
+use std::io::{self, Write};
 use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -15,17 +16,18 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use nix::sys::signal::Signal;
 use quorate_backup::{Error, Location, Passphrase, Repository, Retention, Writer};
+use quorate_runtime_tokio::rollout::settings::parse_duration;
+
+use super::input;
+use super::output::{Output, Show};
+use super::signals::{listen_unless_ignored, next};
+use super::text::size;
+use progress::Progress;
 use quorate_control::backup::save::{Saver, defect};
 use quorate_control::backup::{failure, increments};
 use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, CreatedDoc};
 use quorate_control::protocol::{Code, Failure, Reply, Request};
 use quorate_control::session::Session;
-use quorate_runtime_tokio::rollout::settings::parse_duration;
-
-use super::input;
-use super::output::Output;
-use super::signals::{listen_unless_ignored, next};
-use progress::Progress;
 
 pub(super) use print::status_line;
 
@@ -109,9 +111,7 @@ pub(super) fn passphrase(file: Option<&Path>) -> Result<Option<Passphrase>, Fail
         (None, Some(text)) => (text.as_bytes().to_vec(), PASSPHRASE.to_owned()),
         (None, None) => return Ok(None),
     };
-    Passphrase::new(&text)
-        .map(Some)
-        .map_err(|error| Failure::new(Code::Usage, format!("{from}: {error}")))
+    Passphrase::new(&text).map(Some).map_err(|error| Failure::usage(format!("{from}: {error}")))
 }
 
 impl Source {
@@ -121,7 +121,7 @@ impl Source {
             Repository::open(&location, passphrase(self.passphrase_file.as_deref())?).await;
         let repository = repository.map_err(failure)?;
         if repository.ids().await.map_err(failure)?.is_empty() {
-            return Err(Failure::new(Code::NotFound, format!("there is no backup at {location}")));
+            return Err(Failure::not_found(format!("there is no backup at {location}")));
         }
         Ok((location, repository))
     }
@@ -135,12 +135,11 @@ pub(super) async fn run(
     output: &mut Output,
 ) -> Result<(), Failure> {
     if store.is_some() && !matches!(command, BackupCommand::Restore(_)) {
-        return Err(Failure::new(Code::Usage, "a backup contains all stores: omit --store"));
+        return Err(Failure::usage("a backup contains all stores: omit --store"));
     }
     // Handle the signals and return normally, so that temporary files are removed.
-    let signal = |signal| {
-        listen_unless_ignored(signal).map_err(|error| Failure::new(Code::Failed, error.to_string()))
-    };
+    let signal =
+        |signal| listen_unless_ignored(signal).map_err(|error| Failure::failed(error.to_string()));
     let (mut interrupt, mut terminate) = (signal(Signal::SIGINT)?, signal(Signal::SIGTERM)?);
     let interrupted = match command {
         BackupCommand::Restore(_) => {
@@ -189,7 +188,7 @@ pub(super) async fn run(
         () = next(&mut interrupt) => {}
         () = next(&mut terminate) => {}
     }
-    Err(Failure::new(Code::Failed, interrupted))
+    Err(Failure::failed(interrupted))
 }
 
 async fn ask(data: &Path, request: BackupAsk) -> Result<Session, Failure> {
@@ -214,10 +213,7 @@ async fn create(
     output: &mut Output,
 ) -> Result<(), Failure> {
     if keep.is_some() && matches!(location, Location::File(_)) {
-        return Err(Failure::new(
-            Code::Usage,
-            "a file holds one backup: --keep needs a folder or a bucket",
-        ));
+        return Err(Failure::usage("a file holds one backup: --keep needs a folder or a bucket"));
     }
     check_location(location)?;
     let mut session = Session::open_soon(data, true).await?;
@@ -287,7 +283,7 @@ async fn act_as_scheduler(
 async fn create_scheduled(data: &Path, output: &mut Output) -> Result<(), Failure> {
     match ask(data, BackupAsk::Run).await?.next().await? {
         Some(Reply::Backup(BackupAnswer::Created(created))) => report(*created, output),
-        _ => Err(Failure::new(Code::Failed, "the node sent an unexpected reply")),
+        _ => Err(Failure::failed("the node sent an unexpected reply")),
     }
 }
 
@@ -295,7 +291,7 @@ fn report(created: CreatedDoc, output: &mut Output) -> Result<(), Failure> {
     let defect = defect(&created);
     output.reply(&Reply::Backup(BackupAnswer::Created(Box::new(created))))?;
     output.end()?;
-    defect.map_or(Ok(()), |defect| Err(Failure::new(Code::Failed, defect)))
+    defect.map_or(Ok(()), |defect| Err(Failure::failed(defect)))
 }
 
 async fn verify(
@@ -339,5 +335,31 @@ async fn verify(
          `quorate app snapshot create`, then remove each damaged one with `quorate backup delete --id ID`",
         ids.len()
     );
-    Err(Failure::new(Code::Storage, message))
+    Err(Failure::storage(message))
+}
+
+impl Show for BackupAnswer {
+    fn show(&self, output: &mut Output) -> io::Result<()> {
+        if let BackupAnswer::Snapshots { location, snapshots, damaged } = self {
+            writeln!(output, "{} in {location}", print::count(snapshots.len() as u64, "snapshot"))?;
+            snapshots.iter().try_for_each(|it| writeln!(output, "{}", print::summary(it)))?;
+            return damaged.iter().try_for_each(|id| writeln!(output, "{id}  DAMAGED"));
+        }
+        let BackupAnswer::Created(created) = self else { return Ok(()) };
+        let CreatedDoc { backup, location, encrypted, stored_bytes, deleted, .. } = &**created;
+        let encrypted = if *encrypted { ", encrypted" } else { "" };
+        writeln!(output, "backup {} in {location}", backup.id)?;
+        writeln!(output, "contents  {}", print::contents(backup))?;
+        writeln!(
+            output,
+            "size      {}; {} written{encrypted}",
+            size(backup.bytes),
+            size(*stored_bytes)
+        )?;
+        if !deleted.is_empty() {
+            writeln!(output, "deleted   {}", deleted.join(", "))?;
+        }
+        backup.notes.iter().try_for_each(|note| writeln!(output, "note      {note}"))?;
+        backup.missing.iter().try_for_each(|what| writeln!(output, "MISSING   {what}"))
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_control::protocol::{BatchChange, Blob, Code, Failure, Request};
+use quorate_control::protocol::{BatchChange, Blob, Failure, Request};
 
 use super::input;
 use super::quoting::split;
@@ -14,13 +14,12 @@ const MAX_INPUT_BYTES: u64 = 8 << 20;
 pub(super) fn request(mut lines: Vec<String>) -> Result<Request, Failure> {
     if lines == ["-"] {
         let text = String::from_utf8(input::read(Path::new("-"), MAX_INPUT_BYTES)?);
-        let text = text.map_err(|_| Failure::new(Code::Usage, "standard input is not UTF-8"))?;
+        let text = text.map_err(|_| Failure::usage("standard input is not UTF-8"))?;
         lines = text.trim_start_matches('\u{feff}').lines().map(str::to_owned).collect();
     }
     let parse = |(line, number): (&String, usize)| {
-        parse(line).map_err(|why| {
-            Failure::new(Code::Usage, format!("change {number}: {why}; nothing was written"))
-        })
+        parse(line)
+            .map_err(|why| Failure::usage(format!("change {number}: {why}; nothing was written")))
     };
     let lines = lines.iter().zip(1..).filter(|(line, _)| !line.trim().is_empty());
     Ok(Request::Batch { changes: lines.map(parse).collect::<Result<_, _>>()? })

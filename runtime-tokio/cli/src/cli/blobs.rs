@@ -54,7 +54,7 @@ pub(super) fn part(text: &str) -> Result<ByteRange, String> {
 pub(super) async fn put(data: &Path, key: Blob, output: &mut Output) -> Result<(), Failure> {
     let mut start = Vec::new();
     let read = sys::stdin().take(MAX_BODY_BYTES as u64 + 1).read_to_end(&mut start);
-    read.map_err(|error| Failure::new(Code::Failed, format!("standard input: {error}")))?;
+    read.map_err(|error| Failure::failed(format!("standard input: {error}")))?;
     if start.len() <= MAX_BODY_BYTES {
         return ask(data, Request::Put { key, value: Blob(start) }, output).await;
     }
@@ -144,7 +144,7 @@ async fn is_in_registry(session: &mut Session, key: Blob) -> bool {
 /// Reduces the item's value to the byte range `from..to`.
 fn apply_range(item: &mut ItemDoc, from: u64, to: Option<u64>) -> Result<(), Failure> {
     let ValueDoc::Register(Blob(value)) = &mut item.value else {
-        return Err(Failure::new(Code::Usage, "--range does not apply to a counter or a set"));
+        return Err(Failure::usage("--range does not apply to a counter or a set"));
     };
     check_range_start(from, value.len() as u64)?;
     let clamp = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(value.len());
@@ -161,7 +161,7 @@ fn check_range_start(from: u64, bytes: u64) -> Result<(), Failure> {
     let message = format!(
         "the range starts at byte {from} (counted from 0), but the value has only {bytes} bytes"
     );
-    Err(Failure::new(Code::Usage, message))
+    Err(Failure::usage(message))
 }
 
 #[cfg(test)]

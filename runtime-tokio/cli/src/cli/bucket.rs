@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_backup::Location;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_runtime_tokio::mirror::bucket::{Folder, ObjectStore};
 
 /// Checks that `text` has the form of a bucket or of a folder.
@@ -18,7 +18,7 @@ pub(super) fn open(text: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
     }
     let missing = || {
         let message = format!("{text} has no backup of a mirror: is its disk mounted?");
-        Failure::new(Code::NotFound, message)
+        Failure::not_found(message)
     };
     Ok(Arc::new(Folder::of_backup(Path::new(text)).ok_or_else(missing)?))
 }
@@ -35,15 +35,14 @@ fn parse(text: &str) -> Result<(String, String), String> {
 
 #[cfg(not(feature = "s3"))]
 fn open_s3(_: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
-    Err(Failure::new(Code::Usage, "this build has no S3 support: build with the feature `s3`"))
+    Err(Failure::usage("this build has no S3 support: build with the feature `s3`"))
 }
 
 #[cfg(feature = "s3")]
 fn open_s3(url: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
-    let usage = |message: String| Failure::new(Code::Usage, message);
-    let (bucket, prefix) = parse(url).map_err(usage)?;
+    let (bucket, prefix) = parse(url).map_err(Failure::usage)?;
     let bucket = quorate_backup::Bucket::with_patience(&bucket, &prefix, s3::PATIENCE);
-    Ok(Arc::new(s3::S3(bucket.map_err(|error| usage(error.to_string()))?, url.to_owned())))
+    Ok(Arc::new(s3::S3(bucket.map_err(|error| Failure::usage(error.to_string()))?, url.to_owned())))
 }
 
 #[cfg(feature = "s3")]

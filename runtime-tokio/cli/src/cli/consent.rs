@@ -12,7 +12,7 @@ use super::zones;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::properties::Confirmation;
 use quorate_control::protocol::zone::{ZoneAnswer, ZoneAsk};
-use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::session::Session;
 use quorate_platform::sys::{self, IsTerminal};
 
@@ -41,7 +41,7 @@ pub(super) async fn consent(session: &mut Session, request: &mut Request) -> Res
     if prompt_yes_no(&question) {
         return Ok(());
     }
-    Err(Failure::new(Code::Refused, "cancelled; nothing was changed"))
+    Err(Failure::refused("cancelled; nothing was changed"))
 }
 
 /// Previews a database restore and asks for confirmation. Non-interactive callers must pass
@@ -83,12 +83,12 @@ async fn confirm_promotion(session: &mut Session, request: &mut Request) -> Resu
 /// Prints the description of an operation and asks for confirmation. Without a terminal, fails with a hint to pass `--yes`.
 pub(super) fn require_confirmation(message: &str) -> Result<(), Failure> {
     if !sys::stdin().is_terminal() || !sys::stderr().is_terminal() {
-        return Err(Failure::new(Code::Refused, format!("{message} Pass `--yes` to proceed")));
+        return Err(Failure::refused(format!("{message} Pass `--yes` to proceed")));
     }
     if prompt_yes_no(&format!("{message} Continue?")) {
         return Ok(());
     }
-    Err(Failure::new(Code::Refused, "cancelled; nothing was changed"))
+    Err(Failure::refused("cancelled; nothing was changed"))
 }
 
 /// Returns whether the command was typed at a shell rather than run by a script. An interactive

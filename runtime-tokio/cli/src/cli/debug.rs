@@ -8,7 +8,7 @@ use clap::Subcommand;
 use super::destination::{Destination, Readers, holds_other_data};
 use super::output::Output;
 use quorate_control::date::now_ms;
-use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::session::Session;
 
 /// How every capsule begins.
@@ -51,14 +51,13 @@ pub(super) async fn run(
 /// Writes the capsule and returns its size, or `None` if it went to stdout, where no summary may be
 /// printed.
 async fn save(path: &Path, session: &mut Session) -> Result<Option<usize>, Failure> {
-    let cannot = |error: io::Error| {
-        Failure::new(Code::Failed, format!("cannot write {}: {error}", path.display()))
-    };
+    let cannot =
+        |error: io::Error| Failure::failed(format!("cannot write {}: {error}", path.display()));
     let mut file = Destination::open(path, Readers::Nobody).map_err(cannot)?;
     if !file.is_stdout && holds_other_data(path, MAGIC).map_err(cannot)? {
         let message =
             format!("{} exists and is not a capsule: choose another name", path.display());
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     session.ask(Request::Capture).await?;
     let mut bytes = 0;

@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_runtime_tokio::disk::storage;
 use tokio::time::sleep;
 
@@ -32,5 +32,5 @@ pub(super) async fn watch(data: &Path) -> Failure {
          `quorate up`; if it is lost, treat it as a lost disk and replace this node",
         log.display()
     );
-    Failure::new(Code::Failed, message)
+    Failure::failed(message)
 }

@@ -12,7 +12,7 @@ use quorate_runtime_tokio::node::{NodeError, Options, RunningNode};
 use serde_json::json;
 
 use quorate_control::failures::{data_dir_failure, node_failure};
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 /// Timeout for each step of the demo.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,11 +59,7 @@ pub(super) async fn run(json: bool) -> Result<(), Failure> {
         let stopped = running.stop().await;
         stopped.map_err(|error| node_failure(NodeError::Host(error)))?;
     }
-    if result? {
-        Ok(())
-    } else {
-        Err(Failure::new(Code::Failed, "the nodes did not converge in time"))
-    }
+    if result? { Ok(()) } else { Err(Failure::failed("the nodes did not converge in time")) }
 }
 
 /// The reason why the demo's nodes failed to start.
@@ -76,7 +72,7 @@ enum StartError {
 fn start_failure(error: StartError) -> Failure {
     match error {
         StartError::Home(error) => {
-            Failure::new(Code::Storage, format!("cannot create a temporary directory: {error}"))
+            Failure::storage(format!("cannot create a temporary directory: {error}"))
         }
         StartError::Data(error) => data_dir_failure(&error),
         StartError::Node(error) => node_failure(error),

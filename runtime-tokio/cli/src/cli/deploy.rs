@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_app_host::artifact::{is_occupied, pack};
 use quorate_control::long::pieces_of;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
-use quorate_control::protocol::{Blob, Code, Failure, Reply, Request, ValueDoc};
+use quorate_control::protocol::{Blob, Failure, Reply, Request, ValueDoc};
 use quorate_control::session::Session;
 use quorate_core::apps::artifact::{DIGEST_PREFIX, key_prefix};
 use quorate_core::apps::definition::Definition;
@@ -52,7 +52,7 @@ async fn upload(data: &Path, source: &Path, definition: &mut Definition) -> Resu
         io::Result::Ok((archive, digest))
     };
     let (archive, digest) =
-        packed().map_err(|error| Failure::new(Code::Usage, format!("`artifact`: {error}")))?;
+        packed().map_err(|error| Failure::usage(format!("`artifact`: {error}")))?;
     definition.artifact = Some(format!("{DIGEST_PREFIX}{digest}"));
     let key = Blob(format!("{}{digest}", key_prefix(&definition.name)).into_bytes());
     let mut session = Session::open_soon(data, true).await?;
@@ -65,29 +65,21 @@ async fn upload(data: &Path, source: &Path, definition: &mut Definition) -> Resu
 }
 
 async fn is_stored(session: &mut Session, key: Blob, length: u64) -> bool {
-    let Ok(Some(Reply::Item(item))) = last_reply(session, Request::Get { key }).await else {
+    let Ok(Some(Reply::Item(item))) = session.last_reply(Request::Get { key }).await else {
         return false;
     };
     let ValueDoc::Register(reference) = item.value else { return false };
-    last_reply(session, Request::GetLong { reference, from: length.saturating_sub(1), to: None })
+    session
+        .last_reply(Request::GetLong { reference, from: length.saturating_sub(1), to: None })
         .await
         .is_ok()
-}
-
-async fn last_reply(session: &mut Session, request: Request) -> Result<Option<Reply>, Failure> {
-    session.ask(request).await?;
-    let mut last = None;
-    while let Some(reply) = session.next().await? {
-        last = Some(reply);
-    }
-    Ok(last)
 }
 
 /// Returns when the application's latest release command began.
 pub(super) async fn release_time(data: &Path, name: &Name) -> Result<u64, Failure> {
     let mut session = Session::open_soon(data, true).await?;
     let status =
-        last_reply(&mut session, wrap_request(AppAsk::Status { name: Some(name.clone()) })).await?;
+        session.last_reply(wrap_request(AppAsk::Status { name: Some(name.clone()) })).await?;
     session.close().await?;
     match status {
         Some(Reply::App(AppAnswer::App(app))) if let Some(at_ms) = app.deployment.release_ms => {
@@ -99,11 +91,8 @@ pub(super) async fn release_time(data: &Path, name: &Name) -> Result<u64, Failur
                 utc(first_ms),
                 utc(at_ms)
             );
-            Err(Failure::new(Code::Refused, message))
+            Err(Failure::refused(message))
         }
-        _ => Err(Failure::new(
-            Code::NotFound,
-            format!("`{name}` has not run a `release` command: use --at"),
-        )),
+        _ => Err(Failure::not_found(format!("`{name}` has not run a `release` command: use --at"))),
     }
 }

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use quorate_control::dev::request;
+use quorate_control::protocol::Failure;
 use quorate_control::protocol::dev::DevAsk;
-use quorate_control::protocol::{Code, Failure};
 
 use super::output::Output;
 use supervisor::NAMES;
@@ -84,7 +84,7 @@ pub(super) async fn run(data: &Path, dev: Dev, output: &mut Output) -> Result<()
 }
 
 fn failed(error: std::io::Error) -> Failure {
-    Failure::new(Code::Failed, error.to_string())
+    Failure::failed(error.to_string())
 }
 
 /// Replaces this process with `quorate --data DIR/NODE ARGS`.
@@ -96,7 +96,7 @@ async fn run_on_node(dir: &Path, args: &[OsString], json: bool) -> Result<(), Fa
             "`{}` is neither a command of `quorate dev` nor one of the nodes n1, n2 and n3",
             args[0].display()
         );
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     };
     request(dir, &DevAsk::Status).await?;
     let mut command = std::process::Command::new(std::env::current_exe().map_err(failed)?);

@@ -141,7 +141,7 @@ fn check_file_sd_path(file: &Path) -> Result<(), Failure> {
             "file_sd `{}` exists and is not a list of targets: choose another name",
             file.display()
         );
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
     if folder.unwrap_or(Path::new(".")).is_dir() && !file.is_dir() {
@@ -151,5 +151,5 @@ fn check_file_sd_path(file: &Path) -> Result<(), Failure> {
         "file_sd `{}`: expected the path of a file in an existing directory",
         file.display()
     );
-    Err(Failure::new(Code::Usage, message))
+    Err(Failure::usage(message))
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_control::hosted::Hosted;
 use quorate_control::joining::JoinConfig;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 #[cfg(feature = "etcd")]
 use quorate_runtime_tokio::task;
 
@@ -105,7 +105,7 @@ pub(super) fn refuse_etcds_data(data: &Path) -> Result<(), Failure> {
              Stop it, check that no client has written to it, and move `member` away",
             data.display()
         );
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     let message = format!(
         "{} is a data directory of etcd, and was not changed. To migrate, run `etcdctl snapshot \
@@ -113,7 +113,7 @@ pub(super) fn refuse_etcds_data(data: &Path) -> Result<(), Failure> {
          `--initial-snapshot FILE`. That flag also replaces `etcdutl snapshot restore`",
         data.display()
     );
-    Err(Failure::new(Code::Refused, message))
+    Err(Failure::refused(message))
 }
 
 /// The running listener, if there is one.
@@ -232,5 +232,5 @@ pub(super) async fn connect(
 #[cfg(not(feature = "etcd"))]
 fn missing() -> Failure {
     let message = "this build has no etcd support: build with the feature `etcd`";
-    Failure::new(Code::Usage, message)
+    Failure::usage(message)
 }

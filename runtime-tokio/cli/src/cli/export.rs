@@ -52,7 +52,7 @@ async fn check_complete(
                 "the export is incomplete: {damaged} records of the log are damaged, and \
                  {waiting} intact entries depend on them; see `quorate doctor`"
             );
-            whole = Err(Failure::new(Code::Storage, message));
+            whole = Err(Failure::storage(message));
         }
     }
     Ok(whole)

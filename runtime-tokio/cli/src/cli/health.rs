@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_control::protocol::health::{
     AppHealthDoc, HealthDoc, NodeHealthDoc, NodeState, QuorumDoc, Verdict,
 };
-use quorate_control::protocol::{CheckDoc, Code, Failure, Reply, Request};
+use quorate_control::protocol::{CheckDoc, Failure, Reply, Request};
 use quorate_control::session::Session;
 use quorate_units::format_size;
 
@@ -148,9 +148,9 @@ pub(super) async fn node_status(
     let mut session = Session::open_soon(data, true).await?;
     session.ask(Request::Status { quick: false }).await?;
     let Some(Reply::Status(status)) = session.next().await? else {
-        return Err(Failure::new(Code::Failed, "the node did not send its status"));
+        return Err(Failure::failed("the node did not send its status"));
     };
-    let outdated = || Failure::new(Code::Refused, "the running node is older: restart it");
+    let outdated = || Failure::refused("the running node is older: restart it");
     let HealthDoc { nodes, mut problems, .. } = status.health.ok_or_else(outdated)?;
     let who = who.unwrap_or_else(|| status.node.clone());
     let named =
@@ -161,12 +161,12 @@ pub(super) async fn node_status(
         (None, []) => {
             let message =
                 format!("no node has the name or id prefix `{who}`: see `quorate status`");
-            return Err(Failure::new(Code::NotFound, message));
+            return Err(Failure::not_found(message));
         }
         (None, all) => {
             let message =
                 format!("the ids of {} nodes begin with `{who}`: give more digits", all.len());
-            return Err(Failure::new(Code::Usage, message));
+            return Err(Failure::usage(message));
         }
     };
     problems.retain(|problem| node.node == status.node || is_about(problem, node));

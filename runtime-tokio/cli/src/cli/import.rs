@@ -102,7 +102,7 @@ impl Importer {
             match end? {
                 End::Page => {}
                 End::File => break,
-                End::Wrong { line, why } => self.refuse(line, Failure::new(Code::Usage, why))?,
+                End::Wrong { line, why } => self.refuse(line, Failure::usage(why))?,
             }
         }
         match self.refused {

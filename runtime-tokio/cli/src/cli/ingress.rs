@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use ipnet::IpNet;
 use quorate_control::hosted::Hosted;
-use quorate_control::protocol::{Code, Failure};
+#[cfg(feature = "ingress")]
+use quorate_control::protocol::Code;
+use quorate_control::protocol::Failure;
 use quorate_core::apps::record::deployment::ingress_key;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::cluster::{Read, WriteOptions};
@@ -61,7 +63,7 @@ impl Running {
 
     #[cfg(not(feature = "ingress"))]
     pub(super) async fn start(_: Options, _: &Hosted) -> Result<Running, Failure> {
-        Err(Failure::new(Code::Usage, "this binary was built without the feature `ingress`"))
+        Err(Failure::usage("this binary was built without the feature `ingress`"))
     }
 
     pub(super) async fn close(self) {

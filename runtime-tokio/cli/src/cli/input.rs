@@ -24,10 +24,10 @@ pub(super) fn value_or_stdin(value: OsString, max_bytes: usize) -> Result<Blob, 
     }
     let mut bytes = Vec::new();
     let read = sys::stdin().take(max_bytes as u64 + 1).read_to_end(&mut bytes);
-    read.map_err(|error| Failure::new(Code::Failed, format!("standard input: {error}")))?;
+    read.map_err(|error| Failure::failed(format!("standard input: {error}")))?;
     if bytes.len() > max_bytes {
         let message = format!("standard input exceeds the maximum value size of {max_bytes} bytes");
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     Ok(Blob(bytes))
 }
@@ -42,7 +42,7 @@ pub(super) fn open(path: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), F
     let meta = file.metadata().map_err(unreadable)?;
     if meta.is_dir() {
         let message = format!("{} is a directory, not a file", path.display());
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     Ok((Box::new(file), meta.is_file().then_some(meta.len())))
 }
@@ -59,7 +59,7 @@ pub(super) fn read(file: &Path, max_bytes: u64) -> Result<Vec<u8>, Failure> {
     read.map_err(|error| unreadable(file, &error))?;
     if text.len() as u64 > max_bytes {
         let message = format!("{}: more than {max_bytes} bytes", file.display());
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     Ok(text)
 }

@@ -24,7 +24,7 @@ use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use stderr::LogWriter;
 pub(super) use stderr::copy_to;
 
@@ -86,9 +86,9 @@ pub(super) fn start(wanted: LogConfig) -> Result<(), Failure> {
     };
     let level = level.filter(|_| verbose == 0).unwrap_or(usual);
     let targets = match std::env::var("RUST_LOG") {
-        Ok(text) if !text.is_empty() => text.parse::<Targets>().map_err(|error| {
-            Failure::new(Code::Usage, format!("invalid RUST_LOG=`{text}`: {error}"))
-        })?,
+        Ok(text) if !text.is_empty() => text
+            .parse::<Targets>()
+            .map_err(|error| Failure::usage(format!("invalid RUST_LOG=`{text}`: {error}")))?,
         _ => Targets::new().with_default(level.min(LevelFilter::WARN)).with_targets([
             ("quorate", level),
             ("quorate_core", level),

@@ -3,13 +3,14 @@
 //! The layers, from the bottom up: helpers that do not depend on any command ([`text`], [`output`],
 //! [`input`], [`quoting`]); formatting of replies (`print`, here and in each subdirectory);
 //! [`mod@ask`], which sends one request and prints its replies; one module per command, with its
-//! arguments; the list of all commands ([`args`]); and this file, which dispatches them.
+//! arguments; the list of all commands, which dispatches them ([`args`]); and this file.
 //!
-//! Most commands send one [`Request`] to a node. A running node answers over its control socket. If
+//! Most commands send one request to a node. A running node answers over its control socket. If
 //! no node is running, this process opens the data directory with a temporary node that has no
 //! network access. Commands work the same way in both cases.
 
 mod app;
+mod app_commands;
 mod args;
 mod ask;
 mod audit;
@@ -77,13 +78,11 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use quorate_platform::sys::{self, IsTerminal};
 use quorate_runtime_tokio::node::stores::{self, FIRST};
 
-use args::{Cli, Command, ConfigCommand, CounterCommand, Global, SetCommand, usage};
-use ask::ask;
-use input::blob;
-use mirror::args::MirrorCommand;
+use args::{Cli, Command, Global, usage};
+use mirror::MirrorCommand;
 use output::{Output, note, print_failure};
 
-use quorate_control::protocol::{Code, Failure, NameAsk, Pattern, Request};
+use quorate_control::protocol::{Code, Failure};
 
 /// How long a restart waits for the threads of the stopped node.
 const RESTART_PATIENCE: Duration = Duration::from_secs(5);
@@ -162,8 +161,7 @@ fn run_and_restart(cli: &Cli) -> Result<ExitCode, Failure> {
     let mut restarts = restart::Restarts::default();
     loop {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let runtime =
-            runtime.map_err(|it| Failure::new(Code::Failed, format!("cannot start: {it}")))?;
+        let runtime = runtime.map_err(|it| Failure::failed(format!("cannot start: {it}")))?;
         match runtime.block_on(run(cli.clone())) {
             Err(failure) if restart::is_wanted(&failure) && restarts.allow() => {
                 tracing::warn!(%failure, "restarting the node");
@@ -250,23 +248,16 @@ fn log_config(cli: &Cli) -> Result<log::LogConfig, Failure> {
 /// Runs one command and returns the process's exit code.
 async fn run(cli: Cli) -> Result<ExitCode, Failure> {
     let Cli { global, command } = cli;
-    if let Command::Leader(_) | Command::Lock(_) = command {
-        let data = target_dir(&global, &command).await?;
-        return match command {
-            Command::Leader(leader) => Box::pin(cluster::lead(&data, leader, global.json)).await,
-            Command::Lock(lock) => Box::pin(cluster::lock(&data, lock, global.json)).await,
-            _ => unreachable!("the command is `leader` or `lock`"),
-        };
-    }
     match command {
-        Command::App(app::AppCommand::Exec(ref exec)) => {
-            app::exec::run(&target_dir(&global, &command).await?, exec.clone()).await
-        }
         Command::Shell => {
             shell::shell(&data_dir(&global)?, &global, |cli| Box::pin(run(cli))).await
         }
         Command::Sim { args } => sim::run(&args, global.json).await,
-        other => run_plain(&global, other).await.map(|()| ExitCode::SUCCESS),
+        command => {
+            let data = target_dir(&global, &command).await?;
+            let mut output = output_for(&global, &command);
+            args::run(&data, &global, command, &mut output).await
+        }
     }
 }
 
@@ -278,174 +269,10 @@ fn output_for(global: &Global, command: &Command) -> Output {
     if command.wants_one_change() {
         output.end_after_a_change();
     }
-    match command {
-        Command::App(app::AppCommand::Status { .. }) | Command::Doctor { strict: true, .. } => {
-            output.set_strict();
-        }
-        Command::App(app::AppCommand::Check { .. }) => output.check_failover(),
-        Command::App(app::AppCommand::Logs { times: true, .. }) => output.show_times(),
-        _ => {}
+    if let Command::Doctor { strict: true, .. } = command {
+        output.set_strict();
     }
     output
-}
-
-async fn run_plain(global: &Global, mut command: Command) -> Result<(), Failure> {
-    let data = target_dir(global, &command).await?;
-    if let Command::App(app::AppCommand::Restore { name, at, before_release: true, .. }) =
-        &mut command
-    {
-        *at = Some(deploy::release_time(&data, name).await?);
-    }
-    let mut output = output_for(global, &command);
-    let request = match command {
-        Command::Up(up) => return up::run(&data, up, &mut output).await,
-        Command::Init(file) => {
-            return settings::init(&data, file.config.as_deref(), &mut output);
-        }
-        Command::Config { command: ConfigCommand::Show(up) } => {
-            return settings::Settings::of(&data, &up)?.show(&mut output);
-        }
-        Command::Id { node, did } => return key::id(&data, node, did, &mut output),
-        Command::Key(command) => return key::run(&data, command, &mut output).await,
-        Command::App(app::AppCommand::Init(init)) => return app::init::run(&init, &mut output),
-        Command::App(app::AppCommand::Import(it)) => return app::import::run(&it, &mut output),
-        Command::App(app::AppCommand::Apply { file }) => {
-            return deploy::run(&data, &file, &mut output).await;
-        }
-        Command::App(app::AppCommand::Snapshot(command)) => {
-            return backup::snapshot::run(&data, command, &mut output).await;
-        }
-        Command::Node(app::NodeCommand::Status { node }) => {
-            return health::node_status(&data, node, &mut output).await;
-        }
-        Command::Dev(dev) => return dev::run(&data, dev, &mut output).await,
-        Command::Debug(command) => return debug::run(&data, command, &mut output).await,
-        Command::Mount(args) => return mount::run(&data, args).await,
-        Command::Scrub => return scrub::run(&data, &mut output).await,
-        Command::Demo => return demo::run(global.json).await,
-        Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "quorate", &mut script);
-            return output.raw(&script);
-        }
-        Command::Proof(command) => return proof::run(&data, command, &mut output).await,
-        Command::Rollout(command) => return rollout::run(&data, command, &mut output).await,
-        Command::Mirror(command) => return mirror::run(&data, command, &mut output).await,
-        Command::Store(store::StoreCommand::Snapshot(command)) => {
-            return snapshot::run(&data, command, &mut output).await;
-        }
-        Command::Backup(command) => {
-            return backup::run(&data, global.store.clone(), command, &mut output).await;
-        }
-        Command::Import(import) => return import::run(&data, import, &mut output).await,
-        Command::Reg(cluster::args::RegCommand::Import(import)) => {
-            return etcd::import(&data, import, &mut output).await;
-        }
-        Command::Export { prefix } => {
-            return export::run(&data, blob(prefix.unwrap_or_default())).await;
-        }
-        Command::Put { key, value } if value == "-" => {
-            return blobs::put(&data, blob(key), &mut output).await;
-        }
-        Command::Get { key, range } => {
-            return blobs::get(&data, blob(key), range, &mut output).await;
-        }
-        other => request(other)?,
-    };
-    ask(&data, request, &mut output).await
-}
-
-/// Converts a command into its control request.
-#[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
-fn request(command: Command) -> Result<Request, Failure> {
-    Ok(match command {
-        Command::Name { who, name, .. } => Request::Names { ask: alias_request(who, name) },
-        Command::Status => Request::Status { quick: false },
-        Command::Audit(args) => audit::request(args),
-        Command::Peers => Request::Peers,
-        Command::Doctor { trust_disk, .. } => Request::Doctor { trust_disk },
-        Command::Put { key, value } => Request::Put { key: blob(key), value: blob(value) },
-        Command::Delete { key } => Request::Delete { key: blob(key) },
-        Command::List { prefix, from, to, limit } => Request::List {
-            prefix: prefix.map(blob).unwrap_or_default(),
-            from: from.map(blob),
-            to: to.map(blob),
-            limit,
-            lines: true,
-            plain: false,
-        },
-        Command::History { key, limit } => Request::History { key: blob(key), limit: limit.get() },
-        Command::Heads { key } => Request::Heads { key: blob(key) },
-        Command::Watch { prefix, key, glob, once: _ } => Request::Watch {
-            pattern: match (key, glob) {
-                (Some(key), _) => Pattern::Key(blob(key)),
-                (None, Some(glob)) => Pattern::Glob(blob(glob)),
-                (None, None) => Pattern::Prefix(prefix.map(blob).unwrap_or_default()),
-            },
-        },
-        Command::Counter { command: CounterCommand::Add { key, delta } } => {
-            Request::CounterAdd { key: blob(key), delta }
-        }
-        Command::Counter { command: CounterCommand::Set { key, value } } => {
-            Request::CounterSet { key: blob(key), value }
-        }
-        Command::Set { command: SetCommand::Add { key, member } } => {
-            Request::SetAdd { key: blob(key), member: blob(member) }
-        }
-        Command::Set { command: SetCommand::Remove { key, member } } => {
-            Request::SetRemove { key: blob(key), member: blob(member) }
-        }
-        Command::Batch { changes } => batch::request(changes)?,
-        Command::Invite { node, mirror } => Request::Invite { node, mirror },
-        Command::Join { ticket } => Request::Join { ticket: ticket.concat() },
-        Command::Remove { node, leave } => Request::Remove { node, leave },
-        Command::Sync { node, wait } => Request::Sync { node, limit_ms: wait.as_millis() as u64 },
-        Command::Store(command) => store::request(command),
-        Command::Token(command) => token::request(command),
-        Command::JoinToken(command) => join_token::request(command),
-        Command::Cluster(command) => cluster::cluster_request(command),
-        Command::App(command) => app::app_request(command)?,
-        Command::Node(command) => app::node_request(command),
-        Command::Secret(command) => app::secret::request(command)?,
-        Command::Service(command) => services::request(command),
-        Command::Zone(command) => zones::request(command)?,
-        Command::Event(command) => events::request(command)?,
-        Command::Reg(command) => cluster::reg_request(command)?,
-        Command::Stepdown(step_down) => cluster::step_down_request(step_down),
-        Command::WaitLeader(wait) => cluster::wait_leader_request(wait),
-        Command::Gc(command) => mirror::gc_request(command),
-        Command::Up(_)
-        | Command::Etcd { .. }
-        | Command::Leader(_)
-        | Command::Lock(_)
-        | Command::Id { .. }
-        | Command::Key(_)
-        | Command::Init(_)
-        | Command::Config { .. }
-        | Command::Debug(_)
-        | Command::Scrub
-        | Command::Demo
-        | Command::Mount(_)
-        | Command::Dev(_)
-        | Command::Shell
-        | Command::Sim { .. }
-        | Command::Rollout(_)
-        | Command::Proof(_)
-        | Command::Mirror(_)
-        | Command::Completions { .. }
-        | Command::Import(_)
-        | Command::Backup(_)
-        | Command::Get { .. }
-        | Command::Export { .. } => unreachable!("this command is handled by the caller"),
-    })
-}
-
-fn alias_request(who: Option<String>, name: Option<String>) -> NameAsk {
-    match (who, name) {
-        (None, _) => NameAsk::List,
-        (Some(who), Some(name)) => NameAsk::Give { who, name },
-        (Some(who), None) => NameAsk::Take { who },
-    }
 }
 
 /// Returns the directory that a command operates on: the node's data directory, or that of the
@@ -469,7 +296,7 @@ async fn store_dir(data: PathBuf, name: &str, command: &Command) -> Result<PathB
     if !command.accepts_store_option() {
         let message =
             "this command applies to the node or the whole mesh, not to one store: omit --store";
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     let path = data.join(stores::DIR).join(name);
     if name.contains('/') || name.starts_with('.') || !path.is_dir() {
@@ -487,12 +314,11 @@ fn data_dir(global: &Global) -> Result<PathBuf, Failure> {
                 "--data `{}`: only a shell expands `~`, so give the full path",
                 data.display()
             );
-            return Err(Failure::new(Code::Usage, message));
+            return Err(Failure::usage(message));
         }
         etcd::refuse_etcds_data(data)?;
-        return std::path::absolute(data).map_err(|error| {
-            Failure::new(Code::Usage, format!("--data `{}`: {error}", data.display()))
-        });
+        return std::path::absolute(data)
+            .map_err(|error| Failure::usage(format!("--data `{}`: {error}", data.display())));
     }
     let set = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     // The XDG specification requires ignoring a relative path, which would depend on the working
@@ -503,6 +329,6 @@ fn data_dir(global: &Global) -> Result<PathBuf, Failure> {
     base.map(|base| base.join("quorate")).ok_or_else(|| {
         let message =
             "neither HOME nor QUORATE_DATA is set: specify the data directory with --data";
-        Failure::new(Code::Usage, message)
+        Failure::usage(message)
     })
 }

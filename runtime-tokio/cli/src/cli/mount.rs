@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct MountArgs {
@@ -22,7 +22,7 @@ pub(super) async fn run(data: &Path, args: MountArgs) -> Result<(), Failure> {
     use super::signals::{listen, listen_unless_ignored, next};
 
     let at = args.directory.display();
-    let failed = |error| Failure::new(Code::Failed, format!("the mount on {at}: {error}"));
+    let failed = |error| Failure::failed(format!("the mount on {at}: {error}"));
     let mut terminate = listen(Signal::SIGTERM).map_err(failed)?;
     let mut interrupt = listen(Signal::SIGINT).map_err(failed)?;
     let mut hangup = listen_unless_ignored(Signal::SIGHUP).map_err(failed)?;
@@ -46,7 +46,7 @@ pub(super) async fn run(data: &Path, args: MountArgs) -> Result<(), Failure> {
     };
     tokio::select! {
         ended = mount.ended() => ended.map_err(failed),
-        () = signalled() => Err(Failure::new(Code::Failed, format!("{at} was still in use"))),
+        () = signalled() => Err(Failure::failed(format!("{at} was still in use"))),
         never = waiting => never,
     }
 }
@@ -57,5 +57,5 @@ pub(super) async fn run(_: &Path, args: MountArgs) -> Result<(), Failure> {
         "cannot mount {}: that needs Linux, and a binary built with `--features mount`",
         args.directory.display()
     );
-    Err(Failure::new(Code::Usage, message))
+    Err(Failure::usage(message))
 }

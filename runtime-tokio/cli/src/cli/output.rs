@@ -281,8 +281,8 @@ impl Output {
             // The transaction's result has been printed already, so the message is empty.
             0 if !self.txn_succeeded => Err(Failure::new(Code::Stale, "")),
             0 => Ok(()),
-            1 => Err(Failure::new(Code::Failed, "1 problem needs attention")),
-            n => Err(Failure::new(Code::Failed, format!("{n} problems need attention"))),
+            1 => Err(Failure::failed("1 problem needs attention")),
+            n => Err(Failure::failed(format!("{n} problems need attention"))),
         }
     }
 
@@ -423,7 +423,7 @@ fn ignore_broken_pipe(error: io::Error) -> io::Result<()> {
 }
 
 fn cannot_print(error: io::Error) -> Failure {
-    Failure::new(Code::Failed, format!("cannot write to standard output: {error}"))
+    Failure::failed(format!("cannot write to standard output: {error}"))
 }
 
 /// Counts a key's heads to detect a conflict. Concurrent additions to a counter, or to a set, merge

@@ -2,13 +2,12 @@
 
 use std::path::Path;
 
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 pub(super) use quorate_platform::own_files::check;
 
 /// Like [`check`], with the error as a command's failure.
 pub(super) fn refuse(path: &Path) -> Result<(), Failure> {
-    check(path).map_err(|error| {
-        Failure::new(Code::Refused, format!("cannot write {}: {error}", path.display()))
-    })
+    check(path)
+        .map_err(|error| Failure::refused(format!("cannot write {}: {error}", path.display())))
 }

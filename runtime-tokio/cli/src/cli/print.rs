@@ -2,9 +2,8 @@
 
 use std::io::{self, Write};
 
-use quorate_bulk::lines::{self, Form};
+use quorate_bulk::lines;
 use quorate_core::node::CATCH_UP_WAIT_MAX_MS;
-use quorate_runtime_tokio::node::values::{Row, RowValue};
 
 use super::output::{Output, OutputKind, Show};
 use super::store;
@@ -12,76 +11,16 @@ use super::text::{KEY_COLUMN, column, line, short, size, utc};
 use quorate_control::protocol::health::NodeState;
 use quorate_control::protocol::proof::ProofTreeDoc;
 use quorate_control::protocol::{
-    CheckDoc, DeduplicationDoc, ImportedDoc, ItemDoc, LongValuesDoc, PeerDoc, ReplacedDoc, Reply,
+    CheckDoc, DeduplicationDoc, ImportedDoc, ItemDoc, LongValuesDoc, PeerDoc, ReplacedDoc,
     StatusDoc, StoreStatusDoc, UpdateDoc, ValueDoc, VersionDoc,
 };
 
-impl Show for Reply {
-    fn show(&self, output: &mut Output) -> io::Result<()> {
-        match self {
-            Reply::Item(item) if output.shows() == OutputKind::Value => print_raw_value(output, item),
-            Reply::Item(ItemDoc { key, value, conflict, .. }) => {
-                let (value, mut text) = (value.clone().into(), Vec::new());
-                let row = Row { key: &key.0, value: RowValue::from(&value), conflict: *conflict };
-                lines::add(&mut text, &row, Form::Plain);
-                output.write_all(&text)
-            }
-            Reply::Version(version) => version.show(output),
-            Reply::Update(update) => update.show(output),
-            Reply::Written(written) if written.reaches_nobody => output.print_note(
-                "another member reports that this node was removed: no other node accepts its writes",
-            ),
-            Reply::Written(_)
-            | Reply::Lines { .. }
-            | Reply::Piece { .. }
-            | Reply::Starting { .. }
-            | Reply::Failure(_)
-            | Reply::End => Ok(()),
-            Reply::Imported(imported) => imported.show(output),
-            Reply::Removed { node, already, votes } => removed(output, node, *already, *votes),
-            Reply::Ticket { ticket, node, local } => print_ticket(output, ticket, node, *local),
-            Reply::Joined { store } => {
-                let store = short(store);
-                writeln!(output, "joined the store {store}; its data arrives as this node syncs")
-            }
-            Reply::Synced { node, in_sync, full, missing_blobs, .. } => {
-                let state = match (in_sync, full) {
-                    (true, _) => "in sync",
-                    (false, true) => "full: it has no space for new entries",
-                    (false, false) => "not yet in sync",
-                };
-                let blobs = missing_blobs.map(|count| {
-                    format!("; warning: it does not fetch {count} of this node's blobs")
-                });
-                writeln!(output, "{}  {state}{}", short(node), blobs.unwrap_or_default())
-            }
-            Reply::Name { who, name } => writeln!(output, "{who}  {name}"),
-            Reply::Store(answer) => answer.show(output),
-            Reply::Snapshot(answer) => answer.show(output),
-            Reply::Audit(record) => record.show(output),
-            Reply::Root(root) => root.show(output),
-            Reply::Proof(document) => writeln!(output, "{}", document.proof),
-            Reply::Token(answer) => answer.show(output),
-            Reply::Status(status) => status.show(output),
-            Reply::Peer(peer) => peer.show(output),
-            Reply::Check(check) => check.show(output),
-            Reply::DevNode(node) => writeln!(output, "{}  {}", node.name, node.state),
-            Reply::Scrub(report) => report.show(output),
-            Reply::Cluster(answer) => answer.show(output),
-            Reply::Rollout(answer) => answer.show(output),
-            Reply::Mirror(answer) => answer.show(output),
-            Reply::Key(answer) => answer.show(output),
-            Reply::Backup(answer) => answer.show(output),
-            Reply::JoinToken(answer) => answer.show(output),
-            Reply::App(answer) => answer.show(output),
-            Reply::Service(answer) => answer.show(output),
-            Reply::Event(answer) => answer.show(output),
-            Reply::Zone(answer) => answer.show(output),
-        }
-    }
-}
-
-fn print_ticket(output: &mut Output, ticket: &str, node: &str, is_local: bool) -> io::Result<()> {
+pub(super) fn print_ticket(
+    output: &mut Output,
+    ticket: &str,
+    node: &str,
+    is_local: bool,
+) -> io::Result<()> {
     if is_local {
         output.print_note(
             "this ticket works only on this machine: the node has no address that other machines \
@@ -99,7 +38,12 @@ fn print_ticket(output: &mut Output, ticket: &str, node: &str, is_local: bool) -
 }
 
 /// Prints the result of removing a node from the mesh.
-fn removed(output: &mut Output, node: &str, already: bool, votes: bool) -> io::Result<()> {
+pub(super) fn removed(
+    output: &mut Output,
+    node: &str,
+    already: bool,
+    votes: bool,
+) -> io::Result<()> {
     let node = short(node);
     match already {
         false => writeln!(output, "removed {node}: its future writes are ignored")?,
@@ -135,7 +79,7 @@ impl Show for ImportedDoc {
 }
 
 /// Prints a key's raw value, and a note on stderr if the key has a conflict.
-fn print_raw_value(output: &mut Output, item: &ItemDoc) -> io::Result<()> {
+pub(super) fn print_raw_value(output: &mut Output, item: &ItemDoc) -> io::Result<()> {
     match &item.value {
         ValueDoc::Register(bytes) => output.value(&bytes.0)?,
         ValueDoc::Counter(number) => writeln!(output, "{number}")?,

@@ -1,6 +1,6 @@
 //! Shell-style word splitting, with quotes and backslash escapes.
 
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 /// Splits a line into words as a shell does. Handles quotes and backslashes, but no expansions.
 pub(super) fn split(line: &str) -> Result<Vec<String>, Failure> {
@@ -16,7 +16,7 @@ pub(super) fn split(line: &str) -> Result<Vec<String>, Failure> {
                     word.get_or_insert_default().extend(['\\', next]);
                 }
                 Some(next) => word.get_or_insert_default().push(next),
-                None => return Err(Failure::new(Code::Usage, "trailing backslash")),
+                None => return Err(Failure::usage("trailing backslash")),
             },
             (c, Some(open)) if c == open => quote = None,
             ('"' | '\'', None) => {
@@ -28,7 +28,7 @@ pub(super) fn split(line: &str) -> Result<Vec<String>, Failure> {
         }
     }
     if quote.is_some() {
-        return Err(Failure::new(Code::Usage, "unterminated quote"));
+        return Err(Failure::usage("unterminated quote"));
     }
     words.extend(word);
     Ok(words)

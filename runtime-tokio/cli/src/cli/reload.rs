@@ -12,7 +12,7 @@ use super::service;
 use super::settings::Settings;
 use super::settings::flags::Up;
 use super::signals::listen;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 /// The SIGHUP listener that triggers a reload.
 pub(super) struct Reload(Stream);
@@ -21,7 +21,7 @@ impl Reload {
     /// Listens for SIGHUP if the node runs under a service manager. Returns `None` otherwise.
     pub(super) fn listen() -> Result<Option<Reload>, Failure> {
         let hangup = service::is_managed().then(|| listen(Signal::SIGHUP)).transpose();
-        let hangup = hangup.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
+        let hangup = hangup.map_err(|error| Failure::failed(error.to_string()))?;
         Ok(hangup.map(Reload))
     }
 

@@ -40,12 +40,10 @@ pub(super) async fn run(data: &Path, output: &mut Output) -> Result<(), Failure>
     output.end()?;
     match (left, skipped) {
         (0, 0) => Ok(()),
-        (0, _) => {
-            Err(Failure::new(Code::Failed, "some files could not be read: see the node's log"))
-        }
+        (0, _) => Err(Failure::failed("some files could not be read: see the node's log")),
         _ => {
             let message = format!("files that are still damaged: {left}; the node keeps trying");
-            Err(Failure::new(Code::Storage, message))
+            Err(Failure::storage(message))
         }
     }
 }
@@ -68,14 +66,10 @@ async fn await_hung_disk(data: &Path) -> Failure {
 
 async fn request_pass(data: &Path, since_ms: Option<u64>) -> Result<ScrubReportDoc, Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    session.ask(Request::Scrub { since_ms }).await?;
-    let mut report = None;
-    while let Some(reply) = session.next().await? {
-        if let Reply::Scrub(received) = reply {
-            report = Some(*received);
-        }
+    match session.last_reply(Request::Scrub { since_ms }).await? {
+        Some(Reply::Scrub(report)) => Ok(*report),
+        _ => Err(ended()),
     }
-    report.ok_or_else(ended)
 }
 
 impl Show for ScrubReportDoc {

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info_span, warn};
 
 use quorate_control::hosted::{Hosted, Provers};
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_control::server::Server;
 
 /// Serves a control socket in each secondary store's directory for as long as that store is open.
@@ -31,7 +31,7 @@ pub(super) async fn serve_secondary_stores(
         };
         for (data, (_, server)) in served.extract_if(.., is_over) {
             let why = std::fs::read_to_string(data.join(CLOSED_FILE)).ok();
-            server.stop(why.map(|why| Failure::new(Code::Unreachable, why))).await;
+            server.stop(why.map(Failure::unreachable)).await;
         }
         for (name, Opened { node, data }) in now {
             if served.contains_key(&data) {

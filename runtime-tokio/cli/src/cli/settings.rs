@@ -16,7 +16,7 @@ use super::log;
 use super::output::Output;
 use quorate_control::backup_state::Schedule;
 use quorate_control::joining::{JoinConfig, Secret};
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_control::session::act_as_owner;
 use quorate_core::mirror::books::Terms;
 use quorate_http::{Auth, Certificate, Origins};
@@ -170,7 +170,7 @@ impl Settings {
             }
             return Ok(self);
         };
-        Err(Failure::new(Code::Usage, why))
+        Err(Failure::usage(why))
     }
 
     /// Returns the names of the settings whose values differ from `before`.
@@ -203,9 +203,9 @@ pub(super) fn init(data: &Path, named: Option<&Path>, output: &mut Output) -> Re
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             let message = format!("{} already exists and was not changed", path.display());
-            Failure::new(Code::Refused, message)
+            Failure::refused(message)
         }
-        _ => Failure::new(Code::Storage, format!("{}: {error}", path.display())),
+        _ => Failure::storage(format!("{}: {error}", path.display())),
     };
     if !path.ends_with(FILE) {
         super::own_files::refuse(&path)?;
@@ -231,7 +231,7 @@ pub(super) fn init(data: &Path, named: Option<&Path>, output: &mut Output) -> Re
 fn read(data: &Path, named: Option<&Path>) -> Result<(PathBuf, String), Failure> {
     let path = named.map_or_else(|| data.join(FILE), Path::to_path_buf);
     let invalid = |why: &dyn fmt::Display| {
-        Failure::new(Code::Usage, format!("the settings file {}: {why}", path.display()))
+        Failure::usage(format!("the settings file {}: {why}", path.display()))
     };
     let text = match fs::metadata(&path) {
         Ok(file) if file.len() > MAX_FILE_BYTES => {

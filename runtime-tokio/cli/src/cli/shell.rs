@@ -18,7 +18,7 @@ use super::args::{Cli, Command, Global, usage};
 use super::help;
 use super::output::{print_failure, print_line};
 use super::quoting::split;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_platform::sys::{self, IsTerminal};
 
 const HISTORY_FILE: &str = "shell_history";
@@ -28,9 +28,8 @@ pub(super) type Run = fn(Cli) -> Pin<Box<dyn Future<Output = Result<ExitCode, Fa
 
 /// Reads lines and runs each with `run`, until end of input, `exit` or `quit`.
 pub(super) async fn shell(data: &Path, global: &Global, run: Run) -> Result<ExitCode, Failure> {
-    let broken = |error: ReadlineError| {
-        Failure::new(Code::Failed, format!("cannot read from the terminal: {error}"))
-    };
+    let broken =
+        |error: ReadlineError| Failure::failed(format!("cannot read from the terminal: {error}"));
     let mut editor = Editor::<CommandCompleter, FileHistory>::new().map_err(broken)?;
     editor.set_helper(Some(CommandCompleter::new()));
     let history = data.join(HISTORY_FILE);
@@ -49,7 +48,7 @@ pub(super) async fn shell(data: &Path, global: &Global, run: Run) -> Result<Exit
             (line, editor)
         })
         .await
-        .map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
+        .map_err(|error| Failure::failed(error.to_string()))?;
         editor = back;
         let line = match line {
             Ok(line) => line,
@@ -97,7 +96,7 @@ async fn run_line(line: &str, data: &Path, global: &Global, run: Run) -> Result<
             // clap chooses between stdout and stderr.
             let _ = error.print();
             return match failed {
-                true => Err(Failure::new(Code::Usage, "invalid command")),
+                true => Err(Failure::usage("invalid command")),
                 false => Ok(ExitCode::SUCCESS),
             };
         }
@@ -105,7 +104,7 @@ async fn run_line(line: &str, data: &Path, global: &Global, run: Run) -> Result<
     if let Command::Shell | Command::Up(_) | Command::Etcd { .. } | Command::Mount(_) = cli.command
     {
         let message = "this command is not available in the shell: run it in another terminal";
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     cli.global.data.get_or_insert_with(|| data.to_owned());
     cli.global.json |= global.json;

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use tokio::process::Command;
 
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 const PROGRAM: &str = "quorate-sim";
 
@@ -24,7 +24,7 @@ pub(super) async fn run(args: &[OsString], json: bool) -> Result<ExitCode, Failu
             ),
             _ => format!("cannot run {PROGRAM}: {error}"),
         };
-        Failure::new(Code::Failed, message)
+        Failure::failed(message)
     };
     let mut child = command.spawn().map_err(failed)?;
     // Ctrl-C reaches both processes. Ignore it here and let the simulator handle it.

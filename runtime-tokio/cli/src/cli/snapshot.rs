@@ -89,7 +89,7 @@ async fn load(path: &Path, session: &mut Session) -> Result<SnapshotAnswer, Fail
     let (file, bytes) = open(path)?;
     let bar = bar(bytes);
     let mut file = BufReader::new(file);
-    let refused = |why: &str| named(path, Failure::new(Code::Refused, why));
+    let refused = |why: &str| named(path, Failure::refused(why));
     let is_one = matches!(frame(&mut file), Ok(Some(first)) if first == FORMAT);
     if !is_one {
         return Err(refused("not a store snapshot, or written by a newer version"));
@@ -117,7 +117,7 @@ async fn load_parts(
     bar: &ProgressBar,
     taken: &mut Option<(u64, u64)>,
 ) -> Result<u64, Failure> {
-    let refused = |why: &str| named(path, Failure::new(Code::Refused, why));
+    let refused = |why: &str| named(path, Failure::refused(why));
     loop {
         if let Some((entries, _)) = taken.filter(|(entries, of)| entries == of) {
             return Ok(entries);
@@ -167,7 +167,7 @@ fn named(path: &Path, why: Failure) -> Failure {
 }
 
 fn no_answer() -> Failure {
-    Failure::new(Code::Failed, "the node sent no reply")
+    Failure::failed("the node sent no reply")
 }
 
 fn io_failure(path: &Path, error: &io::Error) -> Failure {

@@ -15,7 +15,7 @@ use quorate_control::date::utc;
 use quorate_control::protocol::store::{
     NewcomersDoc, PlanDoc, SealingDoc, StoreAnswer, StoreAsk, StoreDoc,
 };
-use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::session::Session;
 
 #[derive(Clone, Debug, Subcommand)]
@@ -95,7 +95,7 @@ pub(super) async fn missing(data: &Path, name: &str) -> Failure {
                     let message = format!(
                         "this node has no copy of the archived store `{name}`: read it on another member, or restore it from a backup"
                     );
-                    return Failure::new(Code::NotFound, message);
+                    return Failure::not_found(message);
                 }
                 comes |= store.name == name;
             }
@@ -104,11 +104,11 @@ pub(super) async fn missing(data: &Path, name: &str) -> Failure {
     if comes {
         let message =
             format!("the store `{name}` is not open on this node yet: try again in a moment");
-        return Failure::new(Code::Unreachable, message);
+        return Failure::unreachable(message);
     }
     let message =
         format!("there is no store `{name}` on this node; `quorate store list` lists the stores");
-    Failure::new(Code::NotFound, message)
+    Failure::not_found(message)
 }
 
 pub(super) fn request(command: StoreCommand) -> Request {

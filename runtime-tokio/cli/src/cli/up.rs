@@ -59,7 +59,7 @@ use quorate_control::address;
 use quorate_control::audit;
 use quorate_control::backup;
 use quorate_control::backup_state::Backups;
-use quorate_control::failures::{data_dir_failure, host_code, node_failure, store_failure};
+use quorate_control::failures::{data_dir_failure, host_code, store_failure};
 use quorate_control::hosted::{EtcdStats, Hosted, Provers};
 use quorate_control::joining::{self, Joining};
 use quorate_control::protocol::{Code, Failure};
@@ -188,7 +188,7 @@ fn local_url(scheme: &str, mut address: SocketAddr) -> String {
 
 /// Reads and validates the rollout settings file.
 fn read_rollout(path: &Path) -> Result<rollout::settings::Settings, Failure> {
-    let wrong = |error: &dyn std::error::Error| Failure::new(Code::Usage, error.to_string());
+    let wrong = |error: &dyn std::error::Error| Failure::usage(error.to_string());
     let settings =
         rollout::settings::Settings::read(path_of(path)).map_err(|error| wrong(&error))?;
     if let Some(key) = &settings.key {
@@ -280,7 +280,7 @@ impl StartConfig<'_> {
         let logs = Logs::start(node.clone(), streams.clone(), data);
         let host = || Host { node: node.clone(), data, seed, rooms, guard: OWN.into() };
         let apps = set.apps.then(|| host().start_with_url(async { url.await.ok() })).transpose();
-        let apps = apps.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
+        let apps = apps.map_err(|error| Failure::failed(error.to_string()))?;
         let (services, serving) = Services::start(node.clone(), data);
         let has_encrypted_backups = set.backup.as_ref().is_some_and(|it| it.passphrase.is_some());
         let needs_secrets = set.apps || set.discovery.ingress.is_some() || has_encrypted_backups;
@@ -325,9 +325,9 @@ async fn configure(
         None => None,
     };
     let bounded = node.cluster().set_timing_bounds(set.timing).await;
-    bounded.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
+    bounded.map_err(|error| Failure::failed(error.to_string()))?;
     if let Some(ttl) = set.provider_ttl {
-        node.set_provider_ttl(ttl).await.map_err(node_failure)?;
+        node.set_provider_ttl(ttl).await?;
     }
     Ok(registry)
 }
@@ -475,7 +475,7 @@ struct StopSignals {
 
 impl StopSignals {
     fn listen() -> Result<StopSignals, Failure> {
-        let failed = |error: std::io::Error| Failure::new(Code::Failed, error.to_string());
+        let failed = |error: std::io::Error| Failure::failed(error.to_string());
         Ok(StopSignals {
             is_received: false,
             interrupt: listen(Signal::SIGINT).map_err(failed)?,
@@ -566,7 +566,7 @@ async fn banner(
     output: &mut Output,
 ) -> Result<(), Failure> {
     // The quick status omits the digest, which would require reading every key.
-    let status = node.quick_status().await.map_err(node_failure)?;
+    let status = node.quick_status().await?;
     let store = status.founding.map(|founding| founding.store().to_string());
     let (listens, address) = (node.listens().unwrap_or("-"), node.address().unwrap_or("-"));
     if output.is_json() {
@@ -630,13 +630,13 @@ fn spared_log_failure(error: &HostError) -> Failure {
 
 /// Returns why the node stops after its scrubber has, which names a `file` unless it has panicked.
 fn scrubber_failure(data: &Path, file: Option<String>) -> Failure {
-    let Some(file) = file else { return Failure::new(Code::Failed, "the scrubber has panicked") };
+    let Some(file) = file else { return Failure::failed("the scrubber has panicked") };
     let message = format!("{} is damaged, and is repaired at startup", data.join(file).display());
-    restart::after(Failure::new(Code::Storage, message))
+    restart::after(Failure::storage(message))
 }
 
 fn stores_failure(error: &StoresError) -> Failure {
-    Failure::new(Code::Storage, error.to_string())
+    Failure::storage(error.to_string())
 }
 
 fn mirror_failure(error: &MirrorError) -> Failure {

@@ -8,7 +8,7 @@ use clap::Subcommand;
 use quorate_core::apps::words::{Name, Span};
 use quorate_core::apps::zone::witness::Terms;
 
-use super::app::definition;
+use super::app::{AppName, definition};
 use super::output::{Output, Show};
 use super::text::{column, line, utc};
 use quorate_control::date::now_ms;
@@ -25,10 +25,7 @@ const SHORT: usize = 10;
 pub(super) enum ZoneCommand {
     /// Print a zone ticket with which a cluster at another site becomes a standby for an
     /// application
-    Invite {
-        /// The application's name
-        name: Name,
-    },
+    Invite(AppName),
     /// Become a standby zone: continuously replicate the databases of another cluster's application
     Follow {
         /// The zone ticket, printed by `quorate zone invite` in the primary zone
@@ -49,10 +46,7 @@ pub(super) enum ZoneCommand {
         lag: Span,
     },
     /// Stop replicating an application to other zones, and revoke its zone tickets
-    Part {
-        /// The application's name
-        name: Name,
-    },
+    Part(AppName),
     /// Show each application's primary zone and replication lag
     Status {
         /// The application's name [default: all replicated applications]
@@ -75,7 +69,7 @@ pub(super) enum ZoneCommand {
 /// Converts a `quorate zone` command into its control request.
 pub(super) fn request(command: ZoneCommand) -> Result<Request, Failure> {
     let request = match command {
-        ZoneCommand::Invite { name } => ZoneAsk::Invite { name },
+        ZoneCommand::Invite(AppName { name }) => ZoneAsk::Invite { name },
         ZoneCommand::Follow { ticket, file } => {
             let definition = file.map(|file| definition(&file)).transpose()?.map(Box::new);
             ZoneAsk::Follow { ticket, definition }
@@ -83,7 +77,7 @@ pub(super) fn request(command: ZoneCommand) -> Result<Request, Failure> {
         ZoneCommand::Witness { ticket, ttl, lag } => {
             ZoneAsk::Witness { ticket, terms: Terms { ttl, lag } }
         }
-        ZoneCommand::Part { name } => ZoneAsk::Part { name },
+        ZoneCommand::Part(AppName { name }) => ZoneAsk::Part { name },
         ZoneCommand::Status { name } => ZoneAsk::Status { name },
         ZoneCommand::Promote { name, yes, lossless } => {
             ZoneAsk::Promote { name, yes: yes || lossless, lossless }

@@ -242,7 +242,7 @@ fn json_logs_include_audit_records() {
     assert_eq!(audit("create token"), format!("{id} two\nlines"));
     let written = lines.iter().find(|line| line["change"] == "write").unwrap();
     assert_eq!((&written["by"], &written["token"]), (&"token".into(), &id.as_str().into()));
-    assert_eq!(written["whom"], "PUT /v1/stores/main/keys/a");
+    assert_eq!(written["whom"], "putKey a");
     assert!(!log.contains(token.trim()));
     assert_eq!(TestNode::new().run(&["up", "--log", "xml"]).code, 2);
 }

@@ -25,12 +25,12 @@ use crate::protocol::{Code, Failure};
 type Records = (App, Option<Update>);
 
 fn refused(why: impl ToString) -> Failure {
-    Failure::new(Code::Refused, why.to_string())
+    Failure::refused(why.to_string())
 }
 
 impl Apps<'_> {
     pub(super) async fn apply(&self, mut definition: Definition) -> Result<(), Failure> {
-        definition.check().map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))?;
+        definition.check().map_err(|wrong| Failure::usage(wrong.to_string()))?;
         definition.snapshots.iter().try_for_each(|it| check_no_credentials(&it.to))?;
         check_spelling(&definition)?;
         for node in &mut definition.place.nodes {
@@ -195,7 +195,7 @@ impl Apps<'_> {
 fn check_no_credentials(location: &str) -> Result<(), Failure> {
     match Location::parse(location.as_ref()) {
         Err(error) if location.contains(['@', '?']) => {
-            Err(Failure::new(Code::Usage, format!("`snapshots.to`: {error}")))
+            Err(Failure::usage(format!("`snapshots.to`: {error}")))
         }
         _ => Ok(()),
     }
@@ -208,7 +208,7 @@ fn check_spelling(definition: &Definition) -> Result<(), Failure> {
     let Some(path) = paths.find(|it| it.trim() != *it || is_url(it)) else { return Ok(()) };
     let message =
         format!("{path:?} is a URL, or begins or ends with white space: give only the path");
-    Err(Failure::new(Code::Usage, message))
+    Err(Failure::usage(message))
 }
 
 /// Warns that the replicated directories stay with the earlier user.

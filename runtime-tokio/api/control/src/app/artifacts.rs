@@ -14,13 +14,12 @@ use tracing::warn;
 
 use super::{Apps, node_names};
 use crate::date::now_ms;
-use crate::failures::node_failure;
-use crate::protocol::{Code, Failure};
+use crate::protocol::Failure;
 
 impl Apps<'_> {
     pub(super) fn instances(&self) -> Result<&Instances, Failure> {
         let message = "applications belong to the main store of a running node";
-        self.hosted.instances.as_ref().ok_or_else(|| Failure::new(Code::Refused, message))
+        self.hosted.instances.as_ref().ok_or_else(|| Failure::refused(message))
     }
 
     /// Refuses an artifact or a new command that an eligible node cannot run. The old version is not touched
@@ -32,7 +31,7 @@ impl Apps<'_> {
             let message = format!(
                 "the artifact `{artifact}` is not uploaded: apply the file with `quorate app apply`"
             );
-            return Err(Failure::new(Code::Usage, message));
+            return Err(Failure::usage(message));
         }
         let name = &definition.name;
         let view = self.view().await?;
@@ -41,10 +40,9 @@ impl Apps<'_> {
         }
         let unverified =
             self.registry.unverified().await.map_err(|error| self.failed(name.as_str(), &error))?;
-        let refused = |why: String| Failure::new(Code::Refused, why);
         definition
             .check_supported(&view, &unverified)
-            .map_err(|wrong| refused(wrong.to_string()))?;
+            .map_err(|wrong| Failure::refused(wrong.to_string()))?;
         let mut all = JoinSet::new();
         for node in eligible_nodes(view, definition) {
             let instances = self.instances()?.clone();
@@ -60,7 +58,9 @@ impl Apps<'_> {
             .find_map(|(node, result)| Some((node, result.as_ref().err().filter(is_fatal)?)));
         let Some((node, why)) = failure else { return Ok(()) };
         let node = node_names(self.hosted).await?.node(*node);
-        Err(refused(format!("`{name}` was not changed, because it cannot run on {node}: {why}")))
+        Err(Failure::refused(format!(
+            "`{name}` was not changed, because it cannot run on {node}: {why}"
+        )))
     }
 
     /// Deletes the artifacts that an application no longer needs.
@@ -68,8 +68,8 @@ impl Apps<'_> {
         let prefix = key_prefix(name);
         let prune = async {
             let keys = Keys { prefix: prefix.clone().into_bytes(), from: None, to: None };
-            let snapshot = self.hosted.node.snapshot().await.map_err(node_failure)?;
-            let stored = snapshot.page(&keys, None).await.map_err(node_failure)?;
+            let snapshot = self.hosted.node.snapshot().await?;
+            let stored = snapshot.page(&keys, None).await?;
             if stored.is_empty() {
                 return Ok(());
             }
@@ -80,12 +80,12 @@ impl Apps<'_> {
                 kept.filter_map(|it| Some(format!("{prefix}{}", it.artifact_digest()?))).collect();
             let mut uploads = Vec::new();
             for item in stored {
-                let heads = snapshot.heads(&item.key).await.map_err(node_failure)?;
+                let heads = snapshot.heads(&item.key).await?;
                 let at_ms = heads.iter().map(|it| it.written.0).max().unwrap_or_default();
                 uploads.push((String::from_utf8_lossy(&item.key).into_owned(), at_ms));
             }
             for key in obsolete(&uploads, &kept, now_ms()) {
-                self.hosted.node.delete(key.as_bytes()).await.map_err(node_failure)?;
+                self.hosted.node.delete(key.as_bytes()).await?;
             }
             Ok::<(), Failure>(())
         };

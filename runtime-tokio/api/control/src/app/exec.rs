@@ -9,7 +9,7 @@ use quorate_core::machine::NodeId;
 
 use super::{Apps, missing, node_names};
 use crate::protocol::app::AppAnswer;
-use crate::protocol::{Blob, Code, Failure};
+use crate::protocol::{Blob, Failure};
 
 impl Apps<'_> {
     /// Runs a command beside a ready instance: the one on `requested`, or else preferably this node's.
@@ -28,12 +28,10 @@ impl Apps<'_> {
         self.wait_while(is_starting).await?;
         let view = self.view().await?;
         let app = view.app(name).ok_or_else(|| missing(name))?;
-        app.definition
-            .check_command(&run)
-            .map_err(|why| Failure::new(Code::Usage, why.to_string()))?;
+        app.definition.check_command(&run).map_err(|why| Failure::usage(why.to_string()))?;
         if app.stopped {
             let message = format!("`{name}` is stopped: run `quorate app start {name}` first");
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         }
         let ready = view.reports(name).filter(|(node, it)| {
             it.state == State::Ready && requested.is_none_or(|it| it == *node)
@@ -45,17 +43,14 @@ impl Apps<'_> {
             let message = format!(
                 "`{name}` has no ready instance{there} to run beside: see `quorate app status {name}`"
             );
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         };
         if run.is_empty() {
             run = ["sh", "-i"].map(String::from).into();
         }
         let node_name = node_names(self.hosted).await?.node(node);
         let mut execution = self.instances()?.exec(node, name, run).await.map_err(|why| {
-            Failure::new(
-                Code::Refused,
-                format!("cannot run a command beside `{name}` on {node_name}: {why}"),
-            )
+            Failure::refused(format!("cannot run a command beside `{name}` on {node_name}: {why}"))
         })?;
         self.send(AppAnswer::Executing { id: execution.id, node: node.to_string() }).await?;
         loop {
@@ -77,7 +72,7 @@ impl Apps<'_> {
                     let message = format!(
                         "the command was interrupted, because `{name}` has stopped on {node_name} or that node is lost"
                     );
-                    return Err(Failure::new(Code::Unreachable, message));
+                    return Err(Failure::unreachable(message));
                 }
             }
         }
@@ -87,7 +82,7 @@ impl Apps<'_> {
         let closing = bytes.is_empty().then_some(bytes);
         for piece in bytes.chunks(PIECE_BYTES).chain(closing) {
             if !self.instances()?.feed(id, piece.to_vec()).await {
-                return Err(Failure::new(Code::NotFound, "that command is no longer running"));
+                return Err(Failure::not_found("that command is no longer running"));
             }
         }
         Ok(())
@@ -104,12 +99,9 @@ impl Apps<'_> {
         let view = self.view().await?;
         view.app(name).ok_or_else(|| missing(name))?;
         let none = || {
-            Failure::new(
-                Code::NotFound,
-                format!(
-                    "no node that is up has output of `{job}`: see `quorate app status {name}`"
-                ),
-            )
+            Failure::not_found(format!(
+                "no node that is up has output of `{job}`: see `quorate app status {name}`"
+            ))
         };
         let logs = self.hosted.logs.as_ref().ok_or_else(none)?.of_job(job.clone());
         let node = match requested {
@@ -122,10 +114,9 @@ impl Apps<'_> {
         match logs.said(node, name, lines).await {
             Ok(output) => self.send_lines(node, output, None).await,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(none()),
-            Err(error) => Err(Failure::new(
-                Code::Unreachable,
-                format!("the output of `{job}` cannot be read: {error}"),
-            )),
+            Err(error) => {
+                Err(Failure::unreachable(format!("the output of `{job}` cannot be read: {error}")))
+            }
         }
     }
 }

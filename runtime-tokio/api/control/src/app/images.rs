@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::artifacts::eligible_nodes;
 use super::{Apps, node_names};
-use crate::protocol::{Code, Failure};
+use crate::protocol::Failure;
 
 type Answers = Vec<(NodeId, Result<Presence, Refusal>)>;
 
@@ -57,7 +57,7 @@ impl Apps<'_> {
             let app = &definition.name;
             let message =
                 format!("`{app}` was not changed, because it cannot run on {node}: {why}");
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         }
         definition.image = kept.or(Some(name));
         Ok(Some(format!("{node}: {why}")))

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::{Apps, missing, node_names};
 use crate::protocol::app::AppAnswer;
-use crate::protocol::{Blob, Code, Failure};
+use crate::protocol::{Blob, Failure};
 
 /// Interval between polls for new output while following a log.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -162,7 +162,7 @@ impl Apps<'_> {
         seen: &ProgramOutput,
     ) -> Result<(), Failure> {
         let fetched = match node != self.hosted.node.id() && self.is_down(node).await {
-            true => Err(Failure::new(Code::Unreachable, "the previous node is unreachable")),
+            true => Err(Failure::unreachable("the previous node is unreachable")),
             false => self.fetch_log(name, usize::MAX, Some(node)).await,
         };
         match fetched {
@@ -185,7 +185,7 @@ impl Apps<'_> {
     ) -> Result<LogTail, Failure> {
         let me = self.hosted.node.id();
         let Some(logs) = &self.hosted.logs else {
-            return Err(Failure::new(Code::Refused, "applications belong to the main store"));
+            return Err(Failure::refused("applications belong to the main store"));
         };
         // Use a local read, so that this node's own logs are available without a quorum.
         let view = self.registry.heard().await.unwrap_or_default();
@@ -219,11 +219,11 @@ impl Apps<'_> {
             };
             let message =
                 format!("`{name}` has never run on {node_name}: see `quorate app status {name}`");
-            return Err(Failure::new(Code::NotFound, message));
+            return Err(Failure::not_found(message));
         }
         if node == me {
             let message = format!("the log of `{name}` cannot be read: {error}");
-            return Err(Failure::new(Code::Storage, message));
+            return Err(Failure::storage(message));
         }
         if requested.is_none()
             && let Ok(output) = logs.said(me, name, lines).await
@@ -237,7 +237,7 @@ impl Apps<'_> {
         let message = format!(
             "the log of `{name}` cannot be fetched from {node_name} ({error}): run `quorate app logs {name}` on that node"
         );
-        Err(Failure::new(Code::Unreachable, message))
+        Err(Failure::unreachable(message))
     }
 
     pub(super) async fn send_lines(

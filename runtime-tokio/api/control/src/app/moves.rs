@@ -53,8 +53,7 @@ impl Apps<'_> {
             return Err(missing(name));
         }
         ring::check_movable(&view, name)?;
-        let refuse =
-            |why: &str| Err(Failure::new(Code::Refused, format!("{} {why}", node.short())));
+        let refuse = |why: &str| Err(Failure::refused(format!("{} {why}", node.short())));
         // A node that has died or left the cluster counts as up until its lease expires.
         if !view.is_up(node) || members.lacks(node) {
             return refuse(

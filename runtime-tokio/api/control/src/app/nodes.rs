@@ -10,7 +10,6 @@ use quorate_core::machine::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::{Apps, POLL_INTERVAL, WAIT_MAX, health};
-use crate::failures::node_failure;
 use crate::nodes::unusable;
 use crate::protocol::app::{AppAnswer, NodeChange, NodeDoc};
 use crate::protocol::{Code, Failure};
@@ -40,9 +39,9 @@ impl Apps<'_> {
         {
             let message =
                 format!("a node can have only one value for the label `{}`", twice.1.key());
-            return Err(Failure::new(Code::Usage, message));
+            return Err(Failure::usage(message));
         }
-        let standing = self.hosted.node.standing(node).await.map_err(node_failure)?;
+        let standing = self.hosted.node.standing(node).await?;
         if standing.is_none() && !self.view().await?.nodes().contains(&node) {
             return Err(unusable(node, "is not a member of the mesh"));
         }
@@ -70,7 +69,7 @@ impl Apps<'_> {
                      still run there",
                     node.short()
                 );
-                return Err(Failure::new(Code::Refused, message));
+                return Err(Failure::refused(message));
             }
             let leaving = leaving(&view, node);
             let was_ready = |name: &&&Name| view.report(name, node).is_some_and(Report::is_stable);
@@ -170,7 +169,7 @@ fn check_no_stopped_data(view: &View, node: NodeId) -> Result<(), Failure> {
             "{} still has the only copy of partitions of the stopped ring `{name}`: they move after `quorate app start {name}`",
             node.short()
         );
-        Err(Failure::new(Code::Refused, message))
+        Err(Failure::refused(message))
     })
 }
 

@@ -36,17 +36,13 @@ pub(super) fn source(at_ms: Option<u64>, from: Option<String>) -> Result<Source,
         (None, Some(from)) if from.starts_with('/') => Ok(Source::File(PathBuf::from(from))),
         (None, Some(from)) => {
             let message = format!("`{from}` is not an absolute file path such as /backup/shop.db");
-            Err(Failure::new(Code::Usage, message))
+            Err(Failure::usage(message))
         }
         _ => {
             let message = "specify either a time to restore to or a file to restore from";
-            Err(Failure::new(Code::Usage, message))
+            Err(Failure::usage(message))
         }
     }
-}
-
-fn refused(message: impl Into<String>) -> Failure {
-    Failure::new(Code::Refused, message)
 }
 
 impl Apps<'_> {
@@ -73,7 +69,7 @@ impl Apps<'_> {
             let copy =
                 self.hosted.apps.as_ref().and_then(|it| it.database(&app.definition, database));
             let copy = copy.ok_or_else(|| {
-                refused("this node does not run applications: run the command on a node that was started with `--apps`")
+                Failure::refused("this node does not run applications: run the command on a node that was started with `--apps`")
             })?;
             if !is_running {
                 self.may_take_over(&view, &names, app, database)?;
@@ -133,7 +129,7 @@ impl Apps<'_> {
     ) -> Result<Option<String>, Failure> {
         let (name, me) = (&app.definition.name, self.hosted.node.id());
         if plan.len() > 1 && !app.stopped {
-            return Err(refused(format!(
+            return Err(Failure::refused(format!(
                 "`{name}` could start with only a part of its data restored: run `quorate app stop {name}` first"
             )));
         }
@@ -143,7 +139,7 @@ impl Apps<'_> {
         let exit_ms = if is_stopping { app.definition.stop_within.0 } else { 0 };
         let limit = PROPAGATION_DELAY + Duration::from_millis(app.definition.ttl.0 + exit_ms);
         for (copy, source) in plan {
-            copy.restore_offline(source, limit).await.map_err(refused)?;
+            copy.restore_offline(source, limit).await.map_err(Failure::refused)?;
         }
         // Only this node has the database now. A new build clears earlier failures.
         let is_placed = view.table(name).contains(&Id(me));
@@ -175,7 +171,10 @@ impl Apps<'_> {
         let swapped = async {
             let mut pending = Vec::new();
             for (copy, source) in plan {
-                pending.push((copy.name(), copy.wish(source.clone()).await.map_err(refused)?));
+                pending.push((
+                    copy.name(),
+                    copy.wish(source.clone()).await.map_err(Failure::refused)?,
+                ));
             }
             self.write(name, |existing, build| {
                 Ok(App { build, ..existing.ok_or_else(|| missing(name))? })
@@ -187,9 +186,9 @@ impl Apps<'_> {
             );
             for (database, ended) in pending {
                 let result = timeout(limit, ended).await.ok().and_then(Result::ok);
-                result
-                    .unwrap_or_else(|| Err(late.clone()))
-                    .map_err(|why| refused(format!("`{database}` was not restored: {why}")))?;
+                result.unwrap_or_else(|| Err(late.clone())).map_err(|why| {
+                    Failure::refused(format!("`{database}` was not restored: {why}"))
+                })?;
             }
             Ok::<(), Failure>(())
         };
@@ -233,14 +232,14 @@ impl Apps<'_> {
         let Some(node) = node.map(|node| names.node(node)) else {
             let resolution_ms = resolution_ms(now_ms().saturating_sub(at_ms));
             return releases.restore_just_before(at_ms, me, resolution_ms).map_or(Ok(()), |ms| {
-                Err(refused(format!(
+                Err(Failure::refused(format!(
                     "that is seconds after the restore of {}, so this node's history may have the data \
                      that it undid: repeat that restore with `--at`, or use the node that ran the release",
                     utc(ms)
                 )))
             });
         };
-        Err(refused(format!(
+        Err(Failure::refused(format!(
             "only {node} has the exact state from before the release, and this node may lack its last \
              ten seconds: run `quorate app stop {name}`, the restore there, and `quorate app start \
              {name}`. To restore here anyway, give an earlier time with `--at`"
@@ -258,17 +257,17 @@ impl Apps<'_> {
     ) -> Result<bool, Failure> {
         if app.zone.as_ref().is_some_and(|zone| !zone.runs()) {
             let message = format!("`{name}` runs in another zone: run the command there");
-            return Err(refused(message));
+            return Err(Failure::refused(message));
         }
         let holders = view.reports(name).filter_map(|(node, it)| Some((it.token?, node, it.state)));
         match holders.max().filter(|_| !app.stopped) {
             None => Ok(false),
-            Some((_, _, State::Waiting)) => Err(refused(format!(
+            Some((_, _, State::Waiting)) => Err(Failure::refused(format!(
                 "`{name}` is waiting for another application: run `quorate app stop {name}`, \
                  restore, and start it again"
             ))),
             Some((_, node, _)) if node == self.hosted.node.id() => Ok(true),
-            Some((_, node, _)) => Err(refused(format!(
+            Some((_, node, _)) => Err(Failure::refused(format!(
                 "`{name}` runs on {}, which has the primary database: run the command there, or \
                  run `quorate app stop {name}` first",
                 names.node(node)
@@ -294,11 +293,11 @@ impl Apps<'_> {
                 "this node is not eligible to run `{name}` ({}): run the command on an eligible node",
                 reason.text
             );
-            return Err(refused(message));
+            return Err(Failure::refused(message));
         }
         if let Some((other, node)) = better_node_for_restore(view, name, database, me) {
             let node = names.node(node);
-            return Err(refused(format!(
+            return Err(Failure::refused(format!(
                 "this node does not have the database `{other}`, which `{name}` also needs: \
                  run the command on {node}"
             )));
@@ -327,7 +326,7 @@ fn select_databases<'a>(
     let all: Vec<&Name> = app.definition.copy_order().collect();
     let named = || all.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
     match (requested, &all[..]) {
-        (_, []) => Err(refused(format!("`{name}` has no replicated `database`"))),
+        (_, []) => Err(Failure::refused(format!("`{name}` has no replicated `database`"))),
         (None, _) if has_files && matches!(source, Source::Time(_)) => {
             Ok(all.into_iter().rev().collect())
         }
@@ -335,13 +334,13 @@ fn select_databases<'a>(
         (None, _) => {
             let message =
                 format!("`{name}` has several databases: add `--database` with one of {}", named());
-            Err(Failure::new(Code::Usage, message))
+            Err(Failure::usage(message))
         }
         (Some(requested), _) if all.contains(&requested) => Ok(vec![requested]),
         (Some(requested), _) => {
             let message =
                 format!("`{name}` has no database `{requested}`; its databases are: {}", named());
-            Err(Failure::new(Code::NotFound, message))
+            Err(Failure::not_found(message))
         }
     }
 }
@@ -364,7 +363,7 @@ async fn document(
             };
             if let Some(why) = why {
                 let message = format!("the node cannot use {}: {why}", path.display());
-                return Err(Failure::new(Code::NotFound, message));
+                return Err(Failure::not_found(message));
             }
             let from = Some(path.display().to_string());
             return Ok(RestoreDoc { name, database, at_ms: None, ago_ms: None, from });
@@ -372,7 +371,7 @@ async fn document(
         Source::Time(at_ms) => at_ms,
     };
     if *at_ms > now_ms() {
-        return Err(Failure::new(Code::Usage, format!("{} is in the future", utc(*at_ms))));
+        return Err(Failure::usage(format!("{} is in the future", utc(*at_ms))));
     }
     let (before, after) = copy.kept_around(*at_ms).await;
     let elsewhere = match others {
@@ -390,7 +389,7 @@ async fn document(
                  {}{elsewhere}. For an earlier state, use `quorate backup restore --app {name}`",
                 utc(earliest)
             );
-            Failure::new(Code::NotFound, message)
+            Failure::not_found(message)
         }
         RestoreError::Earlier(Some(_)) => {
             let closest: Vec<String> = before.into_iter().chain(after).map(utc).collect();
@@ -403,7 +402,7 @@ async fn document(
                  of sync, the application was stopped, or the clock was \
                  stepped{closest}{elsewhere}"
             );
-            Failure::new(Code::NotFound, message)
+            Failure::not_found(message)
         }
         RestoreError::Earlier(None) => {
             let message = format!(
@@ -411,9 +410,9 @@ async fn document(
                  the database, unless the definition sets `keep = \"0s\"` or the disk is nearly \
                  full, which the node's log reports"
             );
-            Failure::new(Code::NotFound, message)
+            Failure::not_found(message)
         }
-        RestoreError::Other(why) => Failure::new(Code::Storage, why),
+        RestoreError::Other(why) => Failure::storage(why),
     })?;
     let ago_ms = Some(now_ms().saturating_sub(state_ms));
     Ok(RestoreDoc { name, database, at_ms: Some(state_ms), ago_ms, from: None })

@@ -8,7 +8,7 @@ use quorate_core::machine::NodeId;
 
 use super::{Apps, missing};
 use crate::protocol::app::{AppAnswer, OwnerDoc, RingDoc, ShareDoc};
-use crate::protocol::{Blob, Code, Failure};
+use crate::protocol::{Blob, Failure};
 
 /// Maximum number of unowned or moving partitions listed in a ring's status.
 const MAX_LISTED: usize = 8;
@@ -25,7 +25,7 @@ impl Apps<'_> {
                  {name}` shows where it runs",
                 app.definition.mode
             );
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         }
         let partition = partition(&key.0, app.definition.partitions());
         let (owner, seat) = self.registry.owner(name, partition).await.map_err(failed)?;
@@ -34,7 +34,7 @@ impl Apps<'_> {
                 "partition {partition} of `{name}` currently has no owner: retry, or see `quorate \
                  app status {name}` for the cause"
             );
-            return Err(Failure::new(Code::Unreachable, message));
+            return Err(Failure::unreachable(message));
         };
         let address = Some(seat.address).filter(|address| !address.is_empty());
         let (partition, node) = (u64::from(partition), owner.node.to_string());
@@ -50,7 +50,7 @@ pub(super) fn check_movable(view: &View, name: &Name) -> Result<(), Failure> {
     let message = format!(
         "`{name}` is a ring and runs on several nodes: use `quorate node drain` to move partitions off a node"
     );
-    Err(Failure::new(Code::Refused, message))
+    Err(Failure::refused(message))
 }
 
 /// Returns the partition status of a ring, or `None` if the application is not a ring.

@@ -61,7 +61,7 @@ impl Apps<'_> {
     pub(super) async fn set_secret(&self, name: &SecretName, value: &Value) -> Result<(), Failure> {
         if value.as_variable() == Some("") || value.expose().len() > MAX_VALUE_BYTES {
             let message = format!("the value of {name} must have 1 to {MAX_VALUE_BYTES} bytes");
-            return Err(Failure::new(Code::Usage, message));
+            return Err(Failure::usage(message));
         }
         for _ in 0..MAX_ATTEMPTS {
             let known = self.load_secrets().await?;
@@ -72,7 +72,7 @@ impl Apps<'_> {
                 return self.secret_done(name, "unchanged", None).await;
             }
             let sealed = self.secrets().seal(name.as_str(), value, &known).await;
-            let sealed = sealed.map_err(|error| Failure::new(Code::Refused, error.to_string()))?;
+            let sealed = sealed.map_err(|error| Failure::refused(error.to_string()))?;
             let view = self.view().await?;
             let (mut txn, restarted) = self.restart_users(&view, name, value).await?;
             txn.then.push(Op::Put {
@@ -116,7 +116,7 @@ impl Apps<'_> {
                 let message = format!(
                     "`{name}` receives {secret} as a variable, so it must be UTF-8 text without NUL bytes"
                 );
-                return Err(Failure::new(Code::Usage, message));
+                return Err(Failure::usage(message));
             }
             app.build = revision;
             let key = Key::App(name.clone()).text();
@@ -154,7 +154,7 @@ impl Apps<'_> {
                 "{name} is used by {}: remove it from the definition first, and let any trial of that update end",
                 list(&users)
             );
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         }
         let deleted = self
             .registry
@@ -162,10 +162,9 @@ impl Apps<'_> {
             .delete(secrets::key(name.as_str()), WriteOptions::default())
             .await;
         if !deleted.map_err(|error| self.failed(name.as_str(), &error))?.existed {
-            return Err(Failure::new(
-                Code::NotFound,
-                format!("there is no secret {name}: see `quorate secret list`"),
-            ));
+            return Err(Failure::not_found(format!(
+                "there is no secret {name}: see `quorate secret list`"
+            )));
         }
         self.secret_done(name, "removed", None).await
     }
@@ -194,11 +193,11 @@ impl Apps<'_> {
                     let message = format!(
                         "the secret {name} must have a certificate and its unencrypted private key, in PEM"
                     );
-                    return Err(Failure::new(Code::Refused, message));
+                    return Err(Failure::refused(message));
                 }
                 Some(_) => continue,
             };
-            return Err(Failure::new(Code::Refused, error.to_string()));
+            return Err(Failure::refused(error.to_string()));
         }
         Ok(())
     }

@@ -7,9 +7,9 @@ use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 
 use super::{Apps, missing};
+use crate::protocol::Failure;
 use crate::protocol::app::AppAnswer;
 use crate::protocol::deploy::UsageDoc;
-use crate::protocol::{Code, Failure};
 
 impl Apps<'_> {
     pub(super) async fn usage(&self, name: &Name) -> Result<(), Failure> {
@@ -19,7 +19,7 @@ impl Apps<'_> {
                 "only a program that is started with `run` is measured: for `{name}`, use `docker \
                  stats` or `systemctl status` on its node"
             );
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         }
         let mut all = JoinSet::new();
         for (node, _) in view.reports(name).filter(|(_, report)| report.state == State::Ready) {

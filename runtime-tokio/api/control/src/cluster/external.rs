@@ -4,33 +4,17 @@ use quorate_runtime_tokio::node::cluster::{Cluster, ExternalStatus, Refusal};
 
 use crate::protocol::cluster::Ask;
 use crate::protocol::ranges::ExternalDoc;
-use crate::protocol::{CheckDoc, Code, Failure};
+use crate::protocol::{CheckDoc, Failure};
 use crate::refusals::SEE_STATUS;
 
 /// Refuses the requests that need Quorate's own consensus log.
 pub(super) fn admit(cluster: &Cluster, request: &Ask) -> Result<(), Failure> {
-    let instead = match request {
-        _ if !cluster.is_external() => return Ok(()),
-        Ask::Init | Ask::InitAbove { .. } | Ask::Add { .. } | Ask::Promote { .. } => {
-            "there is no cluster to create or to add a node to. Every node with the same setting `registry` takes part"
-        }
-        Ask::Dissolve
-        | Ask::Upgrade
-        | Ask::Recover { .. }
-        | Ask::TransferLeader { .. }
-        | Ask::Compact { .. }
-        | Ask::Limits(_) => "etcd's own tools manage its members, history and limits",
-        Ask::Range { .. } | Ask::DeleteRange { .. } | Ask::WatchRange { .. } => {
-            "ranges are not available. Use `reg list`, `reg txn` and `reg watch`"
-        }
-        Ask::Txn(txn) if txn.is_nested() => "nested transactions are not available",
-        Ask::RevokeChosen | Ask::GrantId { .. } | Ask::Import { .. } => {
-            "imports and chosen lease ids are not available"
-        }
-        _ => return Ok(()),
-    };
+    if !cluster.is_external() {
+        return Ok(());
+    }
+    let Err(instead) = request.external_support() else { return Ok(()) };
     let message = format!("this node's registry is in etcd, so {instead}");
-    Err(Failure::new(Code::Refused, message).with("reason", "external_registry"))
+    Err(Failure::refused(message).with("reason", "external_registry"))
 }
 
 /// Adds the reason to a failure that etcd has caused.

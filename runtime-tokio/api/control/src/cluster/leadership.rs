@@ -8,8 +8,8 @@ use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Error, Read};
 use super::PROBE_KEY;
 use crate::hosted::Hosted;
 use crate::nodes::resolve_target;
+use crate::protocol::Failure;
 use crate::protocol::cluster::Answer;
-use crate::protocol::{Code, Failure};
 use crate::refusals::failure;
 
 /// Transfers the leadership to the voter `to`, or to the most up-to-date one. Succeeds only once the
@@ -31,7 +31,7 @@ pub(super) async fn transfer(
         if let Some(target) = members.iter().find(|it| Some(it.node) == to && !it.reachable) {
             let target = target.node.short();
             let message = format!("{target} is unreachable: start it, or choose another voter");
-            return Err(Failure::new(Code::Unreachable, message));
+            return Err(Failure::unreachable(message));
         }
         cluster.hand_over(to).await.map_err(|error| refusal(me, &error))?;
     }
@@ -47,7 +47,7 @@ async fn confirmed_leader(cluster: &Cluster, me: NodeId) -> Result<NodeId, Failu
     let failed = |error: ClusterError| failure(me, "", None, &error);
     cluster.get(PROBE_KEY, Read::Linearizable).await.map_err(failed)?;
     let leader = cluster.status().await.map_err(failed)?.leader;
-    leader.ok_or_else(|| Failure::new(Code::Unreachable, "an election is in progress: try again"))
+    leader.ok_or_else(|| Failure::unreachable("an election is in progress: try again"))
 }
 
 fn refusal(me: NodeId, error: &ClusterError) -> Failure {
@@ -61,7 +61,7 @@ fn refusal(me: NodeId, error: &ClusterError) -> Failure {
         }
         _ => return failure(me, "", None, error),
     };
-    Failure::new(Code::Refused, message)
+    Failure::refused(message)
 }
 
 fn not_transferred(leader: NodeId) -> Failure {
@@ -70,5 +70,5 @@ fn not_transferred(leader: NodeId) -> Failure {
          target is reachable and has caught up, and try again",
         leader.short()
     );
-    Failure::new(Code::Unreachable, message).with("leader", leader.to_string())
+    Failure::unreachable(message).with("leader", leader.to_string())
 }

@@ -4,8 +4,8 @@ use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Compare, Relation, Subject, kv};
 
 use super::ranges::failed;
+use crate::protocol::Failure;
 use crate::protocol::cluster::{Answer, CompareDoc, OpDoc, OutcomeDoc, TxnDoc};
-use crate::protocol::{Code, Failure};
 
 /// Maximum size of the values that a transaction returns, in bytes.
 const MAX_READ_BYTES: usize = 2 << 20;
@@ -17,7 +17,7 @@ fn compare(doc: &CompareDoc) -> Result<kv::Compare, Failure> {
         // At this level a missing key is not unequal to a value, unlike in a plain transaction.
         Subject::Value(_) if relation == Relation::NotEqual => {
             let message = "a transaction with nested ones cannot compare a value with `!=`: use `=`, and swap the branches";
-            return Err(Failure::new(Code::Usage, message));
+            return Err(Failure::usage(message));
         }
         Subject::Value(value) => kv::Operand::Value(value),
         Subject::CreateRevision(it) => kv::Operand::Created(signed(it)),
@@ -42,10 +42,7 @@ fn branch(doc: &TxnDoc, txn: &mut kv::Txn) -> Result<kv::Branch, Failure> {
             }
             OpDoc::Get { key } => kv::Op::Select(kv::Select::new(kv::Keys::One(key.0.into()))),
             OpDoc::Txn(nested) if nested.fence.is_some() => {
-                return Err(Failure::new(
-                    Code::Usage,
-                    "only the outermost transaction can have a fence",
-                ));
+                return Err(Failure::usage("only the outermost transaction can have a fence"));
             }
             OpDoc::Txn(nested) => branch(&nested, txn).map(|it| txn.nest(it))?,
         })
@@ -99,9 +96,7 @@ pub(super) async fn execute(cluster: &Cluster, me: NodeId, doc: TxnDoc) -> Resul
         let message = format!(
             "the transaction ran at revision {revision}, but its reads exceed 2 MiB: use `reg range --revision`"
         );
-        return Err(Failure::new(Code::Failed, message)
-            .with("revision", revision)
-            .with("held", held));
+        return Err(Failure::failed(message).with("revision", revision).with("held", held));
     }
     Ok(Answer::Txn { revision, held, outcomes })
 }

@@ -27,10 +27,7 @@ pub(super) fn failed(me: NodeId, fence: Option<&FenceDoc>, error: impl Into<KvEr
     let error = error.into();
     let code = match &error {
         KvError::Cluster(ClusterError::Refused(Error::WrongSeat(_))) => {
-            return Failure::new(
-                Code::Refused,
-                "this node stores no cluster data: ask a voter or a learner",
-            );
+            return Failure::refused("this node stores no cluster data: ask a voter or a learner");
         }
         KvError::Cluster(error) => return failure(me, "this node to catch up", fence, error),
         KvError::Refused(kv::Error::Refused(refusal)) => {
@@ -87,10 +84,7 @@ pub(super) async fn delete(
     replies: &Replies,
 ) -> Result<(), Failure> {
     if keys == KeysDoc::default() {
-        return Err(Failure::new(
-            Code::Usage,
-            "name the keys to delete; an empty prefix selects all of them",
-        ));
+        return Err(Failure::usage("name the keys to delete; an empty prefix selects all of them"));
     }
     let delete = kv::Op::Delete { keys: keys.try_into()?, previous };
     let txn = kv::Txn { fence: fence.clone().map(Into::into), ..kv::Txn::of(vec![delete]) };
@@ -151,7 +145,7 @@ pub(super) async fn limits(
         history_limit_ms: history_ms,
     } = limits;
     if bytes.into_iter().chain(history_bytes).any(|bytes| bytes < MIN_LIMIT_BYTES) {
-        return Err(Failure::new(Code::Usage, "the quota and the history need at least 1MiB each"));
+        return Err(Failure::usage("the quota and the history need at least 1MiB each"));
     }
     let flags = [
         (bytes, &etcd.flag_sets_quota, "--quota-backend-bytes"),
@@ -162,7 +156,7 @@ pub(super) async fn limits(
             let message = format!(
                 "this member's {flag} would undo the change: change that flag, and restart the members one at a time"
             );
-            return Err(Failure::new(Code::Usage, message));
+            return Err(Failure::usage(message));
         }
     }
     if limits != LimitsDoc::default() {
@@ -203,11 +197,11 @@ pub(super) async fn init_above(
 ) -> Result<Answer, Failure> {
     let Some(first) = quorate_core::cluster::short_first_revision(revision, wall(), wall()) else {
         let message = format!("no revisions are left above {revision}: check this machine's clock");
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     };
     let id = cluster.restore(Vec::new(), first).await.map_err(|error| match error {
         RestoreError::Cluster(error) => failed(me, None, error),
-        error => Failure::new(Code::Refused, error.to_string()),
+        error => Failure::refused(error.to_string()),
     })?;
     super::upgrade::upgrade(cluster, me).await?;
     Ok(Answer::Made { cluster: id.to_string() })

@@ -5,7 +5,7 @@ use quorate_runtime_tokio::node::cluster::{Cluster, Halt, Levels, UpgradeError};
 
 use crate::hosted::Hosted;
 use crate::protocol::cluster::Answer;
-use crate::protocol::{CheckDoc, Code, Failure};
+use crate::protocol::{CheckDoc, Failure};
 use crate::refusals::failure;
 
 /// The name of the check, which is also a label in the metrics.
@@ -20,7 +20,7 @@ pub(super) async fn upgrade(cluster: &Cluster, me: NodeId) -> Result<Answer, Fai
             Err(lagging(level, &outdated, &unreachable))
         }
         Err(UpgradeError::Cluster(error)) => Err(failure(me, "", None, &error)),
-        Err(error) => Err(Failure::new(Code::Failed, error.to_string())),
+        Err(error) => Err(Failure::failed(error.to_string())),
     }
 }
 
@@ -38,7 +38,7 @@ fn lagging(level: u8, outdated: &[NodeId], unreachable: &[NodeId]) -> Failure {
         causes.join(" ")
     );
     let ids = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
-    Failure::new(Code::Refused, message)
+    Failure::refused(message)
         .with("reason", "feature_level")
         .with("outdated", ids(outdated))
         .with("unreachable", ids(unreachable))
@@ -50,7 +50,7 @@ pub(super) fn too_old(node: NodeId) -> Failure {
         "{} runs a version that does not support the cluster's feature level: upgrade that node, then add it",
         node.short()
     );
-    Failure::new(Code::Refused, message)
+    Failure::refused(message)
         .with("reason", "feature_level")
         .with("outdated", vec![node.to_string()])
 }

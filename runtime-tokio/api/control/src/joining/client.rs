@@ -19,7 +19,7 @@ use super::{server, state};
 use crate::failures::node_failure;
 use crate::hosted::Hosted;
 use crate::joining_state::{Joining, REPLACE_MEMBER};
-use crate::protocol::{Code, Failure};
+use crate::protocol::Failure;
 
 /// Shortest and longest time between two log lines about the progress.
 const LOG_EVERY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
@@ -73,7 +73,7 @@ fn refused(joining: &Joining, why: Refusal) -> Failure {
     let remedy = match why {
         Refusal::AddressTaken => {
             let message = format!("refusing to found a second cluster: {why}. {REPLACE_MEMBER}");
-            return Failure::new(Code::Refused, message);
+            return Failure::refused(message);
         }
         Refusal::Credential if joining.config().policy.is_some() => {
             "Start all members with etcd's flags, and with the same QUORATE_SECRET_FILE or none"
@@ -85,12 +85,12 @@ fn refused(joining: &Joining, why: Refusal) -> Failure {
         _ => "Start with an empty data directory to join as a new node",
     };
     let seeds = joining.config().seeds.join(", ");
-    Failure::new(Code::Refused, format!("cannot join through {seeds}: {why}. {remedy}"))
+    Failure::refused(format!("cannot join through {seeds}: {why}. {remedy}"))
 }
 
 async fn found(hosted: &Hosted, joining: &Joining) -> Result<(), Failure> {
     // The cluster comes first: it is the durable record that this node has founded the mesh.
-    let failed = |error| Failure::new(Code::Failed, format!("cannot found a cluster: {error}"));
+    let failed = |error| Failure::failed(format!("cannot found a cluster: {error}"));
     state::set_enrolling(&hosted.data, true)?;
     if hosted.node.cluster().is_external() {
         state::set_founded(&hosted.data)?;
@@ -119,7 +119,7 @@ async fn name_founder(hosted: &Hosted, joining: &Joining) -> Result<(), Failure>
 }
 
 async fn join(hosted: &Hosted, ticket: &str) -> Result<(), Failure> {
-    let invalid = |error| Failure::new(Code::Failed, format!("a seed sent a bad ticket: {error}"));
+    let invalid = |error| Failure::failed(format!("a seed sent a bad ticket: {error}"));
     let ticket = ticket.parse().map_err(invalid)?;
     state::set_enrolling(&hosted.data, true)?;
     match hosted.node.join(ticket).await {
@@ -129,14 +129,11 @@ async fn join(hosted: &Hosted, ticket: &str) -> Result<(), Failure> {
         }
         // A founder that was restored from its key counts as alone until it has synced the members.
         Err(NodeError::Join(JoinError::AlreadyJoined)) => Ok(()),
-        Err(NodeError::Join(JoinError::HasEntries { .. })) => Err(Failure::new(
-            Code::Refused,
-            format!(
-                "cannot join: {} already has a store with data. Start with an empty data \
+        Err(NodeError::Join(JoinError::HasEntries { .. })) => Err(Failure::refused(format!(
+            "cannot join: {} already has a store with data. Start with an empty data \
                  directory, or without --join",
-                hosted.data.display()
-            ),
-        )),
+            hosted.data.display()
+        ))),
         Err(error) => Err(node_failure(error)),
     }
 }

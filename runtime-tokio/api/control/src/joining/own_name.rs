@@ -11,7 +11,6 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::{server, state};
-use crate::failures::node_failure;
 use crate::hosted::Hosted;
 use crate::joining_state::Joining;
 use crate::protocol::Failure;
@@ -24,7 +23,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns whether an invitation would be the mesh's first, which names the founder.
 pub(crate) async fn is_first_invitation(hosted: &Hosted) -> Result<bool, Failure> {
-    let members = hosted.node.quick_status().await.map_err(node_failure)?.members;
+    let members = hosted.node.quick_status().await?.members;
     Ok(members.iter().all(|it| it.node == hosted.node.id() || it.state == State::Mirror))
 }
 
@@ -68,7 +67,7 @@ async fn take(hosted: &Hosted, name: Option<&str>) -> Result<(), Failure> {
         if is_ready {
             let changes = server::naming(node, node.id(), name).await?;
             if !changes.is_empty() {
-                node.write(changes).await.map_err(node_failure)?;
+                node.write(changes).await?;
             }
             break;
         }
@@ -78,12 +77,12 @@ async fn take(hosted: &Hosted, name: Option<&str>) -> Result<(), Failure> {
 }
 
 async fn is_founder(hosted: &Hosted) -> Result<bool, Failure> {
-    let status = hosted.node.quick_status().await.map_err(node_failure)?;
+    let status = hosted.node.quick_status().await?;
     Ok(status.founding.is_some_and(|founding| founding.founder == hosted.node.id()))
 }
 
 /// Syncs with the peers, so that the node knows the names in use, and any that it was given.
 async fn has_synced(hosted: &Hosted) -> Result<bool, Failure> {
-    let peers = hosted.node.sync(None, SYNC_TIMEOUT).await.map_err(node_failure)?;
+    let peers = hosted.node.sync(None, SYNC_TIMEOUT).await?;
     Ok(peers.iter().any(|peer| peer.in_sync))
 }

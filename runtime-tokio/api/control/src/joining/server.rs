@@ -22,13 +22,13 @@ use tracing::warn;
 use super::tokens;
 use super::wire::{self, ROOM, SignedRequest, SignedResponse};
 use crate::audit;
-use crate::failures::{node_failure, write_failure};
+use crate::failures::write_failure;
 use crate::hosted::Hosted;
 use crate::joining_state::{Joining, Secret};
 use crate::names;
+use crate::protocol::Failure;
 use crate::protocol::joining::JoinRole;
 use crate::protocol::properties::Audit;
-use crate::protocol::{Code, Failure};
 
 /// Requests served at once. Further ones are dropped, and their senders retry.
 const MAX_SERVING: usize = 256;
@@ -63,7 +63,7 @@ pub(super) async fn run(hosted: &Arc<Hosted>, joining: &Joining) -> Infallible {
 }
 
 pub(super) async fn is_connected(node: &Node, peer: NodeId) -> Result<bool, Failure> {
-    let (peers, _) = node.peers().await.map_err(node_failure)?;
+    let (peers, _) = node.peers().await?;
     Ok(peers.iter().any(|it| it.node == peer && it.open))
 }
 
@@ -138,7 +138,7 @@ impl Admission {
             })?;
             if signed.is_objection {
                 // This node may have joined the sender's cluster since it was sent.
-                if node.standing(peer).await.map_err(node_failure)?.is_none() {
+                if node.standing(peer).await?.is_none() {
                     self.joining.on_objection();
                 }
             } else if self.joining.is_alone() {
@@ -152,7 +152,7 @@ impl Admission {
             Some(policy) => policy.admit(node, peer, attestation).await?,
             None => role,
         };
-        let state = node.standing(peer).await.map_err(node_failure)?;
+        let state = node.standing(peer).await?;
         match (request, state) {
             (_, Some(State::Removed | State::Forked)) => Ok(Response::Refused(Refusal::Removed)),
             (Request::Enroll { .. }, Some(State::Active)) => self.enroll(peer, role).await,
@@ -167,11 +167,9 @@ impl Admission {
         signed: &SignedRequest,
     ) -> Result<Response<String>, Failure> {
         let (hosted, node) = (&self.hosted, &self.hosted.node);
-        let ticket = async || {
-            Ok(Response::Ticket(node.ticket(peer).await.map_err(node_failure)?.to_string()))
-        };
+        let ticket = async || Ok(Response::Ticket(node.ticket(peer).await?.to_string()));
         let _inviting = self.inviting.lock().await;
-        if node.standing(peer).await.map_err(node_failure)? != Some(State::Active) {
+        if node.standing(peer).await? != Some(State::Active) {
             let mut changes = vec![Change::Invite { node: peer }];
             changes.extend(naming(node, peer, signed.name.as_deref()).await?);
             node.write(changes).await.map_err(|error| write_failure(hosted, error))?;
@@ -195,7 +193,7 @@ impl Admission {
             JoinRole::None => return Ok(Response::Enrolled),
         };
         let cluster = self.hosted.node.cluster();
-        let failed = |error| Failure::new(Code::Unreachable, format!("its cluster: {error}"));
+        let failed = |error| Failure::unreachable(format!("its cluster: {error}"));
         let status = cluster.status().await.map_err(failed)?;
         if status.cluster.is_none() {
             return Ok(Response::NoCluster);

@@ -9,9 +9,8 @@ use quorate_core::bootstrap::Stage;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::net::streams::Streams;
 
-use crate::failures::node_failure;
 use crate::joining_state::{JoinConfig, Joining};
-use crate::protocol::{Code, Failure};
+use crate::protocol::Failure;
 
 const MARKER: &str = "enrolling";
 /// Takes the place of a cluster of its own for a founder whose registry is in etcd.
@@ -28,13 +27,13 @@ pub async fn open(
 ) -> Result<Joining, Failure> {
     let stage = if config.seeds.is_empty() { Stage::Done } else { read(node, data).await? };
     if let Some(why) = config.missing_secret.as_ref().filter(|_| stage != Stage::Done) {
-        return Err(Failure::new(Code::Usage, format!("cannot join: {why}")));
+        return Err(Failure::usage(format!("cannot join: {why}")));
     }
     Ok(Joining::new(node.id(), config, stage, streams))
 }
 
 pub(super) async fn read(node: &Node, data: &Path) -> Result<Stage, Failure> {
-    let status = node.quick_status().await.map_err(node_failure)?;
+    let status = node.quick_status().await?;
     let has_joined = status.founding.is_some_and(|founding| founding.founder != node.id());
     let has_founded =
         if node.cluster().is_external() { data.join(FOUNDED).exists() } else { status.in_cluster };
@@ -69,7 +68,6 @@ pub(super) fn set_unnamed(data: &Path, is_unnamed: bool) -> Result<(), Failure> 
 fn set_marker(data: &Path, name: &str, exists: bool) -> Result<(), Failure> {
     let path = data.join(name);
     let changed = if exists { fs::write(&path, "") } else { fs::remove_file(&path) };
-    let failed =
-        |error: io::Error| Failure::new(Code::Storage, format!("{}: {error}", path.display()));
+    let failed = |error: io::Error| Failure::storage(format!("{}: {error}", path.display()));
     changed.and_then(|()| File::open(data)?.sync_all()).map_err(failed)
 }

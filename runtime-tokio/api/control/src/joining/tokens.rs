@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit;
 use crate::date::now_ms;
-use crate::failures::{node_failure, write_failure};
+use crate::failures::write_failure;
 use crate::hosted::{Hosted, Replies, send};
 use crate::joining_state::TOKEN_PREFIX;
 use crate::protocol::joining::{JoinRole, JoinTokenAnswer, JoinTokenAsk, JoinTokenDoc};
 use crate::protocol::properties::Audit;
-use crate::protocol::{Code, Failure, Reply};
+use crate::protocol::{Failure, Reply};
 
 const PREFIX: &str = ".quorate/join-tokens/";
 /// Maximum number of unexpired tokens.
@@ -55,11 +55,11 @@ pub(crate) async fn answer(
             let id = id_of(&id);
             if u32::from_str_radix(&id, 16).is_err() {
                 let message = "expected a join token, or its id from `quorate join-token list`";
-                return Err(Failure::new(Code::Usage, message));
+                return Err(Failure::usage(message));
             }
             if tokens.iter().all(|token| token.id != id) {
                 let message = "there is no such join token: `quorate join-token list` shows all";
-                return Err(Failure::new(Code::NotFound, message));
+                return Err(Failure::not_found(message));
             }
             let deleted = hosted.node.delete(key(&id).as_bytes()).await;
             deleted.map_err(|error| write_failure(hosted, error))?;
@@ -94,14 +94,14 @@ async fn create(
 ) -> Result<JoinTokenAnswer, Failure> {
     let created_ms = now_ms();
     if lifetime_ms == 0 {
-        return Err(Failure::new(Code::Usage, "a join token needs a lifetime above zero"));
+        return Err(Failure::usage("a join token needs a lifetime above zero"));
     }
     let expired = existing.iter().filter(|token| token.expires_ms <= created_ms).take(MAX_TOKENS);
     let mut changes: Vec<_> =
         expired.map(|it| Change::Delete { key: key(&it.id).into() }).collect();
     if existing.len() - changes.len() >= MAX_TOKENS {
         let message = format!("the limit of {MAX_TOKENS} join tokens is reached: revoke some");
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     let (id, expires_ms) = (id_of(&text), created_ms.saturating_add(lifetime_ms));
     let stored = StoredToken {
@@ -123,10 +123,9 @@ pub(super) async fn find_valid(node: &Node, id: u32) -> Option<(Verifier, JoinRo
 
 async fn all(node: &Node) -> Result<Vec<JoinTokenDoc>, Failure> {
     let keys = Keys { prefix: PREFIX.into(), ..Keys::default() };
-    let (mut pages, mut tokens) =
-        (node.snapshot().await.map_err(node_failure)?.pages(keys), vec![]);
+    let (mut pages, mut tokens) = (node.snapshot().await?.pages(keys), vec![]);
     loop {
-        let page = pages.next().await.map_err(node_failure)?;
+        let page = pages.next().await?;
         if page.is_empty() {
             return Ok(tokens);
         }

@@ -23,7 +23,7 @@ use tracing::{debug, info};
 use crate::failures::node_failure;
 use crate::hosted::Hosted;
 use crate::lines;
-use crate::protocol::{Code, Failure};
+use crate::protocol::Failure;
 
 const ROOM: &str = "owned";
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,7 +62,7 @@ pub(crate) async fn serve(hosted: &Hosted) {
 /// If this node's store is still empty and the mirror has an earlier one of this node, joins that.
 pub(super) async fn rejoin(hosted: &Hosted, mirror: NodeId, address: &str) -> Result<(), Failure> {
     bug!(empty_owner_keeps_its_new_store => return Ok(()));
-    let status = hosted.node.quick_status().await.map_err(node_failure)?;
+    let status = hosted.node.quick_status().await?;
     let is_new = status.node.held == 0;
     let Some(joining) = hosted.joining.as_ref().filter(|_| is_new) else { return Ok(()) };
     let ask = async {
@@ -83,7 +83,7 @@ pub(super) async fn rejoin(hosted: &Hosted, mirror: NodeId, address: &str) -> Re
         }
         let message = "the mirror has an earlier store of this key, but this data directory was created for \
             another store. To recover the earlier one, start in an empty directory that contains only `identity.key`";
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     let ticket = |founding: Founding| {
         let contact =
@@ -100,7 +100,7 @@ pub(super) async fn rejoin(hosted: &Hosted, mirror: NodeId, address: &str) -> Re
         let message = format!(
             "the mirror has several earlier stores of this node. Join one, and repeat this command:{choices}"
         );
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     let Some(ticket) = tickets.pop() else { return Ok(()) };
     match hosted.node.join(ticket).await {

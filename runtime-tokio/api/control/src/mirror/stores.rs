@@ -7,12 +7,11 @@ use quorate_core::mirror::{Mirror as Machine, Selection, Side};
 use quorate_runtime_tokio::mirror::{BlobStatus, Mirror};
 use quorate_runtime_tokio::node::stores::{FIRST, Stores};
 
-use super::{stopped, verdict_name};
-use crate::failures::node_failure;
+use super::verdict_name;
 use crate::hosted::Hosted;
 use crate::ids::full_id;
 use crate::protocol::mirror::{BucketDoc, MirroredBlobsDoc, MirroredStoreDoc, SideDoc};
-use crate::protocol::{CheckDoc, Code, Failure};
+use crate::protocol::{CheckDoc, Failure};
 use quorate_bulk::lines::size;
 
 /// Resolves the stores of `mirror use`. Returns `None` if the command names none.
@@ -35,12 +34,12 @@ pub(super) fn selection(
                 let message = format!(
                     "`{text}`: a priority is between 0 and 255, and that of `{FIRST}` is --priority"
                 );
-                Failure::new(Code::Usage, message)
+                Failure::usage(message)
             })?;
         let store = kept.iter().find(|store| store.declared.name == name).ok_or_else(|| {
             let message =
                 format!("there is no store `{name}` on this node: `quorate store list` lists them");
-            Failure::new(Code::NotFound, message)
+            Failure::not_found(message)
         })?;
         selection.named.insert(store.declared.founding.store(), priority);
     }
@@ -67,8 +66,7 @@ pub(super) async fn annotate(
         let main = main.and_then(|side| Some(side.receipt.as_ref()?.store));
         (main, machine.selection(&id), sides.map(|(store, side)| (store, side.clone())).collect())
     };
-    let (main, selection, sides): (_, _, BTreeMap<Hash, Side>) =
-        mirror.look(read).await.map_err(stopped)?;
+    let (main, selection, sides): (_, _, BTreeMap<Hash, Side>) = mirror.look(read).await?;
     let all_blobs = mirror.blobs();
     let blobs = |store: Hash| all_blobs.get(&(store, id)).map(blobs_doc);
     doc.blobs = main.and_then(blobs);
@@ -79,7 +77,7 @@ pub(super) async fn annotate(
             continue;
         }
         let peers = match &kept.opened {
-            Ok(opened) => opened.node.peers().await.map_err(node_failure)?.0,
+            Ok(opened) => opened.node.peers().await?.0,
             Err(_) => Vec::new(),
         };
         let (side, is_full) =
@@ -154,7 +152,7 @@ pub(crate) async fn stalled(
         let all = machine.sides().chain(machine.secondary_sides().map(|(_, side)| side));
         all.filter(|side| side.is_stalled()).map(|side| side.using.mirror.to_string()).collect()
     };
-    let stalled = mirror.look(read).await.map_err(stopped)?;
+    let stalled = mirror.look(read).await?;
     let mut candidates = used.iter().filter(|side| !side.leaving && side.lacks.is_none());
     Ok(candidates.find(|side| stalled.contains(&side.mirror)).map(|side| {
         let finding = format!(

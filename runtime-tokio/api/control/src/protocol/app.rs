@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Blob;
 use super::deploy::{DeploymentDoc, SecretDoc, UsageDoc};
+use super::properties::{Confirmation, Effect, Properties, change, read};
 use super::tagged::tagged;
 
 /// A request about applications.
@@ -138,6 +139,66 @@ pub enum AppAsk {
         node: String,
         change: NodeChange,
     },
+}
+
+impl AppAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        match self {
+            AppAsk::Status { .. }
+            | AppAsk::Show { .. }
+            | AppAsk::Explain { .. }
+            | AppAsk::Usage { .. }
+            | AppAsk::Owner { .. }
+            | AppAsk::Logs { .. }
+            | AppAsk::Rebalance { dry_run: true }
+            | AppAsk::JobLogs { .. }
+            | AppAsk::Secrets
+            | AppAsk::Nodes => read(),
+            // Its arguments may contain a password, and so may a mistyped first word.
+            AppAsk::Exec { name, run, .. } => {
+                let is_path = |it: char| it.is_alphanumeric() || "/._-+".contains(it);
+                let program = run.first().map_or("sh", String::as_str);
+                let program = if program.chars().all(is_path) { program } else { "[redacted]" };
+                change().online().audited("run command beside", &format!("{name} {program}"))
+            }
+            AppAsk::Input { .. } => change().online(),
+            AppAsk::SetSecret { name, .. } => change().audited("set secret", name.as_str()),
+            AppAsk::RemoveSecret { name } => change().audited("remove secret", name.as_str()),
+            AppAsk::Rebalance { dry_run: false } => change().audited("rebalance", "applications"),
+            AppAsk::Renew { name } => change().audited("renew certificates", name.as_str()),
+            AppAsk::Rollback { name } => change().audited("roll back application", name.as_str()),
+            AppAsk::Apply { definition } => {
+                change().audited("define application", definition.name.as_str())
+            }
+            AppAsk::Move { name, node } => {
+                change().audited("move application", &format!("{name} {node}"))
+            }
+            AppAsk::Restart { name } => change().audited("restart application", name.as_str()),
+            AppAsk::Stop { name } => change().audited("stop application", name.as_str()),
+            AppAsk::Start { name } => change().audited("start application", name.as_str()),
+            AppAsk::Remove { name } => change().audited("remove application", name.as_str()),
+            AppAsk::Restore { yes: false, .. } => read().confirmed(Confirmation::Preview),
+            AppAsk::Restore { name, yes: true, .. } => {
+                change().audited("restore database of", name.as_str())
+            }
+            AppAsk::Node { node, change: what } => {
+                let action = match what {
+                    NodeChange::Drain => "drain node",
+                    NodeChange::Cordon => "cordon node",
+                    NodeChange::Uncordon => "uncordon node",
+                    NodeChange::Label { .. } => "label node",
+                    NodeChange::Window { .. } => "give node a window",
+                };
+                change().audited(action, node)
+            }
+        }
+    }
+
+    /// Returns whether the request changes any state.
+    pub fn changes(&self) -> bool {
+        self.properties().effect != Effect::Read
+    }
 }
 
 /// A change to a node's scheduling settings.

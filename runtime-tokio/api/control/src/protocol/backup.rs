@@ -5,6 +5,7 @@ use quorate_core::apps::words::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::properties::{Properties, change, read};
 use super::tagged::tagged;
 
 /// A request about backups.
@@ -33,6 +34,33 @@ pub enum BackupAsk {
     ListSnapshots { app: Name },
     /// Streams a database as one part: from the snapshot `id`, or else from an in-sync replica.
     ExportDatabase { app: Name, database: Option<Name>, id: Option<String> },
+}
+
+impl BackupAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        match self {
+            BackupAsk::Status
+            | BackupAsk::CheckRestore { .. }
+            | BackupAsk::ListSnapshots { .. } => read(),
+            BackupAsk::CreateSnapshot { app } => change().audited("create snapshot", app.as_str()),
+            BackupAsk::ExportDatabase { app, .. } => {
+                read().audited("export database", app.as_str())
+            }
+            // An export changes nothing, but is audited because it discloses all data.
+            BackupAsk::Export | BackupAsk::ExportWithSecrets => read().audited("export backup", ""),
+            BackupAsk::Record(_) => change(),
+            BackupAsk::Run => change().audited("run scheduled backup", ""),
+            BackupAsk::Restore { options, .. } => change().audited(
+                "restore backup",
+                &match &options.scope {
+                    RestoreScope::All => String::new(),
+                    RestoreScope::Store { into, .. } => format!("store {into}"),
+                    RestoreScope::App { name } => format!("application {name}"),
+                },
+            ),
+        }
+    }
 }
 
 /// What to restore.

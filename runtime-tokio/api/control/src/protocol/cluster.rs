@@ -5,19 +5,20 @@
 
 use bytes::Bytes;
 use quorate_core::cluster::Read;
-use quorate_core::registry::{
-    Change, Compare, Fence, Holder, Item, Op, Outcome, Relation, Subject, Target,
-};
+use quorate_core::registry::{Change, Fence, Holder, Item, Outcome, Target};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
+use super::properties::{Confirmation, Effect, KeyChange, Properties, change, read};
 use super::ranges::{KeysDoc, LimitsDoc, SelectDoc, UsageDoc};
 use super::tagged::tagged;
 
 mod status;
+mod txn;
 
 pub use status::{ClusterDoc, LocalStateDoc, SeatDoc, SeatedDoc, TimingDoc};
+pub use txn::{CompareDoc, OpDoc, RelationDoc, SubjectDoc, TxnDoc};
 
 /// A request about the cluster or its registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -153,7 +154,121 @@ pub enum Ask {
     },
 }
 
+/// Whether a request works on an external registry. If not, this completes the refusal.
+type Support = Result<(), &'static str>;
+
+const ANY_REGISTRY: Support = Ok(());
+const NO_MEMBERS: Support = Err("there is no cluster to create or to add a node to. Every node \
+                                 with the same setting `registry` takes part");
+const USE_ETCD: Support = Err("etcd's own tools manage its members, history and limits");
+const NO_RANGES: Support =
+    Err("ranges are not available. Use `reg list`, `reg txn` and `reg watch`");
+const NO_NESTING: Support = Err("nested transactions are not available");
+const NO_IMPORTS: Support = Err("imports and chosen lease ids are not available");
+
+const CONFIRM_UPGRADE: Confirmation<'_> = Confirmation::Question(
+    "Raise the cluster's feature level? Its members cannot be downgraded afterwards.",
+);
+const CONFIRM_DISSOLVE: Confirmation<'_> =
+    Confirmation::Question("Dissolve the cluster? All of its keys, leases and locks will be lost.");
+
+fn of_lock<'a>(action: &'static str, name: &'a Blob, what: KeyChange) -> (Properties<'a>, Support) {
+    let subject = String::from_utf8_lossy(&name.0).into_owned();
+    (change().audited_frequent(action, subject).of_key(name, what), ANY_REGISTRY)
+}
+
+fn of_recovery(without: &[String]) -> Properties<'_> {
+    let question = "Recover without the other voters? Registry writes and database commits that \
+                    this node has not received will be lost.";
+    let recover = change().audited("recover cluster without", &without.join(", "));
+    match without.is_empty() {
+        true => recover,
+        false => recover.confirmed(Confirmation::Question(question)),
+    }
+}
+
+fn of_txn(txn: &TxnDoc) -> Properties<'_> {
+    let changes = txn.ops().filter_map(|op| match op {
+        OpDoc::Put { key, .. } => Some((key, KeyChange::Set)),
+        OpDoc::Delete { key } => Some((key, KeyChange::Clear)),
+        OpDoc::Get { .. } | OpDoc::Txn(_) => None,
+    });
+    Properties { registry_changes: changes.collect(), ..change() }.audited_if_reserved()
+}
+
 impl Ask {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn declaration(&self) -> (Properties<'_>, Support) {
+        match self {
+            Ask::Status
+            | Ask::Get { .. }
+            | Ask::List { .. }
+            | Ask::Watch { .. }
+            | Ask::Name { .. }
+            | Ask::WaitLeader { .. } => (read(), ANY_REGISTRY),
+            Ask::Range { .. } | Ask::WatchRange { .. } => (read(), NO_RANGES),
+            Ask::Limits(limits) if *limits == LimitsDoc::default() => (read(), USE_ETCD),
+            Ask::Limits(_) => (change().audited("set registry limits", ""), USE_ETCD),
+            Ask::Compact { revision } => {
+                (change().audited_frequent("compact registry", revision.to_string()), USE_ETCD)
+            }
+            // Ranges, imports and leases never touch a reserved key.
+            Ask::DeleteRange { .. } => (change(), NO_RANGES),
+            Ask::GrantId { .. } | Ask::Import { .. } => (change(), NO_IMPORTS),
+            Ask::Grant { .. } | Ask::KeepAlive { .. } => (change(), ANY_REGISTRY),
+            Ask::RevokeChosen => (change().audited("revoke imported leases", ""), NO_IMPORTS),
+            Ask::InitAbove { .. } => {
+                (change().audited("make cluster", "for an import"), NO_MEMBERS)
+            }
+            Ask::Init => (change().audited("make cluster", ""), NO_MEMBERS),
+            Ask::Add { node, .. } => (change().audited("add to cluster", node), NO_MEMBERS),
+            Ask::Remove { node } => {
+                let question = Confirmation::AboutId("Remove {} from the cluster?", node);
+                (change().audited("remove from cluster", node).confirmed(question), ANY_REGISTRY)
+            }
+            Ask::Promote { node } => (change().audited("promote in cluster", node), NO_MEMBERS),
+            Ask::TransferLeader { to } => {
+                let to = to.as_deref().unwrap_or_default();
+                (change().audited("transfer cluster leadership", to), USE_ETCD)
+            }
+            Ask::Upgrade => {
+                (change().audited("upgrade cluster", "").confirmed(CONFIRM_UPGRADE), USE_ETCD)
+            }
+            Ask::Dissolve => {
+                (change().audited("dissolve cluster", "").confirmed(CONFIRM_DISSOLVE), USE_ETCD)
+            }
+            Ask::Recover { without } => (of_recovery(without), USE_ETCD),
+            Ask::Put { key, .. } | Ask::Cas { key, .. } => {
+                (change().of_key(key, KeyChange::Set), ANY_REGISTRY)
+            }
+            Ask::Delete { key, .. } => {
+                (change().of_key(key, KeyChange::Clear).audited_if_reserved(), ANY_REGISTRY)
+            }
+            Ask::Txn(txn) => (of_txn(txn), if txn.is_nested() { NO_NESTING } else { ANY_REGISTRY }),
+            Ask::Revoke { lease } => {
+                (change().audited_frequent("revoke lease", lease.to_string()), ANY_REGISTRY)
+            }
+            Ask::Campaign { name, .. } => of_lock("campaign for name", name, KeyChange::Set),
+            Ask::Release { name, .. } => of_lock("release name", name, KeyChange::Clear),
+            Ask::Withdraw { name, .. } => of_lock("withdraw from name", name, KeyChange::Clear),
+            Ask::StepDown { name, .. } => of_lock("step down from name", name, KeyChange::Clear),
+        }
+    }
+
+    /// Returns the effects and requirements of this cluster request.
+    pub fn properties(&self) -> Properties<'_> {
+        self.declaration().0.online()
+    }
+
+    pub(crate) fn external_support(&self) -> Support {
+        self.declaration().1
+    }
+
+    /// Returns whether the request changes any state.
+    pub fn changes(&self) -> bool {
+        self.properties().effect != Effect::Read
+    }
+
     /// Returns whether the request streams any number of replies, rather than exactly one.
     pub fn streams(&self) -> bool {
         matches!(
@@ -209,125 +324,6 @@ pub struct FenceDoc {
 impl From<FenceDoc> for Fence {
     fn from(fence: FenceDoc) -> Fence {
         Fence { name: fence.name.0.into(), token: fence.token }
-    }
-}
-
-/// A registry transaction.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct TxnDoc {
-    pub compare: Vec<CompareDoc>,
-    pub then: Vec<OpDoc>,
-    pub otherwise: Vec<OpDoc>,
-    pub fence: Option<FenceDoc>,
-}
-
-/// One condition that a transaction checks on a key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct CompareDoc {
-    pub key: Blob,
-    pub subject: SubjectDoc,
-    pub relation: RelationDoc,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum SubjectDoc {
-    CreateRevision(u64),
-    ModRevision(u64),
-    Version(u64),
-    Value(Blob),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum RelationDoc {
-    #[serde(rename = "=")]
-    Equal,
-    #[serde(rename = "!=")]
-    NotEqual,
-    #[serde(rename = "<")]
-    Less,
-    #[serde(rename = ">")]
-    Greater,
-}
-
-impl From<CompareDoc> for Compare {
-    fn from(compare: CompareDoc) -> Compare {
-        let subject = match compare.subject {
-            SubjectDoc::CreateRevision(revision) => Subject::CreateRevision(revision),
-            SubjectDoc::ModRevision(revision) => Subject::ModRevision(revision),
-            SubjectDoc::Version(version) => Subject::Version(version),
-            SubjectDoc::Value(value) => Subject::Value(value.0.into()),
-        };
-        let relation = match compare.relation {
-            RelationDoc::Equal => Relation::Equal,
-            RelationDoc::NotEqual => Relation::NotEqual,
-            RelationDoc::Less => Relation::Less,
-            RelationDoc::Greater => Relation::Greater,
-        };
-        Compare { key: compare.key.0.into(), subject, relation }
-    }
-}
-
-/// One operation of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum OpDoc {
-    Put {
-        key: Blob,
-        value: Blob,
-        lease: Option<u64>,
-    },
-    Delete {
-        key: Blob,
-    },
-    Get {
-        key: Blob,
-    },
-    /// A nested transaction, which needs feature level 3. Its conditions see the state before the
-    /// outermost one.
-    Txn(Box<TxnDoc>),
-}
-
-impl From<OpDoc> for Op {
-    /// An [`Op`] cannot express a nested transaction, so that becomes a put that the registry
-    /// refuses. Check [`TxnDoc::is_nested`] first.
-    fn from(op: OpDoc) -> Op {
-        match op {
-            OpDoc::Put { key, value, lease } => {
-                Op::Put { key: key.0.into(), value: value.0.into(), lease }
-            }
-            OpDoc::Delete { key } => Op::Delete { key: key.0.into() },
-            OpDoc::Get { key } => Op::Get { key: key.0.into() },
-            OpDoc::Txn(_) => Op::Put { key: Bytes::new(), value: Bytes::new(), lease: None },
-        }
-    }
-}
-
-impl TxnDoc {
-    /// Returns whether this transaction contains another one.
-    pub fn is_nested(&self) -> bool {
-        self.levels().len() > 1
-    }
-
-    /// Returns this transaction and all that it contains.
-    pub fn levels(&self) -> Vec<&TxnDoc> {
-        let nested = self.then.iter().chain(&self.otherwise).flat_map(|op| match op {
-            OpDoc::Txn(nested) => nested.levels(),
-            _ => Vec::new(),
-        });
-        [self].into_iter().chain(nested).collect()
-    }
-
-    /// Iterates over the conditions of all levels.
-    pub fn conditions(&self) -> impl Iterator<Item = &CompareDoc> {
-        self.levels().into_iter().flat_map(|txn| &txn.compare)
-    }
-
-    /// Iterates over the operations in both branches of all levels.
-    pub fn ops(&self) -> impl Iterator<Item = &OpDoc> {
-        self.levels().into_iter().flat_map(|txn| txn.then.iter().chain(&txn.otherwise))
     }
 }
 

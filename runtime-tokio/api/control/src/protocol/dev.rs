@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::properties::{Properties, change, read};
+
 /// A request to the supervisor of `quorate dev`. Most name one of its nodes.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "action", content = "node", rename_all = "snake_case", deny_unknown_fields)]
@@ -20,6 +22,20 @@ pub enum DevAsk {
 }
 
 impl DevAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        let action = match self {
+            DevAsk::Status => return read(),
+            DevAsk::Kill(_) => "kill node",
+            DevAsk::Start(_) => "start node",
+            DevAsk::Pause(_) => "pause node",
+            DevAsk::Resume(_) => "resume node",
+            DevAsk::Partition(_) => "partition node",
+            DevAsk::Heal => "heal nodes",
+        };
+        change().audited(action, self.node().unwrap_or_default())
+    }
+
     /// Returns the node that the request names.
     #[must_use]
     pub fn node(&self) -> Option<&str> {

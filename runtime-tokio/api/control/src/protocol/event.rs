@@ -5,6 +5,7 @@ use quorate_core::apps::words::Name;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
+use super::properties::{Properties, change, read};
 use super::tagged::tagged;
 
 /// A pub/sub request.
@@ -26,6 +27,16 @@ pub enum EventAsk {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         apps: Vec<Name>,
     },
+}
+
+impl EventAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        match self {
+            EventAsk::Listen { .. } => read(),
+            EventAsk::Publish { .. } => change(),
+        }
+    }
 }
 
 tagged! { "answer", JsonSchema

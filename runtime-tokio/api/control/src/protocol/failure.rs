@@ -25,6 +25,30 @@ impl Failure {
         Failure { code, message, detail, unanswered: false }
     }
 
+    pub fn failed(message: impl Into<String>) -> Failure {
+        Failure::new(Code::Failed, message)
+    }
+
+    pub fn usage(message: impl Into<String>) -> Failure {
+        Failure::new(Code::Usage, message)
+    }
+
+    pub fn not_found(message: impl Into<String>) -> Failure {
+        Failure::new(Code::NotFound, message)
+    }
+
+    pub fn refused(message: impl Into<String>) -> Failure {
+        Failure::new(Code::Refused, message)
+    }
+
+    pub fn unreachable(message: impl Into<String>) -> Failure {
+        Failure::new(Code::Unreachable, message)
+    }
+
+    pub fn storage(message: impl Into<String>) -> Failure {
+        Failure::new(Code::Storage, message)
+    }
+
     /// Marks this failure as the absence of an answer to the request.
     pub fn unanswered(self) -> Failure {
         Failure { unanswered: true, ..self }

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::properties::{Properties, read, store_write};
 use super::tagged::tagged;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -20,6 +21,21 @@ pub enum JoinTokenAsk {
     Revoke {
         id: String,
     },
+}
+
+impl JoinTokenAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        match self {
+            JoinTokenAsk::List => read(),
+            // As for an access token, the handler audits it with its id.
+            JoinTokenAsk::Create { .. } => store_write(),
+            JoinTokenAsk::Revoke { id } => {
+                // The caller may have given the whole token.
+                store_write().audited("revoke join token", if id.len() <= 8 { id } else { "" })
+            }
+        }
+    }
 }
 
 tagged! { "answer", JsonSchema

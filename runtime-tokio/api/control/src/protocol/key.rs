@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
+use super::properties::{Confirmation, Properties, change, read, store_write};
 use super::tagged::tagged;
 
 /// A request about nodes' keys.
@@ -31,6 +32,29 @@ pub enum KeyAsk {
     Forget {
         node: String,
     },
+}
+
+impl KeyAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        match self {
+            KeyAsk::Status => read(),
+            KeyAsk::Rotate { .. } => change().audited("rotate node key", ""),
+            KeyAsk::Revoke { node, .. } => {
+                let question =
+                    "Revoke the key of {}? It cannot connect or write until a new key is approved.";
+                store_write()
+                    .audited("revoke node key", node)
+                    .confirmed(Confirmation::AboutId(question, node))
+            }
+            KeyAsk::Approve { request } => {
+                let chain = quorate_runtime_tokio::keys::from_request(request);
+                let node = chain.map(|chain| chain.node().to_string()).unwrap_or_default();
+                store_write().audited("approve node key", &node)
+            }
+            KeyAsk::Forget { node } => change().audited("forget peer key", node),
+        }
+    }
 }
 
 tagged! { "answer", JsonSchema

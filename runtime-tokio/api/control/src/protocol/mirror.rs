@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::properties::{Confirmation, Properties, change, read};
 use super::tagged::tagged;
 
 /// A request about mirrors. Nodes, stores and mirrors are identified by id, or by a unique id
@@ -73,6 +74,38 @@ pub enum MirrorAsk {
     Backup {
         folder: std::path::PathBuf,
     },
+}
+
+impl MirrorAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        match self {
+            MirrorAsk::Status { .. }
+            | MirrorAsk::Tokens
+            | MirrorAsk::List
+            | MirrorAsk::Audit { .. }
+            | MirrorAsk::Plan { .. }
+            | MirrorAsk::History => read(),
+            MirrorAsk::Renew { .. } => change(),
+            MirrorAsk::Backup { .. } => change().audited("back up mirror", ""),
+            MirrorAsk::Trust { node, trusted: true, .. } => change().audited("trust owner", node),
+            MirrorAsk::Trust { node, trusted: false, .. } => {
+                change().audited("distrust owner", node)
+            }
+            MirrorAsk::Token { node, .. } => change().audited("give mirror token", node),
+            MirrorAsk::TakeBack { node } => change().audited("take mirror tokens back", node),
+            // The caller may have given a mirror token instead of an address.
+            MirrorAsk::Use { mirror, .. } => {
+                change().audited("use mirror", mirror.split_once('@').map_or("", |(id, _)| id))
+            }
+            MirrorAsk::Delete { store, .. } => change()
+                .audited("delete mirrored store", store)
+                .confirmed(Confirmation::AboutId("Delete the mirrored store {}?", store)),
+            MirrorAsk::Collect { .. } => change().audited("collect mirrored stores", "").confirmed(
+                Confirmation::Question("Delete the stores that `quorate gc plan` shows?"),
+            ),
+        }
+    }
 }
 
 tagged! { "answer", JsonSchema

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{Blob, Code, Failure};
+use super::{Blob, Failure};
 
 /// A range of keys: those with `prefix`, or those from `start` up to, but not including, `end`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -33,7 +33,7 @@ impl TryFrom<KeysDoc> for kv::Keys {
         let end = end.map(|end| end.0.into());
         match (prefix, start) {
             (Some(_), _) if end.is_some() => {
-                Err(Failure::new(Code::Usage, "give a prefix or an end, not both"))
+                Err(Failure::usage("give a prefix or an end, not both"))
             }
             (Some(prefix), start) => Ok(match kv::Keys::prefix(prefix.0) {
                 // A start within the prefix continues a listing.

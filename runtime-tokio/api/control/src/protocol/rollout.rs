@@ -7,6 +7,7 @@ use quorate_core::quorum::{Maintainers, Succession};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::properties::{Properties, change, read};
 use super::tagged::tagged;
 
 /// A request about rollouts.
@@ -43,6 +44,26 @@ pub enum RolloutAsk {
         node: String,
         away: bool,
     },
+}
+
+impl RolloutAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        match self {
+            RolloutAsk::Status { .. }
+            | RolloutAsk::Watch
+            | RolloutAsk::Certificate { .. }
+            | RolloutAsk::Maintainers => read(),
+            RolloutAsk::Adopt { .. } => change().audited("adopt maintainers", ""),
+            RolloutAsk::Hold => change().audited("hold rollouts", ""),
+            RolloutAsk::Resume => change().audited("resume rollouts", ""),
+            RolloutAsk::Retry { version } => {
+                change().audited("retry rollout", version.as_deref().unwrap_or_default())
+            }
+            RolloutAsk::Away { node, away: true } => change().audited("note as away", node),
+            RolloutAsk::Away { node, away: false } => change().audited("note as back", node),
+        }
+    }
 }
 
 tagged! { "answer", JsonSchema

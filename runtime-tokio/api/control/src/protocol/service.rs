@@ -8,6 +8,7 @@ use quorate_core::apps::words::{Name, Span};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::properties::{Properties, change, read};
 use super::tagged::tagged;
 
 /// A service discovery request.
@@ -30,6 +31,20 @@ pub enum ServiceAsk {
     },
     /// Deregisters a service instance.
     Deregister { service: Name, id: String },
+}
+
+impl ServiceAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        match self {
+            ServiceAsk::List | ServiceAsk::Find { .. } | ServiceAsk::Watch { .. } => read(),
+            // Registering again is the heartbeat of a service with a TTL.
+            ServiceAsk::Register { .. } => change(),
+            ServiceAsk::Deregister { service, id } => {
+                change().audited_frequent("deregister service", format!("{service} {id}"))
+            }
+        }
+    }
 }
 
 tagged! { "answer", JsonSchema

@@ -2,6 +2,7 @@
 //! file.
 
 use super::Blob;
+use super::properties::{Properties, change, read};
 use super::tagged::tagged;
 
 tagged! { "snapshot"
@@ -13,6 +14,16 @@ tagged! { "snapshot"
         Load { part: Blob },
         /// Ends a load before all parts have been sent.
         End,
+    }
+}
+
+impl SnapshotAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        match self {
+            SnapshotAsk::Save => read(),
+            SnapshotAsk::Load { .. } | SnapshotAsk::End => change(),
+        }
     }
 }
 

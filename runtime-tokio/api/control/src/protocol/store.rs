@@ -6,6 +6,7 @@ use quorate_core::store::Sealing;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::properties::{Properties, read, store_write};
 use super::tagged::tagged;
 
 tagged! { "store"
@@ -33,6 +34,21 @@ tagged! { "store"
         Archive {
             name: String,
         },
+    }
+}
+
+impl StoreAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        match self {
+            StoreAsk::Status | StoreAsk::Prune { dry_run: true, .. } => read(),
+            StoreAsk::List => read().online(),
+            StoreAsk::Prune { dry_run: false, .. } => store_write().audited("prune store", ""),
+            StoreAsk::Seal { .. } => store_write().audited("seal store", ""),
+            StoreAsk::RotateKey => store_write().audited("rotate key", ""),
+            StoreAsk::Create { name, .. } => store_write().online().audited("create store", name),
+            StoreAsk::Archive { name } => store_write().online().audited("archive store", name),
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
+use super::properties::{Properties, read, store_write};
 use super::tagged::tagged;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -32,6 +33,23 @@ pub enum TokenAsk {
     Revoke {
         id: String,
     },
+}
+
+impl TokenAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        match self {
+            TokenAsk::List => read(),
+            // The handler writes the audit line itself, so that the line can include the new token's
+            // id.
+            TokenAsk::Create { .. } => store_write(),
+            TokenAsk::Revoke { id } => {
+                // The caller may have given the whole token.
+                let id = id.trim_start_matches("qrt_").split('_').next().unwrap_or_default();
+                store_write().audited("revoke token", id)
+            }
+        }
+    }
 }
 
 tagged! { "answer", JsonSchema

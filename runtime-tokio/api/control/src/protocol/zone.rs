@@ -6,6 +6,7 @@ use quorate_core::apps::zone::witness::Terms;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::properties::{Confirmation, Properties, change, read};
 use super::tagged::tagged;
 
 /// A request about zones.
@@ -38,6 +39,23 @@ pub enum ZoneAsk {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         lossless: bool,
     },
+}
+
+impl ZoneAsk {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn properties(&self) -> Properties<'_> {
+        match self {
+            ZoneAsk::Status { .. } => read(),
+            ZoneAsk::Invite { name } => change().audited("invite zone", name.as_str()),
+            ZoneAsk::Follow { .. } => change().audited("follow zone", ""),
+            ZoneAsk::Witness { .. } => change().audited("witness zone", ""),
+            ZoneAsk::Part { name } => change().audited("part zones", name.as_str()),
+            ZoneAsk::Promote { yes: false, .. } => read().confirmed(Confirmation::Preview),
+            ZoneAsk::Promote { name, yes: true, .. } => {
+                change().audited("promote zone", name.as_str())
+            }
+        }
+    }
 }
 
 tagged! { "answer", JsonSchema

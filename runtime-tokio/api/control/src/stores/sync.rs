@@ -66,7 +66,7 @@ pub(crate) async fn sync_blobs(
         let members = store.other_members().await?;
         // A store without other members may still have a mirror.
         let is_private = members.is_empty() || only.is_some_and(|it| !members.contains(&it));
-        let (peers, _) = store.hosted.node.peers().await.map_err(node_failure)?;
+        let (peers, _) = store.hosted.node.peers().await?;
         if is_private && !peers.iter().any(|it| it.open && only.is_none_or(|only| only == it.node))
         {
             return Ok(UncopiedBlobs::default());
@@ -107,10 +107,10 @@ async fn sync(
     loop {
         // In a large mesh each store has its own neighbours, and syncing with those counts for all
         // members.
-        let is_large = node.is_large().await.map_err(node_failure)?;
-        let synced =
-            node.sync(only.filter(|_| !is_large), limit.saturating_sub(started_at.elapsed())).await;
-        let synced = synced.map_err(node_failure)?;
+        let is_large = node.is_large().await?;
+        let synced = node
+            .sync(only.filter(|_| !is_large), limit.saturating_sub(started_at.elapsed()))
+            .await?;
         reached |= !synced.is_empty();
         behind.retain(|peer| !synced.iter().any(|one| one.peer == *peer && one.in_sync));
         if is_large && !synced.is_empty() && synced.iter().all(|one| one.in_sync) {
@@ -135,7 +135,7 @@ pub(crate) async fn hand_over(hosted: &Hosted) -> Result<(), Failure> {
                  `{name}`, which would be lost. Leave while the node is running and `quorate \
                  sync` succeeds, or remove it from another member"
             );
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         }
     }
     let blobs = if hosted.running { sync_blobs(hosted, None, HANDOVER_TIMEOUT).await? } else { 0 };
@@ -144,14 +144,14 @@ pub(crate) async fn hand_over(hosted: &Hosted) -> Result<(), Failure> {
             "this node has not left: no connected node has {blobs} of its blobs, which would be \
              lost. Raise `--long-values` on another member, or remove this node from there"
         );
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     Ok(())
 }
 
 async fn is_handed_over(store: Store) -> Result<bool, Failure> {
     let node = &store.hosted.node;
-    let members = node.quick_status().await.map_err(node_failure)?.members;
+    let members = node.quick_status().await?.members;
     let has_written = members.iter().any(|member| member.node == node.id() && member.height > 0);
     if !has_written || store.other_members().await?.is_empty() {
         return Ok(true);
@@ -159,6 +159,6 @@ async fn is_handed_over(store: Store) -> Result<bool, Failure> {
     if !store.hosted.running {
         return Ok(false);
     }
-    let synced = node.sync(None, HANDOVER_TIMEOUT).await.map_err(node_failure)?;
+    let synced = node.sync(None, HANDOVER_TIMEOUT).await?;
     Ok(!synced.is_empty() && synced.iter().all(|one| one.in_sync))
 }

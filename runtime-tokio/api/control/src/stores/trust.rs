@@ -6,7 +6,7 @@ use quorate_core::node::secondary::Recovery;
 use quorate_runtime_tokio::node::data_dir::{trust_journal, trust_log};
 
 use super::{Store, visit_all};
-use crate::failures::{data_dir_failure, node_failure};
+use crate::failures::data_dir_failure;
 use crate::hosted::Hosted;
 use crate::protocol::Failure;
 
@@ -32,23 +32,23 @@ async fn trust(store: Store) -> Result<bool, Failure> {
         // interrupted.
         return Ok(true);
     }
-    node.trust_disk().await.map_err(node_failure)?;
+    node.trust_disk().await?;
     trust_log(data).and_then(|()| trust_journal(data)).map_err(|error| data_dir_failure(&error))?;
     Ok(true)
 }
 
 async fn may_be_trusted(store: &Store) -> Result<bool, Failure> {
     let node = &store.hosted.node;
-    let status = node.quick_status().await.map_err(node_failure)?;
+    let status = node.quick_status().await?;
     if !status.suspect || status.node.writable {
         return Ok(true);
     }
     if store.hosted.running {
-        node.sync(None, CATCH_UP_TIMEOUT).await.map_err(node_failure)?;
+        node.sync(None, CATCH_UP_TIMEOUT).await?;
     }
-    let (peers, _) = node.peers().await.map_err(node_failure)?;
+    let (peers, _) = node.peers().await?;
     let recovery = Recovery {
-        entries: node.quick_status().await.map_err(node_failure)?.node.held,
+        entries: node.quick_status().await?.node.held,
         is_shared: !store.other_members().await?.is_empty(),
         is_receiving: peers.iter().any(|peer| peer.open && !peer.abreast),
     };

@@ -8,7 +8,7 @@ use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::node::data_dir::{disk, home_of};
 
 use super::Store;
-use crate::failures::{node_failure, write_failure};
+use crate::failures::write_failure;
 use crate::protocol::Failure;
 
 /// Free space, in bytes, below which the disk counts as full, because the next write may stop the
@@ -141,7 +141,7 @@ impl Store {
         if self.hosted.joining.as_ref().is_some_and(|joining| joining.is_alone()) {
             return Ok(Writability::Pending("this node has not joined its mesh yet".to_owned()));
         }
-        if let Some(error) = node.write_refusal().await.map_err(node_failure)? {
+        if let Some(error) = node.write_refusal().await? {
             return self.explain(error).await;
         }
         if let Some(why) = self.disk_fault() {
@@ -149,11 +149,11 @@ impl Store {
         }
         // In the remaining cases writes are accepted, but clients should not be directed to this
         // node.
-        if node.is_said_to_be_removed().await.map_err(node_failure)? {
+        if node.is_said_to_be_removed().await? {
             let why = "another member reports that this node was removed: no other node accepts its writes";
             return Ok(Writability::Refused(Cause::Removed, why.to_owned()));
         }
-        if node.sealing().await.map_err(node_failure)?.is_some_and(|sealing| !sealing.has_newest) {
+        if node.sealing().await?.is_some_and(|sealing| !sealing.has_newest) {
             let why = "this node does not have the store's current encryption key and cannot read other \
                  members' writes: connect it to a member that has the key";
             return Ok(Writability::Refused(Cause::MissingKey, why.to_owned()));
@@ -183,7 +183,7 @@ impl Store {
             // Every member briefly passes through this state when a store is created, which must
             // not take them all out of service.
             Scope::Store(Cause::NotAMember) if is_secondary() => {
-                let status = self.hosted.node.quick_status().await.map_err(node_failure)?;
+                let status = self.hosted.node.quick_status().await?;
                 if status.forks.is_empty() {
                     let name = self.declared.as_ref().map_or("NAME", |store| &store.name);
                     Writability::Pending(format!(

@@ -7,7 +7,7 @@ use quorate_core::apps::zone::promotion::{Obstacle, Plan};
 use quorate_core::supervisor::zones::promotion::{Cancellation, Decision, Outcome};
 use quorate_runtime_tokio::node::cluster::Read;
 
-use super::{Zones, missing, no_other_zones, only_witness, refused, unlinked_remedy};
+use super::{Zones, missing, no_other_zones, only_witness, unlinked_remedy};
 use crate::app::secrets;
 use crate::date::utc;
 use crate::protocol::zone::{PromoteDoc, ZoneAnswer};
@@ -22,7 +22,7 @@ impl Zones<'_> {
         let Some(app) = self.registry.heard_app(name).await.map_err(failed)? else { return Ok(()) };
         let missing = secrets::missing(self.hosted, &app.definition, Read::Linearizable).await;
         missing.map_err(failed)?.map_or(Ok(()), |why| {
-            Err(refused(format!(
+            Err(Failure::refused(format!(
                 "nothing was changed: `{name}` could not start here, because {why}"
             )))
         })
@@ -49,7 +49,7 @@ impl Zones<'_> {
             Outcome::NoZones => no_other_zones(name),
             Outcome::Overtaken => overtaken(name),
             Outcome::Failed(error) => self.failed(name, &error.into()),
-            Outcome::Unlinked => refused(format!(
+            Outcome::Unlinked => Failure::refused(format!(
                 "nothing was changed: the primary zone has unlinked from this one or removed \
                  `{name}`, and may still be running it. {}",
                 unlinked_remedy(name)
@@ -135,7 +135,7 @@ fn not_lossless(name: &Name, Decision { plan, best, .. }: &Decision) -> Failure 
         ),
         _ => (NO_PROOF.to_owned(), "Upgrade all nodes of both zones"),
     };
-    refused(format!(
+    Failure::refused(format!(
         "nothing was changed: {why}. {remedy}, or review the risk with `quorate zone promote {name}`"
     ))
 }
@@ -143,10 +143,10 @@ fn not_lossless(name: &Name, Decision { plan, best, .. }: &Decision) -> Failure 
 fn impossible(name: &Name, obstacle: Obstacle) -> Failure {
     match obstacle {
         Obstacle::Witness => only_witness(name),
-        Obstacle::AlreadyOwner => refused(format!(
+        Obstacle::AlreadyOwner => Failure::refused(format!(
             "this is already the primary zone of `{name}`: `quorate app status {name}` shows its status"
         )),
-        _ => refused(format!(
+        _ => Failure::refused(format!(
             "no node in this zone has a complete replica of its databases yet: `quorate zone \
              status {name}` shows their progress. If the other zone is permanently lost, run \
              `quorate app remove {name}` and apply the definition again to continue from the \
@@ -156,7 +156,7 @@ fn impossible(name: &Name, obstacle: Obstacle) -> Failure {
 }
 
 fn overtaken(name: &Name) -> Failure {
-    refused(format!(
+    Failure::refused(format!(
         "nothing was changed: another zone has taken over `{name}` in the meantime. See `quorate \
          zone status {name}`, then try again"
     ))

@@ -16,10 +16,9 @@ mod files;
 use std::sync::LazyLock;
 
 use axum::Json;
-use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_core::hash::Hash;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -66,7 +65,7 @@ pub(super) async fn file(uri: Uri) -> Result<Response, Problem> {
     let wanted = uri.path().strip_prefix(FOLDER.as_str());
     let Some((path, text)) = FILES.iter().find(|(path, _)| Some(*path) == wanted) else {
         let message = "this version of the console has no such file: reload /console/";
-        return Err(Failure::new(Code::NotFound, message).with("missing", "path").into());
+        return Err(Failure::not_found(message).with("missing", "path").into());
     };
     let kind = match path.rsplit_once('.') {
         Some((_, "css")) => "text/css; charset=utf-8",
@@ -75,7 +74,7 @@ pub(super) async fn file(uri: Uri) -> Result<Response, Problem> {
     Ok(typed(*text, kind, CACHE_FOREVER))
 }
 
-pub(super) async fn session(State(front): State<Front>, caller: Caller) -> Json<ConsoleSession> {
+pub(super) async fn session(front: Front, caller: Caller) -> Json<ConsoleSession> {
     Json(ConsoleSession {
         owner: caller.is_owner(),
         writes: caller.authorize(Permission::WriteAll, &[]).is_ok(),

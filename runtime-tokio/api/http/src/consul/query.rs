@@ -185,11 +185,11 @@ impl Query {
                 Some(None) => self.waiting.set(true),
                 None => {
                     let message = "this node is no longer in a cluster";
-                    return Err(Failure::new(Code::Unreachable, message).into());
+                    return Err(Failure::unreachable(message).into());
                 }
             }
             if let Ok(Err(_)) = timeout_at(until, catalog_rx.changed()).await {
-                return Err(Failure::new(Code::Unreachable, "this node is stopping").into());
+                return Err(Failure::unreachable("this node is stopping").into());
             }
         };
         if consistent {

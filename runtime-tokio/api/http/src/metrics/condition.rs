@@ -11,9 +11,7 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
         "quorate_cluster_round_trip_seconds",
         "The longest round trip from the leader to a voter",
     );
-    if let Some(round_trip_us) = condition.round_trip_us {
-        out.sample(&[], round_trip_us as f64 / 1e6);
-    }
+    out.optional(condition.round_trip_us.map(|round_trip_us| round_trip_us as f64 / 1e6));
     out.counter(
         "quorate_cluster_needless_elections_total",
         "Times that this node lost its leadership to a delay which a longer timeout would have covered",

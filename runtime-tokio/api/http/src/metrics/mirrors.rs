@@ -50,39 +50,34 @@ fn stores<'a>(out: &mut Exposition, sides: impl Iterator<Item = &'a SideDoc> + C
 
 fn bucket(out: &mut Exposition, bucket: Option<&BucketDoc>) {
     out.gauge("quorate_mirror_bucket_pending", "Uploads to the mirror's bucket that are pending");
-    bucket.into_iter().for_each(|it| _ = out.sample(&[], it.behind));
+    out.optional(bucket.map(|it| it.behind));
     out.counter(
         "quorate_mirror_bucket_failures_total",
         "Requests to the mirror's bucket that failed",
     );
-    bucket.into_iter().for_each(|it| _ = out.sample(&[], it.failures));
+    out.optional(bucket.map(|it| it.failures));
     out.counter(
         "quorate_mirror_bucket_damaged_total",
         "Damaged objects found in the mirror's bucket",
     );
-    bucket.into_iter().for_each(|it| _ = out.sample(&[], it.damaged));
+    out.optional(bucket.map(|it| it.damaged));
 }
 
 pub(super) async fn export(out: &mut Exposition, state: &Front) {
     let used =
         state.run_request(Request::Mirror { ask: MirrorAsk::List }).await.unwrap_or_default();
     let sides = used.iter().filter_map(|reply| match reply {
-        Reply::Mirror(MirrorAnswer::Side(side)) => Some(side),
+        Reply::Mirror(MirrorAnswer::Side(side)) => Some((&side.mirror, &**side)),
         _ => None,
     });
+    let sides: Vec<_> = sides.collect();
     out.gauge("quorate_mirror_connected", "Whether a mirror of this store is connected");
-    for side in sides.clone() {
-        out.sample(&[("peer", &side.mirror)], u8::from(side.linked));
-    }
+    out.each("peer", &sides, |side| u8::from(side.linked));
     out.gauge("quorate_mirror_entries", "Entries of this store that the mirror has acknowledged");
-    for side in sides.clone() {
-        out.sample(&[("peer", &side.mirror)], side.entries.unwrap_or(0));
-    }
-    stores(out, sides.clone().map(|side| &**side));
+    out.each("peer", &sides, |side| side.entries.unwrap_or(0));
+    stores(out, sides.iter().map(|(_, side)| *side));
     out.counter("quorate_mirror_audit_failures_total", "Audits that the mirror has failed");
-    for side in sides {
-        out.sample(&[("peer", &side.mirror)], side.audits.get("failed").unwrap_or(&0));
-    }
+    out.each("peer", &sides, |side| side.audits.get("failed").copied().unwrap_or(0));
     let status = Request::Mirror { ask: MirrorAsk::Status { owner: None, store: None } };
     let status = state.run_request(status).await.unwrap_or_default();
     let totals = status.iter().find_map(|reply| match reply {
@@ -91,7 +86,7 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
     });
     for (name, help, read) in GAUGES {
         out.gauge(name, help);
-        totals.into_iter().for_each(|totals| _ = out.sample(&[], read(totals)));
+        out.optional(totals.map(read));
     }
     bucket(out, totals.and_then(|totals| totals.bucket.as_ref()));
     let hosting = match &state.hosted.mirror {
@@ -99,9 +94,9 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
         None => None,
     };
     out.gauge("quorate_mirror_leased_bytes", "Total size of the mirrored stores that have a lease");
-    hosting.iter().for_each(|(bytes, _)| _ = out.sample(&[], bytes));
+    out.optional(hosting.as_ref().map(|(bytes, _)| bytes));
     out.counter("quorate_mirror_collections_total", "Garbage collections that evicted a store");
-    hosting.iter().for_each(|(_, collections)| _ = out.sample(&[], collections));
+    out.optional(hosting.as_ref().map(|(_, collections)| collections));
     // Every reason starts at zero, so that `increase` sees its first eviction.
     let reasons = [Reason::Deleted, Reason::Unleased, Reason::OverQuota, Reason::Operator];
     let evicted = reasons.iter().map(ToString::to_string).filter_map(|reason| {

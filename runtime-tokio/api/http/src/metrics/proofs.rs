@@ -15,16 +15,10 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
         return;
     }
     out.gauge("quorate_proof_tree_keys", "Keys in the store's Merkle tree when it was last used");
-    for (store, tree) in &trees {
-        out.sample(&[("store", store)], tree.root.keys);
-    }
+    out.each("store", &trees, |tree| tree.root.keys);
     out.gauge("quorate_proof_tree_bytes", "Memory used by the store's Merkle tree");
-    for (store, tree) in &trees {
-        out.sample(&[("store", store)], tree.memory_bytes);
-    }
+    out.each("store", &trees, |tree| tree.memory_bytes);
     let help = "Published signatures that matched the store's Merkle root when it was last used";
     out.gauge("quorate_proof_published_signatures", help);
-    for (store, tree) in &trees {
-        out.sample(&[("store", store)], tree.published);
-    }
+    out.each("store", &trees, |tree| tree.published);
 }

@@ -40,7 +40,7 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
     };
     for (name, help, read) in GAUGES {
         out.gauge(name, help);
-        status.iter().for_each(|status| _ = out.sample(&[], read(status)));
+        out.optional(status.as_ref().map(|status| read(status)));
     }
     let mut outcomes = BTreeMap::<&str, u64>::new();
     for done in status.iter().flat_map(|it| &it.proposals).filter_map(|it| it.outcome.as_ref()) {
@@ -57,7 +57,7 @@ pub(super) async fn export(out: &mut Exposition, state: &Front) {
         out.sample(&[], checks);
     }
     out.counter("quorate_rollout_duplicates_total", "Votes and reports that arrived again");
-    status.iter().for_each(|status| _ = out.sample(&[], status.seen_before));
+    out.optional(status.as_ref().map(|status| status.seen_before));
     out.counter("quorate_rollout_refused_total", "Votes and reports that were rejected, by reason");
     for (reason, count) in status.iter().flat_map(|status| &status.refused) {
         out.sample(&[("reason", reason)], count);

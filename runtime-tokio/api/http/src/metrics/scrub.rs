@@ -20,9 +20,7 @@ pub(super) fn export(out: &mut Exposition, state: &Front) {
         "quorate_scrub_interval_seconds",
         "Time between background passes, unless they are off",
     );
-    if let Some(every_ms) = status.every_ms {
-        out.sample(&[], every_ms as f64 / 1e3);
-    }
+    out.optional(status.every_ms.map(|every_ms| every_ms as f64 / 1e3));
     out.counter("quorate_damage_found_total", "Damaged files that have been found");
     out.sample(&[], status.found);
     out.counter("quorate_damage_repaired_total", "Damaged files that have been repaired");

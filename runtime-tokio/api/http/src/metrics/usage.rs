@@ -8,14 +8,10 @@ pub(super) fn export(out: &mut Exposition, state: &Front, names_apps: bool) {
     let mut latest = Vec::new();
     if let Some(apps) = state.hosted.apps.as_ref().filter(|_| names_apps) {
         let names = apps.here().into_keys();
-        latest.extend(names.filter_map(|app| Some((apps.usage(&app).pop()?, app))));
+        latest.extend(names.filter_map(|app| Some((app.to_string(), apps.usage(&app).pop()?))));
     }
     out.gauge("quorate_app_cpu_cores", "Cores that the program on this node used in five seconds");
-    for (sample, app) in &latest {
-        out.sample(&[("app", app.as_str())], sample.millicores as f64 / 1_000.0);
-    }
+    out.each("app", &latest, |sample| sample.millicores as f64 / 1_000.0);
     out.gauge("quorate_app_memory_bytes", "Resident memory of the program on this node");
-    for (sample, app) in &latest {
-        out.sample(&[("app", app.as_str())], sample.memory_bytes);
-    }
+    out.each("app", &latest, |sample| sample.memory_bytes);
 }

@@ -16,7 +16,6 @@ mod view;
 use std::sync::LazyLock;
 
 use axum::Extension;
-use axum::extract::State;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use quorate_core::hash::Hash;
@@ -77,7 +76,7 @@ pub(super) struct AfterQuery {
 
 /// Responds with the whole page, or with a sign-in form if the caller may not read the node.
 pub(super) async fn full_page(
-    State(state): State<Front>,
+    state: Front,
     Extension(ends): Extension<ConnectionInfo>,
     root: Option<Extension<Root>>,
     caller: Caller,
@@ -96,7 +95,7 @@ pub(super) async fn full_page(
 
 /// Responds with the page's content only, for the script's periodic refresh.
 pub(super) async fn now(
-    State(state): State<Front>,
+    state: Front,
     caller: Caller,
     prefix: Prefix,
     QueryParams(after): QueryParams<AfterQuery>,

@@ -14,7 +14,6 @@ use super::super::operation::Permission;
 use super::super::tags::tag;
 use super::super::zones;
 use super::html::short;
-use quorate_control::failures::node_failure;
 use quorate_control::hosted::Hosted;
 use quorate_control::names as called;
 use quorate_control::protocol::audit::{AuditQuery, AuditRecord};
@@ -101,8 +100,8 @@ impl View {
         after: Option<Vec<u8>>,
     ) -> Result<View, Failure> {
         let node = &state.hosted.node;
-        let status = node.quick_status().await.map_err(node_failure)?;
-        let snapshot = node.snapshot().await.map_err(node_failure)?;
+        let status = node.quick_status().await?;
+        let snapshot = node.snapshot().await?;
         let undecided = status.conflicts;
         let owns = caller.is_owner();
         let mut conflicts = conflicts(state).await?;
@@ -220,11 +219,11 @@ fn peer(reply: Reply) -> Option<PeerDoc> {
 
 async fn conflicts(state: &Front) -> Result<Vec<Conflict>, Failure> {
     let mut conflicts = Vec::new();
-    let snapshot = state.hosted.node.snapshot().await.map_err(node_failure)?;
-    for item in snapshot.conflicts(MAX_CONFLICTS).await.map_err(node_failure)? {
+    let snapshot = state.hosted.node.snapshot().await?;
+    for item in snapshot.conflicts(MAX_CONFLICTS).await? {
         // The conflict may have been resolved in the meantime.
         let Ok(Some(tag)) = tag(state, &Key(item.key.clone())).await else { continue };
-        let mut heads = snapshot.heads(&item.key).await.map_err(node_failure)?;
+        let mut heads = snapshot.heads(&item.key).await?;
         heads.retain(|head| matches!(head.change, VersionChange::Put(_) | VersionChange::Add(_)));
         conflicts.push(Conflict { store: state.store.clone(), key: item.key, tag, heads });
     }
@@ -239,7 +238,7 @@ async fn listed(
     let keys = Keys { prefix: prefix.0.clone(), from: None, to: None };
     let mut items = Vec::new();
     while items.len() <= MAX_KEYS {
-        let page = snapshot.page(&keys, after.as_deref()).await.map_err(node_failure)?;
+        let page = snapshot.page(&keys, after.as_deref()).await?;
         let Some(last) = page.last() else { break };
         after = Some(last.key.clone());
         items.extend(page.into_iter().filter(|item| prefix.shows(&item.key)));

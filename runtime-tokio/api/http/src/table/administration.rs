@@ -1,90 +1,76 @@
 //! The routes of backups and join tokens.
 
-use quorate_control::protocol::backup::{BackupAnswer, BackupStatusDoc, CreatedDoc};
-use quorate_control::protocol::joining::{JoinTokenAnswer, JoinTokenDoc};
+use quorate_control::protocol::Request;
+use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, BackupStatusDoc, CreatedDoc};
+use quorate_control::protocol::joining::{JoinRole, JoinTokenAnswer, JoinTokenAsk, JoinTokenDoc};
+use quorate_runtime_tokio::rollout::settings::parse_duration;
+use serde::Deserialize;
 
-use super::common::on;
-use crate::operation::{Operation, Permission, Route};
-use crate::routing::{delete, get, post};
-use crate::schemas::{list, of};
-use crate::{backups, join_tokens};
+use crate::backups;
+use crate::operation::Permission::{Owner, ReadAll};
+use crate::operation::{BYTES, Operation, delete, get, post};
+use crate::problem::Problem;
+use crate::routing::erased;
+use crate::schemas::of;
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/backup",
-        handlers: || get(backups::download),
-        operations: &[Operation {
-            gives: "application/octet-stream",
-            ..on(
-                "GET",
-                "downloadBackup",
-                Permission::Owner,
-                "Download a backup of everything, as one unencrypted file",
-            )
-            .cli(&["backup create"])
-        }],
-    },
-    Route {
-        path: "/v1/backup/restore",
-        handlers: || post(backups::restore),
-        operations: &[Operation {
-            query: &[
-                ("store", "Restore only this store"),
-                ("into", "Restore that store under this name"),
-                ("app", "Restore only this application"),
-                ("overwrite", "`true`: replace an existing store or application"),
-                ("stopped", "`true`: do not start the restored applications"),
-                ("allow_incomplete", "`true`: accept a backup that is marked as incomplete"),
-            ],
-            takes: Some("application/octet-stream"),
-            ..on(
-                "POST",
-                "restoreBackup",
-                Permission::Owner,
-                "Restore the unencrypted backup file in the body",
-            )
-            .returns(|it| it.variant::<BackupAnswer>("restored"))
-            .cli(&["backup restore"])
-        }],
-    },
-    Route {
-        path: "/v1/backup/schedule",
-        handlers: || get(backups::status).merge(post(backups::run)),
-        operations: &[
-            on(
-                "GET",
-                "backupSchedule",
-                Permission::ReadAll,
-                "Get the backup schedule and the latest backup",
-            )
-            .returns(of::<BackupStatusDoc>),
-            on("POST", "runBackup", Permission::Owner, "Run the scheduled backup now")
-                .returns(of::<CreatedDoc>),
-        ],
-    },
-    Route {
-        path: "/v1/join-tokens",
-        handlers: || get(join_tokens::list).merge(post(join_tokens::create)),
-        operations: &[
-            on("GET", "listJoinTokens", Permission::Owner, "List the join tokens")
-                .returns(|it| list(it.of::<JoinTokenDoc>()))
-                .cli(&["join-token list"]),
-            Operation {
-                query: &[
-                    ("expires", "Time until the token expires, such as `30m`; `1d` by default"),
-                    ("role", "Cluster role: `voter`, `learner` (the default) or `none`"),
-                ],
-                ..on("POST", "createJoinToken", Permission::Owner, "Create a reusable join token")
-                    .returns(|it| it.variant::<JoinTokenAnswer>("created"))
-                    .cli(&["join-token create"])
-            },
-        ],
-    },
-    Route {
-        path: "/v1/join-tokens/{id}",
-        handlers: || delete(join_tokens::revoke),
-        operations: &[on("DELETE", "revokeJoinToken", Permission::Owner, "Revoke a join token")
-            .returns(|it| it.variant::<JoinTokenAnswer>("revoked"))
-            .cli(&["join-token revoke"])],
-    },
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct CreateQuery {
+    expires: Option<String>,
+    role: JoinRole,
+}
+
+pub(super) const OPERATIONS: &[Operation] = &[
+    get("/v1/backup", "downloadBackup", Owner)
+        .summary("Download a backup of everything, as one unencrypted file")
+        .handler(|| erased(backups::download))
+        .gives(BYTES)
+        .cli(&["backup create"]),
+    post("/v1/backup/restore", "restoreBackup", Owner)
+        .summary("Restore the unencrypted backup file in the body")
+        .handler(|| erased(backups::restore))
+        .query(&[
+            ("store", "Restore only this store"),
+            ("into", "Restore that store under this name"),
+            ("app", "Restore only this application"),
+            ("overwrite", "`true`: replace an existing store or application"),
+            ("stopped", "`true`: do not start the restored applications"),
+            ("allow_incomplete", "`true`: accept a backup that is marked as incomplete"),
+        ])
+        .takes_bytes()
+        .returns(|it| it.variant::<BackupAnswer>("restored"))
+        .cli(&["backup restore"]),
+    get("/v1/backup/schedule", "backupSchedule", ReadAll)
+        .summary("Get the backup schedule and the latest backup")
+        .sends(|_| Ok(Request::Backup { ask: BackupAsk::Status }))
+        .returns(of::<BackupStatusDoc>),
+    post("/v1/backup/schedule", "runBackup", Owner)
+        .summary("Run the scheduled backup now")
+        .handler(|| erased(backups::run))
+        .returns(of::<CreatedDoc>),
+    get("/v1/join-tokens", "listJoinTokens", Owner)
+        .summary("List the join tokens")
+        .lists(|_| Ok(Request::JoinToken { ask: JoinTokenAsk::List }))
+        .returns(of::<JoinTokenDoc>)
+        .cli(&["join-token list"]),
+    post("/v1/join-tokens", "createJoinToken", Owner)
+        .summary("Create a reusable join token")
+        .sends(|it| {
+            let CreateQuery { expires, role } = it.query()?;
+            let lifetime =
+                parse_duration(expires.as_deref().unwrap_or("1d")).map_err(Problem::usage)?;
+            let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
+            Ok(Request::JoinToken { ask: JoinTokenAsk::Create { lifetime_ms, role } })
+        })
+        .query(&[
+            ("expires", "Time until the token expires, such as `30m`; `1d` by default"),
+            ("role", "Cluster role: `voter`, `learner` (the default) or `none`"),
+        ])
+        .returns(|it| it.variant::<JoinTokenAnswer>("created"))
+        .cli(&["join-token create"]),
+    delete("/v1/join-tokens/{id}", "revokeJoinToken", Owner)
+        .summary("Revoke a join token")
+        .sends(|it| Ok(Request::JoinToken { ask: JoinTokenAsk::Revoke { id: it.segment } }))
+        .returns(|it| it.variant::<JoinTokenAnswer>("revoked"))
+        .cli(&["join-token revoke"]),
 ];

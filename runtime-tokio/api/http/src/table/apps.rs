@@ -5,17 +5,19 @@
 
 use quorate_control::protocol::Request;
 use quorate_control::protocol::app::{AppAnswer, AppAsk, AppDoc, NodeChange, NodeDoc, OwnerDoc};
-use quorate_control::protocol::backup::{BackupAnswer, CreatedDoc};
+use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, CreatedDoc};
 use quorate_control::protocol::cluster::{Answer, Ask};
+use quorate_core::apps::window::Window;
+use quorate_core::apps::words::{Label, Name};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 use super::cluster::cluster;
-use super::common::{
-    EVENTS, KEY, TIMEOUT_MS, change, commands, confirmed, listing, on, read, with,
-};
-use crate::bodies::{Labels, Maintenance, Restore};
-use crate::operation::{Operation, Permission, Route};
+use super::common::{KEY, TIMEOUT_MS};
+use crate::operation::Permission::{Owner, ReadAll};
+use crate::operation::{BYTES, EVENTS, Operation, delete, get, post, put};
 use crate::problem::Problem;
-use crate::routing::{delete, get, post, put};
+use crate::routing::erased;
 use crate::schemas::{NewDefinition, list, of};
 use crate::{apps, backups};
 
@@ -28,326 +30,203 @@ pub(super) fn app(ask: AppAsk) -> Request {
     Request::App { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) }
 }
 
-pub(super) const ROUTES: &[Route] = &[
-    commands(
-        "/v1/apps",
-        &[listing(
-            read(
-                "listApps",
-                Permission::ReadAll,
-                "List all applications with their status",
-                |_| Ok(app(AppAsk::Status { name: None })),
-            )
-            .returns(of::<AppDoc>)
-            .cli(&["app list"]),
-        )],
-    ),
-    Route {
-        path: "/v1/apps/{name}",
-        handlers: || get(apps::status).merge(put(apps::apply)).merge(delete(apps::remove)),
-        operations: &[
-            on(
-                "GET",
-                "appStatus",
-                Permission::ReadAll,
-                "Get an application's state, instances, database replicas and latest moves",
-            )
-            .returns(of::<AppDoc>)
-            .cli(&["app status", "app check"]),
-            with(
-                r#"{ "run": ["/opt/shop/server"], "ready": "tcp:8080" }"#,
-                on(
-                    "PUT",
-                    "applyApp",
-                    Permission::Owner,
-                    "Create or update an application from its definition",
-                )
-                .accepts(of::<NewDefinition>)
-                .returns(|it| it.variant::<AppAnswer>("done"))
-                .cli(&["app apply"]),
-            ),
-            on(
-                "DELETE",
-                "removeApp",
-                Permission::Owner,
-                "Stop an application and delete its definition; its data remains",
-            )
-            .returns(|it| it.variant::<AppAnswer>("done"))
-            .cli(&["app remove"]),
-        ],
-    },
-    commands(
-        "/v1/apps/{name}/definition",
-        &[read(
-            "showApp",
-            Permission::Owner,
-            "Get an application's definition, in a form that `applyApp` accepts",
-            |it| Ok(app(AppAsk::Show { name: it.segment()? })),
-        )
+#[derive(Debug, Deserialize)]
+struct MoveQuery {
+    node: String,
+}
+
+/// A change to the labels of a node.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Labels {
+    #[serde(default)]
+    add: Vec<Label>,
+    /// The keys of the labels to remove.
+    #[serde(default)]
+    remove: Vec<String>,
+    /// The new capacity; 0 means unlimited.
+    capacity: Option<u32>,
+}
+
+/// The maintenance window of a node.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Maintenance {
+    /// Absent to remove it.
+    window: Option<Window>,
+}
+
+/// The state to which a database is restored: a time or a file.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Restore {
+    database: Option<Name>,
+    /// A Unix time in milliseconds.
+    at_ms: Option<u64>,
+    /// The absolute path of an SQLite file on the node.
+    from: Option<String>,
+}
+
+pub(super) const OPERATIONS: &[Operation] = &[
+    get("/v1/apps", "listApps", ReadAll)
+        .summary("List all applications with their status")
+        .lists(|_| Ok(app(AppAsk::Status { name: None })))
+        .returns(of::<AppDoc>)
+        .cli(&["app list"]),
+    get("/v1/apps/{name}", "appStatus", ReadAll)
+        .summary("Get an application's state, instances, database replicas and latest moves")
+        .sends(|it| Ok(apps::request(AppAsk::Status { name: Some(it.segment()?) })))
+        .returns(of::<AppDoc>)
+        .cli(&["app status", "app check"]),
+    put("/v1/apps/{name}", "applyApp", Owner)
+        .summary("Create or update an application from its definition")
+        .handler(|| erased(apps::apply))
+        .accepts(of::<NewDefinition>)
+        .example(r#"{ "run": ["/opt/shop/server"], "ready": "tcp:8080" }"#)
+        .returns(|it| it.variant::<AppAnswer>("done"))
+        .cli(&["app apply"]),
+    delete("/v1/apps/{name}", "removeApp", Owner)
+        .summary("Stop an application and delete its definition; its data remains")
+        .sends(|it| Ok(apps::request(AppAsk::Remove { name: it.segment()? })))
+        .returns(|it| it.variant::<AppAnswer>("done"))
+        .cli(&["app remove"]),
+    get("/v1/apps/{name}/definition", "showApp", Owner)
+        .summary("Get an application's definition, in a form that `applyApp` accepts")
+        .sends(|it| Ok(app(AppAsk::Show { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("defined"))
-        .cli(&["app show"])],
-    ),
-    Route {
-        path: "/v1/apps/{name}/logs",
-        handlers: || get(apps::logs),
-        operations: &[Operation {
-            query: LOGS,
-            gives: "text/plain",
-            ..on(
-                "GET",
-                "appLogs",
-                Permission::Owner,
-                "Get the last lines of an application's output",
-            )
-            .returns(|it| list(it.variant::<AppAnswer>("said")))
-            .cli(&["app logs"])
-        }],
-    },
-    Route {
-        path: "/v1/apps/{name}/logs/watch",
-        handlers: || get(apps::follow_logs),
-        operations: &[Operation {
-            query: LOGS,
-            gives: EVENTS,
-            ..on(
-                "GET",
-                "followAppLogs",
-                Permission::Owner,
-                "Stream an application's output, also across moves",
-            )
-        }],
-    },
-    Route {
-        path: "/v1/apps/{name}/snapshots",
-        handlers: || get(backups::snapshots).merge(post(backups::snapshot)),
-        operations: &[
-            on("GET", "listSnapshots", Permission::Owner, "List an application's snapshots")
-                .returns(|it| it.variant::<BackupAnswer>("snapshots"))
-                .cli(&["app snapshot list"]),
-            on(
-                "POST",
-                "createSnapshot",
-                Permission::Owner,
-                "Take a snapshot of an application now",
-            )
-            .returns(of::<CreatedDoc>)
-            .cli(&["app snapshot create"]),
-        ],
-    },
-    Route {
-        path: "/v1/apps/{name}/export",
-        handlers: || get(backups::export),
-        operations: &[Operation {
-            query: &[
-                ("database", "The database, if the application has several"),
-                ("id", "A snapshot's id or number; the current state by default"),
-            ],
-            gives: "application/octet-stream",
-            ..on(
-                "GET",
-                "exportDatabase",
-                Permission::Owner,
-                "Download a database as an SQLite file",
-            )
-            .cli(&["app snapshot export"])
-        }],
-    },
-    commands(
-        "/v1/apps/{name}/start",
-        &[change("POST", "startApp", "Start a stopped application", |it| {
-            Ok(app(AppAsk::Start { name: it.segment()? }))
-        })
+        .cli(&["app show"]),
+    get("/v1/apps/{name}/logs", "appLogs", Owner)
+        .summary("Get the last lines of an application's output")
+        .handler(|| erased(apps::logs))
+        .query(LOGS)
+        .gives("text/plain")
+        .returns(|it| list(it.variant::<AppAnswer>("said")))
+        .cli(&["app logs"]),
+    get("/v1/apps/{name}/logs/watch", "followAppLogs", Owner)
+        .summary("Stream an application's output, also across moves")
+        .handler(|| erased(apps::follow_logs))
+        .query(LOGS)
+        .gives(EVENTS),
+    get("/v1/apps/{name}/snapshots", "listSnapshots", Owner)
+        .summary("List an application's snapshots")
+        .sends(|it| Ok(Request::Backup { ask: BackupAsk::ListSnapshots { app: it.segment()? } }))
+        .returns(|it| it.variant::<BackupAnswer>("snapshots"))
+        .cli(&["app snapshot list"]),
+    post("/v1/apps/{name}/snapshots", "createSnapshot", Owner)
+        .summary("Take a snapshot of an application now")
+        .handler(|| erased(backups::snapshot))
+        .returns(of::<CreatedDoc>)
+        .cli(&["app snapshot create"]),
+    get("/v1/apps/{name}/export", "exportDatabase", Owner)
+        .summary("Download a database as an SQLite file")
+        .handler(|| erased(backups::export))
+        .query(&[
+            ("database", "The database, if the application has several"),
+            ("id", "A snapshot's id or number; the current state by default"),
+        ])
+        .gives(BYTES)
+        .cli(&["app snapshot export"]),
+    post("/v1/apps/{name}/start", "startApp", Owner)
+        .summary("Start a stopped application")
+        .sends(|it| Ok(app(AppAsk::Start { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("done"))
-        .cli(&["app start"])],
-    ),
-    commands(
-        "/v1/apps/{name}/stop",
-        &[change("POST", "stopApp", "Stop an application until it is started again", |it| {
-            Ok(app(AppAsk::Stop { name: it.segment()? }))
-        })
+        .cli(&["app start"]),
+    post("/v1/apps/{name}/stop", "stopApp", Owner)
+        .summary("Stop an application until it is started again")
+        .sends(|it| Ok(app(AppAsk::Stop { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("done"))
-        .cli(&["app stop"])],
-    ),
-    commands(
-        "/v1/apps/{name}/restart",
-        &[change("POST", "restartApp", "Restart an application", |it| {
-            Ok(app(AppAsk::Restart { name: it.segment()? }))
-        })
+        .cli(&["app stop"]),
+    post("/v1/apps/{name}/restart", "restartApp", Owner)
+        .summary("Restart an application")
+        .sends(|it| Ok(app(AppAsk::Restart { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("done"))
-        .cli(&["app restart"])],
-    ),
-    commands(
-        "/v1/apps/{name}/rollback",
-        &[change(
-            "POST",
-            "rollBackApp",
-            "Return an application to its previous definition",
-            |it| Ok(app(AppAsk::Rollback { name: it.segment()? })),
-        )
+        .cli(&["app restart"]),
+    post("/v1/apps/{name}/rollback", "rollBackApp", Owner)
+        .summary("Return an application to its previous definition")
+        .sends(|it| Ok(app(AppAsk::Rollback { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("done"))
-        .cli(&["app rollback"])],
-    ),
-    commands(
-        "/v1/apps/{name}/renew",
-        &[change("POST", "renewCertificates", "Order an application's certificates again", |it| {
-            Ok(app(AppAsk::Renew { name: it.segment()? }))
-        })
+        .cli(&["app rollback"]),
+    post("/v1/apps/{name}/renew", "renewCertificates", Owner)
+        .summary("Order an application's certificates again")
+        .sends(|it| Ok(app(AppAsk::Renew { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("done"))
-        .cli(&["app renew"])],
-    ),
-    commands(
-        "/v1/rebalance",
-        &[
-            read(
-                "planRebalance",
-                Permission::ReadAll,
-                "List the moves that `rebalance` would make",
-                |_| Ok(app(AppAsk::Rebalance { dry_run: true })),
-            )
-            .returns(|it| it.variant::<AppAnswer>("rebalanced")),
-            change(
-                "POST",
-                "rebalance",
-                "Move singletons to nodes with less load, one at a time",
-                |_| Ok(app(AppAsk::Rebalance { dry_run: false })),
-            )
-            .returns(|it| it.variant::<AppAnswer>("rebalanced"))
-            .cli(&["app rebalance"]),
-        ],
-    ),
-    Route {
-        path: "/v1/apps/{name}/move",
-        handlers: || post(apps::move_to),
-        operations: &[Operation {
-            query: &[("node", "The target node (required): an id, id prefix or name")],
-            ..on(
-                "POST",
-                "moveApp",
-                Permission::Owner,
-                "Request a move of an application to another node",
-            )
-            .returns(|it| it.variant::<AppAnswer>("done"))
-            .cli(&["app move"])
-        }],
-    },
-    Route {
-        path: "/v1/apps/{name}/owner",
-        handlers: || get(apps::owner),
-        operations: &[Operation {
-            query: KEY,
-            ..on(
-                "GET",
-                "owner",
-                Permission::ReadAll,
-                "Get the node that owns a key of a ring, with its address and fencing token",
-            )
-            .returns(of::<OwnerDoc>)
-            .cli(&["app owner"])
-        }],
-    },
-    commands(
-        "/v1/nodes",
-        &[listing(
-            read("listNodes", Permission::ReadAll, "List the nodes that run applications", |_| {
-                Ok(app(AppAsk::Nodes))
-            })
-            .returns(of::<NodeDoc>)
-            .cli(&["node list"]),
-        )],
-    ),
-    commands(
-        "/v1/nodes/{node}/cordon",
-        &[change("POST", "cordonNode", "Stop scheduling new instances on a node", |it| {
-            Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Cordon }))
+        .cli(&["app renew"]),
+    get("/v1/rebalance", "planRebalance", ReadAll)
+        .summary("List the moves that `rebalance` would make")
+        .sends(|_| Ok(app(AppAsk::Rebalance { dry_run: true })))
+        .returns(|it| it.variant::<AppAnswer>("rebalanced")),
+    post("/v1/rebalance", "rebalance", Owner)
+        .summary("Move singletons to nodes with less load, one at a time")
+        .sends(|_| Ok(app(AppAsk::Rebalance { dry_run: false })))
+        .returns(|it| it.variant::<AppAnswer>("rebalanced"))
+        .cli(&["app rebalance"]),
+    post("/v1/apps/{name}/move", "moveApp", Owner)
+        .summary("Request a move of an application to another node")
+        .sends(|it| {
+            let name = it.segment()?;
+            let MoveQuery { node } = it.query()?;
+            Ok(apps::request(AppAsk::Move { name, node }))
         })
+        .query(&[("node", "The target node (required): an id, id prefix or name")])
+        .returns(|it| it.variant::<AppAnswer>("done"))
+        .cli(&["app move"]),
+    get("/v1/apps/{name}/owner", "owner", ReadAll)
+        .summary("Get the node that owns a key of a ring, with its address and fencing token")
+        .handler(|| erased(apps::owner))
+        .query(KEY)
+        .returns(of::<OwnerDoc>)
+        .cli(&["app owner"]),
+    get("/v1/nodes", "listNodes", ReadAll)
+        .summary("List the nodes that run applications")
+        .lists(|_| Ok(app(AppAsk::Nodes)))
         .returns(of::<NodeDoc>)
-        .cli(&["node cordon"])],
-    ),
-    commands(
-        "/v1/nodes/{node}/uncordon",
-        &[change(
-            "POST",
-            "uncordonNode",
-            "Resume scheduling on a drained or cordoned node",
-            |it| Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Uncordon })),
-        )
+        .cli(&["node list"]),
+    post("/v1/nodes/{node}/cordon", "cordonNode", Owner)
+        .summary("Stop scheduling new instances on a node")
+        .sends(|it| Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Cordon })))
         .returns(of::<NodeDoc>)
-        .cli(&["node uncordon"])],
-    ),
-    commands(
-        "/v1/nodes/{node}/drain",
-        &[change(
-            "POST",
-            "drainNode",
-            "Move all instances off a node, and wait until they are ready elsewhere",
-            |it| Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Drain })),
-        )
+        .cli(&["node cordon"]),
+    post("/v1/nodes/{node}/uncordon", "uncordonNode", Owner)
+        .summary("Resume scheduling on a drained or cordoned node")
+        .sends(|it| Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Uncordon })))
         .returns(of::<NodeDoc>)
-        .cli(&["node drain"])],
-    ),
-    commands(
-        "/v1/nodes/{node}/transfer-leader",
-        &[change("POST", "transferLeader", "Make a voter the cluster's leader", |it| {
-            Ok(cluster(Ask::TransferLeader { to: Some(it.segment) }))
-        })
+        .cli(&["node uncordon"]),
+    post("/v1/nodes/{node}/drain", "drainNode", Owner)
+        .summary("Move all instances off a node, and wait until they are ready elsewhere")
+        .sends(|it| Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Drain })))
+        .returns(of::<NodeDoc>)
+        .cli(&["node drain"]),
+    post("/v1/nodes/{node}/transfer-leader", "transferLeader", Owner)
+        .summary("Make a voter the cluster's leader")
+        .sends(|it| Ok(cluster(Ask::TransferLeader { to: Some(it.segment) })))
         .returns(|it| it.variant::<Answer>("transferred"))
-        .cli(&["cluster transfer-leader"])],
-    ),
-    commands(
-        "/v1/apps/{name}/placement",
-        &[listing(
-            read(
-                "explainApp",
-                Permission::ReadAll,
-                "Get each node's score for an application",
-                |it| Ok(app(AppAsk::Explain { name: it.segment()? })),
-            )
-            .returns(|it| it.variant::<AppAnswer>("judged"))
-            .cli(&["app explain"]),
-        )],
-    ),
-    commands(
-        "/v1/apps/{name}/usage",
-        &[listing(
-            read(
-                "appUsage",
-                Permission::ReadAll,
-                "Get each instance's processor time and memory in the last ten minutes",
-                |it| Ok(app(AppAsk::Usage { name: it.segment()? })),
-            )
-            .returns(|it| it.variant::<AppAnswer>("usage"))
-            .cli(&["app usage"]),
-        )],
-    ),
-    commands(
-        "/v1/apps/{name}/restore",
-        &[confirmed(
-            change(
-                "POST",
-                "restoreApp",
-                "Restore a database; unless confirmed, fail with a preview",
-                |it| {
-                    let Restore { database, at_ms, from } = it.body()?;
-                    if at_ms.is_some() == from.is_some() {
-                        return Err(Problem::usage("give either `at_ms` or `from`"));
-                    }
-                    Ok(app(AppAsk::Restore {
-                        name: it.segment()?,
-                        database,
-                        at_ms,
-                        from,
-                        yes: it.yes,
-                    }))
-                },
-            )
-            .accepts(of::<Restore>)
-            .returns(|it| it.variant::<AppAnswer>("done"))
-            .cli(&["app restore"]),
-        )],
-    ),
-    commands(
-        "/v1/nodes/{node}/labels",
-        &[change("POST", "labelNode", "Change a node's labels and capacity", |it| {
+        .cli(&["cluster transfer-leader"]),
+    get("/v1/apps/{name}/placement", "explainApp", ReadAll)
+        .summary("Get each node's score for an application")
+        .lists(|it| Ok(app(AppAsk::Explain { name: it.segment()? })))
+        .returns(|it| it.variant::<AppAnswer>("judged"))
+        .cli(&["app explain"]),
+    get("/v1/apps/{name}/usage", "appUsage", ReadAll)
+        .summary("Get each instance's processor time and memory in the last ten minutes")
+        .lists(|it| Ok(app(AppAsk::Usage { name: it.segment()? })))
+        .returns(|it| it.variant::<AppAnswer>("usage"))
+        .cli(&["app usage"]),
+    post("/v1/apps/{name}/restore", "restoreApp", Owner)
+        .summary("Restore a database; unless confirmed, fail with a preview")
+        .sends(|it| {
+            let Restore { database, at_ms, from } = it.body()?;
+            if at_ms.is_some() == from.is_some() {
+                return Err(Problem::usage("give either `at_ms` or `from`"));
+            }
+            Ok(app(AppAsk::Restore { name: it.segment()?, database, at_ms, from, yes: it.yes }))
+        })
+        .confirmed()
+        .accepts(of::<Restore>)
+        .returns(|it| it.variant::<AppAnswer>("done"))
+        .cli(&["app restore"]),
+    post("/v1/nodes/{node}/labels", "labelNode", Owner)
+        .summary("Change a node's labels and capacity")
+        .sends(|it| {
             let Labels { add, remove, capacity } = it.body()?;
             Ok(app(AppAsk::Node {
                 node: it.segment,
@@ -356,16 +235,14 @@ pub(super) const ROUTES: &[Route] = &[
         })
         .accepts(of::<Labels>)
         .returns(of::<NodeDoc>)
-        .cli(&["node label"])],
-    ),
-    commands(
-        "/v1/nodes/{node}/window",
-        &[change("PUT", "setNodeWindow", "Set or remove a node's maintenance window", |it| {
+        .cli(&["node label"]),
+    put("/v1/nodes/{node}/window", "setNodeWindow", Owner)
+        .summary("Set or remove a node's maintenance window")
+        .sends(|it| {
             let Maintenance { window } = it.body()?;
             Ok(app(AppAsk::Node { node: it.segment, change: NodeChange::Window { window } }))
         })
         .accepts(of::<Maintenance>)
         .returns(of::<NodeDoc>)
-        .cli(&["node window"])],
-    ),
+        .cli(&["node window"]),
 ];

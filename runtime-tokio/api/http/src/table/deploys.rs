@@ -7,11 +7,9 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::apps::app;
-use super::common::{change, commands, giving, listing, read, with};
-use crate::operation::{Operation, Permission, Replies, Route};
+use crate::operation::Permission::{Owner, ReadAll};
+use crate::operation::{Operation, delete, get, post, put};
 use crate::schemas::of;
-
-const BYTES: Option<&str> = Some("application/octet-stream");
 
 /// A command to run beside a program.
 #[derive(Deserialize, JsonSchema)]
@@ -30,97 +28,49 @@ struct JobQuery {
     node: Option<String>,
 }
 
-pub(super) const ROUTES: &[Route] = &[
-    commands(
-        "/v1/secrets",
-        &[listing(
-            read(
-                "listSecrets",
-                Permission::ReadAll,
-                "List the secrets, without their values",
-                |_| Ok(app(AppAsk::Secrets)),
-            )
-            .returns(of::<SecretDoc>)
-            .cli(&["secret list"]),
-        )],
-    ),
-    commands(
-        "/v1/secrets/{name}",
-        &[
-            Operation {
-                takes: BYTES,
-                ..change(
-                    "PUT",
-                    "setSecret",
-                    "Set a secret to the body, and restart its users",
-                    |it| {
-                        Ok(app(AppAsk::SetSecret {
-                            name: it.segment()?,
-                            value: it.body.to_vec().into(),
-                        }))
-                    },
-                )
-                .returns(|it| it.variant::<AppAnswer>("secret_changed"))
-                .cli(&["secret set"])
-            },
-            change("DELETE", "removeSecret", "Delete a secret that no application uses", |it| {
-                Ok(app(AppAsk::RemoveSecret { name: it.segment()? }))
-            })
-            .returns(|it| it.variant::<AppAnswer>("secret_changed"))
-            .cli(&["secret remove"]),
-        ],
-    ),
-    commands(
-        "/v1/apps/{name}/exec",
-        &[giving(
-            Replies::Stream,
-            with(
-                r#"{ "run": ["ls", "-l"] }"#,
-                change(
-                    "POST",
-                    "execInApp",
-                    "Run a command beside a program, and stream its output",
-                    |it| {
-                        let Exec { run, node } = it.body()?;
-                        Ok(app(AppAsk::Exec { name: it.segment()?, run, node }))
-                    },
-                )
-                .accepts(of::<Exec>)
-                .cli(&["app exec"]),
-            ),
-        )],
-    ),
-    commands(
-        "/v1/executions/{id}/input",
-        &[Operation {
-            takes: BYTES,
-            ..change(
-                "POST",
-                "feedCommand",
-                "Write the body to a command's input; an empty one closes it",
-                |it| Ok(app(AppAsk::Input { id: it.segment()?, bytes: Blob(it.body.to_vec()) })),
-            )
-            .returns(of::<serde_json::Map<String, serde_json::Value>>)
-        }],
-    ),
-    commands(
-        "/v1/apps/{name}/job-logs",
-        &[listing(Operation {
-            query: &[
-                ("job", "The job's name, or `release` (required)"),
-                ("lines", "Number of most recent lines; 200 by default"),
-                ("node", "Read the output on this node: an id, id prefix or name"),
-            ],
-            ..read("jobLogs", Permission::Owner, "Get the last lines of a job's output", |it| {
-                let JobQuery { job, lines, node } = it.query()?;
-                Ok(app(AppAsk::JobLogs {
-                    name: it.segment()?,
-                    job,
-                    lines: lines.unwrap_or(200),
-                    node,
-                }))
-            })
-            .returns(|it| it.variant::<AppAnswer>("said"))
-        })],
-    ),
+pub(super) const OPERATIONS: &[Operation] = &[
+    get("/v1/secrets", "listSecrets", ReadAll)
+        .summary("List the secrets, without their values")
+        .lists(|_| Ok(app(AppAsk::Secrets)))
+        .returns(of::<SecretDoc>)
+        .cli(&["secret list"]),
+    put("/v1/secrets/{name}", "setSecret", Owner)
+        .summary("Set a secret to the body, and restart its users")
+        .sends(|it| {
+            Ok(app(AppAsk::SetSecret { name: it.segment()?, value: it.body.to_vec().into() }))
+        })
+        .takes_bytes()
+        .returns(|it| it.variant::<AppAnswer>("secret_changed"))
+        .cli(&["secret set"]),
+    delete("/v1/secrets/{name}", "removeSecret", Owner)
+        .summary("Delete a secret that no application uses")
+        .sends(|it| Ok(app(AppAsk::RemoveSecret { name: it.segment()? })))
+        .returns(|it| it.variant::<AppAnswer>("secret_changed"))
+        .cli(&["secret remove"]),
+    post("/v1/apps/{name}/exec", "execInApp", Owner)
+        .summary("Run a command beside a program, and stream its output")
+        .streams(|it| {
+            let Exec { run, node } = it.body()?;
+            Ok(app(AppAsk::Exec { name: it.segment()?, run, node }))
+        })
+        .accepts(of::<Exec>)
+        .example(r#"{ "run": ["ls", "-l"] }"#)
+        .cli(&["app exec"]),
+    post("/v1/executions/{id}/input", "feedCommand", Owner)
+        .summary("Write the body to a command's input; an empty one closes it")
+        .sends(|it| Ok(app(AppAsk::Input { id: it.segment()?, bytes: Blob(it.body.to_vec()) })))
+        .takes_bytes()
+        .returns(of::<serde_json::Map<String, serde_json::Value>>),
+    get("/v1/apps/{name}/job-logs", "jobLogs", Owner)
+        .summary("Get the last lines of a job's output")
+        .lists(|it| {
+            let JobQuery { job, lines, node } = it.query()?;
+            Ok(app(AppAsk::JobLogs { name: it.segment()?, job, lines: lines.unwrap_or(200), node }))
+        })
+        .query(&[
+            ("job", "The job's name, or `release` (required)"),
+            ("lines", "Number of most recent lines; 200 by default"),
+            ("node", "Read the output on this node: an id, id prefix or name"),
+        ])
+        .returns(|it| it.variant::<AppAnswer>("said")),
 ];

@@ -1,147 +1,73 @@
 //! The routes of the console, the status page, the metrics and the health probes.
 
-use super::common::{LIST_QUERY, on};
-use crate::operation::{Operation, Permission, Route};
-use crate::routing::get;
+use super::common::LIST_QUERY;
+use crate::operation::Permission::{Host, Nothing, ReadAll, Whoever};
+use crate::operation::{Operation, get};
+use crate::routing::erased;
 use crate::schemas::of;
 use crate::{console, health, metrics, page};
 
 const PAGE_QUERY: &[(&str, &str)] = LIST_QUERY.split_at(4).0;
+const PROBE_FAILED: (&str, &str) = ("503", "The probe has failed");
 
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/",
-        handlers: || get(page::full_page),
-        operations: &[Operation {
-            query: PAGE_QUERY,
-            gives: "text/html",
-            ..on(
-                "GET",
-                "page",
-                Permission::Whoever,
-                "Get the status page, or a sign-in form if the caller may not read the node",
-            )
-        }],
-    },
-    Route {
-        path: "/page/now",
-        handlers: || get(page::now),
-        operations: &[Operation {
-            query: PAGE_QUERY,
-            gives: "text/html",
-            ..on(
-                "GET",
-                "pageNow",
-                Permission::ReadAll,
-                "Get the status page's content only, for refreshing it",
-            )
-        }],
-    },
-    Route {
-        path: "/page/style.css",
-        handlers: || get(page::style),
-        operations: &[Operation {
-            gives: "text/css",
-            ..on("GET", "pageStyle", Permission::Nothing, "Get the status page's stylesheet")
-        }],
-    },
-    Route {
-        path: "/page/script.js",
-        handlers: || get(page::script),
-        operations: &[Operation {
-            gives: "text/javascript",
-            ..on(
-                "GET",
-                "pageScript",
-                Permission::Nothing,
-                "Get the script that keeps the status page up to date",
-            )
-        }],
-    },
-    Route {
-        path: "/page/icon.svg",
-        handlers: || get(page::icon),
-        operations: &[Operation {
-            gives: "image/svg+xml",
-            ..on("GET", "pageIcon", Permission::Nothing, "Get the status page's icon")
-        }],
-    },
-    Route {
-        path: "/console",
-        handlers: || get(console::shell),
-        operations: &[Operation {
-            gives: "text/html",
-            ..on("GET", "console", Permission::Nothing, "Get the web console")
-        }],
-    },
-    Route {
-        path: "/console/",
-        handlers: || get(console::shell),
-        operations: &[Operation {
-            gives: "text/html",
-            ..on("GET", "consoleIndex", Permission::Nothing, "Get the web console")
-        }],
-    },
-    Route {
-        path: "/console/session",
-        handlers: || get(console::session),
-        operations: &[on(
-            "GET",
-            "consoleSession",
-            Permission::ReadAll,
-            "Get the caller's name, and which of the console's actions it may take",
+pub(super) const OPERATIONS: &[Operation] = &[
+    get("/", "page", Whoever)
+        .summary("Get the status page, or a sign-in form if the caller may not read the node")
+        .handler(|| erased(page::full_page))
+        .query(PAGE_QUERY)
+        .gives("text/html"),
+    get("/page/now", "pageNow", ReadAll)
+        .summary("Get the status page's content only, for refreshing it")
+        .handler(|| erased(page::now))
+        .query(PAGE_QUERY)
+        .gives("text/html"),
+    get("/page/style.css", "pageStyle", Nothing)
+        .summary("Get the status page's stylesheet")
+        .handler(|| erased(page::style))
+        .gives("text/css"),
+    get("/page/script.js", "pageScript", Nothing)
+        .summary("Get the script that keeps the status page up to date")
+        .handler(|| erased(page::script))
+        .gives("text/javascript"),
+    get("/page/icon.svg", "pageIcon", Nothing)
+        .summary("Get the status page's icon")
+        .handler(|| erased(page::icon))
+        .gives("image/svg+xml"),
+    get("/console", "console", Nothing)
+        .summary("Get the web console")
+        .handler(|| erased(console::shell))
+        .gives("text/html"),
+    get("/console/", "consoleIndex", Nothing)
+        .summary("Get the web console")
+        .handler(|| erased(console::shell))
+        .gives("text/html"),
+    get("/console/session", "consoleSession", ReadAll)
+        .summary("Get the caller's name, and which of the console's actions it may take")
+        .handler(|| erased(console::session))
+        .returns(of::<console::ConsoleSession>),
+    get("/console/{*file}", "consoleFile", Nothing)
+        .summary("Get one of the console's files")
+        .handler(|| erased(console::file))
+        .gives("text/javascript"),
+    get("/metrics", "metrics", Host)
+        .summary(
+            "Get metrics in the Prometheus or OpenMetrics format; those of applications need a \
+             token",
         )
-        .returns(of::<console::ConsoleSession>)],
-    },
-    Route {
-        path: "/console/{*file}",
-        handlers: || get(console::file),
-        operations: &[Operation {
-            gives: "text/javascript",
-            ..on("GET", "consoleFile", Permission::Nothing, "Get one of the console's files")
-        }],
-    },
-    Route {
-        path: "/metrics",
-        handlers: || get(metrics::metrics),
-        operations: &[Operation {
-            gives: "text/plain",
-            ..on(
-                "GET",
-                "metrics",
-                Permission::Host,
-                "Get metrics in the Prometheus or OpenMetrics format; those of applications need a token",
-            )
-        }],
-    },
-    Route {
-        path: "/livez",
-        handlers: || get(health::livez),
-        operations: &[Operation {
-            gives: "text/plain",
-            ..on(
-                "GET",
-                "livez",
-                Permission::Nothing,
-                "Liveness probe: whether this node is responsive, regardless of other nodes",
-            )
-        }],
-    },
-    Route {
-        path: "/readyz",
-        handlers: || get(health::readyz),
-        operations: &[Operation {
-            query: &[
-                ("verbose", "List every check, not only the failing ones"),
-                ("exclude", "Skip a check, such as `writes`"),
-            ],
-            gives: "text/plain",
-            ..on(
-                "GET",
-                "readyz",
-                Permission::Nothing,
-                "Readiness probe: whether this node should receive requests",
-            )
-        }],
-    },
+        .handler(|| erased(metrics::metrics))
+        .gives("text/plain"),
+    get("/livez", "livez", Nothing)
+        .summary("Liveness probe: whether this node is responsive, regardless of other nodes")
+        .handler(|| erased(health::livez))
+        .gives("text/plain")
+        .statuses(&[PROBE_FAILED]),
+    get("/readyz", "readyz", Nothing)
+        .summary("Readiness probe: whether this node should receive requests")
+        .handler(|| erased(health::readyz))
+        .query(&[
+            ("verbose", "List every check, not only the failing ones"),
+            ("exclude", "Skip a check, such as `writes`"),
+        ])
+        .gives("text/plain")
+        .statuses(&[PROBE_FAILED]),
 ];

@@ -2,67 +2,81 @@
 
 use quorate_control::protocol::Request;
 use quorate_control::protocol::key::{DecisionDoc, KeyAnswer, KeyAsk, KeysDoc, RotatedDoc};
+use quorate_core::apps::words::Span;
 use quorate_runtime_tokio::node::keys::DEFAULT_WINDOW;
+use schemars::JsonSchema;
+use serde::Deserialize;
 
-use super::common::{change, commands, confirmed, read};
-use crate::bodies::{ApproveKey, RevokeKey, RotateKey};
-use crate::operation::{Permission, Route};
+use crate::operation::Permission::{Owner, ReadAll};
+use crate::operation::{Operation, delete, get, post, put};
 use crate::schemas::of;
 
 fn key(ask: KeyAsk) -> Request {
     Request::Key { ask }
 }
 
-pub(super) const ROUTES: &[Route] = &[
-    commands(
-        "/v1/node-keys",
-        &[read(
-            "nodeKeys",
-            Permission::ReadAll,
-            "Get the public keys of this node and its peers",
-            |_| Ok(key(KeyAsk::Status)),
-        )
+/// The approval of a member's new key.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ApproveKey {
+    /// The `request` in that member's key status.
+    request: String,
+}
+
+/// The revocation of a member's key.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RevokeKey {
+    /// The time after which its writes are discarded, in milliseconds since the Unix epoch.
+    since_ms: Option<u64>,
+}
+
+/// A rotation of this node's key.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RotateKey {
+    /// How long peers still accept the old key; 10 minutes by default.
+    window: Option<Span>,
+    /// Whether to assume that the members that are not connected have been upgraded.
+    #[serde(default)]
+    force: bool,
+}
+
+pub(super) const OPERATIONS: &[Operation] = &[
+    get("/v1/node-keys", "nodeKeys", ReadAll)
+        .summary("Get the public keys of this node and its peers")
+        .sends(|_| Ok(key(KeyAsk::Status)))
         .returns(of::<KeysDoc>)
-        .cli(&["key status"])],
-    ),
-    commands(
-        "/v1/node-keys/rotate",
-        &[change("POST", "rotateNodeKey", "Replace this node's key", |it| {
+        .cli(&["key status"]),
+    post("/v1/node-keys/rotate", "rotateNodeKey", Owner)
+        .summary("Replace this node's key")
+        .sends(|it| {
             let RotateKey { window, force } = it.body()?;
             let window_ms = window.map_or(DEFAULT_WINDOW.as_millis() as u64, |it| it.0);
             Ok(key(KeyAsk::Rotate { window_ms, force }))
         })
         .accepts(of::<RotateKey>)
         .returns(of::<RotatedDoc>)
-        .cli(&["key rotate"])],
-    ),
-    commands(
-        "/v1/node-keys/approve",
-        &[change("POST", "approveNodeKey", "Approve another member's new key", |it| {
-            Ok(key(KeyAsk::Approve { request: it.body::<ApproveKey>()?.request }))
-        })
+        .cli(&["key rotate"]),
+    post("/v1/node-keys/approve", "approveNodeKey", Owner)
+        .summary("Approve another member's new key")
+        .sends(|it| Ok(key(KeyAsk::Approve { request: it.body::<ApproveKey>()?.request })))
         .accepts(of::<ApproveKey>)
         .returns(of::<DecisionDoc>)
-        .cli(&["key approve"])],
-    ),
-    commands(
-        "/v1/node-keys/revoked/{node}",
-        &[confirmed(
-            change("PUT", "revokeNodeKey", "Revoke another member's key", |it| {
-                let RevokeKey { since_ms } = it.body()?;
-                Ok(key(KeyAsk::Revoke { node: it.segment, since_ms, key_file: None }))
-            })
-            .accepts(of::<RevokeKey>)
-            .returns(of::<DecisionDoc>)
-            .cli(&["key revoke"]),
-        )],
-    ),
-    commands(
-        "/v1/node-keys/pinned/{node}",
-        &[change("DELETE", "forgetNodeKey", "Forget the key of a peer outside the mesh", |it| {
-            Ok(key(KeyAsk::Forget { node: it.segment }))
+        .cli(&["key approve"]),
+    put("/v1/node-keys/revoked/{node}", "revokeNodeKey", Owner)
+        .summary("Revoke another member's key")
+        .sends(|it| {
+            let RevokeKey { since_ms } = it.body()?;
+            Ok(key(KeyAsk::Revoke { node: it.segment, since_ms, key_file: None }))
         })
+        .confirmed()
+        .accepts(of::<RevokeKey>)
+        .returns(of::<DecisionDoc>)
+        .cli(&["key revoke"]),
+    delete("/v1/node-keys/pinned/{node}", "forgetNodeKey", Owner)
+        .summary("Forget the key of a peer outside the mesh")
+        .sends(|it| Ok(key(KeyAsk::Forget { node: it.segment })))
         .returns(|it| it.variant::<KeyAnswer>("forgotten"))
-        .cli(&["key forget"])],
-    ),
+        .cli(&["key forget"]),
 ];

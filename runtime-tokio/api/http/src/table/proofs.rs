@@ -4,60 +4,37 @@
 use quorate_control::protocol::Request;
 use quorate_control::protocol::proof::{ProofDoc, RootDoc};
 
-use super::common::{KEY, change, commands, on, read};
-use crate::operation::{Operation, Permission, Route};
+use super::common::KEY;
+use crate::operation::Permission::{Owner, ReadAll};
+use crate::operation::{Operation, get, post};
 use crate::proofs;
-use crate::routing::get;
+use crate::routing::erased;
 use crate::schemas::of;
 
-const PROVE_KEY: &[Operation] = &[Operation {
-    about: KEY,
-    ..on("GET", "proveKey", Permission::ReadAll, "Get a proof of a key's value or of its absence")
+pub(super) const OPERATIONS: &[Operation] = &[
+    get("/v1/stores/main/root", "getRoot", ReadAll)
+        .summary("Get the store's signed Merkle root")
+        .sends(|_| Ok(Request::Root { publish: false }))
+        .returns(of::<RootDoc>)
+        .cli(&["proof root"]),
+    post("/v1/stores/main/root", "publishRoot", Owner)
+        .summary("Publish this node's signature on the root, so that other nodes add it to proofs")
+        .sends(|_| Ok(Request::Root { publish: true }))
+        .returns(of::<RootDoc>)
+        .cli(&["proof publish"]),
+    get("/v1/stores/main/proofs/{*key}", "proveKey", ReadAll)
+        .summary("Get a proof of a key's value or of its absence")
+        .handler(|| erased(proofs::key))
+        .by_query("/v1/stores/main/proof", KEY)
         .returns(of::<ProofDoc>)
-        .cli(&["proof get"])
-}];
-
-pub(super) const ROUTES: &[Route] = &[
-    commands(
-        "/v1/stores/main/root",
-        &[
-            read("getRoot", Permission::ReadAll, "Get the store's signed Merkle root", |_| {
-                Ok(Request::Root { publish: false })
-            })
-            .returns(of::<RootDoc>)
-            .cli(&["proof root"]),
-            change(
-                "POST",
-                "publishRoot",
-                "Publish this node's signature on the root, so that other nodes add it to proofs",
-                |_| Ok(Request::Root { publish: true }),
-            )
-            .returns(of::<RootDoc>)
-            .cli(&["proof publish"]),
-        ],
-    ),
-    Route {
-        path: "/v1/stores/main/proofs/{*key}",
-        handlers: || get(proofs::key),
-        operations: PROVE_KEY,
-    },
-    Route { path: "/v1/stores/main/proof", handlers: || get(proofs::key), operations: PROVE_KEY },
-    Route {
-        path: "/v1/stores/main/proofs",
-        handlers: || get(proofs::listing),
-        operations: &[Operation {
-            query: &[
-                ("prefix", "Include only keys that start with this prefix"),
-                ("prefix_hex", "`prefix`, encoded in hexadecimal"),
-            ],
-            ..on(
-                "GET",
-                "proveListing",
-                Permission::ReadAll,
-                "Get a proof of all keys with a prefix, and of their values",
-            )
-            .returns(of::<ProofDoc>)
-            .cli(&["proof list"])
-        }],
-    },
+        .cli(&["proof get"]),
+    get("/v1/stores/main/proofs", "proveListing", ReadAll)
+        .summary("Get a proof of all keys with a prefix, and of their values")
+        .handler(|| erased(proofs::listing))
+        .query(&[
+            ("prefix", "Include only keys that start with this prefix"),
+            ("prefix_hex", "`prefix`, encoded in hexadecimal"),
+        ])
+        .returns(of::<ProofDoc>)
+        .cli(&["proof list"]),
 ];

@@ -1,13 +1,13 @@
 //! The routes of service discovery, proxied calls and events.
 
 use quorate_control::protocol::event::EventAnswer;
-use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer};
+use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer, ServiceAsk};
 use quorate_core::apps::service::Registration;
 use serde_json::json;
 
-use super::common::{EVENTS, on, with};
-use crate::operation::{Operation, Permission, Route};
-use crate::routing::{delete, get, patch, post, put};
+use crate::operation::Permission::{Call, Read, ReadAll, Write, WriteAll};
+use crate::operation::{EVENTS, Operation, delete, get, on, post, put};
+use crate::routing::erased;
 use crate::schemas::{list, object, of};
 use crate::{gateway, pubsub, services};
 
@@ -18,151 +18,92 @@ const SERVICE_FILTERS: &[(&str, &str)] = &[
 ];
 const ALL: &[(&str, &str)] =
     &[SERVICE_FILTERS[0], SERVICE_FILTERS[1], ("all", "`true`: also include unhealthy instances")];
-const INSTANCE: &[Operation] = &[
-    with(
-        r#"{ "port": 8080, "tags": ["public"], "meta": { "version": "7" }, "check": "tcp:8080" }"#,
-        on(
-            "PUT",
-            "registerInstance",
-            Permission::WriteAll,
-            "Register a service instance; with `ttl` instead of `check`, it expires unless registered again in time",
-        ).accepts(of::<Registration>).returns(|it| it.variant::<ServiceAnswer>("done")).cli(&["service register"]).routine(),
-    ),
-    on("DELETE", "deregisterInstance", Permission::WriteAll, "Deregister a service instance").returns(|it| it.variant::<ServiceAnswer>("done")).cli(&["service deregister"]),
-];
 const fn call_operation(method: &'static str, id: &'static str) -> Operation {
     let summary = "Proxy the request to an instance of the service named by the first path segment";
-    Operation { gives: "*/*", ..on(method, id, Permission::Call, summary) }
+    on(method, "/v1/call/{*path}", id, Call)
+        .summary(summary)
+        .handler(|| erased(gateway::call))
+        .gives("*/*")
 }
-const CALL_OPERATIONS: &[Operation] = &[
+
+pub(super) const OPERATIONS: &[Operation] = &[
+    get("/v1/services", "listServices", ReadAll)
+        .summary("List all services")
+        .lists_in("services", |_| Ok(services::request(ServiceAsk::List)))
+        .returns(|it| it.variant::<ServiceAnswer>("listed"))
+        .cli(&["service list"]),
+    get("/v1/services/instances", "searchInstances", ReadAll)
+        .summary("Search the instances of all services by tag or metadata")
+        .handler(|| erased(services::search))
+        .query(ALL)
+        .returns(|it| object([("instances", list(it.of::<InstanceDoc>()))]))
+        .cli(&["service find"]),
+    get("/v1/services/{service}/instances", "findInstances", ReadAll)
+        .summary("List the instances of a service, with their addresses and health")
+        .handler(|| erased(services::find))
+        .query(ALL)
+        .returns(|it| object([("instances", list(it.of::<InstanceDoc>()))]))
+        .cli(&["service find"]),
+    put("/v1/services/{service}/instances/{id}", "registerInstance", WriteAll)
+        .summary(
+            "Register a service instance; with `ttl` instead of `check`, it expires unless \
+             registered again in time",
+        )
+        .handler(|| erased(services::register))
+        .accepts(of::<Registration>)
+        .example(
+            r#"{ "port": 8080, "tags": ["public"], "meta": { "version": "7" },
+                 "check": "tcp:8080" }"#,
+        )
+        .returns(|it| it.variant::<ServiceAnswer>("done"))
+        .cli(&["service register"])
+        .routine(),
+    delete("/v1/services/{service}/instances/{id}", "deregisterInstance", WriteAll)
+        .summary("Deregister a service instance")
+        .handler(|| erased(services::deregister))
+        .returns(|it| it.variant::<ServiceAnswer>("done"))
+        .cli(&["service deregister"]),
+    get("/v1/services/watch", "watchServices", ReadAll)
+        .summary("Stream all service instances, then every change")
+        .handler(|| erased(services::watch))
+        .query(SERVICE_FILTERS)
+        .gives(EVENTS)
+        .cli(&["service watch"]),
+    get("/v1/services/prometheus", "findTargets", ReadAll)
+        .summary("List targets for Prometheus HTTP service discovery (`http_sd`)")
+        .handler(|| erased(services::prometheus))
+        .query(SERVICE_FILTERS)
+        .returns(|it| {
+            list(object([
+                ("targets", list(it.of::<String>())),
+                ("labels", json!({ "type": "object", "additionalProperties": it.of::<String>() })),
+            ]))
+        }),
     call_operation("GET", "callGet"),
     call_operation("PUT", "callPut"),
     call_operation("POST", "callPost"),
     call_operation("PATCH", "callPatch"),
     call_operation("DELETE", "callDelete"),
-];
-
-pub(super) const ROUTES: &[Route] = &[
-    Route {
-        path: "/v1/services",
-        handlers: || get(services::list),
-        operations: &[on("GET", "listServices", Permission::ReadAll, "List all services")
-            .returns(|it| object([("services", list(it.variant::<ServiceAnswer>("listed")))]))
-            .cli(&["service list"])],
-    },
-    Route {
-        path: "/v1/services/instances",
-        handlers: || get(services::search),
-        operations: &[Operation {
-            query: ALL,
-            ..on(
-                "GET",
-                "searchInstances",
-                Permission::ReadAll,
-                "Search the instances of all services by tag or metadata",
-            )
-            .returns(|it| object([("instances", list(it.of::<InstanceDoc>()))]))
-            .cli(&["service find"])
-        }],
-    },
-    Route {
-        path: "/v1/services/{service}/instances",
-        handlers: || get(services::find),
-        operations: &[Operation {
-            query: ALL,
-            ..on(
-                "GET",
-                "findInstances",
-                Permission::ReadAll,
-                "List the instances of a service, with their addresses and health",
-            )
-            .returns(|it| object([("instances", list(it.of::<InstanceDoc>()))]))
-            .cli(&["service find"])
-        }],
-    },
-    Route {
-        path: "/v1/services/{service}/instances/{id}",
-        handlers: || put(services::register).merge(delete(services::deregister)),
-        operations: INSTANCE,
-    },
-    Route {
-        path: "/v1/services/watch",
-        handlers: || get(services::watch),
-        operations: &[Operation {
-            query: SERVICE_FILTERS,
-            gives: EVENTS,
-            ..on(
-                "GET",
-                "watchServices",
-                Permission::ReadAll,
-                "Stream all service instances, then every change",
-            )
-            .cli(&["service watch"])
-        }],
-    },
-    Route {
-        path: "/v1/services/prometheus",
-        handlers: || get(services::prometheus),
-        operations: &[Operation {
-            query: SERVICE_FILTERS,
-            ..on(
-                "GET",
-                "findTargets",
-                Permission::ReadAll,
-                "List targets for Prometheus HTTP service discovery (`http_sd`)",
-            )
-            .returns(|it| {
-                list(object([
-                    ("targets", list(it.of::<String>())),
-                    (
-                        "labels",
-                        json!({ "type": "object", "additionalProperties": it.of::<String>() }),
-                    ),
-                ]))
-            })
-        }],
-    },
-    Route {
-        path: "/v1/call/{*path}",
-        handlers: || {
-            let all = get(gateway::call).merge(put(gateway::call)).merge(post(gateway::call));
-            all.merge(patch(gateway::call)).merge(delete(gateway::call))
-        },
-        operations: CALL_OPERATIONS,
-    },
-    Route {
-        path: "/v1/events/{subject}",
-        handlers: || post(pubsub::publish),
-        operations: &[Operation {
-            query: &[("app", "The application that publishes the event")],
-            takes: Some("application/octet-stream"),
-            ..on(
-                "POST",
-                "publish",
-                Permission::Write,
-                "Publish the request body as an event to a subject",
-            )
-            .returns(|it| it.variant::<EventAnswer>("published"))
-            .cli(&["event publish"])
-            .routine()
-        }],
-    },
-    Route {
-        path: "/v1/events",
-        handlers: || get(pubsub::listen),
-        operations: &[Operation {
-            query: &[
-                ("subject", "A subject pattern such as `orders.*` or `orders.>`; may be repeated"),
-                ("app", "Only the events that this application publishes; may be repeated"),
-            ],
-            gives: EVENTS,
-            ..on(
-                "GET",
-                "listen",
-                Permission::Read,
-                "Subscribe to the events published to these subjects from now on",
-            )
-            .cli(&["event listen"])
-        }],
-    },
+    post("/v1/events/{subject}", "publish", Write)
+        .summary("Publish the request body as an event to a subject")
+        .handler(|| erased(pubsub::publish))
+        .query(&[("app", "The application that publishes the event")])
+        .takes_bytes()
+        .returns(|it| it.variant::<EventAnswer>("published"))
+        .cli(&["event publish"])
+        .routine(),
+    get("/v1/events", "listen", Read)
+        .summary("Subscribe to the events published to these subjects from now on")
+        .handler(|| erased(pubsub::listen))
+        .query(&[
+            ("subject", "A subject pattern such as `orders.*` or `orders.>`; may be repeated"),
+            ("app", "Only the events that this application publishes; may be repeated"),
+        ])
+        .headers(&[(
+            "Last-Event-ID",
+            "The id of the last event received; replays the events that this node has received \
+             since",
+        )])
+        .gives(EVENTS)
+        .cli(&["event listen"]),
 ];

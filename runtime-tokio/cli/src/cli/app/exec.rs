@@ -66,9 +66,7 @@ async fn print_output(session: &mut Session) -> Result<ExitCode, Failure> {
         if written.as_ref().is_err_and(|it| it.kind() == std::io::ErrorKind::BrokenPipe) {
             return Ok(ExitCode::from(141));
         }
-        written.map_err(|error| {
-            Failure::new(Code::Failed, format!("cannot print the output: {error}"))
-        })?;
+        written.map_err(|error| Failure::failed(format!("cannot print the output: {error}")))?;
     }
 }
 
@@ -81,11 +79,9 @@ async fn send_input(data: &Path, id: u64) -> Result<(), Failure> {
             sys::stdin().read(&mut piece).map(|length| piece[..length].to_vec())
         });
         let piece = read.await.map_err(std::io::Error::other).flatten();
-        let piece = piece
-            .map_err(|error| Failure::new(Code::Failed, format!("standard input: {error}")))?;
+        let piece = piece.map_err(|error| Failure::failed(format!("standard input: {error}")))?;
         let is_last = piece.is_empty();
-        session.ask(wrap_request(AppAsk::Input { id, bytes: Blob(piece) })).await?;
-        while session.next().await?.is_some() {}
+        session.last_reply(wrap_request(AppAsk::Input { id, bytes: Blob(piece) })).await?;
         if is_last {
             return Ok(());
         }

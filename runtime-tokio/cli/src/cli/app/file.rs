@@ -11,7 +11,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
 
 use crate::cli::input;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 /// Maximum size of a definition file, in bytes.
 const MAX_FILE_BYTES: u64 = 4 * MAX_WORDS_BYTES as u64;
@@ -23,12 +23,12 @@ pub(in crate::cli) fn read(path: &Path) -> Result<Definition, Failure> {
         if path == Path::new("-") { "standard input".into() } else { path.display().to_string() };
     parse_in(path.parent().unwrap_or(path), &text).map_err(|(line, why)| {
         let at = line.map_or(String::new(), |line| format!(":{line}"));
-        Failure::new(Code::Usage, format!("{source}{at}: {why}"))
+        Failure::usage(format!("{source}{at}: {why}"))
     })
 }
 
 /// Serializes a definition as TOML that [`read`] accepts, including default values.
-pub(super) fn write(definition: &Definition) -> Result<String, toml::ser::Error> {
+pub(in crate::cli) fn write(definition: &Definition) -> Result<String, toml::ser::Error> {
     toml::to_string(definition)
 }
 

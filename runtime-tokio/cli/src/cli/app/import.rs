@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use super::file;
 use crate::cli::output::Output;
 use crate::cli::{input, own_files};
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 /// The files that Compose looks for in a directory, in its order.
 const USUAL_NAMES: [&str; 4] =
@@ -54,7 +54,7 @@ fn convert(import: &Import, directory: &Path) -> Result<Conversion, Failure> {
     let path = inside.unwrap_or_else(|| import.file.clone());
     if path.is_dir() {
         let message = format!("{} has no compose.yaml: name the Compose file", path.display());
-        return Err(Failure::new(Code::NotFound, message));
+        return Err(Failure::not_found(message));
     }
     let mut options = Options::new(path, Path::new(".").join(directory));
     options.environment = file::environment();
@@ -66,12 +66,12 @@ fn convert(import: &Import, directory: &Path) -> Result<Conversion, Failure> {
     let conversion =
         quorate_compose::convert(&options, &validate).map_err(|error| match error {
             Error::Read { path, source } => input::unreadable(&path, &source),
-            error => Failure::new(Code::Usage, error.to_string()),
+            error => Failure::usage(error.to_string()),
         })?;
     if conversion.applications.is_empty() {
         let notes: String = conversion.notes.iter().map(|note| format!("\n  {note}")).collect();
         let message = format!("{} has no service to convert{notes}", options.file.display());
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     Ok(conversion)
 }
@@ -108,11 +108,11 @@ fn write_all(applications: &[Application], directory: &Path) -> Result<(), Failu
 fn exists(path: &Path) -> Failure {
     let advice = "move it, or name another directory with `--output`";
     let message = format!("{} already exists, so nothing was written: {advice}", path.display());
-    Failure::new(Code::Refused, message)
+    Failure::refused(message)
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(Code::Storage, format!("cannot write {}: {error}", path.display()))
+    Failure::storage(format!("cannot write {}: {error}", path.display()))
 }
 
 fn text_report(conversion: &Conversion, directory: &Path, is_dry_run: bool) -> String {

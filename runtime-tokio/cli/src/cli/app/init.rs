@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::cli::output::Output;
 use crate::cli::own_files;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 /// The column at which comments start, unless the setting is longer.
 const COMMENT_COLUMN: usize = 44;
@@ -36,7 +36,7 @@ pub(in crate::cli) struct Init {
 
 pub(in crate::cli) fn run(init: &Init, output: &mut Output) -> Result<(), Failure> {
     let dir = std::env::current_dir().map_err(|error| {
-        Failure::new(Code::Storage, format!("cannot determine the current directory: {error}"))
+        Failure::storage(format!("cannot determine the current directory: {error}"))
     })?;
     let text = render(init, &dir)?;
     let path = init.output.clone().unwrap_or_else(|| format!("{}.toml", init.name).into());
@@ -48,11 +48,10 @@ pub(in crate::cli) fn run(init: &Init, output: &mut Output) -> Result<(), Failur
     let file = path.display().to_string();
     let written = File::create_new(&path).and_then(|mut new| new.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
-        io::ErrorKind::AlreadyExists => Failure::new(
-            Code::Refused,
-            format!("{file} already exists and was not changed: name another with `--output`"),
-        ),
-        _ => Failure::new(Code::Storage, format!("{file}: {error}")),
+        io::ErrorKind::AlreadyExists => Failure::refused(format!(
+            "{file} already exists and was not changed: name another with `--output`"
+        )),
+        _ => Failure::storage(format!("{file}: {error}")),
     })?;
     let message = match output.is_json() {
         true => format!("{}\n", json!({ "file": file })),
@@ -68,7 +67,7 @@ fn render(init: &Init, dir: &Path) -> Result<String, Failure> {
     let absolute = |path: &Path| {
         let path: PathBuf = dir.join(path).components().collect();
         path.into_os_string().into_string().map_err(|path| {
-            Failure::new(Code::Usage, format!("the path {} is not valid UTF-8", path.display()))
+            Failure::usage(format!("the path {} is not valid UTF-8", path.display()))
         })
     };
     let mut command = command.clone();
@@ -102,9 +101,9 @@ fn render(init: &Init, dir: &Path) -> Result<String, Failure> {
         let setting = if is_set { setting } else { format!("# {setting}") };
         text.push_str(&format!("{setting:<COMMENT_COLUMN$}  # {comment}\n"));
     }
-    let usage = |why: String| Failure::new(Code::Usage, why);
-    let definition: Definition = toml::from_str(&text).map_err(|it| usage(it.message().into()))?;
-    definition.check().map_err(|wrong| usage(wrong.to_string()))?;
+    let definition: Definition =
+        toml::from_str(&text).map_err(|it| Failure::usage(it.message()))?;
+    definition.check().map_err(|wrong| Failure::usage(wrong.to_string()))?;
     Ok(text)
 }
 

@@ -10,10 +10,9 @@ use crate::cli::output::{Output, Show};
 use crate::cli::text::{self, column, line, short, utc};
 use quorate_control::protocol::Blob;
 use quorate_control::protocol::app::{
-    AppAnswer, AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, NodeDoc, OwnerDoc, RestoreDoc, RingDoc,
-    TransferDoc,
+    AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, NodeDoc, RestoreDoc, RingDoc, TransferDoc,
 };
-use quorate_control::protocol::deploy::{DeploymentDoc, JobDoc, SecretDoc, UsageDoc};
+use quorate_control::protocol::deploy::{DeploymentDoc, JobDoc, UsageDoc};
 use quorate_control::protocol::health::NodeState;
 use quorate_units::{format_millis, format_size};
 
@@ -22,66 +21,7 @@ const SHOWN_MOVES: usize = 5;
 /// The same for the runs of a job.
 const SHOWN_RUNS: usize = 3;
 
-impl Show for AppAnswer {
-    fn show(&self, out: &mut Output) -> io::Result<()> {
-        match self {
-            AppAnswer::App(app) => app.show(out),
-            AppAnswer::Judged { node, score, reasons } => {
-                let score =
-                    score.map_or("not eligible".to_owned(), |score| format!("{score} points"));
-                writeln!(out, "{}  {score}", column(node))?;
-                for reason in reasons {
-                    let points =
-                        if reason.bars { "no".to_owned() } else { format!("{:+}", reason.points) };
-                    writeln!(out, "    {points:>14}  {}", plain(&reason.text))?;
-                }
-                Ok(())
-            }
-            AppAnswer::Usage { node, samples, problem, .. } => {
-                writeln!(out, "{}  {}", column(node), usage(samples, problem.as_deref()))
-            }
-            AppAnswer::Owner(OwnerDoc { partition, node, address, token }) => {
-                let address = address.iter().map(|address| format!("  {}", plain(address)));
-                let address: String = address.collect();
-                writeln!(out, "{}{address}  partition {partition}, token {token}", column(node))
-            }
-            AppAnswer::Defined { definition } => {
-                out.write_all(super::file::write(definition).map_err(io::Error::other)?.as_bytes())
-            }
-            AppAnswer::Said { text, times_ms, node: _, note } => {
-                print_logs(&text.0, times_ms, out)?;
-                note.iter().try_for_each(|note| out.print_note(note))
-            }
-            AppAnswer::Restores(doc) => writeln!(out, "{}", describe_restore(doc)),
-            AppAnswer::Done { name, done, note } => {
-                print_outcome(name, done, out)?;
-                note.iter().try_for_each(|note| out.print_note(note))
-            }
-            AppAnswer::Node(node) => node.show(out),
-            AppAnswer::Secret(SecretDoc { name, set_ms, apps, nodes, .. }) => {
-                let apps =
-                    if apps.is_empty() { "no application".to_owned() } else { apps.join(", ") };
-                let nodes: Vec<String> = nodes.iter().map(|node| short(node).to_string()).collect();
-                writeln!(
-                    out,
-                    "{name:<24} set {}  used by {apps}  readable on {}",
-                    utc(*set_ms),
-                    nodes.join(", ")
-                )
-            }
-            AppAnswer::SecretChanged { name, done, note } => {
-                writeln!(out, "{name} is {done}")?;
-                note.iter().try_for_each(|note| out.print_note(note))
-            }
-            AppAnswer::Executing { .. } | AppAnswer::Output { .. } | AppAnswer::Exited { .. } => {
-                unreachable!("`app exec` prints these itself")
-            }
-            AppAnswer::Rebalanced { moves, dry_run } => print_transfers(moves, *dry_run, out),
-        }
-    }
-}
-
-fn usage(samples: &[UsageDoc], problem: Option<&str>) -> String {
+pub(in crate::cli) fn usage(samples: &[UsageDoc], problem: Option<&str>) -> String {
     let Some(last) = samples.last() else {
         return problem.map_or("not measured yet".to_owned(), plain);
     };
@@ -93,40 +33,11 @@ fn usage(samples: &[UsageDoc], problem: Option<&str>) -> String {
     format!("{cpu} % of a core (peak {peak_cpu} %), {memory} of memory (peak {peak_memory})")
 }
 
-fn print_outcome(name: &str, done: &str, out: &mut Output) -> io::Result<()> {
-    match done {
-        "defined" | "changed" => {
-            writeln!(out, "{name} is {done}; check its progress with `quorate app status {name}`")
-        }
-        "unchanged" => writeln!(out, "{name} is unchanged"),
-        "restored" => writeln!(
-            out,
-            "{name} is restored. Any previous database is quarantined, and `quorate \
-             app status {name}` then shows its path"
-        ),
-        "removed" => writeln!(out, "{name} is removed; its data was not deleted"),
-        "ending" => writeln!(
-            out,
-            "{name} is removed but has not exited yet: `quorate node list` shows where it is running"
-        ),
-        "moves" => writeln!(
-            out,
-            "requested the move of {name}; `quorate app status {name}` shows when it has moved"
-        ),
-        "rolled_back" => writeln!(
-            out,
-            "{name} has its previous definition; check its progress with `quorate app status {name}`"
-        ),
-        "renews" => {
-            writeln!(out, "ordering new certificates; `quorate app status {name}` shows the result")
-        }
-        "stops" => writeln!(out, "{name} is stopping"),
-        "starts" => writeln!(out, "{name} is starting"),
-        done => writeln!(out, "{name} {done}"),
-    }
-}
-
-fn print_transfers(moves: &[TransferDoc], dry_run: bool, out: &mut Output) -> io::Result<()> {
+pub(in crate::cli) fn print_transfers(
+    moves: &[TransferDoc],
+    dry_run: bool,
+    out: &mut Output,
+) -> io::Result<()> {
     if moves.is_empty() {
         writeln!(out, "nothing to move: no singleton has a suitable node with less load")?;
     }
@@ -378,7 +289,11 @@ impl Show for NodeDoc {
 
 /// Prints a program's output: verbatim to a pipe or file, and with control characters escaped at a
 /// terminal.
-fn print_logs(text: &[u8], times_ms: &[u64], out: &mut Output) -> io::Result<()> {
+pub(in crate::cli) fn print_logs(
+    text: &[u8],
+    times_ms: &[u64],
+    out: &mut Output,
+) -> io::Result<()> {
     let (times, is_terminal) = (out.has_times(), out.is_terminal());
     if !times && !is_terminal {
         return out.write_all(text);
@@ -416,7 +331,7 @@ fn sanitize_line(line: &[u8]) -> String {
 }
 
 /// Escapes untrusted text so that it is safe to print at a terminal.
-fn plain(text: &str) -> String {
+pub(in crate::cli) fn plain(text: &str) -> String {
     line(&Blob::from(text.as_bytes()))
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use quorate_control::protocol::app::AppAsk;
-use quorate_control::protocol::{Code, Failure, Request};
+use quorate_control::protocol::{Failure, Request};
 use quorate_core::apps::secrets::SecretName;
 use quorate_platform::sys::{self, IsTerminal};
 use quorate_secrets::MAX_VALUE_BYTES;
@@ -44,12 +44,11 @@ pub(in crate::cli) fn request(command: SecretCommand) -> Result<Request, Failure
         SecretCommand::Remove { name } => AppAsk::RemoveSecret { name },
         SecretCommand::Set { value: Some(_), .. } => {
             let message = "other users can see a command's arguments: give the value at the prompt, on standard input, or with --file";
-            return Err(Failure::new(Code::Usage, message));
+            return Err(Failure::usage(message));
         }
         SecretCommand::Set { name, file, .. } => {
-            let name = name
-                .parse::<SecretName>()
-                .map_err(|wrong| Failure::new(Code::Usage, wrong.to_string()))?;
+            let name =
+                name.parse::<SecretName>().map_err(|wrong| Failure::usage(wrong.to_string()))?;
             let value = match file {
                 None if sys::stdin().is_terminal() => prompt(&name)
                     .map_err(|error| input::unreadable(Path::new("the terminal"), &error))?,

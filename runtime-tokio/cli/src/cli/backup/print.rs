@@ -1,49 +1,19 @@
 //! The output of `quorate backup`.
 
-use std::io::{self, Write};
-
 use quorate_backup::{Collected, Listing, Location, Manifest};
 use quorate_control::protocol::Failure;
-use quorate_control::protocol::backup::{
-    BackupAnswer, BackupDoc, BackupStatusDoc, CreatedDoc, RestoreScope,
-};
+use quorate_control::protocol::backup::{BackupDoc, BackupStatusDoc, RestoreScope};
 use quorate_units::format_millis;
 use serde_json::{Value, json};
 
-use crate::cli::output::{Output, Show};
+use crate::cli::output::Output;
 use crate::cli::text::{size, utc};
 
-impl Show for BackupAnswer {
-    fn show(&self, output: &mut Output) -> io::Result<()> {
-        if let BackupAnswer::Snapshots { location, snapshots, damaged } = self {
-            writeln!(output, "{} in {location}", count(snapshots.len() as u64, "snapshot"))?;
-            snapshots.iter().try_for_each(|it| writeln!(output, "{}", summary(it)))?;
-            return damaged.iter().try_for_each(|id| writeln!(output, "{id}  DAMAGED"));
-        }
-        let BackupAnswer::Created(created) = self else { return Ok(()) };
-        let CreatedDoc { backup, location, encrypted, stored_bytes, deleted, .. } = &**created;
-        let encrypted = if *encrypted { ", encrypted" } else { "" };
-        writeln!(output, "backup {} in {location}", backup.id)?;
-        writeln!(output, "contents  {}", contents(backup))?;
-        writeln!(
-            output,
-            "size      {}; {} written{encrypted}",
-            size(backup.bytes),
-            size(*stored_bytes)
-        )?;
-        if !deleted.is_empty() {
-            writeln!(output, "deleted   {}", deleted.join(", "))?;
-        }
-        backup.notes.iter().try_for_each(|note| writeln!(output, "note      {note}"))?;
-        backup.missing.iter().try_for_each(|what| writeln!(output, "MISSING   {what}"))
-    }
-}
-
-fn count(number: u64, noun: &str) -> String {
+pub(super) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-fn contents(backup: &BackupDoc) -> String {
+pub(super) fn contents(backup: &BackupDoc) -> String {
     // A snapshot of one application has no store.
     if backup.stores.is_empty() && !backup.databases.is_empty() {
         return backup.databases.join(", ");
@@ -69,7 +39,7 @@ fn print_json_or_text(output: &mut Output, document: &Value, text: &str) -> Resu
     output.raw(line.as_bytes())
 }
 
-fn summary(backup: &BackupDoc) -> String {
+pub(super) fn summary(backup: &BackupDoc) -> String {
     let shipped = backup.increments.map_or_else(String::new, |it| {
         format!("; {} up to {}", count(it.count, "increment"), utc(it.until_ms))
     });

@@ -80,10 +80,7 @@ fn scope(store: Option<String>, args: &Restore) -> Result<RestoreScope, Failure>
         }
         (None, Some(name), None) => RestoreScope::App { name },
         _ => {
-            return Err(Failure::new(
-                Code::Usage,
-                "give either --app, or --store with an optional --into",
-            ));
+            return Err(Failure::usage("give either --app, or --store with an optional --into"));
         }
     })
 }
@@ -103,7 +100,7 @@ async fn confirm(
         {
             tokio::task::spawn_blocking(move || require_confirmation(&what))
                 .await
-                .map_err(|error| Failure::new(Code::Failed, error.to_string()))??;
+                .map_err(|error| Failure::failed(error.to_string()))??;
             options.overwrite = true;
         }
     }

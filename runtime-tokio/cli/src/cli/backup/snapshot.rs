@@ -4,7 +4,7 @@ use std::io::{Seek, Write};
 use std::path::Path;
 
 use quorate_control::protocol::backup::{BackupAnswer, BackupAsk};
-use quorate_control::protocol::{Code, Failure, Reply};
+use quorate_control::protocol::{Failure, Reply};
 use serde_json::json;
 
 use super::{ask, report};
@@ -34,7 +34,7 @@ pub(in crate::cli) async fn run(
     match ask(data, request).await?.next().await? {
         Some(Reply::Backup(BackupAnswer::Created(created))) => report(*created, output),
         Some(reply) => output.reply(&reply).and_then(|_| output.end()),
-        None => Err(Failure::new(Code::Failed, "the node sent no reply")),
+        None => Err(Failure::failed("the node sent no reply")),
     }
 }
 
@@ -52,12 +52,9 @@ async fn export(
         .map(|end| format!("{shown}{end}"))
         .find(|it| Path::new(it).exists())
     {
-        return Err(Failure::new(
-            Code::Refused,
-            format!("{taken} already exists: choose another file name"),
-        ));
+        return Err(Failure::refused(format!("{taken} already exists: choose another file name")));
     }
-    let failed = |error| Failure::new(Code::Storage, format!("cannot write {shown}: {error}"));
+    let failed = |error| Failure::storage(format!("cannot write {shown}: {error}"));
     let mut file =
         tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path)).map_err(failed)?;
     let (mut session, mut defect) = (ask(data, request).await?, None);
@@ -75,7 +72,7 @@ async fn export(
     let bytes = file.as_file().sync_all().and_then(|()| file.stream_position()).map_err(failed)?;
     file.persist_noclobber(path).map_err(|error| failed(error.error))?;
     if let Some(what) = defect {
-        return Err(Failure::new(Code::Storage, format!("{shown} was written, but is not {what}")));
+        return Err(Failure::storage(format!("{shown} was written, but is not {what}")));
     }
     let line = match output.is_json() {
         true => json!({ "file": shown, "bytes": bytes }).to_string(),

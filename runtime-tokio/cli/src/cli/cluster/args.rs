@@ -1,11 +1,23 @@
-//! Arguments of the commands that need a cluster.
+//! The commands that need a cluster: their arguments, their requests and the text of their answers.
 
 use std::ffi::OsString;
+use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::calls::millis;
 use super::syntax::{Fence, duration, fence};
+use super::{print, syntax};
+use crate::cli::input::{blob, value_or_stdin};
+use crate::cli::output::{Output, OutputKind, Show};
+use crate::cli::text::{KEY_COLUMN, line, short};
+use quorate_control::protocol::cluster::{
+    Answer, Ask, GivenDoc, ReadDoc, SeatDoc, TargetDoc, TxnDoc,
+};
+use quorate_control::protocol::{Failure, Request};
+use quorate_core::registry::kv::MAX_VALUE_BYTES;
+use quorate_units::format_millis_exact;
 
 mod ranges;
 
@@ -252,7 +264,7 @@ pub(in crate::cli) enum RegCommand {
         once: bool,
     },
     /// Run an atomic transaction: one list of steps if all conditions hold, another if not
-    #[command(after_help = super::syntax::TXN_HELP)]
+    #[command(after_help = syntax::TXN_HELP)]
     Txn {
         /// A condition (repeatable)
         #[arg(long = "if", value_name = "CONDITION")]
@@ -346,4 +358,250 @@ pub(in crate::cli) struct ReadArgs {
     /// most 5%, which a paused virtual machine can violate
     #[arg(long, conflicts_with = "local")]
     pub(super) by_lease: bool,
+}
+
+/// Timeout, in milliseconds, for requests that the node can answer without contacting others.
+const LOCAL_TIMEOUT_MS: u64 = 5_000;
+
+/// Converts a `quorate cluster` command into its control request.
+pub(in crate::cli) fn cluster_request(command: ClusterCommand) -> Request {
+    match command {
+        ClusterCommand::Init => with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Init),
+        ClusterCommand::Add { node, witness, learner, limit } => {
+            let seat = match (witness, learner) {
+                (true, _) => SeatDoc::Witness,
+                (_, true) => SeatDoc::Learner,
+                _ => SeatDoc::Voter,
+            };
+            with_timeout_ms(millis(limit.timeout), Ask::Add { node, seat })
+        }
+        ClusterCommand::Remove { node, limit } => within(limit, Ask::Remove { node }),
+        ClusterCommand::Dissolve { limit } => within(limit, Ask::Dissolve),
+        ClusterCommand::Recover { without } => {
+            with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Recover { without })
+        }
+        ClusterCommand::Promote { node, limit } => within(limit, Ask::Promote { node }),
+        ClusterCommand::TransferLeader { node, limit } => {
+            within(limit, Ask::TransferLeader { to: node })
+        }
+        ClusterCommand::Upgrade { limit } => within(limit, Ask::Upgrade),
+        ClusterCommand::Status => with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Status),
+    }
+}
+
+/// Converts a `quorate reg` command into its control request.
+pub(in crate::cli) fn reg_request(command: RegCommand) -> Result<Request, Failure> {
+    Ok(match command {
+        RegCommand::Get { key, read: consistency, limit } => {
+            within(limit, Ask::Get { key: blob(key), read: read(consistency) })
+        }
+        RegCommand::Put { key, value, prev_revision, with, limit } => {
+            let given = GivenDoc { previous: prev_revision, fence: with.fence.map(Into::into) };
+            let (key, value) = (blob(key), value_or_stdin(value, MAX_VALUE_BYTES)?);
+            within(limit, Ask::Put { key, value, lease: with.lease, given })
+        }
+        RegCommand::Cas { key, expected, value, with, limit } => {
+            let (key, expected, value) =
+                (blob(key), blob(expected), value_or_stdin(value, MAX_VALUE_BYTES)?);
+            let fence = with.fence.map(Into::into);
+            within(limit, Ask::Cas { key, expected, value, lease: with.lease, fence })
+        }
+        RegCommand::Delete { key, prev_revision, fence, limit } => {
+            let given = GivenDoc { previous: prev_revision, fence: fence.map(Into::into) };
+            within(limit, Ask::Delete { key: blob(key), given })
+        }
+        RegCommand::List { prefix, limit, keys_only, read: consistency, deadline } => {
+            let prefix = prefix.map(blob).unwrap_or_default();
+            within(deadline, Ask::List { prefix, limit, keys_only, read: read(consistency) })
+        }
+        RegCommand::Watch { prefix, key, name, from, once: _ } => {
+            let target = match (key, name) {
+                (Some(key), _) => TargetDoc::Key(blob(key)),
+                (None, Some(name)) => TargetDoc::Name(blob(name)),
+                (None, None) => TargetDoc::Prefix(prefix.map(blob).unwrap_or_default()),
+            };
+            with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Watch { target, from })
+        }
+        RegCommand::Txn { compare, then, otherwise, fence, limit } => {
+            let steps = |steps: Vec<OsString>| {
+                steps.into_iter().map(syntax::step).collect::<Result<_, _>>()
+            };
+            let txn = TxnDoc {
+                compare: compare.into_iter().map(syntax::condition).collect::<Result<_, _>>()?,
+                then: steps(then)?,
+                otherwise: steps(otherwise)?,
+                fence: fence.map(Into::into),
+            };
+            within(limit, Ask::Txn(txn))
+        }
+        RegCommand::Range(range) => {
+            let (limit, read) = (range.deadline, read(range.read));
+            within(limit, Ask::Range { select: range.into(), read })
+        }
+        RegCommand::DeleteRange(delete) => within(delete.limit, delete.into()),
+        RegCommand::WatchRange(watch) => with_timeout_ms(LOCAL_TIMEOUT_MS, watch.into()),
+        RegCommand::Compact { revision, limit } => within(limit, Ask::Compact { revision }),
+        RegCommand::Limits(limits) => within(limits.limit, limits.into()),
+        RegCommand::Import(_) => unreachable!("an import is not a single request"),
+        RegCommand::Lease { command } => match command {
+            LeaseCommand::Grant { ttl, id, limit } => {
+                let ttl_ms = millis(ttl);
+                within(
+                    limit,
+                    id.map_or(Ask::Grant { ttl_ms }, |lease| Ask::GrantId { lease, ttl_ms }),
+                )
+            }
+            LeaseCommand::KeepAlive { lease, limit } => within(limit, Ask::KeepAlive { lease }),
+            LeaseCommand::Revoke { lease, limit } => within(limit, Ask::Revoke { lease }),
+        },
+    })
+}
+
+/// Builds the control request for `quorate stepdown`.
+pub(in crate::cli) fn step_down_request(StepDown { name, to, limit }: StepDown) -> Request {
+    with_timeout_ms(millis(limit.timeout), Ask::StepDown { name: blob(name), to })
+}
+
+/// Builds the control request for `quorate wait-leader`.
+pub(in crate::cli) fn wait_leader_request(WaitLeader { name, timeout }: WaitLeader) -> Request {
+    with_timeout_ms(millis(timeout), Ask::WaitLeader { name: blob(name) })
+}
+
+fn with_timeout_ms(timeout_ms: u64, request: Ask) -> Request {
+    Request::Cluster { timeout_ms, ask: Box::new(request) }
+}
+
+fn within(limit: RequestTimeout, request: Ask) -> Request {
+    with_timeout_ms(millis(limit.timeout), request)
+}
+
+fn read(ReadArgs { local, by_lease }: ReadArgs) -> ReadDoc {
+    match (local, by_lease) {
+        (true, _) => ReadDoc::Local,
+        (_, true) => ReadDoc::ByLease,
+        _ => ReadDoc::Linearizable,
+    }
+}
+
+impl Show for Answer {
+    #[allow(clippy::too_many_lines, reason = "one short match arm for each of many requests")]
+    fn show(&self, out: &mut Output) -> io::Result<()> {
+        match self {
+            Answer::Item(item) if out.shows() == OutputKind::Value => {
+                out.value(&item.value.0)?;
+                out.print_note(&print::key_metadata(item))
+            }
+            Answer::Made { cluster } => writeln!(
+                out,
+                "created the cluster {cluster}, with this node as its only voter\nAdd two more \
+                 voters to tolerate the failure of any one: quorate cluster add NODE-ID"
+            ),
+            Answer::Seated { node, seat } => {
+                let seat = match seat {
+                    SeatDoc::Voter => "is a voter",
+                    SeatDoc::Witness => "is a witness",
+                    SeatDoc::Learner => "is a learner",
+                };
+                writeln!(out, "{} {seat}", short(node))
+            }
+            Answer::Unseated { node } => {
+                writeln!(out, "{} was removed from the cluster", short(node))
+            }
+            Answer::Dissolved => {
+                writeln!(
+                    out,
+                    "dissolved the cluster; this node can now create a cluster or be added to one"
+                )
+            }
+            Answer::Upgraded { feature_level, previous_level }
+                if feature_level == previous_level =>
+            {
+                writeln!(out, "the cluster is already at feature level {feature_level}")
+            }
+            Answer::Upgraded { feature_level, previous_level } => {
+                writeln!(out, "raised the feature level from {previous_level} to {feature_level}")
+            }
+            Answer::Transferred { leader, previous_leader } if leader == previous_leader => {
+                writeln!(out, "{} is already the leader", short(leader))
+            }
+            Answer::Transferred { leader, previous_leader } => {
+                let (from, to) = (short(previous_leader), short(leader));
+                writeln!(out, "transferred the leadership from {from} to {to}")
+            }
+            Answer::Recovered { cluster, revision } => writeln!(
+                out,
+                "recovered: this node is the only voter of the new cluster {cluster}, from \
+                 revision {revision}\nRegistry writes and database commits that it had not received \
+                 are lost\nNodes that return leave the old cluster; then add them: \
+                 quorate cluster add NODE-ID\nAdd an etcd member with an empty disk by `etcdctl member add`"
+            ),
+            Answer::Standing(status) => match &status.external {
+                Some(external) => print::table(out, &print::external_rows(status, external)),
+                None => print::print_status(out, status),
+            },
+            Answer::Item(item) => print::row(out, item),
+            Answer::Written { revision, .. }
+            | Answer::Deleted { revision }
+            | Answer::Done { revision } => writeln!(out, "revision {revision}"),
+            Answer::Txn { revision, held: verdict, outcomes } => {
+                let verdict = if *verdict { "succeeded" } else { "conditions failed" };
+                writeln!(out, "{verdict}, revision {revision}")?;
+                outcomes.iter().try_for_each(|of| print::outcome(out, of, 1))
+            }
+            Answer::Change(change) => print::changed(out, change),
+            Answer::Granted { lease, .. } if !out.is_terminal() => writeln!(out, "{lease}"),
+            Answer::Granted { lease, ttl_ms } => {
+                writeln!(out, "lease {lease}, TTL {}", format_millis_exact(*ttl_ms))
+            }
+            Answer::Renewed { ttl_ms, .. } => {
+                writeln!(out, "renewed for {}", format_millis_exact(*ttl_ms))
+            }
+            Answer::Held { token } => writeln!(out, "acquired, token {token}"),
+            Answer::Queued { before, token, .. } => {
+                writeln!(
+                    out,
+                    "queued behind {before} other candidates; the holder's token is {token}"
+                )
+            }
+            Answer::SteppedDown { token, next } => {
+                let next = match next {
+                    Some(next) => {
+                        format!("{} holds it now, token {}", short(&next.node), next.token)
+                    }
+                    None => "there is no holder now".to_owned(),
+                };
+                writeln!(out, "the holder with token {token} stepped down; {next}")
+            }
+            Answer::Name { holder, waiting, .. } => {
+                writeln!(out, "{}; {waiting} waiting", print::held_by(holder.as_ref()))
+            }
+            Answer::Range { revision, count, more } => {
+                let more = if *more && out.shown() > 1 { "; the limit cut some off" } else { "" };
+                writeln!(out, "{} at revision {revision}{more}", print::keys(*count))
+            }
+            Answer::DeletedRange { revision, count } => {
+                writeln!(out, "deleted {}, revision {revision}", print::keys(*count))
+            }
+            Answer::RangeChange { revision, key, item, previous } => {
+                let value = item.as_ref().map(|it| line(&it.value)).unwrap_or_default();
+                let previous = previous
+                    .as_ref()
+                    .map(|it| format!("  (was {})", line(&it.value)))
+                    .unwrap_or_default();
+                let mark = if item.is_some() { '*' } else { '-' };
+                writeln!(out, "{mark} {revision:>8}  {:<KEY_COLUMN$} {value}{previous}", line(key))
+            }
+            Answer::Progress { revision } => {
+                writeln!(out, "-- complete up to revision {revision} --")
+            }
+            Answer::Limits(usage) => print::table(out, &print::usage_rows(usage)),
+            Answer::Leader(holder) => {
+                let value = match holder.value.0.is_empty() {
+                    true => String::new(),
+                    false => format!(", value {}", line(&holder.value)),
+                };
+                writeln!(out, "{} leads, token {}{value}", short(&holder.node), holder.token)
+            }
+        }
+    }
 }

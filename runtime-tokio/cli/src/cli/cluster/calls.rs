@@ -261,5 +261,5 @@ impl NodeConnection {
 }
 
 fn unexpected(answer: &Answer) -> Failure {
-    Failure::new(Code::Failed, format!("unexpected reply from the node: {answer:?}"))
+    Failure::failed(format!("unexpected reply from the node: {answer:?}"))
 }

@@ -74,7 +74,7 @@ impl Child {
         environment: &[(&str, OsString)],
     ) -> Result<Child, Failure> {
         let [program, arguments @ ..] = command else {
-            return Err(Failure::new(Code::Usage, "there is no command to run"));
+            return Err(Failure::usage("there is no command to run"));
         };
         let failed = |error: io::Error| {
             let code = match error.kind() {
@@ -129,7 +129,7 @@ impl Child {
             let job_signal = tokio::select! {
                 biased;
                 status = process.wait() => {
-                    let failed = |error: io::Error| Failure::new(Code::Failed, format!("cannot wait for the command: {error}"));
+                    let failed = |error: io::Error| Failure::failed(format!("cannot wait for the command: {error}"));
                     return status.map_err(failed);
                 }
                 _ = changes.recv() => None,

@@ -20,147 +20,18 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use quorate_core::cluster::Loss;
-use quorate_core::registry::kv::MAX_VALUE_BYTES;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::input::{blob, value_or_stdin};
+use super::input::blob;
 use super::output::{note, print_line};
-use args::{
-    ClusterCommand, Leader, LeaseCommand, Lock, ReadArgs, RegCommand, RequestTimeout, StepDown,
-    WaitLeader,
-};
+use args::{Leader, Lock};
 use calls::{BEST_EFFORT_TIMEOUT, REQUEST_TIMEOUT, RETRY, millis};
 use child::Child;
 use hold::{CampaignOutcome, CampaignParams, Candidacy, HeldLock, campaign};
-use quorate_control::protocol::cluster::{
-    Ask, GivenDoc, HolderDoc, ReadDoc, SeatDoc, TargetDoc, TxnDoc,
-};
-use quorate_control::protocol::{Blob, Code, Failure, Request};
+use quorate_control::protocol::cluster::HolderDoc;
+use quorate_control::protocol::{Blob, Code, Failure};
 use quorate_units::format_millis;
 use signals::Signals;
-
-/// Timeout, in milliseconds, for requests that the node can answer without contacting others.
-const LOCAL_TIMEOUT_MS: u64 = 5_000;
-
-/// Converts a `quorate cluster` command into its control request.
-pub(super) fn cluster_request(command: ClusterCommand) -> Request {
-    match command {
-        ClusterCommand::Init => with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Init),
-        ClusterCommand::Add { node, witness, learner, limit } => {
-            let seat = match (witness, learner) {
-                (true, _) => SeatDoc::Witness,
-                (_, true) => SeatDoc::Learner,
-                _ => SeatDoc::Voter,
-            };
-            with_timeout_ms(millis(limit.timeout), Ask::Add { node, seat })
-        }
-        ClusterCommand::Remove { node, limit } => within(limit, Ask::Remove { node }),
-        ClusterCommand::Dissolve { limit } => within(limit, Ask::Dissolve),
-        ClusterCommand::Recover { without } => {
-            with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Recover { without })
-        }
-        ClusterCommand::Promote { node, limit } => within(limit, Ask::Promote { node }),
-        ClusterCommand::TransferLeader { node, limit } => {
-            within(limit, Ask::TransferLeader { to: node })
-        }
-        ClusterCommand::Upgrade { limit } => within(limit, Ask::Upgrade),
-        ClusterCommand::Status => with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Status),
-    }
-}
-
-/// Converts a `quorate reg` command into its control request.
-pub(super) fn reg_request(command: RegCommand) -> Result<Request, Failure> {
-    Ok(match command {
-        RegCommand::Get { key, read: consistency, limit } => {
-            within(limit, Ask::Get { key: blob(key), read: read(consistency) })
-        }
-        RegCommand::Put { key, value, prev_revision, with, limit } => {
-            let given = GivenDoc { previous: prev_revision, fence: with.fence.map(Into::into) };
-            let (key, value) = (blob(key), value_or_stdin(value, MAX_VALUE_BYTES)?);
-            within(limit, Ask::Put { key, value, lease: with.lease, given })
-        }
-        RegCommand::Cas { key, expected, value, with, limit } => {
-            let (key, expected, value) =
-                (blob(key), blob(expected), value_or_stdin(value, MAX_VALUE_BYTES)?);
-            let fence = with.fence.map(Into::into);
-            within(limit, Ask::Cas { key, expected, value, lease: with.lease, fence })
-        }
-        RegCommand::Delete { key, prev_revision, fence, limit } => {
-            let given = GivenDoc { previous: prev_revision, fence: fence.map(Into::into) };
-            within(limit, Ask::Delete { key: blob(key), given })
-        }
-        RegCommand::List { prefix, limit, keys_only, read: consistency, deadline } => {
-            let prefix = prefix.map(blob).unwrap_or_default();
-            within(deadline, Ask::List { prefix, limit, keys_only, read: read(consistency) })
-        }
-        RegCommand::Watch { prefix, key, name, from, once: _ } => {
-            let target = match (key, name) {
-                (Some(key), _) => TargetDoc::Key(blob(key)),
-                (None, Some(name)) => TargetDoc::Name(blob(name)),
-                (None, None) => TargetDoc::Prefix(prefix.map(blob).unwrap_or_default()),
-            };
-            with_timeout_ms(LOCAL_TIMEOUT_MS, Ask::Watch { target, from })
-        }
-        RegCommand::Txn { compare, then, otherwise, fence, limit } => {
-            let steps = |steps: Vec<OsString>| {
-                steps.into_iter().map(syntax::step).collect::<Result<_, _>>()
-            };
-            let txn = TxnDoc {
-                compare: compare.into_iter().map(syntax::condition).collect::<Result<_, _>>()?,
-                then: steps(then)?,
-                otherwise: steps(otherwise)?,
-                fence: fence.map(Into::into),
-            };
-            within(limit, Ask::Txn(txn))
-        }
-        RegCommand::Range(range) => {
-            let (limit, read) = (range.deadline, read(range.read));
-            within(limit, Ask::Range { select: range.into(), read })
-        }
-        RegCommand::DeleteRange(delete) => within(delete.limit, delete.into()),
-        RegCommand::WatchRange(watch) => with_timeout_ms(LOCAL_TIMEOUT_MS, watch.into()),
-        RegCommand::Compact { revision, limit } => within(limit, Ask::Compact { revision }),
-        RegCommand::Limits(limits) => within(limits.limit, limits.into()),
-        RegCommand::Import(_) => unreachable!("an import is not a single request"),
-        RegCommand::Lease { command } => match command {
-            LeaseCommand::Grant { ttl, id, limit } => {
-                let ttl_ms = millis(ttl);
-                within(
-                    limit,
-                    id.map_or(Ask::Grant { ttl_ms }, |lease| Ask::GrantId { lease, ttl_ms }),
-                )
-            }
-            LeaseCommand::KeepAlive { lease, limit } => within(limit, Ask::KeepAlive { lease }),
-            LeaseCommand::Revoke { lease, limit } => within(limit, Ask::Revoke { lease }),
-        },
-    })
-}
-
-/// Builds the control request for `quorate stepdown`.
-pub(super) fn step_down_request(StepDown { name, to, limit }: StepDown) -> Request {
-    with_timeout_ms(millis(limit.timeout), Ask::StepDown { name: blob(name), to })
-}
-
-/// Builds the control request for `quorate wait-leader`.
-pub(super) fn wait_leader_request(WaitLeader { name, timeout }: WaitLeader) -> Request {
-    with_timeout_ms(millis(timeout), Ask::WaitLeader { name: blob(name) })
-}
-
-fn with_timeout_ms(timeout_ms: u64, request: Ask) -> Request {
-    Request::Cluster { timeout_ms, ask: Box::new(request) }
-}
-
-fn within(limit: RequestTimeout, request: Ask) -> Request {
-    with_timeout_ms(millis(limit.timeout), request)
-}
-
-fn read(ReadArgs { local, by_lease }: ReadArgs) -> ReadDoc {
-    match (local, by_lease) {
-        (true, _) => ReadDoc::Local,
-        (_, true) => ReadDoc::ByLease,
-        _ => ReadDoc::Linearizable,
-    }
-}
 
 /// Runs `quorate leader`.
 pub(super) async fn lead(data: &Path, leader: Leader, json: bool) -> Result<ExitCode, Failure> {

@@ -2,142 +2,19 @@
 
 use std::io::{self, Write};
 
-use crate::cli::output::{Output, OutputKind, Show};
+use crate::cli::output::Output;
 use crate::cli::text::{KEY_COLUMN, size};
 use quorate_control::protocol::Blob;
 use quorate_control::protocol::cluster::{
-    Answer, ChangeDoc, ClusterDoc, HolderDoc, KeyDoc, OutcomeDoc, SeatDoc, SeatedDoc,
+    ChangeDoc, ClusterDoc, HolderDoc, KeyDoc, OutcomeDoc, SeatDoc, SeatedDoc,
 };
 
 use quorate_control::protocol::ranges::{EtcdDoc, ExternalDoc, UsageDoc};
-use quorate_units::{format_millis, format_millis_exact};
+use quorate_units::format_millis;
 
 pub(super) use crate::cli::text::{line, short as short_id};
 
-impl Show for Answer {
-    #[allow(clippy::too_many_lines, reason = "one short match arm for each of many requests")]
-    fn show(&self, out: &mut Output) -> io::Result<()> {
-        match self {
-            Answer::Item(item) if out.shows() == OutputKind::Value => {
-                out.value(&item.value.0)?;
-                out.print_note(&key_metadata(item))
-            }
-            Answer::Made { cluster } => writeln!(
-                out,
-                "created the cluster {cluster}, with this node as its only voter\nAdd two more \
-                 voters to tolerate the failure of any one: quorate cluster add NODE-ID"
-            ),
-            Answer::Seated { node, seat } => {
-                let seat = match seat {
-                    SeatDoc::Voter => "is a voter",
-                    SeatDoc::Witness => "is a witness",
-                    SeatDoc::Learner => "is a learner",
-                };
-                writeln!(out, "{} {seat}", short_id(node))
-            }
-            Answer::Unseated { node } => {
-                writeln!(out, "{} was removed from the cluster", short_id(node))
-            }
-            Answer::Dissolved => {
-                writeln!(
-                    out,
-                    "dissolved the cluster; this node can now create a cluster or be added to one"
-                )
-            }
-            Answer::Upgraded { feature_level, previous_level }
-                if feature_level == previous_level =>
-            {
-                writeln!(out, "the cluster is already at feature level {feature_level}")
-            }
-            Answer::Upgraded { feature_level, previous_level } => {
-                writeln!(out, "raised the feature level from {previous_level} to {feature_level}")
-            }
-            Answer::Transferred { leader, previous_leader } if leader == previous_leader => {
-                writeln!(out, "{} is already the leader", short_id(leader))
-            }
-            Answer::Transferred { leader, previous_leader } => {
-                let (from, to) = (short_id(previous_leader), short_id(leader));
-                writeln!(out, "transferred the leadership from {from} to {to}")
-            }
-            Answer::Recovered { cluster, revision } => writeln!(
-                out,
-                "recovered: this node is the only voter of the new cluster {cluster}, from \
-                 revision {revision}\nRegistry writes and database commits that it had not received \
-                 are lost\nNodes that return leave the old cluster; then add them: \
-                 quorate cluster add NODE-ID\nAdd an etcd member with an empty disk by `etcdctl member add`"
-            ),
-            Answer::Standing(status) => match &status.external {
-                Some(external) => table(out, &external_rows(status, external)),
-                None => print_status(out, status),
-            },
-            Answer::Item(item) => row(out, item),
-            Answer::Written { revision, .. }
-            | Answer::Deleted { revision }
-            | Answer::Done { revision } => writeln!(out, "revision {revision}"),
-            Answer::Txn { revision, held: verdict, outcomes } => {
-                let verdict = if *verdict { "succeeded" } else { "conditions failed" };
-                writeln!(out, "{verdict}, revision {revision}")?;
-                outcomes.iter().try_for_each(|of| outcome(out, of, 1))
-            }
-            Answer::Change(change) => changed(out, change),
-            Answer::Granted { lease, .. } if !out.is_terminal() => writeln!(out, "{lease}"),
-            Answer::Granted { lease, ttl_ms } => {
-                writeln!(out, "lease {lease}, TTL {}", format_millis_exact(*ttl_ms))
-            }
-            Answer::Renewed { ttl_ms, .. } => {
-                writeln!(out, "renewed for {}", format_millis_exact(*ttl_ms))
-            }
-            Answer::Held { token } => writeln!(out, "acquired, token {token}"),
-            Answer::Queued { before, token, .. } => {
-                writeln!(
-                    out,
-                    "queued behind {before} other candidates; the holder's token is {token}"
-                )
-            }
-            Answer::SteppedDown { token, next } => {
-                let next = match next {
-                    Some(next) => {
-                        format!("{} holds it now, token {}", short_id(&next.node), next.token)
-                    }
-                    None => "there is no holder now".to_owned(),
-                };
-                writeln!(out, "the holder with token {token} stepped down; {next}")
-            }
-            Answer::Name { holder, waiting, .. } => {
-                writeln!(out, "{}; {waiting} waiting", held_by(holder.as_ref()))
-            }
-            Answer::Range { revision, count, more } => {
-                let more = if *more && out.shown() > 1 { "; the limit cut some off" } else { "" };
-                writeln!(out, "{} at revision {revision}{more}", keys(*count))
-            }
-            Answer::DeletedRange { revision, count } => {
-                writeln!(out, "deleted {}, revision {revision}", keys(*count))
-            }
-            Answer::RangeChange { revision, key, item, previous } => {
-                let value = item.as_ref().map(|it| line(&it.value)).unwrap_or_default();
-                let previous = previous
-                    .as_ref()
-                    .map(|it| format!("  (was {})", line(&it.value)))
-                    .unwrap_or_default();
-                let mark = if item.is_some() { '*' } else { '-' };
-                writeln!(out, "{mark} {revision:>8}  {:<KEY_COLUMN$} {value}{previous}", line(key))
-            }
-            Answer::Progress { revision } => {
-                writeln!(out, "-- complete up to revision {revision} --")
-            }
-            Answer::Limits(usage) => table(out, &usage_rows(usage)),
-            Answer::Leader(holder) => {
-                let value = match holder.value.0.is_empty() {
-                    true => String::new(),
-                    false => format!(", value {}", line(&holder.value)),
-                };
-                writeln!(out, "{} leads, token {}{value}", short_id(&holder.node), holder.token)
-            }
-        }
-    }
-}
-
-fn keys(count: u64) -> String {
+pub(super) fn keys(count: u64) -> String {
     format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }
 
@@ -148,7 +25,7 @@ fn describe_listener(etcd: &EtcdDoc) -> String {
     format!("{url}; connections: {connections}, watches: {watches}{users}{problem}")
 }
 
-fn usage_rows(usage: &UsageDoc) -> [(&'static str, String); 3] {
+pub(super) fn usage_rows(usage: &UsageDoc) -> [(&'static str, String); 3] {
     let (used, limit) = (size(usage.history_bytes), size(usage.history_limit_bytes));
     let age = format_millis(usage.history_limit_ms);
     let files = match usage.snapshot_files {
@@ -164,13 +41,13 @@ fn usage_rows(usage: &UsageDoc) -> [(&'static str, String); 3] {
 }
 
 /// Formats a key's revision, version and lease, which are printed separately from its raw value.
-fn key_metadata(item: &KeyDoc) -> String {
+pub(super) fn key_metadata(item: &KeyDoc) -> String {
     let KeyDoc { mod_revision, version, lease, .. } = item;
     let lease = lease.map(|lease| format!(", attached to lease {lease}")).unwrap_or_default();
     format!("revision {mod_revision}, version {version}{lease}")
 }
 
-fn row(out: &mut Output, item: &KeyDoc) -> io::Result<()> {
+pub(super) fn row(out: &mut Output, item: &KeyDoc) -> io::Result<()> {
     if out.shown() == 1 {
         writeln!(out, "{:<KEY_COLUMN$} {:>8} {:>7}  value", "key", "revision", "version")?;
     }
@@ -180,7 +57,7 @@ fn row(out: &mut Output, item: &KeyDoc) -> io::Result<()> {
     writeln!(out, "{key:<KEY_COLUMN$} {mod_revision:>8} {version:>7}  {value}{lease}")
 }
 
-fn outcome(out: &mut impl Write, result: &OutcomeDoc, depth: usize) -> io::Result<()> {
+pub(super) fn outcome(out: &mut impl Write, result: &OutcomeDoc, depth: usize) -> io::Result<()> {
     write!(out, "{}", "  ".repeat(depth - 1))?;
     match result {
         OutcomeDoc::Txn { held, outcomes } => {
@@ -203,7 +80,7 @@ fn outcome(out: &mut impl Write, result: &OutcomeDoc, depth: usize) -> io::Resul
     }
 }
 
-fn changed(out: &mut impl Write, change: &ChangeDoc) -> io::Result<()> {
+pub(super) fn changed(out: &mut impl Write, change: &ChangeDoc) -> io::Result<()> {
     let mut one = |mark: char, revision: u64, key: &Blob, text: &str| {
         let row = format!("{mark} {revision:>8}  {:<KEY_COLUMN$} {text}", line(key));
         writeln!(out, "{}", row.trim_end())
@@ -219,7 +96,7 @@ fn changed(out: &mut impl Write, change: &ChangeDoc) -> io::Result<()> {
     }
 }
 
-fn held_by(holder: Option<&HolderDoc>) -> String {
+pub(super) fn held_by(holder: Option<&HolderDoc>) -> String {
     match holder {
         None => "no holder".to_owned(),
         Some(HolderDoc { node, token, stepping_down, .. }) => {
@@ -229,7 +106,7 @@ fn held_by(holder: Option<&HolderDoc>) -> String {
     }
 }
 
-fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
+pub(super) fn print_status(out: &mut impl Write, status: &ClusterDoc) -> io::Result<()> {
     let mut rows: Vec<(&str, String)> = Vec::new();
     let mut row = |name, text: String| rows.push((name, text));
     if status.role == "aside" {
@@ -331,7 +208,10 @@ fn condition_rows(status: &ClusterDoc, mut row: impl FnMut(&'static str, String)
 }
 
 /// Formats the status of a registry in etcd.
-fn external_rows(status: &ClusterDoc, external: &ExternalDoc) -> Vec<(&'static str, String)> {
+pub(super) fn external_rows(
+    status: &ClusterDoc,
+    external: &ExternalDoc,
+) -> Vec<(&'static str, String)> {
     let health =
         external.outage().unwrap_or_else(|| format!("reachable through {}", external.member));
     let mut rows =
@@ -410,6 +290,6 @@ fn member_row(status: &ClusterDoc, member: &SeatedDoc) -> String {
     format!("{}  {seat:<16}  {}", short_id(&member.node), notes.join(", ")).trim_end().to_owned()
 }
 
-fn table(out: &mut impl Write, rows: &[(&str, String)]) -> io::Result<()> {
+pub(super) fn table(out: &mut impl Write, rows: &[(&str, String)]) -> io::Result<()> {
     rows.iter().try_for_each(|(name, text)| writeln!(out, "{name:<13}{text}"))
 }

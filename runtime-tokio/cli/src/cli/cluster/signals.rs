@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use tokio::signal::unix::Signal as Stream;
 
 use crate::cli::signals::listen_unless_ignored;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 /// Listeners for the signals to forward. A signal that was ignored at startup stays ignored, in
 /// this process and in the command, so that `nohup` protects both.
@@ -30,7 +30,7 @@ impl Signals {
         };
         let streams = kinds.into_iter().filter_map(|kind| heed(kind).transpose());
         let streams = streams.collect::<io::Result<_>>();
-        let streams = streams.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
+        let streams = streams.map_err(|error| Failure::failed(error.to_string()))?;
         Ok(Signals { streams })
     }
 

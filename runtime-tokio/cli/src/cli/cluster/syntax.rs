@@ -7,7 +7,7 @@ use crate::cli::quoting::split;
 use quorate_control::protocol::cluster::{
     CompareDoc, FenceDoc, OpDoc, RelationDoc, SubjectDoc, TxnDoc,
 };
-use quorate_control::protocol::{Blob, Code, Failure};
+use quorate_control::protocol::{Blob, Failure};
 use quorate_units::{ParseError, parse_millis_or_seconds};
 
 pub(super) const TXN_HELP: &str = "\
@@ -129,7 +129,7 @@ fn words(text: &OsString) -> Result<Vec<String>, Failure> {
 fn syntax_error(what: &str, text: &OsString) -> Failure {
     let message =
         format!("invalid {what} `{}`; see `quorate reg txn --help` for the syntax", text.display());
-    Failure::new(Code::Usage, message)
+    Failure::usage(message)
 }
 
 fn blob(text: &str) -> Blob {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use quorate_control::protocol::app::AppAsk;
-use quorate_control::protocol::{Code, Failure, Request};
+use quorate_control::protocol::{Failure, Request};
 use quorate_control::session::Session;
 use serde_json::json;
 
@@ -20,7 +20,7 @@ Count them:                  curl http://127.0.0.1:8080/
 pub(super) async fn apply(data: &Path) -> Result<(), Failure> {
     let program = data.with_file_name("shop.py");
     let failed = |error: &dyn std::error::Error| {
-        Failure::new(Code::Failed, format!("cannot install {}: {error}", program.display()))
+        Failure::failed(format!("cannot install {}: {error}", program.display()))
     };
     std::fs::write(&program, PROGRAM).map_err(|error| failed(&error))?;
     let definition = json!({
@@ -33,7 +33,6 @@ pub(super) async fn apply(data: &Path) -> Result<(), Failure> {
     let definition = serde_json::from_value(definition).map_err(|error| failed(&error))?;
     let ask = Box::new(AppAsk::Apply { definition });
     let mut session = Session::open(data, true).await?;
-    session.ask(Request::App { timeout_ms: TIMEOUT_MS, ask }).await?;
-    while session.next().await?.is_some() {}
+    session.last_reply(Request::App { timeout_ms: TIMEOUT_MS, ask }).await?;
     Ok(())
 }

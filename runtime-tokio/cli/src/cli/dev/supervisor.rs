@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use quorate_control::dev::LOCK;
 use quorate_control::protocol::dev::{DevAsk, DevNodeDoc};
-use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::session::Session;
 use quorate_control::{lines, socket};
 use quorate_core::hash::Hash;
@@ -94,12 +94,12 @@ pub(super) async fn run(
 }
 
 fn at(path: &Path) -> impl Fn(io::Error) -> Failure + '_ {
-    move |error| Failure::new(Code::Failed, format!("{}: {error}", path.display()))
+    move |error| Failure::failed(format!("{}: {error}", path.display()))
 }
 
 /// Creates and locks the directory, with a new secret in it.
 fn prepare(dir: &Path, fresh: bool) -> Result<File, Failure> {
-    let refused = |why: &str| Failure::new(Code::Refused, format!("{} {why}", dir.display()));
+    let refused = |why: &str| Failure::refused(format!("{} {why}", dir.display()));
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(at(dir))?;
     if !dir.join(LOCK).exists() && fs::read_dir(dir).map_err(at(dir))?.next().is_some() {
         return Err(refused("is not empty, and was not created by `quorate dev`: change --dir"));
@@ -150,7 +150,7 @@ async fn serve(
 
 async fn apply(nodes: &mut [DevNode], operation: DevAsk) -> Result<Vec<DevNodeDoc>, Failure> {
     if operation.node().is_some_and(|name| !NAMES.contains(&name)) {
-        return Err(Failure::new(Code::NotFound, "the nodes are n1, n2 and n3"));
+        return Err(Failure::not_found("the nodes are n1, n2 and n3"));
     }
     nodes.iter_mut().for_each(DevNode::reap);
     let mut started = Vec::new();
@@ -236,7 +236,7 @@ impl DevNode {
             let log = fs::read_to_string(self.log()).unwrap_or_default();
             let last = log.lines().last().unwrap_or_default().trim_start_matches("quorate: ");
             let message = format!("{} did not start: {last} ({})", self.name, self.log().display());
-            return Err(Failure::new(Code::Failed, message));
+            return Err(Failure::failed(message));
         }
         let reply = self.ask(Request::Status { quick: true }).await;
         let Ok(Some(Reply::Status(status))) = reply else { return Ok(false) };
@@ -276,10 +276,7 @@ impl DevNode {
 
     fn refused(&self, state: &str, command: &str) -> Failure {
         let name = self.name;
-        Failure::new(
-            Code::Refused,
-            format!("{name} is {state}: run `quorate dev {command} {name}`"),
-        )
+        Failure::refused(format!("{name} is {state}: run `quorate dev {command} {name}`"))
     }
 
     fn pause(&mut self, paused: bool) -> Result<(), Failure> {

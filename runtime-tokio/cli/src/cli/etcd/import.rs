@@ -107,13 +107,13 @@ async fn prepare(node: &mut NodeConnection, revision: u64, replace: bool) -> Res
         read: ReadDoc::Linearizable,
     };
     let Answer::Range { revision: own, count, .. } = node.ask(count, TIMEOUT).await? else {
-        return Err(Failure::new(Code::Failed, "the node did not count its keys"));
+        return Err(Failure::failed("the node did not count its keys"));
     };
     // etcd's revision keeps rising during the import.
     if own < revision.saturating_add(1 << 32) {
         let message = "this cluster's revisions are too low to continue above etcd's: import on a node that is in no \
                        cluster, or restore this cluster from a backup, which raises them";
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     if replace {
         let keys = KeysDoc { prefix: Some(Blob::default()), ..KeysDoc::default() };
@@ -122,7 +122,7 @@ async fn prepare(node: &mut NodeConnection, revision: u64, replace: bool) -> Res
     } else if count > 0 {
         let message =
             format!("the registry already has {count} keys: `--replace` deletes them first");
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     Ok(own)
 }
@@ -139,17 +139,14 @@ fn check_size(KeyValue { key, value, .. }: &KeyValue) -> Result<(), Failure> {
     let message = format!(
         "the {what} of `{key}` is {bytes} bytes, above the limit of {limit}: shrink or delete that key in etcd"
     );
-    Err(Failure::new(Code::Refused, message))
+    Err(Failure::refused(message))
 }
 
 fn lease_id(id: i64) -> Result<u64, Failure> {
     let unusable = |_| {
-        Failure::new(
-            Code::Refused,
-            format!(
-                "etcd's lease {id} has a negative id, which cannot be copied: revoke it in etcd"
-            ),
-        )
+        Failure::refused(format!(
+            "etcd's lease {id} has a negative id, which cannot be copied: revoke it in etcd"
+        ))
     };
     u64::try_from(id).map(|id| CHOSEN_LEASES + id).map_err(unusable)
 }
@@ -187,7 +184,7 @@ impl Importer {
 
     /// Applies etcd's changes. After a signal, or at once with `once`, stops at etcd's current revision.
     async fn follow(&mut self, once: bool) -> Result<(), Failure> {
-        let failed = |error: std::io::Error| Failure::new(Code::Failed, error.to_string());
+        let failed = |error: std::io::Error| Failure::failed(error.to_string());
         let (mut interrupt, mut terminate) =
             (listen(Signal::SIGINT).map_err(failed)?, listen(Signal::SIGTERM).map_err(failed)?);
         let mut last = if once { Some(self.source.revision().await?) } else { None };
@@ -238,10 +235,7 @@ impl Importer {
             self.add(item.key.clone(), (kind != DELETE).then_some(item)).await?;
         }
         if self.revision.cast_unsigned() >= self.ceiling {
-            return Err(Failure::new(
-                Code::Refused,
-                "etcd's revisions have overtaken this cluster's",
-            ));
+            return Err(Failure::refused("etcd's revisions have overtaken this cluster's"));
         }
         self.flush().await
     }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_etcd::client::Target;
 use quorate_etcd::{Driver, TlsFiles};
 use quorate_runtime_tokio::Node;
@@ -32,7 +32,7 @@ pub(in crate::cli) async fn connect(
     registry: Registry,
 ) -> Result<AbortOnDropHandle<()>, Failure> {
     let Registry { text, url, ca, certificate, key, user } = registry;
-    let usage = |why: String| Failure::new(Code::Usage, format!("registry: {why}"));
+    let usage = |why: String| Failure::usage(format!("registry: {why}"));
     let is_secure = url.is_secure || ca.is_some() || certificate.is_some();
     let tls = is_secure.then_some(TlsFiles { certificate, key, authorities: ca });
     tls.iter().try_for_each(TlsFiles::check_client).map_err(usage)?;
@@ -51,10 +51,10 @@ pub(in crate::cli) async fn connect(
             "this node is in the Quorate cluster {id}, whose locks would not exclude those in etcd. Start it \
              without the setting, and leave that cluster with `quorate cluster remove` or `quorate cluster dissolve`"
         )),
-        ClusterError::Refused(Error::OldCopy) => Failure::new(Code::Refused,
+        ClusterError::Refused(Error::OldCopy) => Failure::refused(
             "this data directory is a copy or an old backup, so its databases may lack acknowledged commits. Start \
              with an empty one or, if no newer data exists, run `quorate doctor --trust-disk`"),
-error => Failure::new(Code::Failed, error.to_string()),
+error => Failure::failed(error.to_string()),
     })?;
     let prefix = format!("/{}/", if url.path.is_empty() { DEFAULT_PATH } else { &url.path });
     Ok(AbortOnDropHandle::new(task::spawn(run(

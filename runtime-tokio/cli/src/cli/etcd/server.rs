@@ -18,7 +18,7 @@ use super::{Invocation, Member};
 mod flags;
 mod volume;
 
-use flags::{Flags, USED, usage};
+use flags::{Flags, USED};
 
 const CLIENT_URL: &str = "http://localhost:2379";
 const PEER_URL: &str = "http://localhost:2380";
@@ -84,7 +84,9 @@ fn log_level(flags: &Flags) -> Result<LevelFilter, Failure> {
         "info" => Ok(LevelFilter::INFO),
         "warn" => Ok(LevelFilter::WARN),
         "error" | "dpanic" | "panic" | "fatal" => Ok(LevelFilter::ERROR),
-        other => Err(usage(format!("--log-level `{other}`: expected debug, info, warn or error"))),
+        other => Err(Failure::usage(format!(
+            "--log-level `{other}`: expected debug, info, warn or error"
+        ))),
     }
 }
 
@@ -113,7 +115,7 @@ fn path(flags: &Flags, name: &str) -> Option<PathBuf> {
 fn url(flag: &str, text: &str) -> Result<Url, Failure> {
     // In a URL, a password may precede it.
     let shown = text.rsplit('@').next().unwrap_or(text);
-    Url::parse(text).map_err(|why| usage(format!("--{flag} `{shown}`: {why}")))
+    Url::parse(text).map_err(|why| Failure::usage(format!("--{flag} `{shown}`: {why}")))
 }
 
 fn urls(flags: &Flags, name: &str, default: Option<&str>) -> Result<Vec<Url>, Failure> {
@@ -149,7 +151,9 @@ fn tls_files(flags: &Flags, prefix: &str) -> Result<TlsFiles, Failure> {
     let files =
         TlsFiles { certificate: file("cert"), key: file("key"), authorities: file("trusted-ca") };
     if flags.is_on(&format!("{prefix}client-cert-auth")) && files.authorities.is_none() {
-        return Err(usage(format!("--{prefix}client-cert-auth needs --{prefix}trusted-ca-file")));
+        return Err(Failure::usage(format!(
+            "--{prefix}client-cert-auth needs --{prefix}trusted-ca-file"
+        )));
     }
     Ok(files)
 }
@@ -177,7 +181,7 @@ fn client_options(flags: &mut Flags) -> Result<Options, Failure> {
     options.urls = urls(flags, "advertise-client-urls", None)?.iter().map(Url::to_string).collect();
     if !options.endpoints.iter().any(|endpoint| endpoint.is_secure) {
         if flags.text("cert-file").is_some() || flags.is_on("client-cert-auth") {
-            return Err(usage(
+            return Err(Failure::usage(
                 "the flags for clients' TLS are given, but no URL to listen on has https",
             ));
         }
@@ -185,12 +189,12 @@ fn client_options(flags: &mut Flags) -> Result<Options, Failure> {
     }
     options.tls = tls_files(flags, "")?;
     if options.tls.certificate.is_none() {
-        return Err(usage("an https URL for clients needs --cert-file and --key-file"));
+        return Err(Failure::usage("an https URL for clients needs --cert-file and --key-file"));
     }
     options.certificates_name_users = flags.is_on("client-cert-auth");
     options.tls_policy = tls_policy(flags)?;
     if options.tls_policy.revocations.is_some() && options.tls.authorities.is_none() {
-        return Err(usage("--client-crl-file needs --trusted-ca-file"));
+        return Err(Failure::usage("--client-crl-file needs --trusted-ca-file"));
     }
     Ok(options)
 }
@@ -198,7 +202,9 @@ fn client_options(flags: &mut Flags) -> Result<Options, Failure> {
 fn tls_policy(flags: &Flags) -> Result<TlsPolicy, Failure> {
     let is = |name: &str, version: &str| match flags.text(name) {
         None | Some("TLS1.2" | "TLS1.3") => Ok(flags.text(name) == Some(version)),
-        Some(other) => Err(usage(format!("--{name} `{other}`: expected TLS1.2 or TLS1.3"))),
+        Some(other) => {
+            Err(Failure::usage(format!("--{name} `{other}`: expected TLS1.2 or TLS1.3")))
+        }
     };
     let mut policy = TlsPolicy::default();
     policy.revocations = path(flags, "client-crl-file");
@@ -227,7 +233,8 @@ fn set_limits(flags: &mut Flags, options: &mut Options) -> Result<(), Failure> {
     });
     if let Some(cost) = flags.number("bcrypt-cost")? {
         let valid = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost));
-        options.bcrypt_cost = valid.ok_or_else(|| usage("--bcrypt-cost must be from 4 to 31"))?;
+        options.bcrypt_cost =
+            valid.ok_or_else(|| Failure::usage("--bcrypt-cost must be from 4 to 31"))?;
     }
     options.retention = retention(flags)?;
     for name in ["experimental-watch-progress-notify-interval", "watch-progress-notify-interval"] {
@@ -239,7 +246,9 @@ fn set_limits(flags: &mut Flags, options: &mut Options) -> Result<(), Failure> {
         match flags.text(name).map(parse) {
             None | Some(Ok(Duration::ZERO)) => {}
             Some(Ok(interval)) => options.progress_interval = interval.max(MIN_PROGRESS_INTERVAL),
-            Some(Err(_)) => return Err(usage(format!("--{name}: expected a time such as 5s"))),
+            Some(Err(_)) => {
+                return Err(Failure::usage(format!("--{name}: expected a time such as 5s")));
+            }
         }
     }
     Ok(())
@@ -249,8 +258,9 @@ fn retention(flags: &Flags) -> Result<Option<Retention>, Failure> {
     let Some(text) = flags.text("auto-compaction-retention") else { return Ok(None) };
     let default_ms = quorate_runtime_tokio::node::cluster::kv::Quota::default().history_ms;
     let default = Retention::Period(Duration::from_millis(default_ms));
-    let invalid =
-        |expected| usage(format!("--auto-compaction-retention `{text}`: expected {expected}"));
+    let invalid = |expected| {
+        Failure::usage(format!("--auto-compaction-retention `{text}`: expected {expected}"))
+    };
     let retention = match (flags.text("auto-compaction-mode"), text.parse::<u32>()) {
         (_, Ok(0)) => default,
         (Some("revision"), count) => {
@@ -267,7 +277,7 @@ fn retention(flags: &Flags) -> Result<Option<Retention>, Failure> {
             }
         }
         (Some(_), _) => {
-            return Err(usage("--auto-compaction-mode must be `periodic` or `revision`"));
+            return Err(Failure::usage("--auto-compaction-mode must be `periodic` or `revision`"));
         }
     };
     Ok(Some(retention))
@@ -278,11 +288,11 @@ fn initial_cluster(flags: &Flags) -> Result<Vec<(&str, Vec<Url>)>, Failure> {
     let mut members = Vec::<(&str, Vec<Url>)>::new();
     for entry in flags.list("initial-cluster") {
         let Some((name, text)) = entry.split_once('=') else {
-            return Err(usage("--initial-cluster: expected NAME=URL,NAME=URL…"));
+            return Err(Failure::usage("--initial-cluster: expected NAME=URL,NAME=URL…"));
         };
         let url = url("initial-cluster", text)?;
         if members.iter().flat_map(|(_, urls)| urls).any(|other| other.address == url.address) {
-            return Err(usage(format!("--initial-cluster has {url} twice")));
+            return Err(Failure::usage(format!("--initial-cluster has {url} twice")));
         }
         // `etcdctl member add` prints no name for the members that have not started yet.
         match members.iter_mut().find(|(other, _)| *other == name && !name.is_empty()) {
@@ -318,25 +328,29 @@ fn membership(
         Some((_, own)) if is_same(own) => peer.urls.clone_from(own),
         _ if !is_first => {}
         Some(_) => {
-            return Err(usage(format!(
+            return Err(Failure::usage(format!(
                 "--initial-cluster has other URLs for `{name}` than --initial-advertise-peer-urls"
             )));
         }
         None => {
-            return Err(usage(format!("--initial-cluster has no entry for --name `{name}`")));
+            return Err(Failure::usage(format!(
+                "--initial-cluster has no entry for --name `{name}`"
+            )));
         }
     }
     let bootstrap = match flags.text("initial-cluster-state") {
         None | Some("new") => true,
         Some("existing") => false,
-        Some(_) => return Err(usage("--initial-cluster-state must be `new` or `existing`")),
+        Some(_) => {
+            return Err(Failure::usage("--initial-cluster-state must be `new` or `existing`"));
+        }
     };
     let limit = if bootstrap && is_first { MAX_INITIAL_MEMBERS } else { MAX_SEEDS };
     if initial.len() > limit {
-        return Err(usage(format!("--initial-cluster can have at most {limit} members")));
+        return Err(Failure::usage(format!("--initial-cluster can have at most {limit} members")));
     }
     if is_first && !bootstrap && initial.len() == 1 {
-        return Err(usage(
+        return Err(Failure::usage(
             "--initial-cluster-state=existing needs the other members in --initial-cluster",
         ));
     }
@@ -365,7 +379,7 @@ fn peer_tls(flags: &Flags, advertised: &[Url]) -> Result<Option<TlsFiles>, Failu
     let wants_checks = files.authorities.is_some() || flags.text("peer-cert-allowed-cn").is_some();
     let is_secure = advertised.iter().any(|url| url.is_secure) && !flags.is_on("peer-auto-tls");
     if wants_checks || is_secure {
-        return Err(usage("peer TLS needs --peer-cert-file and --peer-key-file"));
+        return Err(Failure::usage("peer TLS needs --peer-cert-file and --peer-key-file"));
     }
     Ok(None)
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_platform::sys::{self, IsTerminal};
 
 /// Time for which a write waits for room, unless lines are being dropped already. It is shorter
@@ -26,9 +26,7 @@ static COPIES: OnceLock<Vec<File>> = OnceLock::new();
 pub(in crate::cli) fn copy_to(paths: &[PathBuf]) -> Result<(), Failure> {
     let open = |path: &PathBuf| {
         let opened = OpenOptions::new().append(true).create(true).mode(0o640).open(path);
-        opened.map_err(|error| {
-            Failure::new(Code::Usage, format!("cannot log to {}: {error}", path.display()))
-        })
+        opened.map_err(|error| Failure::usage(format!("cannot log to {}: {error}", path.display())))
     };
     let files = paths.iter().map(open).collect::<Result<_, _>>()?;
     COPIES.get_or_init(|| files);

@@ -2,67 +2,20 @@
 
 use std::io::{self, Write};
 
-use crate::cli::output::{Output, Show};
 use crate::cli::text::{short, size, utc};
 use quorate_control::mirror::stores::{describe_blobs, describe_bucket};
 use quorate_control::protocol::mirror::{
-    EvictionDoc, GivenDoc, GoingDoc, GoneDoc, HeldDoc, MirrorAnswer, MirrorDoc, OwnerDoc,
-    ReturnDoc, SharedDoc, SideDoc,
+    EvictionDoc, GivenDoc, GoingDoc, GoneDoc, HeldDoc, MirrorDoc, OwnerDoc, ReturnDoc, SharedDoc,
+    SideDoc,
 };
 use quorate_units::format_millis;
 
-impl Show for MirrorAnswer {
-    fn show(&self, out: &mut Output) -> io::Result<()> {
-        match self {
-            MirrorAnswer::Status(status) => print_summary(out, status),
-            MirrorAnswer::Owner(owner) => print_owner(out, owner),
-            MirrorAnswer::Store(store) => print_store(out, store),
-            MirrorAnswer::Trusted { node, trusted: true, .. } => {
-                writeln!(out, "{} is trusted to keep stores on this mirror", short(node))
-            }
-            MirrorAnswer::Trusted { node, trusted: false, shared_by } => {
-                writeln!(out, "{} is no longer trusted on this mirror", short(node))?;
-                print_still_admitted(out, shared_by.as_deref())
-            }
-            MirrorAnswer::Token { token, .. } => writeln!(out, "{token}"),
-            MirrorAnswer::Side(side) => print_mirror(out, side),
-            MirrorAnswer::Given(token) => print_token(out, token),
-            MirrorAnswer::TakenBack { node, stores, shared_by } => {
-                print_revoked(out, node, stores)?;
-                print_still_admitted(out, shared_by.as_deref())
-            }
-            MirrorAnswer::Deleted { store, returns, .. } => {
-                writeln!(out, "deleted {}", short(store))?;
-                returns.iter().try_for_each(|owner| print_reupload_warning(out, owner))
-            }
-            MirrorAnswer::Going(going) => print_planned_eviction(out, going),
-            MirrorAnswer::Evicted(eviction) => print_eviction(out, eviction),
-            MirrorAnswer::BackedUp { folder, stores, blobs, missing_blobs } => {
-                let contents =
-                    format!("{} and {}", counted(stores, "store"), counted(blobs, "blob"));
-                writeln!(
-                    out,
-                    "backed up {contents} to {folder}; a restore also needs identity.key"
-                )?;
-                match missing_blobs {
-                    0 => Ok(()),
-                    count => writeln!(
-                        out,
-                        "it lacks {} that the mirror has not fetched",
-                        counted(count, "blob")
-                    ),
-                }
-            }
-        }
-    }
-}
-
-fn print_token(out: &mut impl Write, token: &GivenDoc) -> io::Result<()> {
+pub(super) fn print_token(out: &mut impl Write, token: &GivenDoc) -> io::Result<()> {
     let quota = token.quota_bytes.map_or("the default quota".to_owned(), size);
     writeln!(out, "{}  {quota}, until {}", token.node, utc(token.until_ms))
 }
 
-fn print_revoked(out: &mut impl Write, node: &str, stores: &[String]) -> io::Result<()> {
+pub(super) fn print_revoked(out: &mut impl Write, node: &str, stores: &[String]) -> io::Result<()> {
     writeln!(out, "revoked all tokens of {} on this mirror", short(node))?;
     for store in stores {
         let delete = format!("quorate mirror delete {}", short(store));
@@ -75,7 +28,10 @@ fn print_revoked(out: &mut impl Write, node: &str, stores: &[String]) -> io::Res
     Ok(())
 }
 
-fn print_still_admitted(out: &mut impl Write, shared_by: Option<&str>) -> io::Result<()> {
+pub(super) fn print_still_admitted(
+    out: &mut impl Write,
+    shared_by: Option<&str>,
+) -> io::Result<()> {
     let Some(mirror) = shared_by.map(short) else { return Ok(()) };
     writeln!(
         out,
@@ -83,7 +39,7 @@ fn print_still_admitted(out: &mut impl Write, shared_by: Option<&str>) -> io::Re
     )
 }
 
-fn print_reupload_warning(out: &mut impl Write, owner: &ReturnDoc) -> io::Result<()> {
+pub(super) fn print_reupload_warning(out: &mut impl Write, owner: &ReturnDoc) -> io::Result<()> {
     let ReturnDoc { owner, by } = owner;
     let why = match by.as_str() {
         "member" => "it is a member of this mesh".to_owned(),
@@ -101,7 +57,7 @@ fn print_reupload_warning(out: &mut impl Write, owner: &ReturnDoc) -> io::Result
     )
 }
 
-fn counted(count: impl ToString, noun: &str) -> String {
+pub(super) fn counted(count: impl ToString, noun: &str) -> String {
     let count = count.to_string();
     format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
@@ -110,7 +66,7 @@ fn row(out: &mut impl Write, name: &str, text: &str) -> io::Result<()> {
     writeln!(out, "{name:<11}{text}")
 }
 
-fn print_summary(out: &mut impl Write, status: &MirrorDoc) -> io::Result<()> {
+pub(super) fn print_summary(out: &mut impl Write, status: &MirrorDoc) -> io::Result<()> {
     let MirrorDoc { stores, owners, held_bytes, reserved_bytes, quota_bytes, .. } = status;
     let (used, quota) = (size(*held_bytes), size(*quota_bytes));
     let stores = counted(stores, "store");
@@ -137,7 +93,7 @@ fn print_summary(out: &mut impl Write, status: &MirrorDoc) -> io::Result<()> {
     Ok(())
 }
 
-fn print_owner(out: &mut impl Write, owner: &OwnerDoc) -> io::Result<()> {
+pub(super) fn print_owner(out: &mut impl Write, owner: &OwnerDoc) -> io::Result<()> {
     let OwnerDoc { owner, charged_bytes, quota_bytes, stores } = owner;
     let used = size(*charged_bytes);
     let quota = size(*quota_bytes);
@@ -148,7 +104,7 @@ fn print_owner(out: &mut impl Write, owner: &OwnerDoc) -> io::Result<()> {
     )
 }
 
-fn print_store(out: &mut impl Write, store: &HeldDoc) -> io::Result<()> {
+pub(super) fn print_store(out: &mut impl Write, store: &HeldDoc) -> io::Result<()> {
     let leaving =
         store.leaving.as_ref().map_or(String::new(), |why| format!(", about to be evicted: {why}"));
     row(out, "store", &format!("{}  {}{leaving}", short(&store.store), size(store.bytes)))?;
@@ -160,7 +116,7 @@ fn print_store(out: &mut impl Write, store: &HeldDoc) -> io::Result<()> {
     Ok(())
 }
 
-fn print_mirror(out: &mut impl Write, side: &SideDoc) -> io::Result<()> {
+pub(super) fn print_mirror(out: &mut impl Write, side: &SideDoc) -> io::Result<()> {
     let link_state = match (side.linked, side.leaving) {
         (_, true) => "deletion pending",
         (true, _) => "connected",
@@ -208,13 +164,13 @@ fn print_mirror(out: &mut impl Write, side: &SideDoc) -> io::Result<()> {
     Ok(())
 }
 
-fn print_planned_eviction(out: &mut impl Write, going: &GoingDoc) -> io::Result<()> {
+pub(super) fn print_planned_eviction(out: &mut impl Write, going: &GoingDoc) -> io::Result<()> {
     let owner = going.owner.as_ref().map_or("-", |owner| short(owner));
     let (store, frees) = (short(&going.store), size(going.frees_bytes));
     writeln!(out, "{store}  {owner:<10}  frees {frees:<10} {}", going.reason)
 }
 
-fn print_eviction(out: &mut impl Write, eviction: &EvictionDoc) -> io::Result<()> {
+pub(super) fn print_eviction(out: &mut impl Write, eviction: &EvictionDoc) -> io::Result<()> {
     let owner = eviction.owner.as_ref().map_or("-", |owner| short(owner));
     let suffix =
         if eviction.told || eviction.owner.is_none() { "" } else { "  (owner not notified yet)" };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 use quorate_control::date::now_ms;
 use quorate_control::protocol::proof::SignatureDoc;
-use quorate_control::protocol::{Blob, Code, Failure, unhex};
+use quorate_control::protocol::{Blob, Failure, unhex};
 use quorate_core::hash::Hash;
 use quorate_proof::{
     Error, Item, MAX_PROOF_BYTES, Query, SignedRoot, Trust, Value, Verified, text, verify,
@@ -92,8 +92,8 @@ fn read_encoded(file: &Path, field: &str) -> Result<Vec<u8>, Failure> {
 
 fn refusal(file: &Path, why: Error) -> Failure {
     match why {
-        Error::InvalidQuery | Error::InvalidThreshold => Failure::new(Code::Usage, why.to_string()),
-        _ => Failure::new(Code::Refused, format!("{} is refused: {why}", file.display())),
+        Error::InvalidQuery | Error::InvalidThreshold => Failure::usage(why.to_string()),
+        _ => Failure::refused(format!("{} is refused: {why}", file.display())),
     }
 }
 

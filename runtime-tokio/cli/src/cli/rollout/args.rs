@@ -1,4 +1,4 @@
-//! The arguments of `quorate rollout`.
+//! The arguments of the commands of `quorate rollout` that sign and verify.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,73 +8,6 @@ use quorate_core::quorum::nostr::PublicKey;
 use quorate_core::quorum::signal::{Artifact, Version};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 use quorate_runtime_tokio::rollout::{keys, relay};
-
-#[derive(Clone, Debug, Subcommand)]
-pub(in crate::cli) enum RolloutCommand {
-    /// Create or show a maintainer's signing key
-    #[command(subcommand)]
-    Keys(KeysCommand),
-    /// Sign a vote for a release; it replaces this key's previous vote
-    Sign(Sign),
-    /// Sign a vote to roll a release back to the previous version
-    Rollback(Rollback),
-    /// Publish a vote that was signed elsewhere with --print
-    Publish {
-        /// The file with the signed vote; `-` reads standard input
-        event: PathBuf,
-        /// A key file for Nostr relays that require authentication; it is not used for anything
-        /// else
-        #[arg(long, value_name = "FILE")]
-        key: Option<PathBuf>,
-        #[command(flatten)]
-        to: RelayArgs,
-    },
-    /// Change the set of maintainers or the signature quorum
-    #[command(subcommand)]
-    Maintainers(MaintainersCommand),
-    /// Show votes, missing signatures, conflicts, waves and this node's results
-    Status {
-        /// Show only this version, with the reports of all nodes
-        #[arg(long, value_name = "VERSION")]
-        version: Option<String>,
-    },
-    /// Print the certificate (the signed votes) of the release that has a quorum
-    Certificate {
-        /// Print the certificate of this version
-        #[arg(long, value_name = "VERSION")]
-        version: Option<String>,
-    },
-    /// Verify a certificate, and optionally an artifact, offline
-    Verify(Verify),
-    /// Show the rollout status, then stream events until interrupted
-    Watch {
-        /// Wait for one event, print only that, and exit
-        #[arg(long)]
-        once: bool,
-    },
-    /// Pause rollouts on this node until `rollout resume`
-    Hold,
-    /// Resume rollouts on this node, including one halted by failures on other nodes
-    Resume,
-    /// Run a release that failed on this node again
-    Retry {
-        /// The version to retry [default: the one that finished last]
-        #[arg(long, value_name = "VERSION")]
-        version: Option<String>,
-    },
-    /// Stop waiting for a lost node
-    Away {
-        /// The lost node: an id, id prefix or name
-        #[arg(value_name = "NODE-ID")]
-        node: String,
-    },
-    /// Wait for a node again, undoing `rollout away`
-    Back {
-        /// The node: an id, id prefix or name
-        #[arg(value_name = "NODE-ID")]
-        node: String,
-    },
-}
 
 #[derive(Clone, Debug, Subcommand)]
 pub(in crate::cli) enum KeysCommand {

@@ -11,7 +11,7 @@ use super::args::{KeyFile, KeysCommand};
 use crate::cli::input::{path_of, unreadable};
 use crate::cli::output::{Output, note};
 use crate::cli::own_files;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 /// The default name of a maintainer's key file in the data directory.
 const KEY_FILE: &str = "maintainer.nsec";
@@ -23,7 +23,7 @@ pub(super) fn keys(data: &Path, command: KeysCommand, output: &mut Output) -> Re
             let path = key_file(data, &file);
             if path == Path::new("-") {
                 let message = "a new key cannot be written to standard output: specify a file, which only you will be able to read";
-                return Err(Failure::new(Code::Usage, message));
+                return Err(Failure::usage(message));
             }
             if !path.ends_with(KEY_FILE) {
                 own_files::refuse(&path)?;
@@ -67,11 +67,11 @@ pub(super) fn read_key(path: &Path) -> Result<SecretKey, Failure> {
     if !path.exists() {
         let message =
             format!("no key in {}: create one with `quorate rollout keys new`", path.display());
-        return Err(Failure::new(Code::NotFound, message));
+        return Err(Failure::not_found(message));
     }
     keys::read(path).map_err(|error| key_failure(&error))
 }
 
 pub(super) fn key_failure(error: &KeyError) -> Failure {
-    Failure::new(Code::Refused, error.to_string())
+    Failure::refused(error.to_string())
 }

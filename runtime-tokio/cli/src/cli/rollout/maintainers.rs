@@ -20,7 +20,7 @@ use crate::cli::destination::{self, Readers};
 use crate::cli::input::read;
 use crate::cli::output::Output;
 use quorate_control::protocol::rollout::{RolloutAnswer, RolloutAsk};
-use quorate_control::protocol::{Code, Failure, NameAsk, Reply, Request};
+use quorate_control::protocol::{Failure, NameAsk, Reply, Request};
 use quorate_control::rollout::now_s;
 use quorate_control::session::Session;
 
@@ -41,7 +41,7 @@ impl ProposalFile {
     fn read(path: &Path) -> Result<ProposalFile, Failure> {
         serde_json::from_slice(&read(path, MAX_FILE_BYTES)?).map_err(|error| {
             let message = format!("{}: not a valid maintainers proposal: {error}", path.display());
-            Failure::new(Code::Usage, message)
+            Failure::usage(message)
         })
     }
 
@@ -50,8 +50,8 @@ impl ProposalFile {
         let text =
             serde_json::to_string_pretty(self).expect("strings and numbers always serialize");
         let printed = destination::write(path, Readers::AsUsual, (text + "\n").as_bytes());
-        let printed = printed
-            .map_err(|error| Failure::new(Code::Storage, format!("{}: {error}", path.display())))?;
+        let printed =
+            printed.map_err(|error| Failure::storage(format!("{}: {error}", path.display())))?;
         if printed { Ok(()) } else { self.show(output) }
     }
 
@@ -128,7 +128,7 @@ pub(super) async fn maintainer(data: &Path, who: &str) -> Result<PublicKey, Fail
         Err(wrong)
             if who.starts_with("npub") || who.starts_with("nsec") || node_id(data).is_err() =>
         {
-            return Err(Failure::new(Code::Usage, wrong.to_string()));
+            return Err(Failure::usage(wrong.to_string()));
         }
         Err(_) => {}
     }
@@ -150,12 +150,12 @@ pub(super) async fn maintainer(data: &Path, who: &str) -> Result<PublicKey, Fail
             let message = format!(
                 "no maintainer is called `{who}`; `quorate name` lists the names, and a key begins with `npub`"
             );
-            Err(Failure::new(Code::NotFound, message))
+            Err(Failure::not_found(message))
         }
         _ => {
             let message =
                 format!("{} maintainers are called `{who}`: specify a public key", found.len());
-            Err(Failure::new(Code::Usage, message))
+            Err(Failure::usage(message))
         }
     }
 }
@@ -169,22 +169,15 @@ async fn propose(
 ) -> Result<(), Failure> {
     if file.is_file() {
         let message = format!("{} already exists: choose another file", file.display());
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     let mut session = Session::open_soon(data, true).await?;
-    session.ask(Request::Rollout { ask: RolloutAsk::Maintainers }).await?;
-    let mut now = None;
-    while let Some(reply) = session.next().await? {
-        if let Reply::Rollout(RolloutAnswer::Maintainers { network, current }) = reply {
-            now = Some((network, current));
-        }
-    }
-    session.close().await?;
-    let (network, current) = now.ok_or_else(|| {
-        Failure::new(Code::Failed, "the node did not return the current maintainers")
-    })?;
+    let reply = session.last_reply(Request::Rollout { ask: RolloutAsk::Maintainers }).await?;
+    let Some(Reply::Rollout(RolloutAnswer::Maintainers { network, current })) = reply else {
+        return Err(Failure::failed("the node did not return the current maintainers"));
+    };
     let next = current.next(follow, quorum);
-    let next = next.map_err(|bad| Failure::new(Code::Usage, bad.to_string()))?;
+    let next = next.map_err(|bad| Failure::usage(bad.to_string()))?;
     let succession = Succession { next, signatures: Vec::new() };
     let paper = ProposalFile { network, current: *current, succession };
     paper.write(file, output)
@@ -199,7 +192,7 @@ fn sign(data: &Path, file: &Path, key: &KeyFile, output: &mut Output) -> Result<
             "{} is in neither the current nor the proposed set, so its signature would not count",
             npub(&public)
         );
-        return Err(Failure::new(Code::Refused, message));
+        return Err(Failure::refused(message));
     }
     paper.succession.signatures.retain(|signature| signature.pubkey != public);
     paper.succession.signatures.push(key.sign(next.draft(&paper.network, now_s())));

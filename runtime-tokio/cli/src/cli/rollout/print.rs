@@ -2,48 +2,14 @@
 
 use std::io::{self, Write};
 
-use quorate_core::quorum::Certificate;
-
-use crate::cli::output::{Output, Show};
 use crate::cli::text::{name_of, short, utc, with_names};
 use quorate_control::protocol::rollout::{
-    HappenedDoc, MaintainerDoc, OutcomeDoc, ProposalDoc, ReportDoc, RolloutAnswer, RolloutDoc,
+    HappenedDoc, MaintainerDoc, OutcomeDoc, ProposalDoc, ReportDoc, RolloutDoc,
 };
 use quorate_control::rollout::now_s;
 
 /// Number of characters shown of an abbreviated maintainer key.
 const SHORT_KEY: usize = 16;
-
-impl Show for RolloutAnswer {
-    fn show(&self, out: &mut Output) -> io::Result<()> {
-        match self {
-            RolloutAnswer::Standing(status) => print_status(out, status),
-            RolloutAnswer::Report(report) => print_report(out, report),
-            RolloutAnswer::Happened(happened) => print_event(out, happened),
-            RolloutAnswer::Certificate { signals } => {
-                let certificate = Certificate { signals: signals.clone() };
-                writeln!(out, "{}", serde_json::to_string(&certificate).map_err(io::Error::other)?)
-            }
-            RolloutAnswer::Maintainers { current, .. } => {
-                let (quorum, of) = (current.threshold(), current.keys().len());
-                writeln!(out, "set {}: {quorum} of {of} maintainers must sign", current.sequence())
-            }
-            RolloutAnswer::Held { held: true } => {
-                writeln!(out, "paused: no release starts on this node")
-            }
-            RolloutAnswer::Held { held: false } => {
-                writeln!(out, "resumed: releases can start on this node")
-            }
-            RolloutAnswer::Retried { version, .. } => {
-                writeln!(out, "{version} will run again on this node when its wave allows")
-            }
-            RolloutAnswer::Away { node, away: true } => {
-                writeln!(out, "{} is marked as away: this node no longer waits for it", short(node))
-            }
-            RolloutAnswer::Away { node, away: false } => writeln!(out, "{} is back", short(node)),
-        }
-    }
-}
 
 /// Formats a maintainer as an abbreviated key and its alias, if any.
 fn maintainer_label(npub: &str) -> String {
@@ -60,7 +26,7 @@ fn row(out: &mut impl Write, name: &str, text: &str) -> io::Result<()> {
     writeln!(out, "{name:<13}{text}")
 }
 
-fn print_status(out: &mut impl Write, status: &RolloutDoc) -> io::Result<()> {
+pub(super) fn print_status(out: &mut impl Write, status: &RolloutDoc) -> io::Result<()> {
     row(out, "network", &status.network)?;
     row(out, "node", &node_label(&status.node))?;
     let suffix = match (status.held, status.listening) {
@@ -216,13 +182,13 @@ fn outcome_row(outcome: &OutcomeDoc) -> String {
     format!("on this node at {}: {label}{why}{back}", utc(outcome.at_s.saturating_mul(1_000)))
 }
 
-fn print_report(out: &mut impl Write, report: &ReportDoc) -> io::Result<()> {
+pub(super) fn print_report(out: &mut impl Write, report: &ReportDoc) -> io::Result<()> {
     let (when, node) = (utc(report.at_s.saturating_mul(1_000)), short(&report.node));
     let why = report.error.as_ref().map_or(String::new(), |error| format!(": {error}"));
     row(out, "report", &format!("{node}  {when}  {}{why}", report.status))
 }
 
-fn print_event(out: &mut impl Write, happened: &HappenedDoc) -> io::Result<()> {
+pub(super) fn print_event(out: &mut impl Write, happened: &HappenedDoc) -> io::Result<()> {
     let proposal = happened.proposal.as_deref().map_or("", short);
     writeln!(out, "* {proposal:<11} {}", with_names(&happened.text))
 }

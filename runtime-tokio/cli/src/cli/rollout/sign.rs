@@ -19,7 +19,7 @@ use super::transport::{Transports, deadline};
 use crate::cli::input::{path_of, read};
 use crate::cli::output::{Output, note};
 use quorate_control::protocol::rollout::{ProposalDoc, RolloutAnswer, RolloutAsk, RolloutDoc};
-use quorate_control::protocol::{Code, Failure, Reply, Request};
+use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::rollout::{now_s, parse_version};
 use quorate_control::session::Session;
 
@@ -42,7 +42,7 @@ pub(super) async fn sign(data: &Path, sign: Sign, output: &mut Output) -> Result
             return sign_draft(data, key, (tags, content), &signing, output).await;
         }
         (None, None) => {
-            return Err(Failure::new(Code::Usage, "specify a release to sign, or --same-as"));
+            return Err(Failure::usage("specify a release to sign, or --same-as"));
         }
     };
     let Release {
@@ -89,13 +89,13 @@ async fn signed_by(
     if networks.len() > 1 {
         let all: Vec<&str> = networks.into_iter().collect();
         let message = format!("{} signs for {}: specify --network", npub(other), all.join(", "));
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     }
     // Among events with the same timestamp, the lowest id wins.
     let last = signals.into_iter().max_by_key(|(_, event)| (event.created_at, Reverse(event.id)));
     let (_, Event { created_at, kind, mut tags, content, .. }) = last.ok_or_else(|| {
         let message = format!("found no vote signed by {}", npub(other));
-        Failure::new(Code::NotFound, message)
+        Failure::not_found(message)
     })?;
     tags.retain(|tag| tag.first().is_none_or(|name| name != "expiration"));
     Ok(Draft { created_at, kind, tags, content })
@@ -105,7 +105,7 @@ fn artifact_hash(path: Option<&Path>, hash: Option<Artifact>) -> Result<Artifact
     match (path, hash) {
         (_, Some(hash)) => Ok(hash),
         (Some(path), None) => hash_of(path),
-        (None, None) => Err(Failure::new(Code::Usage, "specify --artifact or --hash")),
+        (None, None) => Err(Failure::usage("specify --artifact or --hash")),
     }
 }
 
@@ -113,9 +113,9 @@ fn artifact_hash(path: Option<&Path>, hash: Option<Artifact>) -> Result<Artifact
 pub(super) fn hash_of(path: &Path) -> Result<Artifact, Failure> {
     let path = path_of(path);
     if !path.exists() {
-        return Err(Failure::new(Code::NotFound, format!("{} does not exist", path.display())));
+        return Err(Failure::not_found(format!("{} does not exist", path.display())));
     }
-    hash_file(path).map_err(|error| Failure::new(Code::Failed, error.to_string()))
+    hash_file(path).map_err(|error| Failure::failed(error.to_string()))
 }
 
 /// Runs `quorate rollout rollback`.
@@ -182,15 +182,11 @@ fn rollback_proposal(
 /// Fetches the rollout status from the running node.
 async fn fetch_status(data: &Path) -> Result<RolloutDoc, Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    session.ask(Request::Rollout { ask: RolloutAsk::Status { version: None } }).await?;
-    let mut status = None;
-    while let Some(reply) = session.next().await? {
-        if let Reply::Rollout(RolloutAnswer::Standing(now)) = reply {
-            status = Some(*now);
-        }
+    match session.last_reply(Request::Rollout { ask: RolloutAsk::Status { version: None } }).await?
+    {
+        Some(Reply::Rollout(RolloutAnswer::Standing(status))) => Ok(*status),
+        _ => Err(Failure::failed("the node did not return its rollout status")),
     }
-    session.close().await?;
-    status.ok_or_else(|| Failure::new(Code::Failed, "the node did not return its rollout status"))
 }
 
 /// Returns the version to roll back: the higher of this node's anti-rollback version and the
@@ -204,10 +200,7 @@ fn version_to_roll_back(status: &RolloutDoc) -> Result<Version, Failure> {
     let quorate = status.proposals.iter().filter(has_quorum);
     let highest = quorate.filter_map(|proposal| Version::parse(&proposal.version).ok()).max();
     floor.max(highest).ok_or_else(|| {
-        Failure::new(
-            Code::NotFound,
-            "no release has run on this node, so there is nothing to roll back",
-        )
+        Failure::not_found("no release has run on this node, so there is nothing to roll back")
     })
 }
 
@@ -234,7 +227,7 @@ fn previous_release(status: &RolloutDoc, of: &Version) -> Result<(Version, Artif
             "this node knows of no successful release before {of} that was not rolled back: \
              specify --version and --hash"
         );
-        Failure::new(Code::NotFound, message)
+        Failure::not_found(message)
     })
 }
 
@@ -314,5 +307,5 @@ fn checked(event: &Event) -> Result<Signal, Failure> {
 }
 
 fn refused(why: quorum::Refusal) -> Failure {
-    Failure::new(Code::Usage, format!("not a valid vote: {why}"))
+    Failure::usage(format!("not a valid vote: {why}"))
 }

@@ -42,7 +42,7 @@ impl<'a> Transports<'a> {
                  then `quorate rollout publish` on a machine that has a node",
                 data.display()
             );
-            return Err(Failure::new(Code::NotFound, message));
+            return Err(Failure::not_found(message));
         }
         Ok(Transports { node, relays: &to.relays })
     }
@@ -148,7 +148,7 @@ async fn relay_votes(relays: &[String], key: &PublicKey) -> Result<Vec<Event>, F
     }
     let (sender, mut incoming) = mpsc::channel(RELAY_QUEUE_LEN);
     let pool = Pool::start(settings(relays, vec![*key], None), sender);
-    let pool = pool.map_err(|error| Failure::new(Code::Usage, error.to_string()))?;
+    let pool = pool.map_err(|error| Failure::usage(error.to_string()))?;
     let mut signals = Vec::new();
     let fetch = timeout(RELAY_FETCH_TIMEOUT, async {
         tokio::select! {
@@ -205,7 +205,7 @@ async fn publish(
     // There is no subscription, so no events arrive.
     let (sender, _incoming) = mpsc::channel(1);
     let pool = Pool::start(settings(relays, Vec::new(), key), sender);
-    let pool = pool.map_err(|error| Failure::new(Code::Usage, error.to_string()))?;
+    let pool = pool.map_err(|error| Failure::usage(error.to_string()))?;
     let published = pool.publish(event).await;
     pool.shutdown().await;
     Ok(published)

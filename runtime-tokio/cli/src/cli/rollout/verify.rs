@@ -11,7 +11,7 @@ use super::args::Verify;
 use super::sign::hash_of;
 use crate::cli::input::{path_of, read};
 use crate::cli::output::Output;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 
 /// Maximum size of a certificate file, in bytes: enough for 64 votes of 16 KiB and the surrounding
 /// JSON.
@@ -22,11 +22,11 @@ pub(super) fn verify(args: &Verify, output: &mut Output) -> Result<(), Failure> 
     let text = read(&args.certificate, MAX_FILE_BYTES)?;
     let certificate: Certificate = serde_json::from_slice(&text).map_err(|error| {
         let message = format!("{}: not a certificate: {error}", args.certificate.display());
-        Failure::new(Code::Usage, message)
+        Failure::usage(message)
     })?;
     let proposal = certificate.check(&maintainers, &network, verify_signature).map_err(|bad| {
         let message = format!("{} failed verification: {bad}", args.certificate.display());
-        Failure::new(Code::Refused, message)
+        Failure::refused(message)
     })?;
     if let Some(path) = &args.artifact {
         let found = hash_of(path)?;
@@ -36,7 +36,7 @@ pub(super) fn verify(args: &Verify, output: &mut Output) -> Result<(), Failure> 
                 path.display(),
                 proposal.artifact
             );
-            return Err(Failure::new(Code::Refused, message));
+            return Err(Failure::refused(message));
         }
     }
     // The certificate may contain votes of untrusted keys, or the same key twice.
@@ -73,15 +73,15 @@ pub(super) fn verify(args: &Verify, output: &mut Output) -> Result<(), Failure> 
 fn trusted_maintainers(args: &Verify) -> Result<(Maintainers, String), Failure> {
     if let Some(path) = &args.rollout {
         let settings = Settings::read(path_of(path));
-        let settings = settings.map_err(|error| Failure::new(Code::Usage, error.to_string()))?;
+        let settings = settings.map_err(|error| Failure::usage(error.to_string()))?;
         return Ok((settings.maintainers, settings.network));
     }
     let (Some(quorum), Some(network)) = (args.quorum, &args.network) else {
         let message = "verification needs the trusted maintainers: pass a node's settings with --rollout, \
              or specify --follow, --quorum and --network";
-        return Err(Failure::new(Code::Usage, message));
+        return Err(Failure::usage(message));
     };
     let maintainers = Maintainers::new(args.follow.iter().copied(), quorum);
-    let maintainers = maintainers.map_err(|bad| Failure::new(Code::Usage, bad.to_string()))?;
+    let maintainers = maintainers.map_err(|bad| Failure::usage(bad.to_string()))?;
     Ok((maintainers, network.clone()))
 }

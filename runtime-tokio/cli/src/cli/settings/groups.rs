@@ -4,7 +4,7 @@ use std::path::Path;
 
 use quorate_backup::Location;
 use quorate_control::backup_state::Schedule;
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_core::content::scrub::Pace;
 use quorate_core::mirror::books::Terms;
 use quorate_http::Certificate;
@@ -19,7 +19,7 @@ use crate::cli::etcd::{Listener, Options, Registry};
 use crate::cli::ingress;
 
 fn usage<T>(message: impl Into<String>) -> Result<T, Failure> {
-    Err(Failure::new(Code::Usage, message))
+    Err(Failure::usage(message))
 }
 
 pub(super) fn certificate(found: &mut Resolver<'_>) -> Result<Option<Certificate>, Failure> {
@@ -92,8 +92,7 @@ pub(super) fn backup_schedule(found: &mut Resolver<'_>) -> Result<Option<Schedul
     let retention = found.one(&table::BACKUP_KEEP)?;
     has_options |= found.origin() != Origin::Default;
     let secret = found.path(&table::BACKUP_PASSPHRASE_FILE);
-    let invalid =
-        |why: &dyn std::fmt::Display| Failure::new(Code::Usage, format!("{origin}: backup: {why}"));
+    let invalid = |why: &dyn std::fmt::Display| Failure::usage(format!("{origin}: backup: {why}"));
     let Some(location) = location else {
         let why =
             "backup_every or backup_keep is set, but `backup` is not, so no backup would be made";

@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
 use quorate_control::joining::{JoinConfig, Secret};
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_core::bootstrap::MAX_SEEDS;
 
 use super::resolver::Resolver;
@@ -31,7 +31,7 @@ pub(super) fn config(found: &mut Resolver<'_>, listen: &str) -> Result<JoinConfi
     let missing_secret = (path.as_ref().filter(|path| is_missing(path)))
         .map(|path| format!("--secret-file {} does not exist", path.display()));
     let secret = path.filter(|_| missing_secret.is_none()).map(|path| {
-        let invalid = |why| usage(format!("--secret-file {}: {why}", path.display()));
+        let invalid = |why| Failure::usage(format!("--secret-file {}: {why}", path.display()));
         Secret::parse(&input::read_secret(&path, MAX_SECRET_BYTES)?).map_err(invalid)
     });
     let takes_name = !no_auto_name || !seeds.is_empty();
@@ -45,27 +45,24 @@ pub(super) fn config(found: &mut Resolver<'_>, listen: &str) -> Result<JoinConfi
     };
     let count = config.seeds.len();
     match (&config.secret, bootstrap) {
-        (_, Some(expected)) if expected != count => Err(usage(format!(
+        (_, Some(expected)) if expected != count => Err(Failure::usage(format!(
             "--bootstrap {expected} needs exactly {expected} different hosts in --join, this one \
              included, but {count} are given"
         ))),
-        (None, _) if count > 0 && config.missing_secret.is_none() => Err(usage(
-            "--join needs --secret-file, with the hosts' shared secret or a join token".into(),
+        (None, _) if count > 0 && config.missing_secret.is_none() => Err(Failure::usage(
+            "--join needs --secret-file, with the hosts' shared secret or a join token",
         )),
         (None, _) if count == 0 && config.missing_secret.is_some() => {
-            Err(usage(config.missing_secret.unwrap_or_default()))
+            Err(Failure::usage(config.missing_secret.unwrap_or_default()))
         }
-        (Some(secret), Some(_)) if secret.is_token => Err(usage(
-            "a join token is for an existing mesh: leave out --bootstrap, or use a shared secret"
-                .into(),
+        (Some(secret), Some(_)) if secret.is_token => Err(Failure::usage(
+            "a join token is for an existing mesh: leave out --bootstrap, or use a shared secret",
         )),
-        _ if count > MAX_SEEDS => Err(usage(format!("--join takes at most {MAX_SEEDS} hosts"))),
+        _ if count > MAX_SEEDS => {
+            Err(Failure::usage(format!("--join takes at most {MAX_SEEDS} hosts")))
+        }
         _ => Ok(config),
     }
-}
-
-fn usage(message: String) -> Failure {
-    Failure::new(Code::Usage, message)
 }
 
 /// Normalizes an address, so that all hosts sort the same list in the same way.

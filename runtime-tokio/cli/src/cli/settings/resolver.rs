@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use toml::{Spanned, Value};
 
 use super::flags::Up;
@@ -59,10 +59,7 @@ impl<'a> Resolver<'a> {
         let line_of =
             |start: usize| text.bytes().take(start).filter(|byte| *byte == b'\n').count() + 1;
         let invalid = |line: usize, why: &str| {
-            Failure::new(
-                Code::Usage,
-                format!("{}:{line}: {}", path.display(), why.replace('\n', " ")),
-            )
+            Failure::usage(format!("{}:{line}: {}", path.display(), why.replace('\n', " ")))
         };
         let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text).map_err(|error| {
             let line = error.span().map_or(1, |span| line_of(span.start));
@@ -125,7 +122,7 @@ impl<'a> Resolver<'a> {
                 let value = value.to_string_lossy();
                 // In a URL, a password may precede it.
                 let shown = value.rsplit_once('@').map_or(&*value, |(_, host)| host);
-                Failure::new(Code::Usage, format!("{origin}: {name} `{shown}`: {why}"))
+                Failure::usage(format!("{origin}: {name} `{shown}`: {why}"))
             })
         };
         values.iter().map(parse).collect()

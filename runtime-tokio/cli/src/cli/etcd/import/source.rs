@@ -44,18 +44,18 @@ fn failure(status: &Status) -> Failure {
 }
 
 fn target(Import { from, ca, certificate, key, user, .. }: Import) -> Result<Target, Failure> {
-    let usage = |message: String| Failure::new(Code::Usage, message);
     let EtcdUrl { members, is_secure, path } =
-        EtcdUrl::parse(&from).map_err(|why| usage(format!("--from: {why}")))?;
+        EtcdUrl::parse(&from).map_err(|why| Failure::usage(format!("--from: {why}")))?;
     if !path.is_empty() {
-        return Err(usage(
-            "--from: an import copies all keys, so the URL must have no path".into(),
+        return Err(Failure::usage(
+            "--from: an import copies all keys, so the URL must have no path",
         ));
     }
     let is_secure = is_secure || ca.is_some() || certificate.is_some();
     let password = || {
-        std::env::var(PASSWORD_VARIABLE)
-            .map_err(|_| usage(format!("`--user` needs the password in {PASSWORD_VARIABLE}")))
+        std::env::var(PASSWORD_VARIABLE).map_err(|_| {
+            Failure::usage(format!("`--user` needs the password in {PASSWORD_VARIABLE}"))
+        })
     };
     let user = user.map(|name| password().map(|password| (name, password))).transpose()?;
     Ok(Target {

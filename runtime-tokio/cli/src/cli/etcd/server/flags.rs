@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use yaml_rust2::{Yaml, YamlLoader};
 
 use crate::cli::input;
@@ -70,10 +70,6 @@ pub(super) struct Flags {
     pub(super) notes: Vec<String>,
 }
 
-pub(super) fn usage(message: impl Into<String>) -> Failure {
-    Failure::new(Code::Usage, message)
-}
-
 /// Returns whether `list` has the flag, and then whether it is a switch.
 fn find(list: &str, name: &str) -> Option<bool> {
     list.split_whitespace().find(|it| it.trim_end_matches('?') == name).map(|it| it.ends_with('?'))
@@ -93,7 +89,7 @@ fn boolean(name: &str, value: &str) -> Result<bool, Failure> {
         // YAML 1.1, which etcd reads, has the longer words.
         "1" | "t" | "true" | "y" | "yes" | "on" => Ok(true),
         "0" | "f" | "false" | "n" | "no" | "off" => Ok(false),
-        _ => Err(usage(format!("--{name} `{value}`: expected `true` or `false`"))),
+        _ => Err(Failure::usage(format!("--{name} `{value}`: expected `true` or `false`"))),
     }
 }
 
@@ -112,7 +108,7 @@ impl Flags {
             for name in std::mem::take(&mut flags.values).keys() {
                 flags.notes.push(format!("--{name} is ignored, because --config-file is given"));
             }
-            let in_file = |why: Failure| usage(format!("{path}: {}", why.message));
+            let in_file = |why: Failure| Failure::usage(format!("{path}: {}", why.message));
             flags.add_file(&input::read(Path::new(&path), MAX_FILE_BYTES)?).map_err(in_file)?;
             flags.values.extend(snapshot.filter(|(_, file)| !file.is_empty()));
         }
@@ -135,7 +131,10 @@ impl Flags {
                 continue;
             }
             let value = value.into_string();
-            self.values.insert(name, value.map_err(|_| usage(format!("{variable} is not UTF-8")))?);
+            self.values.insert(
+                name,
+                value.map_err(|_| Failure::usage(format!("{variable} is not UTF-8")))?,
+            );
         }
         Ok(())
     }
@@ -143,21 +142,25 @@ impl Flags {
     fn add_arguments(&mut self, args: &[OsString]) -> Result<(), Failure> {
         let texts: Option<Vec<&str>> = args.iter().map(|it| it.to_str()).collect();
         let mut args =
-            texts.ok_or_else(|| usage("an argument is not UTF-8"))?.into_iter().peekable();
+            texts.ok_or_else(|| Failure::usage("an argument is not UTF-8"))?.into_iter().peekable();
         while let Some(argument) = args.next() {
             let Some(flag) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'))
             else {
-                return Err(usage(format!("`{argument}` is not a flag: write --FLAG=VALUE")));
+                return Err(Failure::usage(format!(
+                    "`{argument}` is not a flag: write --FLAG=VALUE"
+                )));
             };
             let (name, value) = flag.split_once('=').map_or((flag, None), |it| (it.0, Some(it.1)));
             let value = match (value, is_switch(name)) {
                 _ if !is_known(name) => {
-                    return Err(usage(format!("etcd has no flag --{name}: see `etcd --help`")));
+                    return Err(Failure::usage(format!(
+                        "etcd has no flag --{name}: see `etcd --help`"
+                    )));
                 }
                 (Some(value), _) => value,
                 (None, Some(true)) => "true",
                 (None, Some(false)) => {
-                    args.next().ok_or_else(|| usage(format!("--{name} needs a value")))?
+                    args.next().ok_or_else(|| Failure::usage(format!("--{name} needs a value")))?
                 }
                 (None, None) => args.next_if(|next| !next.starts_with('-')).unwrap_or("true"),
             };
@@ -167,9 +170,9 @@ impl Flags {
     }
 
     fn add_file(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        let text = str::from_utf8(bytes).map_err(|_| usage("save the file as UTF-8"))?;
+        let text = str::from_utf8(bytes).map_err(|_| Failure::usage("save the file as UTF-8"))?;
         let documents = YamlLoader::load_from_str(text.trim_start_matches('\u{feff}'));
-        let documents = documents.map_err(|error| usage(error.to_string()))?;
+        let documents = documents.map_err(|error| Failure::usage(error.to_string()))?;
         documents.first().map_or(Ok(()), |settings| self.add_mapping("", settings))
     }
 
@@ -177,7 +180,7 @@ impl Flags {
         let entries = match mapping {
             Yaml::Hash(entries) => entries,
             Yaml::Null | Yaml::BadValue => return Ok(()),
-            _ => return Err(usage("expected lines such as `name: infra1`")),
+            _ => return Err(Failure::usage("expected lines such as `name: infra1`")),
         };
         for (key, value) in entries {
             let key = key.as_str().unwrap_or_default();
@@ -191,9 +194,11 @@ impl Flags {
                 ("peer-transport-security", _) => self.add_mapping("peer-", value)?,
                 (_, Some(text)) if is_known(&name) => drop(self.values.insert(name, text)),
                 (_, None) if find(USED, &name).is_some() => {
-                    return Err(usage(format!("{key}: expected a single value or a list")));
+                    return Err(Failure::usage(format!(
+                        "{key}: expected a single value or a list"
+                    )));
                 }
-                ("initial_snapshot", _) => return Err(usage("write `initial-snapshot`")),
+                ("initial_snapshot", _) => return Err(Failure::usage("write `initial-snapshot`")),
                 _ => self.notes.push(format!("`{key}` in the file has no effect, and is ignored")),
             }
         }
@@ -207,7 +212,7 @@ impl Flags {
             }
             match REFUSED.iter().find(|(list, ..)| find(list, name).is_some()) {
                 Some((_, harmless, advice)) if value != harmless => {
-                    return Err(usage(format!("--{name} is not supported: {advice}")));
+                    return Err(Failure::usage(format!("--{name} is not supported: {advice}")));
                 }
                 None if find(USED, name).is_none() => {
                     self.notes.push(format!("--{name} has no meaning in Quorate, and is ignored"));
@@ -236,7 +241,8 @@ impl Flags {
         let parse = |text: &str| {
             // Go and its YAML library accept `8_589_934_592`.
             let number = text.replace('_', "").parse();
-            number.map_err(|_| usage(format!("--{name} `{text}`: expected a whole number")))
+            number
+                .map_err(|_| Failure::usage(format!("--{name} `{text}`: expected a whole number")))
         };
         self.text(name).map(parse).transpose()
     }

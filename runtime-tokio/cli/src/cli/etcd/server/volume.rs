@@ -4,7 +4,7 @@ use std::fs::{File, Metadata, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use quorate_control::protocol::{Code, Failure};
+use quorate_control::protocol::Failure;
 use quorate_platform::fs::open_no_follow;
 
 const KEY_FILES: [&str; 2] = ["identity.key", "spare/identity"];
@@ -28,7 +28,7 @@ pub(super) fn restrict_keys(data: &Path) -> Result<Vec<String>, Failure> {
         Ok(()) => Ok(format!("{} was open to its group, and now has mode 600", key.display())),
         Err(error) => {
             let message = format!("cannot change the mode of {} to 600: {error}", key.display());
-            Err(Failure::new(Code::Storage, message))
+            Err(Failure::storage(message))
         }
     };
     shared.map(|key| restrict(&key)).collect()

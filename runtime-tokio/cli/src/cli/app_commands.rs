@@ -1,0 +1,343 @@
+//! `quorate app` and `quorate node`: their arguments, their requests and the text of their answers.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use quorate_core::apps::window::Window;
+use quorate_core::apps::words::{Label, Name};
+
+use super::app::{
+    APPLY_HELP, AppName, NodeName, SnapshotCommand, exec, file, import, init, parse_point_in_time,
+    print, wrap_request,
+};
+use super::ask::{ask, success};
+use super::output::{Output, Show};
+use super::text::{column, short, utc};
+use super::{backup, deploy, health};
+use quorate_control::protocol::Failure;
+use quorate_control::protocol::app::{AppAnswer, AppAsk, NodeChange, OwnerDoc};
+use quorate_control::protocol::deploy::SecretDoc;
+
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum AppCommand {
+    /// Write a short, commented definition for a command, to review and then apply
+    Init(init::Init),
+    /// Convert a Docker Compose file into definitions, and list what they cannot express
+    Import(import::Import),
+    /// Create or update an application from a TOML definition
+    #[command(after_help = APPLY_HELP)]
+    Apply {
+        /// The application's definition, a TOML file; `-` reads standard input
+        file: PathBuf,
+    },
+    /// List all applications
+    List,
+    /// Show application health and the latest moves, with the cause of any failure and a suggested
+    /// fix
+    Status {
+        /// The application's name [default: all applications]
+        name: Option<Name>,
+    },
+    /// Check that a failover would succeed and lose nothing; like `status`, but a warning is a failure
+    Check {
+        /// The application's name [default: all applications]
+        name: Option<Name>,
+    },
+    /// Print an application's definition in the format that `apply` accepts
+    Show(AppName),
+    /// Explain an application's placement: each node's scheduling score and the reasons for it
+    Explain(AppName),
+    /// Show each instance's use of the processor and of memory, now and in the last ten minutes
+    Usage(AppName),
+    /// Show which node owns a key's partition (shard) in a ring, with its address and fencing token
+    Owner {
+        /// The name of an application in ring mode
+        name: Name,
+        /// The key to look up
+        #[arg(allow_hyphen_values = true)]
+        key: String,
+    },
+    /// Print an application's output, from this node if it runs here, otherwise from the node where
+    /// it runs
+    Logs {
+        /// The application's name
+        name: Name,
+        /// Read the output on this node: an id, id prefix or name
+        #[arg(long, value_name = "NODE-ID")]
+        on: Option<String>,
+        /// Prefix each line with its timestamp (the default at a terminal)
+        #[arg(long)]
+        times: bool,
+        /// Number of most recent lines to print
+        #[arg(long, value_name = "N", default_value_t = 200)]
+        lines: u64,
+        /// Keep printing new output, even after the application moves to another node
+        #[arg(long, short)]
+        follow: bool,
+        /// Print the output of this job, or of `release`, instead of the program's
+        #[arg(long, value_name = "JOB", conflicts_with = "follow")]
+        job: Option<Name>,
+    },
+    /// Run a command or a shell beside the program, with its user, environment and replication
+    Exec(exec::Exec),
+    /// Request a move of an application to another node (a planned switchover)
+    Move {
+        /// The application's name
+        name: Name,
+        /// The target node: an id, id prefix or name
+        #[arg(value_name = "NODE-ID")]
+        node: String,
+    },
+    /// Return to the definition from before the last change; the application's data is unchanged
+    Rollback(AppName),
+    /// Order new certificates with new keys now, as after a theft; renewal is otherwise automatic
+    Renew(AppName),
+    /// Move singletons to nodes with less load, one at a time; each is down while it moves
+    Rebalance {
+        /// Only list the moves
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Restart an application; a pool or ring restarts one instance at a time (rolling restart)
+    Restart(AppName),
+    /// Stop all instances of an application until it is started again
+    Stop(AppName),
+    /// Start a stopped application
+    Start(AppName),
+    /// Restore an application's SQLite database to a point in time or from a file. Run this on the
+    /// primary; the replicas follow
+    #[command(group = clap::ArgGroup::new("source").required(true).args(["at", "from", "before_release"]))]
+    Restore {
+        /// The application's name
+        name: Name,
+        /// The point in time: "2026-12-21 14:30" or "14:30:05" (UTC), or an age such as 10m
+        #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
+        at: Option<u64>,
+        /// Restore to the moment before the latest release command
+        #[arg(long)]
+        before_release: bool,
+        /// Restore from this SQLite file on the local machine
+        #[arg(long, value_name = "FILE")]
+        from: Option<PathBuf>,
+        /// The database to restore, if the application has several
+        #[arg(long, value_name = "NAME")]
+        database: Option<Name>,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Create, list and export snapshots of an application's data
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
+    /// Stop an application, wait for it to exit and delete its definition; its data remains
+    #[command(aliases = ["rm", "delete"])]
+    Remove(AppName),
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum NodeCommand {
+    /// List the nodes that run applications
+    List,
+    /// Show a node's state, role, connection and applications
+    Status {
+        /// The node: an id, id prefix or name [default: this node]
+        #[arg(value_name = "NODE-ID")]
+        node: Option<String>,
+    },
+    /// Move every instance that can run elsewhere off a node, and wait until done; fails if the
+    /// drain stalls
+    Drain(NodeName),
+    /// Stop scheduling new instances on a node
+    Cordon(NodeName),
+    /// Resume scheduling on a drained or cordoned node
+    Uncordon(NodeName),
+    /// Set a node's maintenance window: instances are rebalanced to or from it only then
+    Window {
+        /// The node: an id, id prefix or name
+        #[arg(value_name = "NODE-ID")]
+        node: String,
+        /// The window in UTC, such as "02:00-04:00" or "sat,sun 22:00-06:00"; omit it to allow
+        /// moves at any time
+        window: Option<Window>,
+    },
+    /// Set a node's labels and capacity, which placement constraints refer to
+    Label {
+        /// The node: an id, id prefix or name
+        #[arg(value_name = "NODE-ID")]
+        node: String,
+        /// Labels to add, such as `disk=ssd`; each replaces any label with the same key
+        #[arg(value_name = "LABEL")]
+        labels: Vec<Label>,
+        /// Remove the label with this key
+        #[arg(long, value_name = "KEY")]
+        remove: Vec<String>,
+        /// Maximum total `size` of the instances on the node; 0 for no limit
+        #[arg(long, value_name = "N")]
+        capacity: Option<u32>,
+    },
+}
+
+pub(super) async fn run(
+    data: &Path,
+    command: AppCommand,
+    out: &mut Output,
+) -> Result<ExitCode, Failure> {
+    match command {
+        AppCommand::Status { .. } => out.set_strict(),
+        AppCommand::Check { .. } => out.check_failover(),
+        AppCommand::Logs { times: true, .. } => out.show_times(),
+        _ => {}
+    }
+    let request = match command {
+        AppCommand::Init(init) => return init::run(&init, out).map(success),
+        AppCommand::Import(import) => return import::run(&import, out).map(success),
+        AppCommand::Apply { file } => return deploy::run(data, &file, out).await.map(success),
+        AppCommand::Exec(exec) => return exec::run(data, exec).await,
+        AppCommand::Snapshot(it) => return backup::snapshot::run(data, it, out).await.map(success),
+        AppCommand::List => AppAsk::Status { name: None },
+        AppCommand::Status { name } | AppCommand::Check { name } => AppAsk::Status { name },
+        AppCommand::Show(AppName { name }) => AppAsk::Show { name },
+        AppCommand::Explain(AppName { name }) => AppAsk::Explain { name },
+        AppCommand::Usage(AppName { name }) => AppAsk::Usage { name },
+        AppCommand::Owner { name, key } => AppAsk::Owner { name, key: key.as_bytes().into() },
+        AppCommand::Logs { name, lines, on, job: Some(job), .. } => {
+            AppAsk::JobLogs { name, job, lines, node: on }
+        }
+        AppCommand::Logs { name, lines, on, follow, .. } => {
+            AppAsk::Logs { name, lines, node: on, follow }
+        }
+        AppCommand::Move { name, node } => AppAsk::Move { name, node },
+        AppCommand::Renew(AppName { name }) => AppAsk::Renew { name },
+        AppCommand::Rollback(AppName { name }) => AppAsk::Rollback { name },
+        AppCommand::Rebalance { dry_run } => AppAsk::Rebalance { dry_run },
+        AppCommand::Restart(AppName { name }) => AppAsk::Restart { name },
+        AppCommand::Stop(AppName { name }) => AppAsk::Stop { name },
+        AppCommand::Start(AppName { name }) => AppAsk::Start { name },
+        AppCommand::Remove(AppName { name }) => AppAsk::Remove { name },
+        AppCommand::Restore { name, at, from, database, yes, before_release } => {
+            let at =
+                if before_release { Some(deploy::release_time(data, &name).await?) } else { at };
+            let from = from.map(std::path::absolute).transpose().map_err(|error| {
+                Failure::usage(format!("cannot determine the file's absolute path: {error}"))
+            })?;
+            let from = from.map(|path| path.display().to_string());
+            AppAsk::Restore { name, database, at_ms: at, from, yes }
+        }
+    };
+    ask(data, wrap_request(request), out).await.map(success)
+}
+
+pub(super) async fn node(
+    data: &Path,
+    command: NodeCommand,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let (node, change) = match command {
+        NodeCommand::List => return ask(data, wrap_request(AppAsk::Nodes), out).await,
+        NodeCommand::Status { node } => return health::node_status(data, node, out).await,
+        NodeCommand::Drain(NodeName { node }) => (node, NodeChange::Drain),
+        NodeCommand::Cordon(NodeName { node }) => (node, NodeChange::Cordon),
+        NodeCommand::Uncordon(NodeName { node }) => (node, NodeChange::Uncordon),
+        NodeCommand::Window { node, window } => (node, NodeChange::Window { window }),
+        NodeCommand::Label { node, labels, remove, capacity } => {
+            (node, NodeChange::Label { add: labels, remove, capacity })
+        }
+    };
+    ask(data, wrap_request(AppAsk::Node { node, change }), out).await
+}
+
+impl Show for AppAnswer {
+    fn show(&self, out: &mut Output) -> io::Result<()> {
+        match self {
+            AppAnswer::App(app) => app.show(out),
+            AppAnswer::Judged { node, score, reasons } => {
+                let score =
+                    score.map_or("not eligible".to_owned(), |score| format!("{score} points"));
+                writeln!(out, "{}  {score}", column(node))?;
+                for reason in reasons {
+                    let points =
+                        if reason.bars { "no".to_owned() } else { format!("{:+}", reason.points) };
+                    writeln!(out, "    {points:>14}  {}", print::plain(&reason.text))?;
+                }
+                Ok(())
+            }
+            AppAnswer::Usage { node, samples, problem, .. } => {
+                writeln!(out, "{}  {}", column(node), print::usage(samples, problem.as_deref()))
+            }
+            AppAnswer::Owner(OwnerDoc { partition, node, address, token }) => {
+                let address = address.iter().map(|address| format!("  {}", print::plain(address)));
+                let address: String = address.collect();
+                writeln!(out, "{}{address}  partition {partition}, token {token}", column(node))
+            }
+            AppAnswer::Defined { definition } => {
+                out.write_all(file::write(definition).map_err(io::Error::other)?.as_bytes())
+            }
+            AppAnswer::Said { text, times_ms, node: _, note } => {
+                print::print_logs(&text.0, times_ms, out)?;
+                note.iter().try_for_each(|note| out.print_note(note))
+            }
+            AppAnswer::Restores(doc) => writeln!(out, "{}", print::describe_restore(doc)),
+            AppAnswer::Done { name, done, note } => {
+                print_outcome(name, done, out)?;
+                note.iter().try_for_each(|note| out.print_note(note))
+            }
+            AppAnswer::Node(node) => node.show(out),
+            AppAnswer::Secret(SecretDoc { name, set_ms, apps, nodes, .. }) => {
+                let apps =
+                    if apps.is_empty() { "no application".to_owned() } else { apps.join(", ") };
+                let nodes: Vec<String> = nodes.iter().map(|node| short(node).to_string()).collect();
+                writeln!(
+                    out,
+                    "{name:<24} set {}  used by {apps}  readable on {}",
+                    utc(*set_ms),
+                    nodes.join(", ")
+                )
+            }
+            AppAnswer::SecretChanged { name, done, note } => {
+                writeln!(out, "{name} is {done}")?;
+                note.iter().try_for_each(|note| out.print_note(note))
+            }
+            AppAnswer::Executing { .. } | AppAnswer::Output { .. } | AppAnswer::Exited { .. } => {
+                unreachable!("`app exec` prints these itself")
+            }
+            AppAnswer::Rebalanced { moves, dry_run } => {
+                print::print_transfers(moves, *dry_run, out)
+            }
+        }
+    }
+}
+
+fn print_outcome(name: &str, done: &str, out: &mut Output) -> io::Result<()> {
+    match done {
+        "defined" | "changed" => {
+            writeln!(out, "{name} is {done}; check its progress with `quorate app status {name}`")
+        }
+        "unchanged" => writeln!(out, "{name} is unchanged"),
+        "restored" => writeln!(
+            out,
+            "{name} is restored. Any previous database is quarantined, and `quorate \
+             app status {name}` then shows its path"
+        ),
+        "removed" => writeln!(out, "{name} is removed; its data was not deleted"),
+        "ending" => writeln!(
+            out,
+            "{name} is removed but has not exited yet: `quorate node list` shows where it is running"
+        ),
+        "moves" => writeln!(
+            out,
+            "requested the move of {name}; `quorate app status {name}` shows when it has moved"
+        ),
+        "rolled_back" => writeln!(
+            out,
+            "{name} has its previous definition; check its progress with `quorate app status {name}`"
+        ),
+        "renews" => {
+            writeln!(out, "ordering new certificates; `quorate app status {name}` shows the result")
+        }
+        "stops" => writeln!(out, "{name} is stopping"),
+        "starts" => writeln!(out, "{name} is starting"),
+        done => writeln!(out, "{name} {done}"),
+    }
+}
