@@ -31,6 +31,9 @@ use rate::Rates;
 const MAX_LOGGED_REFUSALS: u32 = 10;
 const REFUSAL_WINDOW: Duration = Duration::from_secs(60);
 
+/// Maximum number of keys that the audit line of one write names.
+const MAX_LOGGED_KEYS: usize = 16;
+
 /// The tokens' use of their rate limits, by node and token. All listeners share it.
 static RATES: LazyLock<Mutex<Rates>> = LazyLock::new(Mutex::default);
 
@@ -209,7 +212,7 @@ pub struct Written(Option<Arc<Notes>>);
 #[derive(Debug, Default)]
 struct Notes {
     renamed: OnceLock<(&'static str, &'static str)>,
-    subject: OnceLock<Vec<u8>>,
+    subjects: Mutex<Vec<String>>,
 }
 
 impl Written {
@@ -218,10 +221,16 @@ impl Written {
         Written((!caller.is_owner()).then(Arc::default))
     }
 
-    /// Notes a key, a lease or a revision. Only the first is kept.
+    /// Notes a key, a lease or a revision.
     pub fn note(&self, subject: impl AsRef<[u8]>) {
-        if let Some(notes) = &self.0 {
-            notes.subject.get_or_init(|| subject.as_ref().to_vec());
+        let Some(notes) = &self.0 else { return };
+        let mut subjects = notes.subjects.lock().unwrap_or_else(PoisonError::into_inner);
+        let subject = match subjects.len() < MAX_LOGGED_KEYS {
+            true => subject.as_ref().escape_ascii().to_string(),
+            false => "…".to_owned(),
+        };
+        if !subjects.contains(&subject) {
+            subjects.push(subject);
         }
     }
 
@@ -234,11 +243,13 @@ impl Written {
 
     /// Audits the request, which has succeeded, if it needed `needs` or has noted a change.
     pub fn audit(&self, caller: &Caller, needs: Permission, operation: &str) {
-        let Some(Notes { renamed, subject }) = self.0.as_deref() else { return };
+        let Some(Notes { renamed, subjects }) = self.0.as_deref() else { return };
         let operation = renamed.get().filter(|it| it.0 == operation).map_or(operation, |it| it.1);
-        match subject.get().map(|it| it.escape_ascii()) {
-            Some(it) => caller.audit_success(Permission::Write, || format!("{operation} {it}")),
-            None => caller.audit_success(needs, || operation.to_owned()),
+        match &subjects.lock().unwrap_or_else(PoisonError::into_inner)[..] {
+            [] => caller.audit_success(needs, || operation.to_owned()),
+            all => {
+                caller.audit_success(Permission::Write, || format!("{operation} {}", all.join(" ")))
+            }
         }
     }
 }

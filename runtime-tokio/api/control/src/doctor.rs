@@ -72,7 +72,7 @@ pub(super) async fn checks(
     trust_disk: bool,
     resources: &mut peers::Resources,
 ) -> Result<Vec<CheckDoc>, Failure> {
-    if let Err(failure) = super::stores::check_disk(hosted).await {
+    if let Err(failure) = super::stores::check_all_disks(hosted).await {
         return Ok(vec![CheckDoc::fail("disk", failure.message)]);
     }
     let untrusted = if trust_disk { super::stores::trust_disk(hosted).await? } else { Vec::new() };

@@ -20,12 +20,15 @@ use tokio::sync::mpsc;
 use super::backup_state::Backups;
 use super::concealment::filter_reply;
 use super::joining_state::Joining;
+use super::protocol::cluster::Answer;
 use super::protocol::ranges::EtcdDoc;
-use super::protocol::{Failure, Reply};
+use super::protocol::{Failure, ItemDoc, Reply, ValueDoc};
 use super::scrub_state::Scrubber;
 
 /// Maximum number of replies queued for a client.
 pub const REPLY_QUEUE: usize = 64;
+/// A reply with more bytes of values waits until the queue is empty.
+const LARGE_REPLY_BYTES: usize = 64 << 10;
 
 /// A node that serves requests.
 #[derive(Clone, Debug)]
@@ -146,7 +149,22 @@ pub type Replies = mpsc::Sender<Reply>;
 /// Sends a reply.
 pub(super) async fn send(replies: &Replies, reply: Reply) -> Result<(), Failure> {
     let disconnected = |_| Failure::failed("the client has disconnected");
-    replies.send(filter_reply(reply)).await.map_err(disconnected)
+    if value_bytes(&reply) > LARGE_REPLY_BYTES {
+        drop(replies.reserve_many(replies.max_capacity()).await.map_err(disconnected)?);
+    }
+    replies.reserve().await.map_err(disconnected)?.send(filter_reply(reply));
+    Ok(())
+}
+
+fn value_bytes(reply: &Reply) -> usize {
+    match reply {
+        Reply::Cluster(Answer::Item(item)) => item.value.0.len(),
+        Reply::Cluster(Answer::RangeChange { item, previous, .. }) => {
+            item.iter().chain(previous).map(|it| it.value.0.len()).sum()
+        }
+        Reply::Item(ItemDoc { value: ValueDoc::Register(value), .. }) => value.0.len(),
+        _ => 0,
+    }
 }
 
 /// Runs file system work off the async threads.

@@ -25,7 +25,7 @@ pub(super) async fn answer(
         let message = "scrubbing covers the whole node: ask its main store while it is running";
         return Err(Failure::new(Code::Usage, message));
     };
-    crate::stores::check_disk(hosted).await?;
+    crate::stores::check_all_disks(hosted).await?;
     let stopped =
         || Failure::new(Code::Unreachable, "the node stopped before the pass was complete");
     let report = scrubber.run_pass(since_ms).await.ok_or_else(stopped)?;

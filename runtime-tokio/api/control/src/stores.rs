@@ -186,6 +186,22 @@ pub async fn check_disk(hosted: &Hosted) -> Result<(), Failure> {
     Err(Failure::new(Code::TimedOut, message))
 }
 
+/// Like [`check_disk`], and also fails if the disk of a secondary store hangs.
+#[doc(hidden)]
+pub async fn check_all_disks(hosted: &Hosted) -> Result<(), Failure> {
+    check_disk(hosted).await?;
+    if !hosted.running {
+        return Ok(());
+    }
+    let check = |store: Store| async move { Ok(check_disk(&store.hosted).await) };
+    for (name, checked) in visit_secondary(hosted, check).await? {
+        if let Ok(Err(failure)) = checked {
+            return Err(Failure::new(failure.code, format!("store `{name}`: {}", failure.message)));
+        }
+    }
+    Ok(())
+}
+
 /// Leaves out the connections whose peers do not answer.
 #[doc(hidden)]
 pub async fn count_links(hosted: &Hosted, doc: &mut StatusDoc) -> Result<(), Failure> {
@@ -197,7 +213,7 @@ pub async fn count_links(hosted: &Hosted, doc: &mut StatusDoc) -> Result<(), Fai
 
 /// Returns the status of the addressed store, with a summary of each secondary store.
 pub(super) async fn status(hosted: &Hosted, quick: bool) -> Result<StatusDoc, Failure> {
-    check_disk(hosted).await?;
+    check_all_disks(hosted).await?;
     let status = if quick { hosted.node.quick_status().await } else { hosted.node.status().await };
     let mut doc = report::status(hosted, status?);
     super::key_status::annotate(hosted, &mut doc).await?;

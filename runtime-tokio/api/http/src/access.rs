@@ -257,9 +257,10 @@ pub(super) async fn check(
             }
         }
     };
-    // The status of a call is the called program's.
+    // The status of a call may be the called program's.
     if response.status() == StatusCode::FORBIDDEN
-        && let Some(operation) = operation.filter(|it| it.needs != Permission::Call)
+        && response.extensions().get::<Problem>().is_some()
+        && let Some(operation) = operation
         && let Some(initiator) = initiator()
     {
         Box::pin(caller.audit_denial(&state.hosted, initiator, operation.operation.id)).await;
@@ -300,7 +301,12 @@ pub(super) async fn reads_all(state: &Front, parts: &Parts) -> Result<Caller, Pr
     let ends = ConnectionInfo { is_consul: true, ..connection_info(parts)? };
     check_host_and_origin(&ends, &parts.headers)?;
     let caller = Caller::of(state, &ends, parts).await?;
-    caller.admit(Permission::ReadAll, &parts.method).map(|()| caller)
+    let admitted = caller.admit(Permission::ReadAll, &parts.method);
+    if admitted.is_err() {
+        let initiator = Initiator::http(ends.peer, None);
+        Box::pin(caller.audit_denial(&state.hosted, initiator, "listServices")).await;
+    }
+    admitted.map(|()| caller)
 }
 
 /// Returns the request's connection details. Fails if the URL contains an access token.

@@ -198,9 +198,10 @@ impl Events {
         self.send(Event::default().comment(""), id, None).await
     }
 
-    /// Waits until the client disconnects.
+    /// Waits until the client disconnects, or its token ends.
     pub(super) async fn closed(&self) {
-        self.give.closed().await;
+        // Either result ends the stream, and the client's next request gets the reason.
+        let _ = self.caller.while_valid(&self.front, self.give.closed()).await;
     }
 
     async fn send(

@@ -50,7 +50,7 @@ async fn quorum(shared: &Front, status: &Status) -> (bool, String) {
 /// Reports whether this node should receive requests: every store accepts writes and, in a cluster,
 /// a leader answers. `?verbose` lists every check, and `?exclude=NAME` skips one.
 pub(super) async fn readyz(shared: Front, RawQuery(query): RawQuery) -> Response {
-    if stores::check_disk(&shared.hosted).await.is_err() {
+    if stores::check_all_disks(&shared.hosted).await.is_err() {
         let text = "[-] log: the disk does not answer\nnot ready\n";
         return (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
     }

@@ -24,6 +24,8 @@ use crate::protocol::app::{AppDoc, DatabaseDoc};
 
 /// Maximum number of findings listed in one check.
 const MAX_LISTED: usize = 8;
+/// A `ttl` of fewer round trips leaves no time for renewals.
+const MIN_TTL_ROUND_TRIPS: u64 = 7;
 
 /// The members of the cluster, as this node sees them.
 #[derive(Debug, Default)]
@@ -33,6 +35,7 @@ pub(super) struct Members {
     pub(super) unreachable: BTreeSet<NodeId>,
     /// This node's applications, which know their leases from other zones.
     apps: Option<quorate_app_host::Apps>,
+    round_trip_ms: u64,
 }
 
 impl Members {
@@ -40,7 +43,9 @@ impl Members {
         let status = hosted.node.cluster().status().await;
         let members = status.map(|status| status.members).unwrap_or_default();
         let unreachable = members.iter().filter(|member| !member.reachable);
+        let condition = hosted.node.cluster().condition().await.ok();
         Members {
+            round_trip_ms: condition.and_then(|it| it.round_trip_us).unwrap_or(0) / 1_000,
             apps: hosted.apps.clone(),
             all: members.iter().map(|member| member.node).collect(),
             unreachable: unreachable.map(|member| member.node).collect(),
@@ -124,10 +129,20 @@ pub(super) fn assess(
             "the move to {target} is not in effect, because that node is unreachable"
         ));
     }
-    warnings.extend(removed_places(app, members));
+    warnings.extend(removed_places(app, members).chain(short_ttl(app, members)));
     warnings.extend(deployment::warnings(view, names, &app.definition, &doc.deployment));
     doc.warnings = warnings;
     doc
+}
+
+fn short_ttl(app: &App, Members { round_trip_ms, .. }: &Members) -> Option<String> {
+    let is_short = app.definition.ttl.0 < MIN_TTL_ROUND_TRIPS * round_trip_ms;
+    (is_short && app.definition.mode != Mode::Pool).then(|| {
+        format!(
+            "at a round trip of {round_trip_ms} ms its lease cannot be renewed in time: raise `ttl` \
+             as `quorate doctor` advises"
+        )
+    })
 }
 
 fn replica_warnings(names: &NodeNames, doc: &AppDoc) -> Vec<String> {

@@ -52,7 +52,7 @@ pub async fn serve(hosted: Hosted) {
 }
 
 async fn answer(hosted: &Hosted, peer: NodeId, mut stream: Stream) -> io::Result<()> {
-    if !hosted.node.is_disk_responsive(DISK_TIMEOUT).await {
+    if timeout(DISK_TIMEOUT, crate::stores::check_all_disks(hosted)).await.is_err() {
         // The node cannot look up the peer, so it discloses no more than its silence would.
         lines::write(&mut stream, &[CheckDoc::fail("disk", "it hangs or is overloaded")]).await?;
     } else if hosted.node.standing(peer).await.map_err(io::Error::other)? == Some(State::Active) {
