@@ -25,7 +25,12 @@ impl Definition {
         let wrong = |why: &str| Err(Wrong(why.to_string()));
         let is_container = matches!(self.backend(), Backend::Container(_));
         if let Some(user) = &self.user {
-            check_name("user", user, if is_container { b"_-.:" } else { b"_-." })?;
+            // SSSD and winbind have accounts such as `svc@corp` and `CORP\svc$`.
+            check_name("user", user, if is_container { b"_-.:" } else { b"_-.@\\$" })?;
+            // In a unit's file, that would continue the line.
+            if user.ends_with('\\') {
+                return wrong("`user` cannot end with a backslash");
+            }
             if self.mode == Mode::Ring {
                 return wrong(
                     "`user` cannot be set for a ring: its program needs the node's socket",

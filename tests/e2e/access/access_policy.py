@@ -169,6 +169,19 @@ def line_differences(node: Guarded) -> Iterator[str]:
             yield f"the log lines of `{operation}` differ: {lines}"
 
 
+def missing_traces(node: Guarded) -> Iterator[str]:
+    """Makes requests that are neither a key's write nor a 403 of the HTTP API, each with a token of its own."""
+    for kind, request in [
+        ("outside", Request("consul", "GET", "/v1/catalog/services")),
+        ("outside", Request("http", "DELETE", "/v1/registry/leases/4242")),
+        ("write", Request("http", "PUT", "/v1/services/db/instances/one", {"port": 5432})),
+    ]:
+        token = node.text("token", "create", kind, *TOKENS[kind])
+        node.ask(request, token)
+        if f'actor="token {token.split("_")[1]}"' not in node.log.read_text():
+            yield f"{request.method} {request.path} leaves no trace of its token"
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
@@ -190,6 +203,7 @@ def main() -> int:
     # A node records only so many refusals.
     with tempfile.TemporaryDirectory() as root, Guarded(options.binary.resolve(), Path(root) / "node") as node:
         node.open()
+        problems.extend(missing_traces(node))
         problems.extend(audit_differences(node))
         problems.extend(line_differences(node))
     print(*problems, f"{len(decided)} operations", sep="\n")

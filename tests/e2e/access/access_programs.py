@@ -54,6 +54,14 @@ def it_owns_a_directory_that_the_file_archive_has_created(node: Guarded) -> None
         run(node, f"shared{number}", WRITE, f'user = "nobody"\nfiles = ["uploads"]\n{DATABASE}')
 
 
+def a_shared_directory_keeps_its_group(node: Guarded) -> None:
+    shared = node.data.with_name("shared")
+    shared.mkdir()
+    os.chown(shared, 0, 7070)
+    run(node, "grouped", f"touch {shared}/new", f'user = "daemon"\nfiles = ["{shared}"]\n{DATABASE}')
+    assert (shared.owner(), shared.stat().st_gid) == ("daemon", 7070)
+
+
 def it_may_change_its_own_user(node: Guarded) -> None:
     give = 'chown -R daemon "$(dirname "$QUORATE_DATABASE_MAIN")"'
     run(node, "drops", f"{give} && setpriv --reuid=daemon {WRITE}", DATABASE)
@@ -104,6 +112,7 @@ def main() -> int:
             it_cannot_enter_another_applications_directory,
             a_confined_one_does_not_start_in_another_applications_directory,
             it_owns_a_directory_that_the_file_archive_has_created,
+            a_shared_directory_keeps_its_group,
             it_may_change_its_own_user,
             it_can_report_readiness_after_it_has_changed_its_user,
             a_token_does_not_see_a_checks_query,

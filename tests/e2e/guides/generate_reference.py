@@ -282,6 +282,7 @@ class Metric:
 def labels_of(samples: str, preamble: str = "") -> list[str]:
     """Returns the labels that some code writes. It may take them from a variable that its function set earlier."""
     names = [name for listed in LABEL_LIST.findall(samples) for name in LABEL.findall(listed)]
+    names += re.findall(r'\.each\(\s*"(\w+)"', samples)
     if re.search(r"sample\(&(?:labels|\[\w)", samples) and "labels = " not in samples:
         names = LABEL.findall(preamble) + names
     return list(dict.fromkeys(names))

@@ -302,6 +302,10 @@ impl Authenticator {
             let key = format!("{}/{id}", self.node.id().short());
             let mut rates = RATES.lock().unwrap_or_else(PoisonError::into_inner);
             let admitted = rates.admit(&key, *rate, Instant::now());
+            drop(rates);
+            if admitted.is_err() {
+                log_refusal("a token", peer, &format_args!("it exceeds its rate (token {id})"));
+            }
             admitted.map_err(|wait| Rejection::TooFast(*rate, wait))?;
         }
         Ok(caller)

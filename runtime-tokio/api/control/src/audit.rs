@@ -271,12 +271,14 @@ pub fn line(Audit { action, subject, frequent }: Audit, failure: Option<&Failure
     let target = (!subject.is_empty()).then_some(subject.as_str());
     let initiator = Initiator::current();
     let request_id = initiator.as_ref().map(|it| it.request_id());
+    let actor = initiator.as_ref().map(|it| it.actor.as_str());
     match failure {
-        None => info!(change = action, whom = target, request_id, "audit: done"),
+        None => info!(change = action, whom = target, request_id, actor, "audit: done"),
         Some(why) => info!(
             change = action,
             whom = target,
             request_id,
+            actor,
             why = abbreviate(&why.message),
             "audit: failed"
         ),

@@ -257,9 +257,7 @@ pub(super) async fn check(
             }
         }
     };
-    // The status of a call may be the called program's.
-    if response.status() == StatusCode::FORBIDDEN
-        && response.extensions().get::<Problem>().is_some()
+    if response.extensions().get::<Problem>().is_some_and(|it| it.is_denial)
         && let Some(operation) = operation
         && let Some(initiator) = initiator()
     {
@@ -465,5 +463,5 @@ fn leaked_token(id: &str) -> Problem {
 }
 
 pub(super) fn forbidden(message: impl Into<String>) -> Problem {
-    Problem::new(StatusCode::FORBIDDEN, Code::Refused, message)
+    Problem::new(StatusCode::FORBIDDEN, Code::Refused, message).denial()
 }

@@ -23,7 +23,7 @@ use nix::sys::statvfs::statvfs;
 use quorate_control::access::budget;
 use quorate_control::backup_state::Backups;
 use quorate_control::report::{UNKEPT, panic_capsule};
-use quorate_control::stores::{Store, Writability, visit_all, writability};
+use quorate_control::stores::{Store, Writability, check_all_disks, visit_all, writability};
 use quorate_core::apps::service::State as ServiceState;
 use quorate_core::apps::service::catalog::Filter;
 use quorate_core::cluster;
@@ -56,14 +56,20 @@ pub(super) async fn metrics(
     caller: Caller,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let node = &state.hosted.node;
-    let status = node.quick_status().await?;
-    let (peers, _) = node.peers().await?;
     let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let format = Format::wanted(accepted);
     let mut out = Exposition::new(format);
-    checks(&mut out, &state).await?;
+    let (checked, disks) = tokio::join!(checks(&mut out, &state), check_all_disks(&state.hosted));
+    checked?;
     process(&mut out, &state);
+    let respond = |out: Exposition| ([(header::CONTENT_TYPE, format.content_type())], out.end());
+    // The other metrics would wait for a disk that hangs.
+    if disks.is_err() {
+        return Ok(respond(out).into_response());
+    }
+    let node = &state.hosted.node;
+    let status = node.quick_status().await?;
+    let (peers, _) = node.peers().await?;
     let open_stores = all_stores(&state).await?;
     stores(&mut out, &open_stores);
     protocols::export(&mut out, &state, &open_stores).await;
@@ -99,7 +105,7 @@ pub(super) async fn metrics(
     out.gauge("quorate_joining", "1 while a node started with --join has not finished joining");
     let joining = state.hosted.joining.as_ref().and_then(|joining| joining.progress());
     out.sample(&[], u64::from(joining.is_some()));
-    Ok(([(header::CONTENT_TYPE, format.content_type())], out.end()).into_response())
+    Ok(respond(out).into_response())
 }
 
 /// Exports the results of `quorate doctor`, so that a single alert covers all of its checks.

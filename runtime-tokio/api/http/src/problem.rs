@@ -16,11 +16,22 @@ pub(super) struct Problem {
     status: StatusCode,
     failure: Failure,
     headers: Vec<(HeaderName, HeaderValue)>,
+    /// Whether the caller lacks a permission, which is audited whatever the status.
+    pub(super) is_denial: bool,
 }
 
 impl Problem {
     pub(super) fn new(status: StatusCode, code: Code, message: impl Into<String>) -> Problem {
-        Problem { status, failure: Failure::new(code, message), headers: Vec::new() }
+        Problem {
+            status,
+            failure: Failure::new(code, message),
+            headers: Vec::new(),
+            is_denial: false,
+        }
+    }
+
+    pub(super) fn denial(self) -> Problem {
+        Problem { is_denial: true, ..self }
     }
 
     /// Returns a 400 response for an invalid request.
@@ -98,7 +109,7 @@ impl From<Failure> for Problem {
             Code::Stale => StatusCode::PRECONDITION_FAILED,
             Code::TimedOut => StatusCode::GATEWAY_TIMEOUT,
         };
-        Problem { status, failure, headers: Vec::new() }
+        Problem { status, failure, headers: Vec::new(), is_denial: false }
     }
 }
 

@@ -45,6 +45,7 @@ pub(super) async fn publish(
         }
         _ => caller.check_key(subject.as_str().as_bytes())?,
     }
+    caller.written().note(subject.as_str());
     let value = Blob(read_body(body, MAX_VALUE_BYTES).await?.to_vec());
     let request = EventAsk::Publish { subject, value, app };
     let published = state.run_request(Request::Event { ask: request }).await?;

@@ -272,7 +272,7 @@ async fn check_lease(state: &Front, caller: &Caller, lease: u64) -> Result<(), P
         Ok(()) => Ok(()),
         Err(denial @ Denial::ForeignLease) => {
             let message = format!("this token has no lease {lease}: {}", caller.explain(denial));
-            Err(Failure::not_found(message).into())
+            Err(Problem::from(Failure::not_found(message)).denial())
         }
         Err(denial) => Err(forbidden(caller.explain(denial))),
     }

@@ -62,13 +62,14 @@ pub(super) async fn register(
     body: Body,
 ) -> Result<Json<Document>, Problem> {
     let (service, id) = parse_path(uri.path())?;
+    caller.written().note(format!("{service} {id}"));
     let id = id.parse().map_err(|wrong| Problem::usage(format!("invalid instance id: {wrong}")))?;
     let registration: Registration = document(body).await?;
     // An HTTP check is sent by the node itself, and other programs on its machine may trust such
     // requests.
     if !caller.is_owner() && matches!(registration.check, Some(Ready::Http { .. })) {
         let message = "with a token, `check` must be `tcp:PORT`: only the user who owns the node may register HTTP checks";
-        return Err(Failure::usage(message).into());
+        return Err(Problem::usage(message).denial());
     }
     let registration = Box::new(registration);
     let done = ask(&state, ServiceAsk::Register { service, id: Some(id), registration }).await?;

@@ -56,8 +56,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
                  "check": "tcp:8080" }"#,
         )
         .returns(|it| it.variant::<ServiceAnswer>("done"))
-        .cli(&["service register"])
-        .routine(),
+        .cli(&["service register"]),
     delete("/v1/services/{service}/instances/{id}", "deregisterInstance", WriteAll)
         .summary("Deregister a service instance")
         .handler(|| erased(services::deregister))
@@ -90,8 +89,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .query(&[("app", "The application that publishes the event")])
         .takes_bytes()
         .returns(|it| it.variant::<EventAnswer>("published"))
-        .cli(&["event publish"])
-        .routine(),
+        .cli(&["event publish"]),
     get("/v1/events", "listen", Read)
         .summary("Subscribe to the events published to these subjects from now on")
         .handler(|| erased(pubsub::listen))

@@ -124,9 +124,9 @@ pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), String> {
     admitted.map_err(|error| failed(Path::new("the application's directory"), error))?;
     for (_, path) in spec.files.iter().flat_map(|files| &files.directories) {
         let directory = quorate_files::create_directory(path)?;
-        if directory.metadata().is_ok_and(|it| it.uid() == 0) {
+        if let Some(found) = directory.metadata().ok().filter(|it| it.uid() == 0) {
             let open = format!("/proc/self/fd/{}", directory.as_raw_fd());
-            chown(open, Some(uid), Some(gid)).map_err(|error| failed(path, error))?;
+            chown(open, Some(uid), new_group(&found, gid)).map_err(|error| failed(path, error))?;
         }
     }
     let give_one = |path: &Path| {
@@ -139,10 +139,16 @@ pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), String> {
             it if !it.is_dir() && it.nlink() > 1 => {
                 Err(io::Error::other("it has other hard links"))
             }
-            _ => fchown(&file, Some(uid), Some(gid)),
+            it => fchown(&file, Some(uid), new_group(&it, gid)),
         }
     };
     spec.owned.iter().try_for_each(|path| give_one(path).map_err(|error| failed(path, error)))
+}
+
+/// A file whose group is not its owner's was shared on purpose, and keeps that group.
+fn new_group(file: &fs::Metadata, gid: u32) -> Option<u32> {
+    let owners = find_user(&file.uid().to_string()).map_or(file.uid(), |owner| owner.gid);
+    (file.gid() == owners).then_some(gid)
 }
 
 /// Switches this process to `user`, if there is one, in order to execute `command`.
