@@ -1,30 +1,46 @@
 //! Scrubs a store's blobs. A damaged blob stays in use until its replacement is complete, because
 //! its other parts may be the only intact ones.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_content::shape::Shape;
 use quorate_store::hash::Hash;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
 
 use super::step::{Cursor, Owner, RESTORE, Step, blocking};
 use crate::disk::damage::{self, Finding, Repair};
 use crate::mirror::Maintenance;
 use crate::node::Node;
+use crate::node::content::ContentError;
 use crate::node::content::shelf::{StoredBlob, parse_hash};
 use crate::node::long::keep::fetch;
+use crate::task;
 
-/// What consecutive steps share, since both are costly to read again.
+/// A longer fetch continues in the background, and its blob is reported as being repaired.
+const FETCH_PATIENCE: Duration = Duration::from_secs(2);
+/// Maximum number of such fetches. Beyond it, a step waits for its own.
+const MAX_FETCHES: usize = 8;
+
+const NO_PROVIDER: &str =
+    "no connected node has supplied it: start one that has it, or restore its key from a backup";
+
+/// What consecutive steps share.
 #[derive(Debug, Default)]
 pub(super) struct BlobScan {
     /// A directory, and the blobs that it should have.
     listing: Option<(PathBuf, BTreeSet<Hash>)>,
     /// A blob that is partly verified, and the group at which to continue.
     open: Option<(Hash, u32, StoredBlob)>,
+    /// The fetches that were still running at the end of their step, by the blob's file.
+    fetches: BTreeMap<PathBuf, AbortOnDropHandle<Result<(), ContentError>>>,
 }
 
 impl BlobScan {
@@ -56,26 +72,28 @@ impl BlobScan {
                 open.map_or_else(|| StoredBlob::open_on_disk(&folder, &content), |it| Ok(it.2))?;
             Ok((blob.verify(first, budget)?, blob))
         });
-        match verified.await {
+        let verified = verified.await;
+        let file = dir.join(content.to_string());
+        // A fetch that has succeeded meanwhile says nothing about later damage.
+        if verified.is_ok() && self.fetches.get(&file).is_some_and(AbortOnDropHandle::is_finished) {
+            self.fetches.remove(&file);
+        }
+        match verified {
             Ok(((bytes, None), _)) => Ok(Step { bytes, next: following, ..Step::default() }),
             Ok(((bytes, Some(group)), blob)) => {
                 self.open = Some((content, group, blob));
                 let next = Some(Cursor { item: content.to_string(), offset: group.into() });
                 Ok(Step { bytes, next, ..Step::default() })
             }
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                let file = dir.join(content.to_string());
-                Ok(Step {
-                    next: following,
-                    findings: vec![reopen(&file, &error)],
-                    ..Step::default()
-                })
-            }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(Step {
+                next: following,
+                findings: vec![reopen(&file, &error)],
+                ..Step::default()
+            }),
             Err(error)
                 if error.kind() == io::ErrorKind::NotFound || damage::is_unreadable(&error) =>
             {
-                let file = dir.join(content.to_string());
-                let repaired = repair(&file, content, owner).await?;
+                let repaired = self.repair(&file, content, owner).await?;
                 let problem = error.to_string();
                 let finding =
                     repaired.map(|(it, remedy)| Finding::new(&file, &problem, it, remedy));
@@ -87,6 +105,81 @@ impl BlobScan {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Repairs the blob in `file`. Returns `None` if it is no longer needed.
+    async fn repair(
+        &mut self,
+        file: &Path,
+        content: Hash,
+        owner: &Owner,
+    ) -> io::Result<Option<(Repair, &'static str)>> {
+        if let Some(fetching) = self.fetches.remove(file) {
+            return self.await_fetch(file, fetching).await.map(Some);
+        }
+        let blob_store = owner.node().and_then(Node::shelf);
+        // It may have been collected, or moved to a bucket, since it was listed.
+        if !blob_store
+            .as_ref()
+            .map_or_else(|| file.symlink_metadata().is_ok(), |it| it.has(&content))
+        {
+            return Ok(None);
+        }
+        let (node, blob_store) = match (owner, blob_store) {
+            (Owner::Mirrored { mirror, store, .. }, _) => {
+                let file = file.to_owned();
+                blocking(move || set_aside(&file)).await?;
+                mirror.maintain(*store, Maintenance::FetchBlob(content)).await;
+                return Ok(Some((Repair::Pending, "fetched from the store's members")));
+            }
+            (Owner::Main(node) | Owner::Secondary(node, _), Some(blob_store)) => (node, blob_store),
+            _ => return Ok(Some((Repair::Impossible, RESTORE))),
+        };
+        let snapshot = node.snapshot().await.map_err(io::Error::other)?;
+        let references = snapshot.references().await.map_err(io::Error::other)?;
+        let Some(bytes) = references.get(&content).map(|it| it.bytes) else { return Ok(None) };
+        let damaged = file.to_owned();
+        let shelf = Arc::clone(&blob_store);
+        if blocking(move || set_aside(&damaged).and_then(|()| shelf.salvage(&content, bytes)))
+            .await?
+        {
+            return Ok(Some((Repair::Done, "its list of hashes was computed again")));
+        }
+        if !node.has_open_peer().await.map_err(io::Error::other)? {
+            return Ok(Some((Repair::Impossible, NO_PROVIDER)));
+        }
+        let fetching = fetch(node.handle.clone(), blob_store, (content, Shape::new(bytes)), true);
+        self.await_fetch(file, AbortOnDropHandle::new(task::spawn(fetching))).await.map(Some)
+    }
+
+    async fn await_fetch(
+        &mut self,
+        file: &Path,
+        mut fetching: AbortOnDropHandle<Result<(), ContentError>>,
+    ) -> io::Result<(Repair, &'static str)> {
+        let fetched = match timeout(FETCH_PATIENCE, &mut fetching).await {
+            Ok(fetched) => fetched,
+            Err(_) if self.fetches.len() >= MAX_FETCHES => fetching.await,
+            Err(_) => {
+                self.fetches.insert(file.to_owned(), fetching);
+                return Ok((Repair::Pending, "it is being fetched from a peer"));
+            }
+        };
+        Ok(match fetched.map_err(io::Error::other)? {
+            Ok(()) => (Repair::Done, "fetched from a peer"),
+            Err(ContentError::Busy) => (Repair::Pending, "it waits for other fetches"),
+            Err(ContentError::Full) => {
+                (Repair::Impossible, "the disk is too full for a new copy: free some space")
+            }
+            Err(ContentError::Disk(error)) => {
+                warn!(%error, file = %file.display(), "cannot store a new copy of a blob");
+                (
+                    Repair::Impossible,
+                    "a new copy cannot be written: check the disk, and the node's log",
+                )
+            }
+            Err(_) => (Repair::Impossible, NO_PROVIDER),
+        })
     }
 }
 
@@ -101,45 +194,6 @@ async fn list(dir: &Path, owner: &Owner) -> io::Result<BTreeSet<Hash>> {
         Ok(files.filter_map(|file| parse_hash(file.file_name().to_str()?)).collect())
     })
     .await
-}
-
-/// Repairs the blob in `file`. Returns `None` if it is no longer needed.
-async fn repair(
-    file: &Path,
-    content: Hash,
-    owner: &Owner,
-) -> io::Result<Option<(Repair, &'static str)>> {
-    let blob_store = owner.node().and_then(Node::shelf);
-    // It may have been collected, or moved to a bucket, since it was listed.
-    if !blob_store.as_ref().map_or_else(|| file.symlink_metadata().is_ok(), |it| it.has(&content)) {
-        return Ok(None);
-    }
-    let (node, blob_store) = match (owner, blob_store) {
-        (Owner::Mirrored { mirror, store, .. }, _) => {
-            let file = file.to_owned();
-            blocking(move || set_aside(&file)).await?;
-            mirror.maintain(*store, Maintenance::FetchBlob(content)).await;
-            return Ok(Some((Repair::Pending, "fetched from the store's members")));
-        }
-        (Owner::Main(node) | Owner::Secondary(node, _), Some(blob_store)) => (node, blob_store),
-        _ => return Ok(Some((Repair::Impossible, RESTORE))),
-    };
-    let snapshot = node.snapshot().await.map_err(io::Error::other)?;
-    let references = snapshot.references().await.map_err(io::Error::other)?;
-    let Some(bytes) = references.get(&content).map(|it| it.bytes) else { return Ok(None) };
-    let (file, shelf) = (file.to_owned(), Arc::clone(&blob_store));
-    if blocking(move || set_aside(&file).and_then(|()| shelf.salvage(&content, bytes))).await? {
-        return Ok(Some((Repair::Done, "its list of hashes was computed again")));
-    }
-    let has_peer = node.has_open_peer().await.map_err(io::Error::other)?;
-    let wanted = (content, Shape::new(bytes));
-    Ok(Some(match has_peer && fetch(node.handle.clone(), blob_store, wanted, true).await.is_ok() {
-        true => (Repair::Done, "fetched from a peer"),
-        false => (
-            Repair::Impossible,
-            "no connected node has supplied it: start one that has it, or restore its key from a backup",
-        ),
-    }))
 }
 
 /// Makes a blob that this user may not read readable again. Its contents may well be intact.

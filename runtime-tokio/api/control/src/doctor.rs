@@ -597,7 +597,7 @@ async fn quorum(hosted: &Hosted, status: &Status, names: &BTreeMap<String, Strin
     if reached <= voters / 2 {
         CheckDoc::fail("quorum", format!("{finding}; there is no quorum: quorate cluster status"))
     } else if !has_leader {
-        let advice = "unless the network has just failed, a voter may be unable to vote: run `quorate doctor` on each. If an fsync or a round trip takes a second, raise `max_election_timeout`";
+        let advice = "unless the network has just failed, a voter may be unable to vote: run `quorate doctor` on each. If an fsync or a round trip takes a second, raise `max_election_timeout`. On a slow network, upgrade any voter of version 0.1, whose timeout is fixed";
         CheckDoc::fail("quorum", format!("{finding}, but no leader answers; {advice}"))
     } else if reached < voters {
         let advice = "start each unreachable voter, or replace it (`quorate cluster remove`, `quorate cluster add`)";

@@ -23,6 +23,8 @@ use super::concealment;
 use super::failures::{node_failure, write_failure};
 use super::hosted::{Hosted, Replies, send};
 use super::ids::full_id;
+#[doc(hidden)]
+pub use super::list::check_complete;
 use super::list::list;
 use super::nodes::{check_not_removed, resolve, resolve_strictly};
 use super::protocol::key::KeyAsk;
@@ -205,6 +207,7 @@ async fn watch(node: &Node, pattern: Pattern, replies: &Replies) -> Result<(), F
         Pattern::Glob(glob) => watch::Pattern::Glob(glob.0.into()),
     };
     let prefix = pattern.prefix().to_vec();
+    check_complete(node).await?;
     let mut watcher = node.watch(pattern).await?;
     loop {
         let update = watcher.next().await.map_err(|error| match error {

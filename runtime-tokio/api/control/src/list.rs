@@ -21,7 +21,7 @@ pub(super) async fn list(
     form: Option<Form>,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let is_partial = node.lacks_records().await?;
+    let complete = check_complete(node).await;
     let prefix = keys.prefix.clone();
     let mut pages = node.snapshot().await?.pages(keys);
     let (mut left, mut text) = (limit, Vec::new());
@@ -57,7 +57,13 @@ pub(super) async fn list(
     if !text.is_empty() {
         send(replies, Reply::lines(text)).await?;
     }
-    if is_partial {
+    complete
+}
+
+/// Fails while the store's log lacks records, so that a part of its keys is not taken for all.
+#[doc(hidden)]
+pub async fn check_complete(node: &Node) -> Result<(), Failure> {
+    if node.lacks_records().await? {
         let message = "the result is incomplete: the log is damaged, and is not repaired yet; see `quorate doctor`";
         return Err(Failure::storage(message));
     }

@@ -30,6 +30,7 @@ pub(super) async fn watch(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let from = last_id(&headers)?.map(str::parse).transpose().map_err(|_| unknown_id())?;
+    quorate_control::execute::check_complete(&state.hosted.node).await?;
     let reader = state.hosted.node.read_on(watched.pattern.clone(), from).await?;
     let (events, response) = Events::open(state, watched.caller.clone());
     drop(task::spawn(stream_updates(reader, watched, events)));

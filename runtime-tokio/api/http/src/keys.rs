@@ -23,7 +23,7 @@ use super::memory::MAX_DOCUMENT_BYTES;
 use super::problem::Problem;
 use super::tags::{check_preconditions, is_unmodified, negotiated, tag_in, tag_of, tagged};
 use quorate_control::access::budget::Reservation;
-use quorate_control::execute::nothing_at;
+use quorate_control::execute::{check_complete, nothing_at};
 use quorate_control::protocol::{Blob, Code, ItemDoc, Request, WrittenDoc};
 use quorate_control::writing;
 
@@ -257,6 +257,7 @@ pub(super) async fn list(
 ) -> Result<Response, Problem> {
     let mut after = bytes("after", part.after, part.after_hex)?;
     let limit = part.limit.map_or(PAGE, |limit| limit.get().min(PAGE));
+    check_complete(&state.hosted.node).await?;
     let snapshot = state.hosted.node.snapshot().await?;
     let keys = Keys { prefix: prefix.0.clone(), from: None, to: None };
     let (mut items, mut more, mut size) = (Vec::new(), true, 0);

@@ -14,7 +14,7 @@ use crate::memo::Memo;
 use crate::quarantine::Quarantine;
 use crate::root::Root;
 use crate::source::{EXCLUDED_WAL, Local, Source, WRITE_THROUGH};
-use crate::verify::{Cursor, Verified, is_damaged};
+use crate::verify::{Cursor, Verified, differs, is_mapped};
 use crate::watch::Watcher;
 use crate::{standby, writers};
 
@@ -228,7 +228,11 @@ impl Archiver {
         let (mut verified, damaged) = self.cursor.step(&self.tree, index, |path, entry, chunk| {
             // A file that cannot be opened has changed, and a notification follows.
             let at = self.local.root(path).locate(path);
-            let found = at.and_then(|at| is_damaged(&at, entry, chunk));
+            let found = at.and_then(|at| at.open()).and_then(|file| {
+                Ok(differs(&file, entry, chunk)
+                    && self.local.is_unwritten(&file.metadata()?, entry)
+                    && !is_mapped(&file)?)
+            });
             found.unwrap_or(false) && !self.tracker.is_pending(path)
         });
         if let Some(entry) = damaged.as_ref().and_then(|path| self.tree.get_mut(path)) {

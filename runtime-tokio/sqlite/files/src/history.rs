@@ -1,6 +1,6 @@
 //! What the notifications say about the contents of files.
 //!
-//! A `chmod`, a new time or a rename must not replicate damage that a file has taken since it was archived. So a
+//! A `chmod`, a new time, a link or a rename must not replicate damage that a file has taken since it was archived. So a
 //! file to which nothing can have written keeps its archived contents, and is not read. In doubt it
 //! is read: an inode number, a length and a time can all recur.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code))]
@@ -17,6 +17,8 @@ use crate::logs::Logs;
 pub(crate) struct History {
     /// The paths that were created or written to, or have come from such a path or from outside.
     written: BTreeSet<Path>,
+    /// Those of them that were not merely created, as a hard link is.
+    modified: BTreeSet<Path>,
     /// The paths whose metadata has changed, or that were renamed to something else.
     touched: BTreeSet<Path>,
     /// The paths with any other notification than that of a write.
@@ -29,10 +31,17 @@ pub(crate) struct History {
     is_incomplete: bool,
     /// The archived files at and below the touched paths, by device and inode number.
     candidates: BTreeMap<(u64, u64), Entry>,
+    /// An archived path for each file that was written under none of its names. Built on demand.
+    names: Option<BTreeMap<(u64, u64), Path>>,
 }
 
 impl History {
     pub(crate) fn note_write(&mut self, path: &Path) {
+        self.note_creation(path);
+        self.modified.insert(path.clone());
+    }
+
+    pub(crate) fn note_creation(&mut self, path: &Path) {
         self.written.insert(path.clone());
     }
 
@@ -78,6 +87,7 @@ impl History {
 
     /// Looks up the touched paths in the archive.
     pub(crate) fn prepare(&mut self, archive: &Tree) {
+        self.names = None;
         let unknown: Vec<Path> =
             self.logs.paths().filter(|path| !self.knows_writers(path)).cloned().collect();
         self.logs.close(&unknown);
@@ -98,14 +108,34 @@ impl History {
         (archived.stamp.length == stamp.length && !self.is_written(path)).then_some(archived)
     }
 
+    /// Returns the archived version of a file with hard links, unless a write to it was reported.
+    /// `file_at` returns the device and inode numbers that a path has now.
+    pub(crate) fn unwritten_link<'a>(
+        &mut self,
+        archive: &'a Tree,
+        file: (u64, u64),
+        file_at: impl Fn(&[u8]) -> Option<(u64, u64)>,
+    ) -> Option<&'a Entry> {
+        let names = self.names.get_or_insert_with(|| {
+            let modified: BTreeSet<_> = self.modified.iter().filter_map(|it| file_at(it)).collect();
+            let others = archive.iter().filter(|(_, it)| !modified.contains(&it.stamp.file));
+            others.map(|(path, it)| (it.stamp.file, path.clone())).collect()
+        });
+        let (path, entry) = archive.get_key_value(names.get(&file)?)?;
+        // Otherwise the inode number may have been reused.
+        (!self.is_written(path) && file_at(path) == Some(file)).then_some(entry)
+    }
+
     /// Drops the records of changes that `tracker` no longer has pending.
     pub(crate) fn keep_pending(&mut self, tracker: &Tracker) {
         self.written.retain(|path| tracker.is_pending(path));
+        self.modified.retain(|path| tracker.is_pending(path));
         let captured = self.closed.extract_if(.., |path| !tracker.is_pending(path));
         self.logs.close(&captured.collect::<Vec<_>>());
         self.touched.retain(|path| tracker.is_pending(path));
         self.is_incomplete &= tracker.has_pending();
         self.has_moved_directory &= tracker.has_pending();
         self.candidates.clear();
+        self.names = None;
     }
 }

@@ -100,6 +100,16 @@ impl Local {
         self.root(path).real(path)
     }
 
+    /// Returns whether a file has at most gained or lost a hard link outside the directories since it
+    /// was archived. No notification reports that.
+    pub(crate) fn is_unwritten(&self, file: &fs::Metadata, archived: &Entry) -> bool {
+        let now = stamp(file);
+        let is_same = (now.file, now.length) == (archived.stamp.file, archived.stamp.length);
+        // The notification of any other change would have been polled by now.
+        let is_settled = now.changed_ns < self.polled_ns[1] - TIMESTAMP_NS;
+        now == archived.stamp || is_same && is_settled && modified_ns(file) == archived.modified_ns
+    }
+
     /// Notes that the program may start.
     pub(crate) fn go_live(&mut self) {
         let archive = self.config.archive.canonicalize().ok();
@@ -288,10 +298,11 @@ impl Source<'_> {
             }
             chunks => chunks?,
         };
-        // Only its time was set, so the difference is damage. A write since the poll causes another read.
-        if let Some(archived) = unwritten.filter(|it| it.chunks() != chunks)
+        // If it only got a new time or name, a difference is damage. A write since the poll causes another read.
+        let dated = unwritten.filter(|_| stamp(metadata).changed_ns == modified_ns(metadata));
+        if let Some(archived) = dated.or_else(|| self.unwritten_link(metadata))
+            && archived.chunks() != chunks
             && archived.stamp.length == metadata.len()
-            && stamp(metadata).changed_ns == modified_ns(metadata)
             && !is_mapped(&file)?
             && writers::find(|_| true).iter().all(|it| it.file != id)
         {
@@ -302,6 +313,20 @@ impl Source<'_> {
             self.local.warn(path, UNDECLARED);
         }
         Ok(Some(Contents::File(chunks)))
+    }
+
+    /// Returns the archived version of a file with hard links, if it still has its old time.
+    fn unwritten_link(&mut self, file: &fs::Metadata) -> Option<Entry> {
+        let Local { history, roots, is_live, polled_ns, .. } = &mut *self.local;
+        // A recent write may have left the time unchanged.
+        let is_old = modified_ns(file) < polled_ns[0] - TIMESTAMP_NS;
+        let archive = self.tree.filter(|_| *is_live && is_old && file.nlink() > 1)?;
+        let file_at = |path: &[u8]| {
+            let at = roots.iter().find(|root| path.starts_with(&root.key))?.locate(path).ok()?;
+            Some(stamp(&at.path.symlink_metadata().ok()?).file)
+        };
+        let archived = history.unwritten_link(archive, stamp(file).file, file_at)?;
+        (archived.modified_ns == modified_ns(file)).then(|| archived.clone())
     }
 
     /// Reads the chunks that follow the `first`. Stops at `length` bytes, because the file may grow

@@ -228,6 +228,24 @@ fn only_a_write_replicates_new_contents() {
     );
 }
 
+#[test]
+fn a_new_hard_link_replicates_a_write_but_no_damage() {
+    let pair = Pair::new();
+    pair.run("a", "echo good | tee one > two; touch -d 2001-01-01 *");
+    let mut archiver = pair.start("a");
+    for script in [
+        "ln one ../other; echo evil > ../other; touch -d 2001-01-01 ../other; rm ../other",
+        "ln one link",
+        "ln two first; ln two second; echo next > first; touch -d 2001-01-01 first",
+    ] {
+        pair.sh("a", script);
+        archiver.capture(Scope::Closed, &mut |_, _| Ok(())).unwrap();
+    }
+    drop(archiver);
+    pair.start("b");
+    assert_eq!(pair.sh("b", "echo $(cat one link two second)"), "good good next next");
+}
+
 fn flush(archiver: &mut Archiver, file: &File) -> usize {
     let mut read = 0;
     archiver.flush(stamp(&file.metadata().unwrap()).file, None);

@@ -9,7 +9,6 @@ use quorate_replication::files::{Entry, Path, Tree};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::CHUNK_BYTES;
-use crate::root::{Location, stamp};
 
 /// The number of bytes after which a step of a pass ends.
 const STEP_BYTES: u64 = 1 << 20;
@@ -70,15 +69,6 @@ impl Cursor {
         }
         (verified, None)
     }
-}
-
-/// Returns whether the chunk with this index differs from the archived one, in a file that nothing
-/// has written to since.
-pub(crate) fn is_damaged(at: &Location, entry: &Entry, index: usize) -> io::Result<bool> {
-    let file = at.open()?;
-    Ok(differs(&file, entry, index)
-        && stamp(&file.metadata()?) == entry.stamp
-        && !is_mapped(&file)?)
 }
 
 /// Returns whether the chunk with this index is not the archived one.

@@ -185,8 +185,10 @@ fn note(history: &mut History, mask: Mask, cookie: u32, path: &Path) {
     if mask != Mask::IN_MODIFY {
         history.note_close(path);
     }
-    if mask.intersects(Mask::IN_MODIFY | Mask::IN_CLOSE_WRITE | Mask::IN_CREATE) {
+    if mask.intersects(Mask::IN_MODIFY | Mask::IN_CLOSE_WRITE) {
         history.note_write(path);
+    } else if mask.contains(Mask::IN_CREATE) {
+        history.note_creation(path);
     } else if mask.contains(Mask::IN_MOVED_FROM) {
         history.note_move_from(path, cookie, is_directory);
     } else if mask.contains(Mask::IN_MOVED_TO) {

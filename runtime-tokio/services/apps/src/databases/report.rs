@@ -154,7 +154,7 @@ impl BackgroundTasks<'_> {
             let help = match report.behind.is_empty() {
                 true => "Start another node with `quorate up --apps`, or lower `copies`",
                 false if status.is_attached => {
-                    "A replica is being created or is not responding: check which one is behind"
+                    "A replica is being created, is still receiving a large commit, or is not responding: check which one is behind"
                 }
                 false => "Another replica is being created: see the status of its node",
             };
