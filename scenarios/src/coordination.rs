@@ -121,7 +121,8 @@ pub struct Coordination {
     pub quiet: Option<SimTime>,
     /// Times at which there must be a leader despite partitions.
     pub must_lead_at: Vec<SimTime>,
-    /// Whether the partitions at the `must_lead_at` times are one-way.
+    /// Whether the partitions at the `must_lead_at` times are one-way or partial, so that they
+    /// can separate the only two voters.
     pub is_one_way: bool,
     /// A node that was last added as a learner, and so must not end as a voter.
     pub learns: Option<usize>,

@@ -624,7 +624,8 @@ impl Machine for Cluster {
             return self.hello_at;
         }
         let log = self.id.and_then(|_| self.log.deadline());
-        let leading = self.leading.as_ref().and_then(|leading| leading.beat_at(&self.registry));
+        let leading =
+            self.leading.as_ref().and_then(|leading| leading.beat_at(&self.registry, &self.log));
         [log, leading, self.requests.deadline(), self.hello_at].into_iter().fold(None, earliest)
     }
 

@@ -361,6 +361,11 @@ impl Log {
         }
     }
 
+    /// Returns whether flow control would keep a new entry from being sent to a quorum.
+    pub(crate) fn is_congested(&self) -> bool {
+        matches!(&self.role, ElectionRole::Leading(leading) if leading.is_congested())
+    }
+
     /// Returns the send time of the latest append that the follower `node` has acknowledged to this
     /// leader.
     #[must_use]

@@ -244,6 +244,7 @@ fn cluster_chained(seed: u64) -> (Coordination, Plan<ClusterOp>) {
     let cut = Fault::cut_pairs(&[(ends[0], ends[1])]).lasting(secs(7));
     let mut cluster = Coordination::new(3);
     cluster.must_lead_at = vec![SimTime::secs(8)];
+    cluster.is_one_way = true;
     let plan = calm(11).fault(at(BEGIN_MS), cut);
     besides(seed, cluster, contended(seed, 3, plan))
 }

@@ -72,7 +72,13 @@ impl RegistryModel {
             }
             Query::Lease { lease } => {
                 let alone = self.lease(*lease).ok_or(Refusal::UnknownLease)?;
-                let (names, _) = page(self.names_of(*lease).into_iter(), u32::MAX, Bytes::len);
+                // These names have no pages, so only their size is limited.
+                let mut names = self.names_of(*lease);
+                let mut bytes = 0;
+                names.retain(|name| {
+                    bytes += name.len();
+                    bytes <= MAX_ITEM_BYTES::get()
+                });
                 Ok(Reply::Lease { revision, lease: LeaseView { names, ..alone } })
             }
             Query::Leases { after, limit } => {

@@ -180,12 +180,14 @@ impl Leading {
     }
 
     /// Returns when the next beat is due.
-    pub(super) fn beat_at(&self, registry: &Registry) -> Option<Time> {
+    pub(super) fn beat_at(&self, registry: &Registry, log: &log::Log) -> Option<Time> {
         if !self.is_ready() {
             return None;
         }
         if self.beating {
-            return Some(self.collecting?.after_ms(OVERLAP_MS).max(self.beat_backoff_until));
+            let at = self.collecting?.after_ms(OVERLAP_MS).max(self.beat_backoff_until);
+            // More beats would only lengthen the queue that they wait in.
+            return (!log.is_congested()).then_some(at);
         }
         let deadline = registry.next_deadline_ms();
         let ends = deadline.and_then(|at_ms| self.local_time_of(at_ms));
@@ -488,7 +490,7 @@ impl Cluster {
 
     fn beat(&mut self, step: &mut Step<'_>) {
         let Some(leading) = &mut self.leading else { return };
-        if leading.beat_at(&self.registry).is_none_or(|at| at > step.cx.now) {
+        if leading.beat_at(&self.registry, &self.log).is_none_or(|at| at > step.cx.now) {
             return;
         }
         leading.beating = true;

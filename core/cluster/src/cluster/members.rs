@@ -146,6 +146,8 @@ impl Cluster {
         let Some(cluster) = self.id else { return };
         if self.leading.is_some() {
             let removed = before.all().filter(|node| !self.members.1.has(node));
+            // A new leader may apply a removal long after the node was added again.
+            let removed = removed.filter(|node| !self.log.members().has(node));
             for node in removed.filter(|node| *node != step.cx.me) {
                 let body = Body::Removed { at: index };
                 step.fx.send(node, Message { cluster, body });

@@ -120,6 +120,10 @@ impl LeaderState {
         self.follower(node).map(|follower| follower.matched)
     }
 
+    pub(super) fn is_congested(&self) -> bool {
+        self.quorum_of(true, |follower| follower.pipeline.has_room()) != Some(true)
+    }
+
     pub(super) fn follower(&self, id: &NodeId) -> Option<&Follower> {
         self.followers.iter().find(|follower| follower.id == *id)
     }

@@ -1,6 +1,7 @@
 //! Releases of new versions, some of them broken, and what their trials promise.
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::placement::pace::BETTER_PAUSE_MS;
 use quorate_core::apps::record::Key;
 use quorate_core::apps::record::update::Phase;
 use quorate_core::apps::strategy::{MIN_OBSERVE_MS, Policy, Strategy};
@@ -97,10 +98,14 @@ impl Deployment {
         let working: Vec<u64> = serving.filter(|it| !is_broken(it.1)).map(|(pid, _)| pid).collect();
         let is_untouched = working.iter().any(|pid| before.contains(pid));
         let size = POOL_SIZE as usize;
+        // After the trial, placement may move an instance for reasons of its own.
+        let may_rebalance = view.now().0 >= BETTER_PAUSE_MS * 1_000
+            && Trial::of(&self.zones[0].records, pool).is_none();
         match release.strategy {
             Strategy::BlueGreen if working.len() < size => {
                 Err("a blue-green update must keep the pool at its full size".to_owned())
             }
+            _ if may_rebalance => Ok(()),
             Strategy::BlueGreen
                 if release.crash_after_ms.is_some() && working.len() > before.len().max(size) =>
             {
