@@ -141,7 +141,11 @@ async fn identify_user(
     match find(&*read_users(backend, backend.best_read(), is_known).await?) {
         Some(user) => Ok(user),
         None if token.is_some() => {
-            log_refusal("a token", client.peer, &"it has expired, or its user has changed");
+            log_refusal(
+                "a token",
+                client.peer,
+                &"it is unknown or expired, or its user has changed",
+            );
             Err(Status::unauthenticated("etcdserver: invalid auth token"))
         }
         // Health checks have such certificates. They may read the status, but no key.

@@ -309,14 +309,14 @@ pub(super) async fn reads_all(state: &Front, parts: &Parts) -> Result<Caller, Pr
 
 /// Returns the request's connection details. Fails if the URL contains an access token.
 fn connection_info(parts: &Parts) -> Result<ConnectionInfo, Problem> {
+    let ends: &ConnectionInfo =
+        parts.extensions.get().expect("the listener adds them to every request");
     if let Some(id) = token_in(&parts.uri.to_string()) {
+        let cause = format_args!("it was sent in a URL, so revoke it (token {id})");
+        access::log_refusal("a token", ends.peer, &cause);
         return Err(leaked_token(id));
     }
-    Ok(parts
-        .extensions
-        .get::<ConnectionInfo>()
-        .expect("the listener adds them to every request")
-        .clone())
+    Ok(ends.clone())
 }
 
 async fn admit(
@@ -373,6 +373,7 @@ async fn bearer(
     let token = authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     let Some((_, token)) = token else {
         let message = "the `Authorization` header must be `Bearer`, a space, and a token";
+        access::log_refusal("a token", peer, &message);
         return Err(invalid_token(Failure::refused(message)));
     };
     state.authenticator.bearer(token.trim(), peer).await.map_err(|rejection| match rejection {

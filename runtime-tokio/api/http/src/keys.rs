@@ -31,7 +31,7 @@ use quorate_control::writing;
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Default and maximum number of keys per page.
 pub(super) const PAGE: usize = 1_000;
-/// Total size of values, in bytes, after which a page ends early.
+/// Total size of keys and values as JSON, in bytes, after which a page ends early.
 const PAGE_BYTES: usize = 4 << 20;
 /// The copies of a page's values while its response is built.
 const PAGE_COPIES: usize = 3;
@@ -269,7 +269,10 @@ pub(super) async fn list(
             break;
         };
         after = Some(last.key.clone());
-        size += page.iter().map(|item| size_of_value(&item.value)).sum::<usize>();
+        size += page
+            .iter()
+            .map(|item| json_bytes(&item.key) + size_of_value(&item.value))
+            .sum::<usize>();
         reservation.resize(PAGE_COPIES * size)?;
         let visible = page.into_iter().filter(|item| prefix.shows(&item.key));
         items.extend(visible.map(ItemDoc::from));
@@ -282,8 +285,13 @@ pub(super) async fn list(
 
 fn size_of_value(value: &Value) -> usize {
     match value {
-        Value::Register(bytes) => bytes.len(),
+        Value::Register(bytes) => json_bytes(bytes),
         Value::Counter(_) => size_of::<i64>(),
-        Value::Set(members) => members.iter().map(Vec::len).sum(),
+        Value::Set(members) => members.iter().map(|it| json_bytes(it)).sum(),
     }
+}
+
+/// Estimates the size as a JSON string, in which a control character takes up to six bytes.
+fn json_bytes(bytes: &[u8]) -> usize {
+    bytes.len() + 5 * bytes.iter().filter(|byte| **byte < b' ').count()
 }

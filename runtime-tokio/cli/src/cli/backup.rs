@@ -266,7 +266,11 @@ async fn act_as_scheduler(
             entry.is_ok_and(|it| it.file_name() == "lost+found" || owner(&it.path()) == user)
         })
     };
-    if owner(folder) == user && folder.read_dir().is_ok_and(is_users) {
+    // A new folder belongs to whoever owns the one that it is created in.
+    let absolute = std::path::absolute(folder).unwrap_or_default();
+    if absolute.ancestors().find_map(owner) == user
+        && (!folder.exists() || folder.read_dir().is_ok_and(is_users))
+    {
         return quorate_control::session::act_as_owner(data);
     }
     session.ask(Request::Backup { ask: BackupAsk::Status }).await?;

@@ -181,6 +181,9 @@ fn hint(line: &str) -> Option<String> {
         return Some("; expected `true` or `false`".to_owned());
     }
     let is_bare = !value.is_empty() && !value.contains(['"', '\'', '[', '{']);
+    // A URL or an unknown setting may hold a password.
+    let is_public = declarations().any(|it| it.name() == name) && !value.contains(['@', '?']);
+    let value = if is_public { value } else { "..." };
     is_bare.then(|| format!("; strings need quotes: {name} = \"{value}\""))
 }
 

@@ -170,7 +170,7 @@ pub(super) fn host_and_port(text: &str) -> Result<String, String> {
         let host_fits = if bracketed {
             text.parse::<SocketAddr>().is_ok()
         } else {
-            !host.is_empty() && !host.contains([':', ' ', '/'])
+            !host.is_empty() && !host.contains([':', ' ', '/', '@'])
         };
         host_fits && port.parse::<u16>().is_ok()
     });
@@ -195,6 +195,9 @@ pub(super) fn network(text: &str) -> Result<ipnet::IpNet, String> {
 }
 
 pub(super) fn https_url(text: &str) -> Result<String, String> {
+    if text.contains('@') {
+        return Err("the URL is visible to every reader, so it cannot contain a login".to_owned());
+    }
     let is_valid = text.strip_prefix("https://").is_some_and(|rest| !rest.is_empty());
     is_valid
         .then(|| text.to_owned())
@@ -204,6 +207,13 @@ pub(super) fn https_url(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_published_url_has_no_login() {
+        assert!(https_url("https://ca.example/directory").is_ok());
+        assert!(https_url("https://user:secret@ca.example/directory").is_err());
+        assert!(client_url("https://secret@db1.example:2379").is_err());
+    }
 
     #[test]
     fn an_address_has_a_host_and_a_port() {
