@@ -244,6 +244,7 @@ impl ReplicaFile {
                 }
                 opened => opened?,
             }
+            self.reject_stray_wal(host)?;
         } else {
             self.open_left_by_program(host, redo.last())?;
         }

@@ -6,6 +6,7 @@ mod trust;
 mod writability;
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
 
 use futures_util::future::join_all;
 use quorate_core::machine::NodeId;
@@ -163,10 +164,11 @@ pub async fn writability(hosted: &Hosted) -> Result<Vec<(String, Writability)>, 
     Ok(all.into_iter().map(judged).collect())
 }
 
+const DISK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(4);
+
 /// Fails if the node's disk hangs, since a report would wait for it.
 #[doc(hidden)]
 pub async fn check_disk(hosted: &Hosted) -> Result<(), Failure> {
-    const DISK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(4);
     if !hosted.running {
         return Ok(());
     }
@@ -186,13 +188,42 @@ pub async fn check_disk(hosted: &Hosted) -> Result<(), Failure> {
     Err(Failure::new(Code::TimedOut, message))
 }
 
-/// Like [`check_disk`], and also fails if the disk of a secondary store hangs.
+/// Fails if the blobs or the audit log have a volume of their own, which hangs.
+async fn check_volumes(hosted: &Hosted) -> Result<(), Failure> {
+    // A probe that hangs occupies a thread, so there is only one.
+    static PROBE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let data = hosted.data.clone();
+    let probe = async {
+        let guard = PROBE.lock().await;
+        let write = move || {
+            let _guard = guard;
+            let device = |path: &std::path::Path| Some(path.metadata().ok()?.dev());
+            let folders = ["content", "audit"].map(|name| data.join(name));
+            let mut apart =
+                folders.iter().filter(|it| device(it).is_some_and(|it| Some(it) != device(&data)));
+            apart.try_for_each(|it| quorate_platform::fs::write_through(it))
+        };
+        super::hosted::blocking(write).await
+    };
+    // The simulated disk never hangs. Writes report their own errors.
+    if cfg!(madsim) || tokio::time::timeout(DISK_TIMEOUT, probe).await.is_ok() {
+        return Ok(());
+    }
+    let message = format!(
+        "the volume of `content` or `audit` in {} hangs or is overloaded: check the device",
+        hosted.data.display()
+    );
+    Err(Failure::new(Code::TimedOut, message))
+}
+
+/// Like [`check_disk`], and also fails if a secondary store's disk or another volume hangs.
 #[doc(hidden)]
 pub async fn check_all_disks(hosted: &Hosted) -> Result<(), Failure> {
     check_disk(hosted).await?;
     if !hosted.running {
         return Ok(());
     }
+    check_volumes(hosted).await?;
     let check = |store: Store| async move { Ok(check_disk(&store.hosted).await) };
     for (name, checked) in visit_secondary(hosted, check).await? {
         if let Ok(Err(failure)) = checked {

@@ -285,7 +285,7 @@ impl Show for FollowedDoc {
         if !aside.is_empty() {
             writeln!(
                 out,
-                "    unreplicated commits of this zone are quarantined in {}",
+                "    a database with unreplicated commits or damage is quarantined in {}",
                 line(&Blob::from(aside.as_bytes()))
             )?;
         }

@@ -1,6 +1,7 @@
 //! Keeps the archive equal to the directories of one run of a program.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::time::{Duration, Instant};
 
 use quorate_replication::files::capture::{Scope, Tracker};
@@ -14,7 +15,7 @@ use crate::memo::Memo;
 use crate::quarantine::Quarantine;
 use crate::root::Root;
 use crate::source::{EXCLUDED_WAL, Local, Source, WRITE_THROUGH};
-use crate::verify::{Cursor, Verified, differs, is_mapped};
+use crate::verify::{Cursor, Damage, Verified, differs, is_mapped};
 use crate::watch::Watcher;
 use crate::{standby, writers};
 
@@ -225,19 +226,22 @@ impl Archiver {
     /// [`start`](Self::start) restores a damaged file.
     #[doc(hidden)]
     pub fn verify(&mut self, index: u64) -> Verified {
-        let (mut verified, damaged) = self.cursor.step(&self.tree, index, |path, entry, chunk| {
-            // A file that cannot be opened has changed, and a notification follows.
-            let at = self.local.root(path).locate(path);
-            let found = at.and_then(|at| at.open()).and_then(|file| {
-                Ok(differs(&file, entry, chunk)
-                    && self.local.is_unwritten(&file.metadata()?, entry)
-                    && !is_mapped(&file)?)
-            });
-            found.unwrap_or(false) && !self.tracker.is_pending(path)
-        });
-        if let Some(entry) = damaged.as_ref().and_then(|path| self.tree.get_mut(path)) {
-            // A start reads only the files whose stamps differ.
-            entry.stamp.changed_ns = 0;
+        let mut chunks = Vec::new();
+        let is_damaged = |file: &File, path: &Path, entry: &Entry, chunk| {
+            let is_unwritten = || file.metadata().map(|it| self.local.is_unwritten(&it, entry));
+            if !differs(file, entry, chunk)
+                || !is_unwritten()?
+                || self.tracker.is_pending(path)
+                || is_mapped(file)?
+            {
+                return Ok(false);
+            }
+            chunks = Damage::survey(file, entry);
+            is_unwritten()
+        };
+        let (mut verified, damaged) = self.cursor.step(&self.tree, index, &self.local, is_damaged);
+        if let Some(path) = &damaged {
+            self.local.damage.insert(&self.tree[path], chunks);
         }
         verified.damaged = damaged.map(|path| self.local.real(&path));
         verified
@@ -298,6 +302,10 @@ impl Archiver {
     /// As for [`capture`](Self::capture).
     pub fn stop(mut self, progress: Progress<'_>) -> Result<(), String> {
         self.capture(Scope::All, progress)?;
+        for entry in self.tree.values_mut().filter(|it| self.local.damage.affects(it)) {
+            // A start reads only the files whose stamps differ.
+            entry.stamp.changed_ns = 0;
+        }
         Memo::write(&self.local.config.state, Some(self.archive.state()?.0), &self.tree)
     }
 }

@@ -21,6 +21,8 @@ pub(crate) struct History {
     modified: BTreeSet<Path>,
     /// The paths whose metadata has changed, or that were renamed to something else.
     touched: BTreeSet<Path>,
+    /// The paths whose archived file was unwritten when it lost that name. Another may have it now.
+    vacated: BTreeSet<Path>,
     /// The paths with any other notification than that of a write.
     closed: BTreeSet<Path>,
     pub(crate) logs: Logs,
@@ -63,7 +65,14 @@ impl History {
 
     pub(crate) fn note_move_from(&mut self, path: &Path, cookie: u32, is_directory: bool) {
         self.unwritten_move = (!self.is_written(path)).then_some(cookie);
+        self.note_unlink(path);
         self.has_moved_directory |= is_directory;
+    }
+
+    pub(crate) fn note_unlink(&mut self, path: &Path) {
+        if !self.is_written(path) {
+            self.vacated.insert(path.clone());
+        }
         self.touched.insert(path.clone());
     }
 
@@ -95,7 +104,9 @@ impl History {
             |path: &Path| archive.get_key_value(path).into_iter().chain(archive.range(below(path)));
         // A file with several names may have been written through another one.
         let is_unwritten = |(path, entry): &(&Path, &Entry)| {
-            matches!(entry.contents, Contents::File(_)) && entry.link == 0 && !self.is_written(path)
+            matches!(entry.contents, Contents::File(_))
+                && entry.link == 0
+                && (self.vacated.contains(*path) || !self.is_written(path))
         };
         let unwritten = self.touched.iter().flat_map(at_and_below).filter(is_unwritten);
         self.candidates = unwritten.map(|(_, entry)| (entry.stamp.file, entry.clone())).collect();
@@ -108,6 +119,17 @@ impl History {
         (archived.stamp.length == stamp.length && !self.is_written(path)).then_some(archived)
     }
 
+    /// Returns the archived version of a file that has left its old name for `path`, unless a write to
+    /// it was reported. The caller must rule out that the inode number was reused.
+    pub(crate) fn relocated(&self, path: &[u8], file: (u64, u64)) -> Option<&Entry> {
+        self.candidates.get(&file).filter(|_| !self.modified.contains(path))
+    }
+
+    /// Returns whether a write to `path` would have been reported. A new directory has no watch yet.
+    pub(crate) fn was_watched(&self, path: &[u8]) -> bool {
+        split(path).is_some_and(|(directory, _)| !self.is_written(directory))
+    }
+
     /// Returns the archived version of a file with hard links, unless a write to it was reported.
     /// `file_at` returns the device and inode numbers that a path has now.
     pub(crate) fn unwritten_link<'a>(
@@ -117,8 +139,12 @@ impl History {
         file_at: impl Fn(&[u8]) -> Option<(u64, u64)>,
     ) -> Option<&'a Entry> {
         let names = self.names.get_or_insert_with(|| {
-            let modified: BTreeSet<_> = self.modified.iter().filter_map(|it| file_at(it)).collect();
+            // The name that was used for a write may be gone.
+            let archived = self.modified.iter().filter_map(|it| Some(archive.get(it)?.stamp.file));
+            let modified: BTreeSet<_> =
+                self.modified.iter().filter_map(|it| file_at(it)).chain(archived).collect();
             let others = archive.iter().filter(|(_, it)| !modified.contains(&it.stamp.file));
+            let others = others.filter(|(path, _)| !self.vacated.contains(*path));
             others.map(|(path, it)| (it.stamp.file, path.clone())).collect()
         });
         let (path, entry) = archive.get_key_value(names.get(&file)?)?;
@@ -133,6 +159,7 @@ impl History {
         let captured = self.closed.extract_if(.., |path| !tracker.is_pending(path));
         self.logs.close(&captured.collect::<Vec<_>>());
         self.touched.retain(|path| tracker.is_pending(path));
+        self.vacated.clear();
         self.is_incomplete &= tracker.has_pending();
         self.has_moved_directory &= tracker.has_pending();
         self.candidates.clear();

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use nix::libc::O_APPEND;
 use nix::unistd::{Whence, lseek};
-use quorate_replication::files::{Chunk, Entry, Path};
+use quorate_replication::files::{Chunk, Entry, Path, Stamp};
 
 use crate::archive::CHUNK_BYTES;
 use crate::root::{Location, stamp};
@@ -30,6 +30,16 @@ struct Log {
     file: Arc<File>,
     /// Whether all its writers append. `None` if it has been opened since they were found.
     is_appended: Option<bool>,
+    /// Its stamp when that was last true.
+    appended: Option<Stamp>,
+}
+
+impl Log {
+    /// Returns whether those who have opened it since, such as a backup, have only read.
+    fn was_only_read(&self) -> bool {
+        self.is_appended.is_none()
+            && self.file.metadata().is_ok_and(|it| Some(stamp(&it)) == self.appended)
+    }
 }
 
 /// The large files that have grown while they were open.
@@ -44,9 +54,16 @@ impl Logs {
         }
     }
 
-    /// Returns whether the file's writers all append, and nobody has opened it since they were found.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
+    pub(crate) fn note_write(&mut self, path: &[u8]) {
+        if let Some(log) = self.0.get_mut(path).filter(|log| log.is_appended != Some(true)) {
+            log.appended = None;
+        }
+    }
+
+    /// Returns whether the file's writers all append, and nobody else has written since they were found.
     pub(crate) fn has_only_appenders(&self, path: &[u8]) -> bool {
-        self.0.get(path).is_some_and(|log| log.is_appended == Some(true))
+        self.0.get(path).is_some_and(|log| log.is_appended == Some(true) || log.was_only_read())
     }
 
     pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
@@ -66,15 +83,20 @@ impl Logs {
         archived: &'a Entry,
     ) -> io::Result<Option<(Arc<File>, &'a [Chunk])>> {
         if !self.0.contains_key(path) && self.0.len() < MAX_LOGS {
-            self.0.insert(path.to_vec(), Log { file: at.open()?.into(), is_appended: None });
+            self.0.insert(
+                path.to_vec(),
+                Log { file: at.open()?.into(), is_appended: None, appended: None },
+            );
         }
         let Some(log) = self.0.get_mut(path) else { return Ok(None) };
         let id = archived.stamp.file;
-        if stamp(&log.file.metadata()?).file != id
-            || !*log.is_appended.get_or_insert_with(|| is_appended(&at.path, id))
-        {
+        let now = stamp(&log.file.metadata()?);
+        let is_log = log.was_only_read()
+            || *log.is_appended.get_or_insert_with(|| is_appended(&at.path, id));
+        if now.file != id || !is_log {
             return Ok(None);
         }
+        log.appended = Some(now);
         // Even an appending writer can punch a hole.
         let first_hole = lseek(&*log.file, 0, Whence::SeekHole).map_or(0, i64::unsigned_abs);
         if first_hole < archived.stamp.length {

@@ -20,7 +20,7 @@ use crate::databases::Watched;
 use crate::history::History;
 use crate::owners::Owners;
 use crate::root::{LastParent, Location, Root, nanoseconds, path_of, stamp};
-use crate::verify::is_mapped;
+use crate::verify::{Damage, is_mapped};
 use crate::watch::{Watcher, await_notifications};
 use crate::{logs, writers};
 
@@ -40,6 +40,8 @@ pub(crate) const NO_OWNER: &str = "belongs to a user or group that this machine 
     instead: create the account, and restart the application";
 pub(crate) const WRITE_THROUGH: &str = "is written with O_SYNC, O_DSYNC or RWF_DSYNC, which does not wait \
     for the replicas: configure the program to use fsync or fdatasync";
+const SUSPECT: &str = "was moved, and has other contents but the same modification time: unless the \
+    program has changed it, it is damaged, and `quorate app restore --at` has the earlier version";
 const SQLITE_MAGIC: [u8; 16] = *b"SQLite format 3\0";
 
 /// The replicated directories on this node.
@@ -54,6 +56,7 @@ pub(crate) struct Local {
     /// Whether files are read even if their stamps are unchanged.
     pub(crate) rereads: bool,
     pub(crate) history: History,
+    pub(crate) damage: Damage,
     /// The WALs of undeclared databases whose commits wait for a capture.
     gated: BTreeSet<Path>,
     /// The program's databases. Empty until it may run.
@@ -81,6 +84,7 @@ impl Local {
             warnings,
             rereads: false,
             history: History::default(),
+            damage: Damage::default(),
             gated: BTreeSet::new(),
             databases: Vec::new(),
             is_live: false,
@@ -288,7 +292,7 @@ impl Source<'_> {
         if !metadata.is_file() {
             return Ok(None);
         }
-        let chunks = match self.chunks(&file, first, metadata.len()) {
+        let mut chunks = match self.chunks(&file, first, metadata.len()) {
             // No chunk has this hash, so the file is replaced from the archive.
             Err(error)
                 if self.archive.is_none()
@@ -298,15 +302,22 @@ impl Source<'_> {
             }
             chunks => chunks?,
         };
+        earlier.iter().for_each(|it| self.local.damage.mask(it, &mut chunks));
         // If it only got a new time or name, a difference is damage. A write since the poll causes another read.
         let dated = unwritten.filter(|_| stamp(metadata).changed_ns == modified_ns(metadata));
-        if let Some(archived) = dated.or_else(|| self.unwritten_link(metadata))
+        let is_linked = metadata.nlink() > 1 || earlier.is_some_and(|it| it.link != 0);
+        let certain = dated.or_else(|| is_linked.then(|| self.unwritten_link(metadata))?);
+        let is_certain = certain.is_some() || self.local.history.was_watched(path);
+        if let Some(archived) = certain.or_else(|| self.relocated(path, metadata))
             && archived.chunks() != chunks
             && archived.stamp.length == metadata.len()
             && !is_mapped(&file)?
             && writers::find(|_| true).iter().all(|it| it.file != id)
         {
-            return Ok(Some(archived.contents));
+            if is_certain {
+                return Ok(Some(archived.contents));
+            }
+            self.local.warn(path, SUSPECT);
         }
         let has_changed = earlier.is_some_and(|it| it.chunks() != chunks);
         if has_changed && !self.local.gated.contains(path) && takes_commits(&file, path) {
@@ -315,12 +326,22 @@ impl Source<'_> {
         Ok(Some(Contents::File(chunks)))
     }
 
+    /// Returns the archived version of a file that had another name, if it still has its old time.
+    fn relocated(&self, path: &[u8], file: &fs::Metadata) -> Option<Entry> {
+        let archived = self.local.history.relocated(path, stamp(file).file)?;
+        let born_ns = file.created().ok()?.duration_since(UNIX_EPOCH).ok()?.as_nanos() as i64;
+        let is_same = born_ns <= archived.stamp.changed_ns && file.nlink() == 1;
+        // A recent write may have left the time unchanged.
+        let is_old = archived.modified_ns < self.local.polled_ns[1] - TIMESTAMP_NS;
+        (is_same && is_old && archived.modified_ns == modified_ns(file)).then(|| archived.clone())
+    }
+
     /// Returns the archived version of a file with hard links, if it still has its old time.
     fn unwritten_link(&mut self, file: &fs::Metadata) -> Option<Entry> {
         let Local { history, roots, is_live, polled_ns, .. } = &mut *self.local;
         // A recent write may have left the time unchanged.
         let is_old = modified_ns(file) < polled_ns[0] - TIMESTAMP_NS;
-        let archive = self.tree.filter(|_| *is_live && is_old && file.nlink() > 1)?;
+        let archive = self.tree.filter(|_| *is_live && is_old)?;
         let file_at = |path: &[u8]| {
             let at = roots.iter().find(|root| path.starts_with(&root.key))?.locate(path).ok()?;
             Some(stamp(&at.path.symlink_metadata().ok()?).file)

@@ -179,14 +179,13 @@ impl StandbyCheck {
     ///
     /// Fails if a damaged file cannot be quarantined.
     pub fn step(&mut self, index: u64) -> Result<Verified, String> {
-        let is_damaged = |path: &Path, entry: &Entry, chunk| {
-            // Every extraction notices a file that is missing or was replaced.
-            let file = self.local.root(path).locate(path).and_then(|at| at.open());
-            let is_same =
-                |it: &File| it.metadata().is_ok_and(|it| stamp(&it).file == entry.stamp.file);
-            file.is_ok_and(|it| is_same(&it) && differs(&it, entry, chunk))
+        let is_damaged = |file: &File, _: &Path, entry: &Entry, chunk| {
+            Ok(stamp(&file.metadata()?).file == entry.stamp.file && differs(file, entry, chunk))
         };
-        let (mut verified, damaged) = self.cursor.step(&self.tree, index, is_damaged);
+        let (mut verified, damaged) = self.cursor.step(&self.tree, index, &self.local, is_damaged);
+        if let Some(file) = &verified.unreadable {
+            return Err(format!("cannot read {}: check its disk", file.display()));
+        }
         let Some(path) = damaged else { return Ok(verified) };
         let Some(_lock) = try_lock(&self.local.config)? else { return Ok(verified) };
         let state = &self.local.config.state;

@@ -506,6 +506,8 @@ fn damage_in_the_old_part_of_a_file_that_is_appended_to_is_not_replicated() {
         log.write_all(b"x").unwrap();
         archiver.capture(Scope::All, &mut |_, _| Ok(())).unwrap();
     }
+    // A reader is no new writer.
+    pair.sh("a", "wc log");
     drop(log);
     archiver.stop(&mut |_, _| Ok(())).unwrap();
     pair.run("b", "");
@@ -539,4 +541,49 @@ fn a_directory_beside_the_replicated_ones_is_reported() {
     assert_eq!(archiver.warning(), "");
     pair.sh("a", "touch ../files/migrations/1.js");
     assert!(archiver.warning().contains("add `migrations` to `files`"), "{}", archiver.warning());
+}
+
+/// Changes `name` through a name that is not watched, which is as silent as damage.
+const DAMAGE: &str =
+    "ln $name ../other; echo evil > ../other; touch -d 2001-01-01 ../other; rm ../other";
+
+#[test]
+fn a_file_that_gives_up_its_name_replicates_no_damage() {
+    let pair = Pair::new();
+    pair.run("a", "echo good | tee log mail twice edited > photo; touch -d 2001-01-01 *");
+    let mut archiver = pair.start("a");
+    for script in [
+        &format!("for name in log mail twice photo; do {DAMAGE}; done"),
+        "mv log log.1; echo next > log",
+        "ln mail read; rm mail",
+        "ln twice once",
+        "rm twice",
+        "echo next > edited; touch -d 2001-01-01 edited; ln edited kept; rm edited",
+        "mkdir album; mv photo album",
+    ] {
+        pair.sh("a", script);
+        archiver.capture(Scope::Closed, &mut |_, _| Ok(())).unwrap();
+    }
+    assert!(archiver.warning().contains("album/photo was moved"), "{}", archiver.warning());
+    drop(archiver);
+    pair.start("b");
+    assert_eq!(pair.sh("b", "echo $(cat log.1 read once log kept)"), "good good good next next");
+}
+
+#[test]
+fn stopping_a_program_for_a_repair_replicates_no_damage() {
+    let pair = Pair::new();
+    pair.run("a", "echo good > table; touch -d 2001-01-01 table");
+    let mut archiver = pair.start("a");
+    // The `chmod` gives the archive the new `ctime`, which real damage leaves alone.
+    pair.sh("a", &format!("name=table; {DAMAGE}; chmod 600 table"));
+    archiver.capture(Scope::All, &mut |_, _| Ok(())).unwrap();
+    let table = File::options().write(true).open(pair.config("a").state.join("data/table"));
+    assert!(archiver.verify(0).damaged.is_some());
+    drop(table.unwrap());
+    archiver.stop(&mut |_, _| Ok(())).unwrap();
+    for node in ["a", "b"] {
+        pair.start(node);
+        assert_eq!(pair.sh(node, "cat table").trim(), "good");
+    }
 }

@@ -1,14 +1,16 @@
 //! Compares the files in a directory with their archived contents.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 
-use quorate_replication::files::{Entry, Path, Tree};
+use quorate_replication::files::{Chunk, Entry, Path, Tree};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::CHUNK_BYTES;
+use crate::source::Local;
 
 /// The number of bytes after which a step of a pass ends.
 const STEP_BYTES: u64 = 1 << 20;
@@ -25,6 +27,50 @@ pub struct Verified {
     pub next: Option<u64>,
     /// A file that has changed although nothing has written to it.
     pub damaged: Option<PathBuf>,
+    /// A file that the disk fails to open.
+    #[serde(default)]
+    pub unreadable: Option<PathBuf>,
+}
+
+/// The damage that was found while the program runs, by device and inode number. The program is then
+/// stopped, and closing a file makes the last capture read it.
+#[derive(Debug, Default)]
+pub(crate) struct Damage(BTreeMap<(u64, u64), Vec<DamagedChunk>>);
+
+#[derive(Debug)]
+pub(crate) struct DamagedChunk {
+    index: usize,
+    found: Chunk,
+    archived: Chunk,
+}
+
+impl Damage {
+    /// Returns all the chunks of a file that are readable, and are not the archived ones.
+    pub(crate) fn survey(file: &File, entry: &Entry) -> Vec<DamagedChunk> {
+        let compare = |(index, archived): (usize, &Chunk)| {
+            let found = hash_at(file, entry, index).ok().filter(|it| it != archived)?;
+            Some(DamagedChunk { index, found, archived: *archived })
+        };
+        entry.chunks().iter().enumerate().filter_map(compare).collect()
+    }
+
+    pub(crate) fn insert(&mut self, entry: &Entry, chunks: Vec<DamagedChunk>) {
+        self.0.insert(entry.stamp.file, chunks);
+    }
+
+    pub(crate) fn affects(&self, entry: &Entry) -> bool {
+        self.0.contains_key(&entry.stamp.file)
+    }
+
+    /// Puts the archived chunks in the place of damaged ones that have not been written to since.
+    pub(crate) fn mask(&self, entry: &Entry, chunks: &mut [Chunk]) {
+        for it in self.0.get(&entry.stamp.file).into_iter().flatten() {
+            let is_stored = entry.chunks().get(it.index) == Some(&it.archived);
+            if is_stored && chunks.get(it.index) == Some(&it.found) {
+                chunks[it.index] = it.archived;
+            }
+        }
+    }
 }
 
 /// Where a pass has stopped, so that its next step need not count the chunks from the start.
@@ -42,7 +88,8 @@ impl Cursor {
         &mut self,
         tree: &Tree,
         index: u64,
-        is_damaged: impl Fn(&Path, &Entry, usize) -> bool,
+        local: &Local,
+        mut is_damaged: impl FnMut(&File, &Path, &Entry, usize) -> io::Result<bool>,
     ) -> (Verified, Option<Path>) {
         let mut skipped = 0;
         if index != self.index {
@@ -60,8 +107,12 @@ impl Cursor {
             verified.bytes += entry.stamp.length.min(CHUNK_BYTES as u64);
             verified.next = Some(next);
             *self = Cursor { index: next, path: path.clone(), chunk: chunk + 1 };
-            if is_damaged(path, entry, chunk) {
-                return (verified, Some(path.clone()));
+            let file = local.root(path).locate(path).and_then(|at| at.open());
+            match file.and_then(|file| is_damaged(&file, path, entry, chunk)) {
+                Ok(true) => return (verified, Some(path.clone())),
+                Err(error) if is_disk_error(&error) => verified.unreadable = Some(local.real(path)),
+                // The file has changed, which a notification or the next extraction notices.
+                Ok(false) | Err(_) => {}
             }
             if verified.bytes >= STEP_BYTES {
                 break;
@@ -73,14 +124,22 @@ impl Cursor {
 
 /// Returns whether the chunk with this index is not the archived one.
 pub(crate) fn differs(file: &File, entry: &Entry, index: usize) -> bool {
+    match hash_at(file, entry, index) {
+        Ok(hash) => hash != entry.chunks()[index],
+        Err(error) => error.kind() == io::ErrorKind::UnexpectedEof || is_disk_error(&error),
+    }
+}
+
+fn is_disk_error(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(nix::libc::EIO | nix::libc::EBADMSG))
+}
+
+fn hash_at(file: &File, entry: &Entry, index: usize) -> io::Result<Chunk> {
     let offset = (index * CHUNK_BYTES) as u64;
     let mut data =
         vec![0; entry.stamp.length.saturating_sub(offset).min(CHUNK_BYTES as u64) as usize];
-    match file.read_exact_at(&mut data, offset) {
-        Ok(()) => blake3::hash(&data) != entry.chunks()[index],
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => true,
-        Err(error) => matches!(error.raw_os_error(), Some(nix::libc::EIO | nix::libc::EBADMSG)),
-    }
+    file.read_exact_at(&mut data, offset)?;
+    Ok(blake3::hash(&data).into())
 }
 
 /// Returns whether a process may write to the file through its memory, which leaves no trace until it

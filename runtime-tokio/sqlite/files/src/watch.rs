@@ -182,13 +182,17 @@ impl Watcher {
 
 fn note(history: &mut History, mask: Mask, cookie: u32, path: &Path) {
     let is_directory = mask.contains(Mask::IN_ISDIR);
-    if mask != Mask::IN_MODIFY {
+    if mask == Mask::IN_MODIFY {
+        history.logs.note_write(path);
+    } else {
         history.note_close(path);
     }
     if mask.intersects(Mask::IN_MODIFY | Mask::IN_CLOSE_WRITE) {
         history.note_write(path);
     } else if mask.contains(Mask::IN_CREATE) {
         history.note_creation(path);
+    } else if mask == Mask::IN_DELETE {
+        history.note_unlink(path);
     } else if mask.contains(Mask::IN_MOVED_FROM) {
         history.note_move_from(path, cookie, is_directory);
     } else if mask.contains(Mask::IN_MOVED_TO) {

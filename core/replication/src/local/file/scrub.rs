@@ -1,6 +1,8 @@
 //! Compares the pages of an open database with their checksums, so that damage is found while
 //! another replica is intact.
 
+use alloc::format;
+
 use super::origin::lose_if_damaged;
 use super::{FileMode, FileResult, Host, ReplicaFile};
 use crate::local::disk::{Disk, check_untouched};
@@ -47,8 +49,21 @@ impl ReplicaFile {
             FileMode::Copy => check_untouched(host.disk())?,
             FileMode::Program => _ = self.read_unsynced(host)?,
         }
+        self.reject_stray_wal(host)?;
         let scrubbed = host.disk().scrub(index);
         lose_if_damaged(host, scrubbed)
+    }
+
+    /// Moves a WAL away from a replica, which has none of its own. SQLite would apply it to the file.
+    pub(super) fn reject_stray_wal(&self, host: &mut impl Host) -> FileResult {
+        if self.mode != FileMode::Copy || self.status.edited || !host.disk().has_wal() {
+            return Ok(());
+        }
+        host.disk().move_wal()?;
+        let message =
+            format!("{} had a foreign `-wal` file, which was renamed", host.disk().path());
+        host.on_damage(&message);
+        Err(message)
     }
 
     pub(super) fn scrub_all(&mut self, host: &mut impl Host) -> FileResult {

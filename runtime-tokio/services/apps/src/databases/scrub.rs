@@ -112,6 +112,8 @@ impl DatabasePart {
                 let verified = verified.await.map_err(error_text)?;
                 if let Some(file) = &verified.damaged {
                     self.damage().found(file, "its contents differ from the archive's");
+                } else if let Some(file) = &verified.unreadable {
+                    return Err(format!("cannot read {}: check its disk", file.display()));
                 }
                 Ok((verified.bytes, verified.next))
             }
@@ -176,6 +178,11 @@ fn scrub_closed_log(spec: &DatabaseSpec, damage: &DamageReporter) -> Progress {
     let lock = fs::open(&spec.folder).map_err(error_text)?;
     lock.try_lock().map_err(error_text)?;
     let disk = spec.disk();
+    // SQLite would have replaced the sentinel.
+    if disk.has_wal() && disk.has_sentinel() {
+        let what = "a `-wal` file was put beside it. Do not open it: start the application first";
+        damage.found(&spec.path, what);
+    }
     // Opening a log would create it.
     let found = match disk.has_log() {
         true => log_check::find_damage(&spec.folder).map_err(error_text)?,

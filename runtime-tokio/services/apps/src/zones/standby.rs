@@ -240,7 +240,7 @@ impl Worker {
                 let quarantined = quarantined.map(|path| path.display().to_string());
                 if let Some(file) = &quarantined {
                     let path = open.disk.path.display();
-                    warn!(%file, "another zone has taken over {path} without the latest commits made here: the local database was quarantined");
+                    warn!(%file, "{path} has unreplicated commits, or it or its state was damaged: it was quarantined, and replaced by the primary zone's");
                 }
                 self.files.insert(database, open);
                 Ok(Output::Files(self.states(), quarantined))
