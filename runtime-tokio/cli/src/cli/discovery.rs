@@ -136,9 +136,9 @@ async fn refresh_nodes(node: Node, tx: watch::Sender<Nodes>) {
 
 fn check_file_sd_path(file: &Path) -> Result<(), Failure> {
     super::own_files::refuse(file)?;
-    if super::destination::holds_other_data(file, b"[").unwrap_or(false) {
+    if super::destination::holds_other_data(file, b"[").unwrap_or(true) {
         let message = format!(
-            "file_sd `{}` exists and is not a list of targets: choose another name",
+            "file_sd `{}` exists and is not a list of targets, or cannot be read: choose another name",
             file.display()
         );
         return Err(Failure::refused(message));

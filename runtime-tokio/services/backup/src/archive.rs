@@ -143,9 +143,14 @@ pub(crate) struct PartialFile {
 
 impl PartialFile {
     pub(crate) fn create(target: PathBuf) -> Result<PartialFile, Error> {
-        if let Ok(existing) = File::open(&target)
-            && existing.metadata().is_ok_and(|found| found.len() > 0)
-            && !has_magic(&existing).map_err(Error::at(&target))?
+        let unreadable = |error| {
+            Error::Refused(format!(
+                "{} exists and cannot be read ({error}): move it away, or choose another name",
+                target.display()
+            ))
+        };
+        if target.metadata().is_ok_and(|found| found.len() > 0)
+            && !File::open(&target).and_then(|it| has_magic(&it)).map_err(unreadable)?
         {
             return Err(Error::Refused(format!(
                 "{} exists and is not a Quorate backup: choose another name",

@@ -172,6 +172,7 @@ impl Writer {
                 "of another mesh"
             }
             Err(Error::Passphrase(_)) => "with another passphrase",
+            Err(Error::Storage(_)) => "that cannot be read",
             _ => return Ok(()),
         };
         Err(Error::Refused(format!(
