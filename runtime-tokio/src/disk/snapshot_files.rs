@@ -118,6 +118,11 @@ impl SnapshotDisk for SnapshotFiles {
 
     fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Option<()> {
         self.with_path("write", name, |path| {
+            // A restore writes its file before the journal has a record.
+            if let Some(dir) = path.parent().filter(|dir| offset == 0 && !dir.exists()) {
+                fs::create_dir_all(dir)?;
+                files::sync_parent_dir(dir)?;
+            }
             let file = OpenOptions::new()
                 .write(true)
                 .create(true)
