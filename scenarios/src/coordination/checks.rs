@@ -10,6 +10,9 @@ use super::committed_log::replayed_onto;
 use super::contender::Contender;
 use super::{ClusterNode, Coordination};
 
+/// With small messages, more uncommitted entries can take a second to commit.
+const BACKLOG_ENTRIES: u64 = 32;
+
 impl Coordination {
     /// Records and checks the entries that a node has applied since the last call.
     pub(super) fn learn(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
@@ -44,7 +47,10 @@ impl Coordination {
             check_holders(registry, view)?;
         }
         let leads = member.cluster.leads(view.monotonic(node)).is_some();
-        if self.prompt && leads && revision.is_multiple_of(4) {
+        // The entry that ends a lease waits behind any others.
+        let log = member.cluster.log();
+        let has_backlog = log.last().index > log.commit() + BACKLOG_ENTRIES;
+        if self.prompt && leads && !has_backlog && revision.is_multiple_of(4) {
             self.ends(registry)?;
         }
         Ok(())

@@ -248,7 +248,8 @@ impl Written {
         match &subjects.lock().unwrap_or_else(PoisonError::into_inner)[..] {
             [] => caller.audit_success(needs, || operation.to_owned()),
             all => {
-                caller.audit_success(Permission::Write, || format!("{operation} {}", all.join(" ")))
+                let subject = || format!("{operation} {}", all.join(" "));
+                caller.audit_success(Permission::Write, subject);
             }
         }
     }

@@ -6,6 +6,7 @@ mod trust;
 mod writability;
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 
 use futures_util::future::join_all;
@@ -188,7 +189,7 @@ pub async fn check_disk(hosted: &Hosted) -> Result<(), Failure> {
     Err(Failure::new(Code::TimedOut, message))
 }
 
-/// Fails if the blobs or the audit log have a volume of their own, which hangs.
+/// Fails if the blobs or the audit log have a volume of their own, which hangs or fails.
 async fn check_volumes(hosted: &Hosted) -> Result<(), Failure> {
     // A probe that hangs occupies a thread, so there is only one.
     static PROBE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -205,15 +206,23 @@ async fn check_volumes(hosted: &Hosted) -> Result<(), Failure> {
         };
         super::hosted::blocking(write).await
     };
-    // The simulated disk never hangs. Writes report their own errors.
-    if cfg!(madsim) || tokio::time::timeout(DISK_TIMEOUT, probe).await.is_ok() {
+    // The simulated node has one disk.
+    if cfg!(madsim) {
         return Ok(());
     }
-    let message = format!(
-        "the volume of `content` or `audit` in {} hangs or is overloaded: check the device",
-        hosted.data.display()
-    );
-    Err(Failure::new(Code::TimedOut, message))
+    let (code, what) = match tokio::time::timeout(DISK_TIMEOUT, probe).await {
+        // Only its owner may touch a folder, and a full disk has a check of its own.
+        Ok(Err(error))
+            if !matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::StorageFull) =>
+        {
+            (Code::Storage, format!("fails ({error})"))
+        }
+        Ok(_) => return Ok(()),
+        Err(_) => (Code::TimedOut, "hangs or is overloaded".to_owned()),
+    };
+    let data = hosted.data.display();
+    let message = format!("the volume of `content` or `audit` in {data} {what}: check the device");
+    Err(Failure::new(code, message))
 }
 
 /// Like [`check_disk`], and also fails if a secondary store's disk or another volume hangs.

@@ -29,7 +29,9 @@ pub(crate) struct History {
     /// The cookie of the last rename, if what it moves is unwritten.
     unwritten_move: Option<u32>,
     /// Notifications from a renamed directory have its old path until it is scanned.
-    has_moved_directory: bool,
+    moved_directories: BTreeSet<Path>,
+    /// Whether there was a write below one of them, whose present path is therefore unknown.
+    has_misnamed_write: bool,
     is_incomplete: bool,
     /// The archived files at and below the touched paths, by device and inode number.
     candidates: BTreeMap<(u64, u64), Entry>,
@@ -45,6 +47,8 @@ impl History {
 
     pub(crate) fn note_creation(&mut self, path: &Path) {
         self.written.insert(path.clone());
+        self.has_misnamed_write |=
+            ancestors(path).skip(1).any(|it| self.moved_directories.contains(it));
     }
 
     /// Notes any other event than a write.
@@ -56,7 +60,7 @@ impl History {
     /// is known to have appended.
     pub(crate) fn knows_writers(&self, path: &[u8]) -> bool {
         let are_known = !self.closed.contains(path) || self.logs.has_only_appenders(path);
-        !self.is_incomplete && !self.has_moved_directory && are_known
+        !self.is_incomplete && self.moved_directories.is_empty() && are_known
     }
 
     pub(crate) fn note_metadata(&mut self, path: &Path) {
@@ -66,7 +70,10 @@ impl History {
     pub(crate) fn note_move_from(&mut self, path: &Path, cookie: u32, is_directory: bool) {
         self.unwritten_move = (!self.is_written(path)).then_some(cookie);
         self.note_unlink(path);
-        self.has_moved_directory |= is_directory;
+        if is_directory {
+            self.moved_directories.insert(path.clone());
+            self.has_misnamed_write |= self.written.range(below(path)).next().is_some();
+        }
     }
 
     pub(crate) fn note_unlink(&mut self, path: &Path) {
@@ -88,10 +95,9 @@ impl History {
     }
 
     fn is_written(&self, path: &[u8]) -> bool {
-        let mut above = std::iter::successors(Some(path), |path| Some(split(path)?.0));
         self.is_incomplete
-            || (self.has_moved_directory && !self.written.is_empty())
-            || above.any(|path| self.written.contains(path))
+            || self.has_misnamed_write
+            || ancestors(path).any(|path| self.written.contains(path))
     }
 
     /// Looks up the touched paths in the archive.
@@ -106,7 +112,7 @@ impl History {
         let is_unwritten = |(path, entry): &(&Path, &Entry)| {
             matches!(entry.contents, Contents::File(_))
                 && entry.link == 0
-                && (self.vacated.contains(*path) || !self.is_written(path))
+                && (ancestors(path).any(|it| self.vacated.contains(it)) || !self.is_written(path))
         };
         let unwritten = self.touched.iter().flat_map(at_and_below).filter(is_unwritten);
         self.candidates = unwritten.map(|(_, entry)| (entry.stamp.file, entry.clone())).collect();
@@ -161,8 +167,16 @@ impl History {
         self.touched.retain(|path| tracker.is_pending(path));
         self.vacated.clear();
         self.is_incomplete &= tracker.has_pending();
-        self.has_moved_directory &= tracker.has_pending();
+        if !tracker.has_pending() {
+            self.moved_directories.clear();
+        }
+        self.has_misnamed_write &= !self.moved_directories.is_empty() && !self.written.is_empty();
         self.candidates.clear();
         self.names = None;
     }
+}
+
+/// Returns `path` and the directories above it.
+fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::successors(Some(path), |path| Some(split(path)?.0))
 }

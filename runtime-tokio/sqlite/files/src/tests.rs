@@ -587,3 +587,22 @@ fn stopping_a_program_for_a_repair_replicates_no_damage() {
         assert_eq!(pair.sh(node, "cat table").trim(), "good");
     }
 }
+
+#[test]
+fn a_rotated_directory_replicates_a_write_but_no_damage() {
+    let pair = Pair::new();
+    pair.run("a", "mkdir d e f; echo good | tee d/x e/x > f/x; touch -d 2001-01-01 */x");
+    let mut archiver = pair.start("a");
+    for script in [
+        &format!("name=d/x; {DAMAGE}"),
+        "mv d d.1; mkdir d",
+        "mv e e.1; mkdir e; echo next > e.1/x; touch -d 2001-01-01 e.1/x",
+        "echo next > f/x; touch -d 2001-01-01 f/x; mv f f.1",
+    ] {
+        pair.sh("a", script);
+        archiver.capture(Scope::Closed, &mut |_, _| Ok(())).unwrap();
+    }
+    drop(archiver);
+    pair.start("b");
+    assert_eq!(pair.sh("b", "echo $(cat */x)"), "good next next");
+}
