@@ -364,8 +364,12 @@ async fn a_restore_reaches_all_replicas_and_can_be_undone() {
     );
     assert_eq!(found(&notes).1, 1, "nothing was done yet");
 
+    // On a slow machine, the history may reach the present while the command starts.
+    let moment = Instant::now();
+    let earlier = read(&notes).acknowledged.len();
+    until(&notes, &nodes, "it commits more", |notes| notes.acknowledged.len() > earlier + 60).await;
     let acked = read(&notes).acknowledged.len() as u64;
-    restored(0, &["--at", "0s", "--yes"]);
+    restored(0, &["--at", &format!("{}s", moment.elapsed().as_secs()), "--yes"]);
     let rows = until_begun(&notes, 2).await;
     assert!((rows.len() as u64) < acked, "{rows:?}");
     // Replicas report periodically, so the status may still predate the restore.

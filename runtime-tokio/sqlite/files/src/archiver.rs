@@ -239,7 +239,8 @@ impl Archiver {
             chunks = Damage::survey(file, entry);
             is_unwritten()
         };
-        let (mut verified, damaged) = self.cursor.step(&self.tree, index, &self.local, is_damaged);
+        let (mut verified, damaged) =
+            self.cursor.step(&self.tree, index, &self.local.roots, is_damaged);
         if let Some(path) = &damaged {
             self.local.damage.insert(&self.tree[path], chunks);
         }

@@ -182,7 +182,8 @@ impl StandbyCheck {
         let is_damaged = |file: &File, _: &Path, entry: &Entry, chunk| {
             Ok(stamp(&file.metadata()?).file == entry.stamp.file && differs(file, entry, chunk))
         };
-        let (mut verified, damaged) = self.cursor.step(&self.tree, index, &self.local, is_damaged);
+        let (mut verified, damaged) =
+            self.cursor.step(&self.tree, index, &self.local.roots, is_damaged);
         if let Some(file) = &verified.unreadable {
             return Err(format!("cannot read {}: check its disk", file.display()));
         }

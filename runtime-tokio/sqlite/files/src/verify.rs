@@ -10,7 +10,7 @@ use quorate_replication::files::{Chunk, Entry, Path, Tree};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::CHUNK_BYTES;
-use crate::source::Local;
+use crate::root::Root;
 
 /// The number of bytes after which a step of a pass ends.
 const STEP_BYTES: u64 = 1 << 20;
@@ -88,7 +88,7 @@ impl Cursor {
         &mut self,
         tree: &Tree,
         index: u64,
-        local: &Local,
+        roots: &[Root],
         mut is_damaged: impl FnMut(&File, &Path, &Entry, usize) -> io::Result<bool>,
     ) -> (Verified, Option<Path>) {
         let mut skipped = 0;
@@ -107,10 +107,13 @@ impl Cursor {
             verified.bytes += entry.stamp.length.min(CHUNK_BYTES as u64);
             verified.next = Some(next);
             *self = Cursor { index: next, path: path.clone(), chunk: chunk + 1 };
-            let file = local.root(path).locate(path).and_then(|at| at.open());
+            let Some(root) = roots.iter().find(|root| path.starts_with(&root.key)) else {
+                continue;
+            };
+            let file = root.locate(path).and_then(|at| at.open());
             match file.and_then(|file| is_damaged(&file, path, entry, chunk)) {
                 Ok(true) => return (verified, Some(path.clone())),
-                Err(error) if is_disk_error(&error) => verified.unreadable = Some(local.real(path)),
+                Err(error) if is_disk_error(&error) => verified.unreadable = Some(root.real(path)),
                 // The file has changed, which a notification or the next extraction notices.
                 Ok(false) | Err(_) => {}
             }
