@@ -7,7 +7,7 @@ use std::io;
 
 use quorate_replication::tail::WalIndexState;
 
-use super::{Capture, RESTART_THRESHOLD_FRAMES};
+use super::Capture;
 use crate::error::{Error, IoContext};
 use crate::index;
 use crate::log::{self, Batch, Evidence, Source, WalPosition};
@@ -81,17 +81,6 @@ impl Capture {
     /// Returns the position after the last published commit that was read, if the WAL had one.
     fn published(&self) -> Option<WalPosition> {
         self.ahead.or(self.wal_position).filter(|position| position.frame > 0)
-    }
-
-    /// Returns the last frame that a checkpoint may copy. A later one, as from a manual `VACUUM`, would
-    /// overwrite a page before [`builds_on_damage`](Self::builds_on_damage) has compared it.
-    pub(super) fn checkpoint_limit(&self, state: WalIndexState) -> Option<u32> {
-        // A program without the commit gate is always ahead of the capture, so its WAL would never restart.
-        if self.was_ungated && state.frames >= RESTART_THRESHOLD_FRAMES {
-            return None;
-        }
-        let read = self.wal_position.filter(|it| it.log == state.log || self.ahead.is_some());
-        Some(read.map_or(0, |it| it.frame))
     }
 
     /// Returns whether a page was last changed by a commit that may still fail.
