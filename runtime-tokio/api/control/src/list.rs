@@ -60,7 +60,7 @@ pub(super) async fn list(
     complete
 }
 
-/// Fails while the store's log lacks records, so that a part of its keys is not taken for all.
+/// Fails while the store's log is missing records, so that a partial listing is not reported as complete.
 #[doc(hidden)]
 pub async fn check_complete(node: &Node) -> Result<(), Failure> {
     if node.lacks_records().await? {

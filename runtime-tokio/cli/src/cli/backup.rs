@@ -266,7 +266,7 @@ async fn act_as_scheduler(
             entry.is_ok_and(|it| it.file_name() == "lost+found" || owner(&it.path()) == user)
         })
     };
-    // A new folder belongs to whoever owns the one that it is created in.
+    // A new folder gets the owner of its nearest existing ancestor.
     let absolute = std::path::absolute(folder).unwrap_or_default();
     if absolute.ancestors().find_map(owner) == user
         && (!folder.exists() || folder.read_dir().is_ok_and(is_users))
