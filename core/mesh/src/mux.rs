@@ -13,6 +13,9 @@
 //! up to [`MOST_BYTES`], as long as the total stays within [`ALL_BYTES`]. One busy stream can thus
 //! saturate a high-latency connection, while a thousand idle streams cost almost nothing.
 //!
+//! **Pacing.** If both ends are [paced](Mux::paced), the data in flight on the whole connection is
+//! also limited, to little more than the link carries in a round trip.
+//!
 //! **Scheduling.** Streams of one [`Class`] are served round-robin, [`TURN_BYTES`] at a time, so
 //! two busy streams get equal shares regardless of their write sizes. Control traffic takes
 //! precedence over updates, and updates over bulk data. The priorities are weights in start-time
@@ -31,6 +34,8 @@
 //! 6 | stream u32                        reset: the sender neither reads nor writes the stream
 //! 7                                     keep-alive
 //! 8 | stream u32                        blocked: the sender has data but no credit
+//! 9                                     mark: only on a paced connection
+//! 10                                    echo: the oldest unanswered mark has arrived
 //! ```
 //!
 //! [`Mux`] does no I/O. The connection's owner passes it received bytes ([`Mux::receive`]) and
@@ -44,7 +49,8 @@ use core::ops::Bound;
 use quorate_machine::Time;
 use quorate_machine::sorted::{SortedMap, SortedSet};
 
-use frame::{ALIVE, BLOCKED, CREDIT, DATA, DATA_LAST, END, OPEN, RESET, head, length};
+use frame::{ALIVE, BLOCKED, CREDIT, DATA, DATA_LAST, ECHO, END, MARK, OPEN, RESET, head, length};
+use pacing::Pacing;
 use shares::Shares;
 use stream::{SendState, Stream};
 
@@ -52,6 +58,7 @@ pub use frame::Violation;
 
 mod frame;
 mod growth;
+mod pacing;
 mod shares;
 mod stream;
 #[cfg(test)]
@@ -166,8 +173,9 @@ pub struct Mux {
     carried: Carried,
     /// Times that a stream ran out of credit since the last call of [`Mux::stalls`].
     stalls: u64,
-    /// When the latest bytes arrived.
+    /// The time of the latest [`Mux::set_time`].
     now: Time,
+    pacing: Option<Pacing>,
 }
 
 /// Traffic counters of a connection, with bytes indexed by [class](Class::ALL).
@@ -209,7 +217,15 @@ impl Mux {
             carried: Carried::default(),
             stalls: 0,
             now: Time::ZERO,
+            pacing: None,
         }
+    }
+
+    /// Like [`new`](Self::new), for a connection on which both ends limit their data in flight. It needs
+    /// the [time](Self::set_time).
+    #[must_use]
+    pub fn paced(dialled: bool) -> Mux {
+        Mux { pacing: Some(Pacing::new()), ..Mux::new(dialled) }
     }
 
     /// Opens a stream. Returns `None` if the connection has run out of stream ids.
@@ -370,7 +386,7 @@ impl Mux {
     /// Stream-management frames count as control traffic.
     #[must_use]
     pub fn waits(&self) -> [bool; 3] {
-        let [control, updates, bulk] = self.lanes.each_ref().map(|lane| !lane.ready.is_empty());
+        let [control, updates, bulk] = Class::ALL.map(|class| self.is_ready(class));
         [control || !self.control_frames.is_empty() || !self.credits.is_empty(), updates, bulk]
     }
 
@@ -390,7 +406,7 @@ impl Mux {
     pub fn gather_of(&mut self, class: Class, bytes: usize, batch: &mut Vec<u8>) {
         self.gather_control_frames(batch);
         let most = batch.len() + bytes;
-        while batch.len() < most && !self.lanes[class as usize].ready.is_empty() {
+        while batch.len() < most && self.is_ready(class) {
             self.send(class, TURN_BYTES.min(most - batch.len()), batch);
         }
     }
@@ -406,7 +422,7 @@ impl Mux {
         }
     }
 
-    /// Sets the time at which the next bytes arrive. Without it, every link counts as fast.
+    /// Sets the time at which the next bytes arrive or are gathered. Without it, every link counts as fast.
     pub fn set_time(&mut self, now: Time) {
         self.now = now;
     }
@@ -442,7 +458,7 @@ impl Mux {
 
     fn on_frame(&mut self, frame: &[u8]) -> Result<(), Violation> {
         let Some((kind, rest)) = frame.split_first() else { return Ok(()) };
-        let Some((id, rest)) = rest.split_first_chunk() else { return Ok(()) };
+        let Some((id, rest)) = rest.split_first_chunk() else { return self.on_signal(*kind) };
         let id = StreamId::from_le_bytes(*id);
         if *kind == OPEN {
             return self.on_open(id);
@@ -491,6 +507,19 @@ impl Mux {
             }
         }
         Ok(())
+    }
+
+    /// Handles a frame that concerns no stream.
+    fn on_signal(&mut self, kind: u8) -> Result<(), Violation> {
+        let is_expected = match (kind, &mut self.pacing) {
+            (MARK, Some(_)) => {
+                self.control_frames.push(ECHO);
+                true
+            }
+            (ECHO, Some(pacing)) => pacing.on_echo(self.now),
+            _ => kind == ALIVE,
+        };
+        if is_expected { Ok(()) } else { Err(Violation::Unknown(kind)) }
     }
 
     /// Returns whether a stream with this id was ever opened.
@@ -615,12 +644,21 @@ impl Mux {
         lane.ready.insert(id);
     }
 
+    fn room(&self, class: Class) -> usize {
+        self.pacing.as_ref().map_or(usize::MAX, |pacing| pacing.room(class))
+    }
+
+    fn is_ready(&self, class: Class) -> bool {
+        !self.lanes[class as usize].ready.is_empty() && self.room(class) > 0
+    }
+
     fn next_class(&self) -> Option<Class> {
-        self.shares.next(|class| !self.lanes[class as usize].ready.is_empty())
+        self.shares.next(|class| self.is_ready(class))
     }
 
     /// Appends one data frame of at most `most` bytes from the next ready stream of `class`.
     fn send(&mut self, class: Class, most: usize, batch: &mut Vec<u8>) {
+        let most = most.min(self.room(class));
         let lane = &mut self.lanes[class as usize];
         bug!(one_stream_until_it_is_done => lane.last = 0);
         let after = lane.ready.range((Bound::Excluded(lane.last), Bound::Unbounded)).next();
@@ -639,6 +677,9 @@ impl Mux {
         let first = count.min(one.len());
         batch.extend_from_slice(&one[..first]);
         batch.extend_from_slice(&other[..count - first]);
+        if self.pacing.as_mut().is_some_and(|pacing| pacing.on_sent(count as u64, self.now)) {
+            batch.push(MARK);
+        }
         stream.to_send.drain(..count);
         stream.sent += count as u64;
         if stream.to_send.is_empty() {

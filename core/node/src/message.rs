@@ -80,6 +80,16 @@ impl Message {
         matches!(self, Message::News(_) | Message::Transfer(transfer::Message::Page { .. }))
     }
 
+    /// Returns whether the message shows that its sender is alive, and should overtake all others.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        match self {
+            Message::Detector(_) => true,
+            Message::Cluster(message) => message.is_urgent(),
+            _ => false,
+        }
+    }
+
     /// Returns whether the message is one page of a bulk transfer.
     #[must_use]
     pub fn is_page(&self) -> bool {

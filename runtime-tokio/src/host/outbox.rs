@@ -13,7 +13,7 @@ use crate::host::edge::{Action, Actions, Edge};
 use crate::host::handle::DeferredReply;
 use crate::host::log::Log;
 use crate::host::random::random_u64;
-use crate::net::class::Class;
+use crate::net::class::{Class, Outgoing};
 use crate::net::closing::{CloseCounters, CloseReason};
 use crate::net::dial::{Dials, Target};
 use crate::net::frame::{Codec, Lane, LanePositions, seal};
@@ -239,7 +239,8 @@ where
         match sealed {
             Ok(frame) => {
                 let class = self.codec.message_class(&message);
-                let sent = link.send((class, frame), self.link_queue_bytes);
+                let is_urgent = self.codec.is_urgent(&message);
+                let sent = link.send(Outgoing { class, is_urgent, frame }, self.link_queue_bytes);
                 // The total can exceed its limit only if some link exceeds its equal share, so
                 // check only then.
                 let whole = self.link_queue_bytes.saturating_mul(FULL_LINKS);
@@ -286,7 +287,7 @@ where
         let (link, task) = Link::new(id, (dialler, now), connected, stop);
         if let Some(greeting) = greeting {
             // The greeting confirms the connection to the accepting end and names the endpoint.
-            let sent = link.send((Class::InOrder, greeting), usize::MAX);
+            let sent = link.send(Outgoing::new(Class::InOrder, greeting), usize::MAX);
             quorate_machine::invariant!(sent.is_ok(), "a send without a limit cannot overflow");
         }
         self.opened += 1;

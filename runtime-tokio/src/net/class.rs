@@ -6,6 +6,9 @@
 //! two nodes that are busy writing to each other could each wait for a message that the other never
 //! sends.
 //!
+//! A large frame takes seconds on a slow link. It is therefore sent in fragments, if the peer supports
+//! them. Urgent frames pass between those, and so do small control frames unless it is one itself.
+//!
 //! A peer must accept messages of different classes in any order. The state machines do, because
 //! the simulator reorders their messages. Messages that begin or end a conversation keep their
 //! position, however: if a refusal overtook the entry that explains it, the peer would read only
@@ -15,6 +18,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_mesh::mux;
+
+use super::frame::{HEADER_BYTES, append_fragment};
 
 /// The priority class of a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -40,42 +45,60 @@ impl From<Class> for mux::Class {
     }
 }
 
-/// Small frames are batched into writes of about this many bytes.
+/// Small frames are sent in rounds of about this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
-/// Maximum bytes of control frames in one write while other classes have frames queued.
+/// Maximum bytes of control frames in one round while other classes have frames queued.
 const CONTROL_BYTES: usize = 48 << 10;
-/// Target bytes of bulk frames in one write. It is small because a control frame may have to wait
-/// for one such write.
+/// Target bytes of bulk frames in one round. It is small because a control frame may have to wait
+/// for one such round.
 const BULK_BYTES: usize = 16 << 10;
 /// Bytes of other classes that may be sent ahead of a bulk frame, per byte of that frame.
 const BEFORE_BULK: usize = 4;
+/// Size of a fragment, and of the largest frame that is not split, in bytes.
+const FRAGMENT_BYTES: usize = 8 << 10;
 /// Overhead charged for each queued frame in addition to its length, so that empty frames are not
 /// free.
 const FRAME_COST_BYTES: usize = 64;
 
+/// A frame that waits to be sent.
+#[derive(Clone, Debug)]
+pub(crate) struct Outgoing {
+    pub(crate) class: Class,
+    pub(crate) is_urgent: bool,
+    pub(crate) frame: Bytes,
+}
+
+impl Outgoing {
+    pub(crate) fn new(class: Class, frame: Bytes) -> Outgoing {
+        Outgoing { class, is_urgent: false, frame }
+    }
+}
+
 /// The send queues of one peer.
 #[derive(Debug, Default)]
 pub(crate) struct SendQueues {
-    control: VecDeque<Bytes>,
-    updates: VecDeque<Bytes>,
-    bulk: VecDeque<Bytes>,
+    urgent: VecDeque<Bytes>,
+    /// The queue of each [`mux::Class`].
+    queues: [VecDeque<Bytes>; 3],
     /// Bytes that have been sent ahead of the first queued bulk frame.
     passed: usize,
+    /// The frames of the current round, in the order of their classes.
+    round: VecDeque<(mux::Class, Bytes)>,
+    /// The bytes of the first one's body that have been sent in fragments.
+    fragmented: usize,
+    uses_fragments: bool,
     /// A `Class::InOrder` frame that is waiting for the queues to drain, followed by all frames
     /// queued after it.
-    later: VecDeque<(Class, Bytes)>,
+    later: VecDeque<Outgoing>,
 }
 
 /// Describes one batch of frames taken from the queues.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BatchInfo {
-    /// Total queue cost of the frames, in bytes.
+    /// Total queue cost of the frames that end in the batch, in bytes.
     pub(crate) cost: usize,
-    /// Length of the control frames, which come first in the batch.
-    pub(crate) control_bytes: usize,
-    /// Length of the update frames, which follow the control frames. The rest of the batch is bulk
-    /// frames.
-    pub(crate) update_bytes: usize,
+    /// Length of the frames of each class. They are in that order.
+    pub(crate) bytes: [usize; 3],
 }
 
 impl BatchInfo {
@@ -84,10 +107,16 @@ impl BatchInfo {
         &self,
         batch: &'a [u8],
     ) -> impl Iterator<Item = (mux::Class, &'a [u8])> + use<'a> {
-        let (control, rest) = batch.split_at(self.control_bytes);
-        let (updates, bulk) = rest.split_at(self.update_bytes);
+        let (control, rest) = batch.split_at(self.bytes[0]);
+        let (updates, bulk) = rest.split_at(self.bytes[1]);
         let parts = mux::Class::ALL.into_iter().zip([control, updates, bulk]);
         parts.filter(|(_, part)| !part.is_empty())
+    }
+
+    fn append(&mut self, class: mux::Class, frame: &Bytes, batch: &mut Vec<u8>) {
+        batch.extend_from_slice(frame);
+        self.cost += cost_bytes(frame);
+        self.bytes[class as usize] += frame.len();
     }
 }
 
@@ -96,76 +125,119 @@ pub(crate) fn cost_bytes(frame: &Bytes) -> usize {
 }
 
 impl SendQueues {
-    pub(crate) fn push(&mut self, class: Class, frame: Bytes) {
-        if !self.later.is_empty() || class == Class::InOrder && !self.is_empty() {
-            return self.later.push_back((class, frame));
-        }
-        let queue = match class {
+    pub(crate) fn new(uses_fragments: bool) -> SendQueues {
+        SendQueues { uses_fragments, ..SendQueues::default() }
+    }
+
+    pub(crate) fn push(&mut self, outgoing: Outgoing) {
+        let is_in_order = outgoing.class == Class::InOrder;
+        if !self.later.is_empty() || is_in_order && !self.is_empty() {
+            self.later.push_back(outgoing);
+        } else if is_in_order || outgoing.is_urgent {
             // An `InOrder` frame only gets here when all queues are empty, so it is sent first.
-            Class::InOrder | Class::Control => &mut self.control,
-            Class::Updates => &mut self.updates,
-            Class::Bulk => &mut self.bulk,
-        };
-        queue.push_back(frame);
+            self.urgent.push_back(outgoing.frame);
+        } else {
+            self.queues[mux::Class::from(outgoing.class) as usize].push_back(outgoing.frame);
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.control.is_empty()
-            && self.updates.is_empty()
-            && self.bulk.is_empty()
-            && self.later.is_empty()
+        self.is_drained() && self.later.is_empty()
+    }
+
+    fn is_drained(&self) -> bool {
+        self.urgent.is_empty()
+            && self.round.is_empty()
+            && self.queues.iter().all(VecDeque::is_empty)
+    }
+
+    /// Returns whether the last batch ended a round.
+    pub(crate) fn is_between_rounds(&self) -> bool {
+        self.round.is_empty()
     }
 
     /// Returns the number of queued frames in each class.
     pub(crate) fn count(&self) -> [(mux::Class, usize); 3] {
-        let queues = [&self.control, &self.updates, &self.bulk];
-        let mut counts = [0, 1, 2].map(|n| (mux::Class::ALL[n], queues[n].len()));
-        for (class, _) in &self.later {
-            counts[mux::Class::from(*class) as usize].1 += 1;
+        let mut counts = mux::Class::ALL.map(|class| (class, self.queues[class as usize].len()));
+        counts[0].1 += self.urgent.len();
+        let later = self.later.iter().map(|it| it.class.into());
+        for class in self.round.iter().map(|(class, _)| *class).chain(later) {
+            counts[class as usize].1 += 1;
         }
         counts
     }
 
-    /// Appends the frames of the next write to `batch`, highest priority first.
+    /// Appends the frames of the next write to the empty `batch`, highest priority first.
     pub(crate) fn gather(&mut self, batch: &mut Vec<u8>) -> BatchInfo {
-        if self.control.is_empty() && self.updates.is_empty() && self.bulk.is_empty() {
-            for (class, frame) in std::mem::take(&mut self.later) {
-                self.push(class, frame);
+        if self.is_drained() {
+            std::mem::take(&mut self.later).into_iter().for_each(|it| self.push(it));
+        }
+        let mut info = BatchInfo::default();
+        self.urgent.drain(..).for_each(|frame| info.append(mux::Class::Control, &frame, batch));
+        match self.round.front() {
+            None => self.begin_round(),
+            Some((mux::Class::Control, _)) => {}
+            Some(_) => {
+                while let Some(frame) =
+                    self.queues[0].pop_front_if(|it| batch.len() + it.len() <= FRAGMENT_BYTES)
+                {
+                    info.append(mux::Class::Control, &frame, batch);
+                }
             }
         }
-        let others_wait = !self.updates.is_empty() || !self.bulk.is_empty();
-        let most = if others_wait { CONTROL_BYTES } else { WRITE_BYTES };
-        let mut cost = take(&mut self.control, batch, most);
-        let control_bytes = batch.len();
-        let due = self.bulk.front().is_some_and(|page| self.passed >= BEFORE_BULK * page.len());
-        if !due {
-            cost += take(&mut self.updates, batch, WRITE_BYTES);
+        let most = if self.uses_fragments { FRAGMENT_BYTES } else { usize::MAX };
+        let before = batch.len();
+        while batch.len() - before < most
+            && let Some((class, frame)) = self.round.front()
+        {
+            if frame.len() <= most {
+                info.append(*class, frame, batch);
+            } else {
+                let rest = &frame[HEADER_BYTES + self.fragmented..];
+                let part = &rest[..rest.len().min(most)];
+                append_fragment(part, rest.len() <= most, batch);
+                info.bytes[*class as usize] += HEADER_BYTES + part.len();
+                if rest.len() > most {
+                    self.fragmented += part.len();
+                    break;
+                }
+                self.fragmented = 0;
+                info.cost += cost_bytes(frame);
+            }
+            self.round.pop_front();
         }
-        let update_bytes = batch.len() - control_bytes;
-        if self.bulk.is_empty() {
-            self.passed = 0;
-        } else if due || self.updates.is_empty() {
-            let before = batch.len();
-            cost += take(&mut self.bulk, batch, before + BULK_BYTES);
+        info
+    }
+
+    /// Gives each class its share of the next frames.
+    fn begin_round(&mut self) {
+        let [_, updates, bulk] = &self.queues;
+        let most = if updates.is_empty() && bulk.is_empty() { WRITE_BYTES } else { CONTROL_BYTES };
+        let is_due = bulk.front().is_some_and(|page| self.passed >= BEFORE_BULK * page.len());
+        let mut bytes = self.take(mux::Class::Control, most);
+        if !is_due {
+            bytes += self.take(mux::Class::Updates, WRITE_BYTES.saturating_sub(bytes).max(1));
+        }
+        let [_, updates, bulk] = &self.queues;
+        if is_due || updates.is_empty() || bulk.is_empty() {
+            self.take(mux::Class::Bulk, BULK_BYTES);
             self.passed = 0;
         } else {
-            self.passed += batch.len();
+            self.passed += bytes;
         }
-        BatchInfo { cost, control_bytes, update_bytes }
     }
-}
 
-/// Moves complete frames from `queue` to `batch` until the batch has at least `most` bytes. Returns
-/// their queue cost.
-fn take(queue: &mut VecDeque<Bytes>, batch: &mut Vec<u8>, most: usize) -> usize {
-    let mut cost = 0;
-    while batch.len() < most
-        && let Some(frame) = queue.pop_front()
-    {
-        cost += cost_bytes(&frame);
-        batch.extend_from_slice(&frame);
+    /// Moves frames of `class` to the round until they have at least `most` bytes. Returns their length.
+    fn take(&mut self, class: mux::Class, most: usize) -> usize {
+        let mut bytes = 0;
+        while bytes < most
+            && let Some(frame) = self.queues[class as usize].pop_front()
+        {
+            bytes += frame.len();
+            self.round.push_back((class, frame));
+        }
+        bytes
     }
-    cost
 }
 
 #[cfg(test)]
@@ -174,6 +246,7 @@ mod tests {
     use quorate_machine::sorted::SortedMap;
 
     use super::*;
+    use crate::net::frame::{FrameReader, seal};
 
     /// Gathers `count` writes. Each test frame repeats one letter, so a write is returned as runs
     /// of (letter, length).
@@ -194,10 +267,38 @@ mod tests {
     #[test]
     fn control_frames_overtake_bulk_and_wait_for_at_most_one_write() {
         let mut waiting = SendQueues::default();
-        frames(b'b', 100 << 10, 10).for_each(|page| waiting.push(Class::Bulk, page));
+        frames(b'b', 100 << 10, 10).for_each(|page| waiting.push(Outgoing::new(Class::Bulk, page)));
         assert_eq!(writes(&mut waiting, 1), [[('b', 100 << 10)]]);
-        frames(b'c', 100, 2).for_each(|vote| waiting.push(Class::Control, vote));
+        frames(b'c', 100, 2).for_each(|vote| waiting.push(Outgoing::new(Class::Control, vote)));
         assert_eq!(writes(&mut waiting, 1)[0][0], ('c', 200));
+    }
+
+    #[tokio::test]
+    async fn small_frames_pass_a_large_one_that_has_begun() {
+        let frame = |letter, bytes| seal(|out| out.resize(HEADER_BYTES + bytes, letter)).unwrap();
+        for (class, expected) in [(Class::Control, b"ulc"), (Class::Bulk, b"ucl")] {
+            let mut waiting = SendQueues::new(true);
+            let mut wire = Vec::new();
+            waiting.push(Outgoing::new(class, frame(b'l', 100_000)));
+            let mut cost = waiting.gather(&mut wire).cost;
+            waiting.push(Outgoing::new(Class::Control, frame(b'c', 1)));
+            waiting.push(Outgoing {
+                class: Class::Control,
+                is_urgent: true,
+                frame: frame(b'u', 1),
+            });
+            while !waiting.is_empty() {
+                let mut batch = Vec::new();
+                cost += waiting.gather(&mut batch).cost;
+                wire.extend(batch);
+            }
+            assert_eq!(cost, 100_002 + 3 * (HEADER_BYTES + FRAME_COST_BYTES));
+            let mut frames = FrameReader::new(&wire[..], std::time::Duration::MAX);
+            for letter in *expected {
+                let bytes = if letter == b'l' { 100_000 } else { 1 };
+                assert_eq!(frames.next().await.unwrap().unwrap(), vec![letter; bytes]);
+            }
+        }
     }
 
     #[test]
@@ -211,7 +312,7 @@ mod tests {
             (Class::Bulk, b'p'),
             (Class::Control, b'v'),
         ] {
-            frames(letter, 10, 1).for_each(|frame| waiting.push(class, frame));
+            frames(letter, 10, 1).for_each(|frame| waiting.push(Outgoing::new(class, frame)));
         }
         let sent: String =
             writes(&mut waiting, 2).concat().iter().map(|(letter, _)| letter).collect();
@@ -224,7 +325,8 @@ mod tests {
         let mut waiting = SendQueues::default();
         for (class, letter) in [(Class::Control, b'c'), (Class::Updates, b'u'), (Class::Bulk, b'b')]
         {
-            frames(letter, 1 << 10, 2_000).for_each(|frame| waiting.push(class, frame));
+            frames(letter, 1 << 10, 2_000)
+                .for_each(|frame| waiting.push(Outgoing::new(class, frame)));
         }
         let mut sent = SortedMap::new();
         for (letter, bytes) in writes(&mut waiting, 20).concat() {
@@ -241,7 +343,7 @@ mod tests {
             let class = [Class::Control, Class::Updates, Class::Bulk][usize::from(n % 3)];
             let frame = Bytes::from([[n as u8; 1]; 1].concat().repeat(1 + usize::from(n) * 7));
             cost += cost_bytes(&frame);
-            waiting.push(class, frame);
+            waiting.push(Outgoing::new(class, frame));
         }
         let mut bytes = 0;
         while !waiting.is_empty() {

@@ -4,6 +4,9 @@
 //! [`MAX_FRAME_BYTES`]. An empty frame is a keepalive. A frame's buffer grows with the bytes
 //! received rather than with the claimed length. Each frame has its own buffer, so a message that
 //! retains a slice keeps only that frame in memory.
+//!
+//! If both ends support it, a large frame is sent in *fragments*, between which whole frames may pass.
+//! The highest bit of a length marks a fragment, and the next bit the last one.
 
 use std::time::Duration;
 use std::{io, mem};
@@ -28,6 +31,9 @@ const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// Size of a frame's length prefix, in bytes.
 pub const HEADER_BYTES: usize = 4;
+
+const FRAGMENT: u32 = 1 << 31;
+const LAST_FRAGMENT: u32 = 3 << 30;
 
 /// A durability class. It selects the file to which a record is written, and the records for which
 /// an effect must wait.
@@ -91,6 +97,12 @@ pub trait Codec<M: Machine>: Clone + Send + Sync + 'static {
     fn message_class(&self, message: &M::Message) -> Class {
         let _ = message;
         Class::default()
+    }
+    /// Returns whether `message` may also overtake those of [`Class::Control`]. Such messages must be few
+    /// and small.
+    fn is_urgent(&self, message: &M::Message) -> bool {
+        let _ = message;
+        false
     }
     /// Returns the lane that must be durable before `message` is sent, if it waits for durability.
     fn message_lane(&self, message: &M::Message) -> Lane {
@@ -172,18 +184,31 @@ pub fn seal(encode: impl FnOnce(&mut Vec<u8>)) -> Result<Bytes, FrameError> {
     Ok(out.into())
 }
 
+/// Appends a fragment with a part of a frame's body.
+pub(crate) fn append_fragment(part: &[u8], is_last: bool, out: &mut Vec<u8>) {
+    let flags = if is_last { LAST_FRAGMENT } else { FRAGMENT };
+    out.extend_from_slice(&(part.len() as u32 | flags).to_le_bytes());
+    out.extend_from_slice(part);
+}
+
 /// Reads consecutive frames from a stream.
 #[derive(Debug)]
 pub struct FrameReader<R> {
     stream: BufReader<R>,
     idle: Duration,
+    /// The fragments of an incomplete frame.
+    fragments: BytesMut,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Creates a reader for `stream`, which must be positioned at the start of a frame. Reads fail
     /// if no data arrives for `idle`.
     pub fn new(stream: R, idle: Duration) -> Self {
-        Self { stream: BufReader::with_capacity(READ_BUFFER_BYTES, stream), idle }
+        Self {
+            stream: BufReader::with_capacity(READ_BUFFER_BYTES, stream),
+            idle,
+            fragments: BytesMut::new(),
+        }
     }
 
     /// Returns the next frame's body, or `None` if the stream ends between two frames. Not cancel
@@ -198,19 +223,28 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         &mut self,
         mut part: impl FnMut(),
     ) -> Result<Option<Bytes>, FrameError> {
-        let mut header = BytesMut::with_capacity(HEADER_BYTES);
-        if !self.fill(&mut header, HEADER_BYTES, &mut part).await? {
-            return if header.is_empty() { Ok(None) } else { Err(FrameError::Truncated) };
-        }
-        let bytes = header.get_u32_le() as usize;
-        if bytes > MAX_FRAME_BYTES {
-            return Err(FrameError::Oversized { bytes });
-        }
-        let mut body = BytesMut::new();
-        if self.fill(&mut body, bytes, &mut part).await? {
-            Ok(Some(body.freeze()))
-        } else {
-            Err(FrameError::Truncated)
+        loop {
+            let mut header = BytesMut::with_capacity(HEADER_BYTES);
+            if !self.fill(&mut header, HEADER_BYTES, &mut part).await? {
+                let is_between_frames = header.is_empty() && self.fragments.is_empty();
+                return if is_between_frames { Ok(None) } else { Err(FrameError::Truncated) };
+            }
+            let header = header.get_u32_le();
+            let flags = if header & FRAGMENT == 0 { 0 } else { header & LAST_FRAGMENT };
+            let mut body =
+                if flags == 0 { BytesMut::new() } else { mem::take(&mut self.fragments) };
+            let bytes = body.len() + (header ^ flags) as usize;
+            if bytes > MAX_FRAME_BYTES {
+                return Err(FrameError::Oversized { bytes });
+            }
+            if !self.fill(&mut body, bytes, &mut part).await? {
+                return Err(FrameError::Truncated);
+            }
+            if flags != FRAGMENT {
+                return Ok(Some(body.freeze()));
+            }
+            self.fragments = body;
+            part();
         }
     }
 
@@ -274,6 +308,17 @@ mod tests {
             let cut = FrameReader::new(&wire[..len], IDLE).next().await;
             assert!(matches!(cut, Err(FrameError::Truncated)), "cut at {len}: {cut:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn fragments_have_the_limits_of_a_frame() {
+        let mut wire = Vec::new();
+        append_fragment(&vec![0; MAX_FRAME_BYTES], false, &mut wire);
+        let cut = FrameReader::new(&wire[..], IDLE).next().await;
+        assert!(matches!(cut, Err(FrameError::Truncated)));
+        append_fragment(&[0], true, &mut wire);
+        let refused = FrameReader::new(&wire[..], IDLE).next().await;
+        assert!(matches!(refused, Err(FrameError::Oversized { .. })));
     }
 
     #[tokio::test]

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, info};
 
 use crate::net::Liveness;
-use crate::net::class::{BatchInfo, Class, SendQueues, cost_bytes};
+use crate::net::class::{BatchInfo, Outgoing, SendQueues, cost_bytes};
 use crate::net::closing::CloseCounters;
 pub use crate::net::closing::CloseReason;
 use crate::net::dial::Target;
@@ -32,7 +32,7 @@ use crate::net::tally::Tally;
 use crate::task;
 
 /// Default limit on the bytes of frames queued for one peer. A link's memory use is at most this
-/// plus [`MAX_FRAME_BYTES`](crate::net::frame::MAX_FRAME_BYTES) for a partly read frame.
+/// plus [`MAX_FRAME_BYTES`](crate::net::frame::MAX_FRAME_BYTES) for each of two partly read frames.
 pub const LINK_QUEUE_BYTES: usize = 8 << 20;
 
 /// Limit on the bytes queued for all peers together, as a number of full link queues. Beyond it,
@@ -138,7 +138,7 @@ pub(crate) struct Link {
     pub(crate) addr: String,
     pub(crate) relay: Option<NodeId>,
     pub(crate) since: Time,
-    queue: mpsc::UnboundedSender<(Class, Bytes)>,
+    queue: mpsc::UnboundedSender<Outgoing>,
     state: Arc<LinkState>,
 }
 
@@ -184,20 +184,16 @@ impl Link {
     }
 
     /// Queues a frame without blocking. The frame is dropped if the link is closing.
-    pub(crate) fn send(
-        &self,
-        (class, frame): (Class, Bytes),
-        limit_bytes: usize,
-    ) -> Result<(), Overflow> {
-        let cost = cost_bytes(&frame);
+    pub(crate) fn send(&self, outgoing: Outgoing, limit_bytes: usize) -> Result<(), Overflow> {
+        let cost = cost_bytes(&outgoing.frame);
         // Only this task adds to the counter, so it cannot exceed the limit between the check and
         // the addition.
         if self.queued_bytes() + cost > limit_bytes {
-            self.state.tally.dropped(class.into(), 1);
+            self.state.tally.dropped(outgoing.class.into(), 1);
             return Err(Overflow);
         }
         self.state.queued_bytes.fetch_add(cost, Ordering::Relaxed);
-        let _ = self.queue.send((class, frame));
+        let _ = self.queue.send(outgoing);
         Ok(())
     }
 
@@ -241,7 +237,7 @@ pub(crate) struct LinkTask<S> {
     id: u64,
     peer: NodeId,
     stream: Stream<S>,
-    frames: mpsc::UnboundedReceiver<(Class, Bytes)>,
+    frames: mpsc::UnboundedReceiver<Outgoing>,
     state: Arc<LinkState>,
 }
 
@@ -258,7 +254,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> LinkTask<S> {
         C: Codec<M>,
     {
         let Self { id, peer, stream, mut frames, state } = self;
-        let mut waiting = SendQueues::default();
+        let mut waiting = SendQueues::new(stream.is_paced());
         let urgency = stream.urgency();
         let (read, write) = tokio::io::split(stream);
         let reader = Reader {
@@ -294,8 +290,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> LinkTask<S> {
         };
         drop(writer);
         frames.close();
-        while let Ok((class, frame)) = frames.try_recv() {
-            waiting.push(class, frame);
+        while let Ok(outgoing) = frames.try_recv() {
+            waiting.push(outgoing);
         }
         for (class, left) in waiting.count() {
             state.tally.dropped(class, left as u64);
@@ -378,17 +374,17 @@ impl<R: AsyncRead + Unpin, S, M: Machine, C: Codec<M>> Reader<R, S, M, C> {
 /// fails.
 async fn write_frames<W: AsyncWrite>(
     (mut stream, urgency): (WriteHalf<W>, Option<Priority>),
-    (frames, waiting): (&mut mpsc::UnboundedReceiver<(Class, Bytes)>, &mut SendQueues),
+    (frames, waiting): (&mut mpsc::UnboundedReceiver<Outgoing>, &mut SendQueues),
     state: &LinkState,
     keepalive: Duration,
 ) {
     let mut batch = Vec::new();
     loop {
-        while let Ok((class, frame)) = frames.try_recv() {
-            waiting.push(class, frame);
+        while let Ok(outgoing) = frames.try_recv() {
+            waiting.push(outgoing);
         }
         batch.clear();
-        let mut gathered = BatchInfo { cost: 0, control_bytes: 0, update_bytes: 0 };
+        let mut gathered = BatchInfo::default();
         if waiting.is_empty() {
             let next = tokio::select! {
                 biased;
@@ -401,11 +397,11 @@ async fn write_frames<W: AsyncWrite>(
             match next {
                 Err(_) => {
                     batch.extend_from_slice(&EMPTY_FRAME);
-                    gathered.control_bytes = batch.len();
+                    gathered.bytes[0] = batch.len();
                 }
                 Ok(None) => break,
-                Ok(Some((class, frame))) => {
-                    waiting.push(class, frame);
+                Ok(Some(outgoing)) => {
+                    waiting.push(outgoing);
                     continue;
                 }
             }
@@ -422,7 +418,7 @@ async fn write_frames<W: AsyncWrite>(
                 }
                 None => stream.write_all(&batch).await?,
             }
-            stream.flush().await
+            if waiting.is_between_rounds() { stream.flush().await } else { Ok(()) }
         };
         if let Err(error) = written.await {
             debug!(%error, "cannot write");
@@ -488,7 +484,7 @@ mod tests {
             frames.push(queue);
         }
         let frame = Bytes::from(vec![0; 936]);
-        let frame = (Class::Updates, frame);
+        let frame = Outgoing::new(crate::net::class::Class::Updates, frame);
         links.values().for_each(|link| link.send(frame.clone(), 2_000).unwrap());
         assert_eq!(peer_to_evict(&links, 40_000), None, "the total is exactly at the limit");
         let slow = NodeId([7; 32]);

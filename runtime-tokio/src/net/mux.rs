@@ -33,7 +33,7 @@ use tracing::{Instrument, debug};
 use crate::net::Liveness;
 use crate::net::metrics::Offence;
 use crate::net::tally::{Tallies, Tally};
-use crate::net::tls::Identity;
+use crate::net::tls::{self, Identity};
 use crate::net::upload::{UploadLimiter, UploadSlot};
 use crate::task;
 
@@ -96,6 +96,7 @@ pub(crate) struct Connection(Arc<Shared>);
 
 struct Shared {
     ends: ConnectionInfo,
+    is_paced: bool,
     table: Weak<Table>,
     state: Mutex<ConnectionState>,
     /// Notified when there is data to write.
@@ -266,8 +267,9 @@ impl Connections {
     {
         let (arrivals, streams) = mpsc::unbounded_channel();
         let now = Instant::now();
+        let is_paced = tls::is_paced(&stream);
         let state = ConnectionState {
-            mux: Mux::new(ends.dialled),
+            mux: if is_paced { Mux::paced(ends.dialled) } else { Mux::new(ends.dialled) },
             readers: SortedMap::new(),
             writers: SortedMap::new(),
             flushing: Vec::new(),
@@ -287,6 +289,7 @@ impl Connections {
         };
         let shared = Shared {
             ends,
+            is_paced,
             table: Arc::downgrade(&self.0),
             state: Mutex::new(state),
             writable: Notify::new(),
@@ -379,8 +382,7 @@ impl Connection {
             state.last_received = Instant::now();
             let is_first = !std::mem::replace(&mut state.is_answered, true);
             let unread_bytes = state.mux.all_unread_bytes();
-            let age = state.last_received - state.began;
-            state.mux.set_time(Time(age.as_micros() as u64));
+            state.update_time();
             let received = state.mux.receive(&bytes[..count]);
             state.count(peer);
             if let Err(violation) = received {
@@ -425,6 +427,7 @@ impl Connection {
                     state.over = true;
                     break;
                 }
+                state.update_time();
                 match turn {
                     Some(Turn { class, bytes, .. }) => {
                         state.mux.gather_of(class, bytes, &mut batch);
@@ -531,6 +534,10 @@ impl Connection {
 }
 
 impl ConnectionState {
+    fn update_time(&mut self) {
+        self.mux.set_time(Time(self.began.elapsed().as_micros() as u64));
+    }
+
     fn is_confirmed(&self) -> bool {
         self.tally.is_some()
     }

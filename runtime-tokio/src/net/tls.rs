@@ -39,6 +39,10 @@ use crate::net::peer_keys::PeerKeys;
 pub const ALPN: &[u8] = b"quorate/1";
 /// The ALPN protocol name for a [multiplexed](quorate_mesh::mux) connection.
 const ALPN_SHARED: &[u8] = b"quorate/1 shared";
+/// The ALPN protocol name for a multiplexed connection that is paced, and may carry fragments of frames.
+const ALPN_PACED: &[u8] = b"quorate/1 paced";
+/// The protocols of an end that supports multiplexing, best first.
+const ALPN_SHARING: [&[u8]; 3] = [ALPN_PACED, ALPN_SHARED, ALPN];
 
 /// Maximum size of a TLS record, in bytes. A record is unreadable until all of it has arrived, so
 /// on a slow link a small one proves seconds earlier that the sender is alive.
@@ -108,7 +112,7 @@ impl Identity {
         server.send_tls13_tickets = 0;
         server.max_fragment_size = Some(RECORD_BYTES);
         let mut sharing = server.clone();
-        sharing.alpn_protocols.insert(0, ALPN_SHARED.to_vec());
+        sharing.alpn_protocols = ALPN_SHARING.map(<[u8]>::to_vec).into();
         Ok(Self { id, key, peers, provider, server: Arc::new(server), sharing: Arc::new(sharing) })
     }
 
@@ -190,7 +194,7 @@ impl Identity {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        self.dial_with(&[ALPN_SHARED, ALPN], stream, expected).await
+        self.dial_with(&ALPN_SHARING, stream, expected).await
     }
 
     async fn dial_with<S>(
@@ -312,7 +316,12 @@ impl Signer for HandshakeSigner {
 
 /// Returns whether both ends negotiated multiplexing.
 pub(crate) fn is_shared<S>(stream: &TlsStream<S>) -> bool {
-    stream.get_ref().1.alpn_protocol() == Some(ALPN_SHARED)
+    stream.get_ref().1.alpn_protocol() == Some(ALPN_SHARED) || is_paced(stream)
+}
+
+/// Returns whether both ends negotiated pacing and fragments.
+pub(crate) fn is_paced<S>(stream: &TlsStream<S>) -> bool {
+    stream.get_ref().1.alpn_protocol() == Some(ALPN_PACED)
 }
 
 fn peer_chain<S>(stream: &TlsStream<S>) -> Result<KeyChain, rustls::Error> {

@@ -78,6 +78,10 @@ impl Codec<Node> for NodeCodec {
         }
     }
 
+    fn is_urgent(&self, message: &Message) -> bool {
+        message.is_urgent()
+    }
+
     fn event_lane(&self, event: &Event) -> Lane {
         match event {
             Event::Cluster(_) => Lane::Journal,

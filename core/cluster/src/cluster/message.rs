@@ -471,6 +471,13 @@ impl Message {
             Body::Log(log::Message::Chunk { .. }) | Body::Files(FileMessage::Piece { .. })
         )
     }
+
+    /// Returns whether the message renews the leader's lease, and should overtake all others.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        let Body::Log(log::Message::Extension(extension)) = &self.body else { return false };
+        matches!(**extension, log::Extension::Bind { .. } | log::Extension::Bound { .. })
+    }
 }
 
 /// The payload of a message between the nodes of a cluster.

@@ -6,6 +6,8 @@
 //! changing timeout, nor different bounds, nor a voter that ignores the message can make two
 //! leases overlap.
 //!
+//! Both messages may overtake appends, so they also keep the lease while a large entry is in transit.
+//!
 //! A restarted voter must honour what it has stated. It therefore *reserves* a rounded-up
 //! duration, which the host stores before the answer leaves, and stays bound that long at startup.
 
@@ -94,8 +96,9 @@ impl Log {
             return;
         };
         let timeout_us = self.timing.election_us;
+        let is_held_up = leading.followers.iter().any(|it| it.is_held_up(self.base_timing, now));
         // Reads start additional rounds of heartbeats, which need not renew anything.
-        let interval_us = match timeout_us > self.base_timing.election_us {
+        let interval_us = match timeout_us > self.base_timing.election_us || is_held_up {
             true => self.base_timing.heartbeat_us / 2,
             false => EXCHANGE_US,
         };
@@ -120,7 +123,11 @@ impl Log {
         round_trip_us: Option<u64>,
     ) {
         let now = step.cx.now;
-        let follows = self.leader == Some(ballot) && matches!(self.role, ElectionRole::Following);
+        // It may have overtaken the leader's first append.
+        let is_elected =
+            || self.promised == ballot && self.accepts_as_leader(now, ballot.node, ballot);
+        let follows = (self.leader == Some(ballot) || is_elected())
+            && matches!(self.role, ElectionRole::Following);
         let Some(delays) = self.delays.as_mut().filter(|_| follows) else { return };
         delays.follow(timeout_us, now);
         delays.reported_round_trip_us = round_trip_us;
@@ -178,6 +185,7 @@ impl Log {
         follower.is_repairing = is_repairing;
         if self.entries.members().voters.contains(&from) {
             delays.on_request(needed_us, now);
+            delays.on_reply(from, sent, now);
         }
         self.renew(step);
     }

@@ -5,6 +5,7 @@ use core::fmt;
 use quorate_machine::{NodeId, Time};
 
 use super::pipeline::Pipeline;
+use super::timing::Timing;
 
 /// The leader's replication state for one follower.
 #[derive(Clone, Debug, Hash, serde::Serialize, serde::Deserialize)]
@@ -57,6 +58,13 @@ impl Follower {
             commit_sent: 0,
             awaited: 0,
         }
+    }
+
+    /// Returns whether the follower has missed a heartbeat, but still supports the leader.
+    pub(super) fn is_held_up(&self, base: Timing, now: Time) -> bool {
+        let Some(sent) = self.answered else { return false };
+        let supports = self.extended_until.max(Some(sent.after_us(base.lease_us()))) > Some(now);
+        supports && now.since_us(sent) > base.heartbeat_us * 3 / 2
     }
 }
 

@@ -21,6 +21,11 @@ pub const DRIFT_PERCENT: u64 = 5;
 const HOLD_US: u64 = 5_000_000;
 const MAX_HOLD_US: u64 = 64 * HOLD_US;
 
+/// The timeout is at least this many round trips, up to [`LOSS_US`], so that it outlasts the retransmission
+/// of a packet. Long links lose some, and no measurement announces the first.
+const LOSS_ROUND_TRIPS: u64 = 10;
+const LOSS_US: u64 = 1_000_000;
+
 /// Maximum time for which a node with a stalled disk does not campaign, in microseconds.
 const MAX_ABSTENTION_US: u64 = 5_000_000;
 
@@ -274,8 +279,9 @@ impl Delays {
     /// Returns the timeout that this node's own measurements call for.
     pub(super) fn needed_us(&self, now: Time) -> u64 {
         let peak_us = self.peaks_us[0].max(self.peaks_us[1]);
-        let needed_us = self.covering_us(peak_us, self.round_trip_us(now).unwrap_or(0));
-        needed_us.max(self.bounds.min_us)
+        let round_trip_us = self.round_trip_us(now).unwrap_or(0);
+        let loss_us = LOSS_US.min(LOSS_ROUND_TRIPS * round_trip_us);
+        self.covering_us(peak_us, round_trip_us).max(loss_us).max(self.bounds.min_us)
     }
 
     pub(super) fn timeout_us(&self, now: Time) -> u64 {

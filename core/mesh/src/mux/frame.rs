@@ -15,6 +15,8 @@ pub(super) const END: u8 = 5;
 pub(super) const RESET: u8 = 6;
 pub(super) const ALIVE: u8 = 7;
 pub(super) const BLOCKED: u8 = 8;
+pub(super) const MARK: u8 = 9;
+pub(super) const ECHO: u8 = 10;
 
 /// A protocol violation by the peer, after which the connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +68,7 @@ pub(super) fn head(out: &mut Vec<u8>, kind: u8, id: StreamId) {
 /// Returns the length of a frame of this kind, excluding any stream data.
 pub(super) fn length(kind: u8) -> Result<usize, Violation> {
     match kind {
-        ALIVE => Ok(1),
+        ALIVE | MARK | ECHO => Ok(1),
         OPEN | END | RESET | BLOCKED => Ok(5),
         DATA..=DATA_LAST => Ok(7),
         CREDIT => Ok(13),

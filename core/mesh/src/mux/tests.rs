@@ -304,34 +304,74 @@ fn protocol_violations_are_detected() {
     assert!(mux.is_sent(id));
 }
 
+/// Sends on several streams for 16 s. Returns the longest wait in the link's queue, and the time in the
+/// second half for which the link was idle, in milliseconds.
+fn saturate(ends: [Mux; 2], streams: usize, bytes_per_ms: usize, delay_ms: usize) -> (usize, u64) {
+    const END_MS: u64 = 16_000;
+    let [mut sender, mut receiver] = ends;
+    let ids: Vec<_> = (0..streams).map(|_| sender.open().unwrap()).collect();
+    let mut queue = VecDeque::new();
+    let mut wires = [(); 2].map(|()| VecDeque::from(vec![Vec::new(); delay_ms]));
+    let mut buffer = vec![0; WAITING_BYTES];
+    let mut idle_ms = 0;
+    let mut longest_ms = 0;
+    for now_ms in 0..END_MS {
+        sender.set_time(Time::ZERO.after_ms(now_ms));
+        receiver.set_time(Time::ZERO.after_ms(now_ms));
+        let mut batch = Vec::new();
+        for id in &ids {
+            while sender.write(*id, Class::Bulk, &buffer).unwrap() > 0 || !sender.is_silent() {
+                sender.gather(&mut batch);
+                queue.extend(&batch);
+                batch.clear();
+            }
+        }
+        longest_ms = longest_ms.max(queue.len() / bytes_per_ms);
+        idle_ms += u64::from(queue.len() < bytes_per_ms && now_ms >= END_MS / 2);
+        let sent = bytes_per_ms.min(queue.len());
+        wires[0].push_back(queue.make_contiguous()[..sent].to_vec());
+        queue.drain(..sent);
+        receiver.receive(&wires[0].pop_front().unwrap()).unwrap();
+        ids.iter().for_each(|id| _ = receiver.read(*id, &mut buffer));
+        receiver.gather(&mut batch);
+        wires[1].push_back(batch);
+        sender.receive(&wires[1].pop_front().unwrap()).unwrap();
+    }
+    (longest_ms, idle_ms)
+}
+
+/// Rates in bytes per millisecond, each with a one-way delay.
+const LINKS: [(usize, usize); 5] = [(625, 20), (625, 250), (2_500, 1), (2_500, 100), (12_500, 25)];
+
 #[test]
 fn a_stream_fills_a_link_without_a_long_queue() {
-    const END_MS: u64 = 8_000;
-    for (bytes_per_ms, delay_ms) in [(625, 20), (625, 250), (2_500, 1), (2_500, 100), (12_500, 25)]
-    {
-        let [mut sender, mut receiver] = TestConnection::new().ends;
-        let id = sender.open().unwrap();
-        let mut queue = VecDeque::new();
-        let mut wires = [(); 2].map(|()| VecDeque::from(vec![Vec::new(); delay_ms]));
-        let mut buffer = vec![0; WAITING_BYTES];
-        let mut idle_ms = 0;
-        for now_ms in 0..END_MS {
-            let mut batch = Vec::new();
-            while sender.write(id, Class::Bulk, &buffer).unwrap() > 0 || !sender.is_silent() {
-                sender.gather(&mut batch);
-                queue.extend(batch.drain(..));
-            }
-            let queued_ms = queue.len() / bytes_per_ms;
-            assert!(queued_ms <= 150 + 8 * delay_ms, "{bytes_per_ms}, {delay_ms}: {queued_ms} ms");
-            idle_ms += u64::from(queued_ms == 0 && now_ms >= END_MS / 2);
-            wires[0].push_back(queue.drain(..bytes_per_ms.min(queue.len())).collect());
-            receiver.set_time(Time::ZERO.after_ms(now_ms));
-            receiver.receive(&wires[0].pop_front().unwrap()).unwrap();
-            receiver.read(id, &mut buffer);
-            receiver.gather(&mut batch);
-            wires[1].push_back(batch);
-            sender.receive(&wires[1].pop_front().unwrap()).unwrap();
-        }
-        assert!(idle_ms < END_MS / 20, "{bytes_per_ms}, {delay_ms}: idle for {idle_ms} ms");
+    for link @ (rate, delay_ms) in LINKS {
+        let found @ (queued_ms, idle_ms) = saturate([true, false].map(Mux::new), 1, rate, delay_ms);
+        assert!(queued_ms <= 150 + 8 * delay_ms && idle_ms < 800, "{link:?}: {found:?}");
     }
+}
+
+#[test]
+fn the_queue_of_a_paced_connection_stays_short_with_any_number_of_streams() {
+    for link @ (rate, delay_ms) in LINKS {
+        for streams in [1, 12] {
+            let ends = [true, false].map(Mux::paced);
+            let found @ (queued_ms, idle_ms) = saturate(ends, streams, rate, delay_ms);
+            assert!(queued_ms <= 130 + delay_ms && idle_ms < 800, "{link:?}, {streams}: {found:?}");
+        }
+    }
+}
+
+#[test]
+fn a_heartbeat_passes_a_full_window() {
+    let mut mux = Mux::paced(true);
+    assert_eq!(mux.clone().receive(&[ECHO]), Err(Violation::Unknown(ECHO)));
+    let [pages, votes] = [(); 2].map(|()| mux.open().unwrap());
+    while mux.write(pages, Class::Bulk, &[0; 4_000]).unwrap() > 0 {
+        mux.gather(&mut Vec::new());
+    }
+    assert!(mux.is_silent() && mux.stalls() == 0);
+    mux.write(votes, Class::Control, &[0; 100]).unwrap();
+    mux.gather(&mut Vec::new());
+    assert!(mux.is_sent(votes));
 }

@@ -80,6 +80,11 @@ impl<S> Stream<S> {
         }
     }
 
+    /// Returns whether the peer supports pacing, and with it fragments of frames.
+    pub(crate) fn is_paced(&self) -> bool {
+        matches!(&self.0, Kind::Shared(stream) if stream.is_paced())
+    }
+
     /// Returns the relay that forwards this stream, if the two nodes cannot reach each other
     /// directly.
     pub(crate) fn relay(&self) -> Option<NodeId> {

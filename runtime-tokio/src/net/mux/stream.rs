@@ -48,6 +48,10 @@ impl MuxStream {
         table.map(|table| table.tallies.of(self.line.0.ends.peer)).unwrap_or_default()
     }
 
+    pub(super) fn is_paced(&self) -> bool {
+        self.line.0.is_paced
+    }
+
     pub(super) fn relay(&self) -> Option<NodeId> {
         self.line.0.ends.relay
     }

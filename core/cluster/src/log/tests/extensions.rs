@@ -41,6 +41,20 @@ fn a_voter_stays_bound_for_as_long_as_it_said_even_after_a_restart() {
 }
 
 #[test]
+fn a_voter_is_bound_before_the_first_append_of_the_leader_that_it_elected() {
+    let mut one = adaptive(0);
+    one.now = one.now.after_us(LONG_US);
+    let ballot = ballot(3, B);
+    let bind = Extension::Bind { ballot, sent: one.now, timeout_us: LONG_US, round_trip_us: None };
+    assert_eq!(one.receive(B, bind.clone().into()), []);
+    let last = Box::new(Position::ZERO);
+    one.receive(B, Message::Prepare { ballot, last, commit: 0, released: None });
+    assert_eq!(one.receive(B, bind.into()).len(), 1);
+    one.wait_us(LONG_US - 1);
+    assert!(!grants_pre_vote(&mut one));
+}
+
+#[test]
 fn a_leader_counts_only_the_time_that_a_voter_has_stated() {
     let mut one = adaptive(0);
     one.campaign();
@@ -55,6 +69,25 @@ fn a_leader_counts_only_the_time_that_a_voter_has_stated() {
     one.receive(B, bound.into());
     assert_eq!(one.log.leads(sent.after_us(900_000)), Some(ballot));
     assert_eq!(one.log.leads(sent.after_us(900_001)), None);
+}
+
+#[test]
+fn a_leader_keeps_its_lease_while_its_heartbeats_wait_behind_a_large_entry() {
+    let mut one = adaptive(0);
+    one.campaign();
+    one.acknowledge(B);
+    for _ in 0..500 {
+        one.wait_us(10_000);
+        for message in one.take_sent(B) {
+            let Message::Extension(extension) = message else { continue };
+            if let Extension::Bind { ballot, sent, timeout_us: bound_us, .. } = *extension {
+                let bound =
+                    Extension::Bound { ballot, sent, bound_us, needed_us: 0, is_repairing: false };
+                one.receive(B, bound.into());
+            }
+        }
+        assert!(one.log.leads(one.now).is_some());
+    }
 }
 
 #[test]
