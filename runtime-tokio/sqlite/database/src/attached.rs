@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | `SHARED` on the database | always | the last connection to close does not remove the WAL |
 //! | `IN_USE` | while the index is valid | the next connection does not rebuild the index, which would discard the checkpoint state |
-//! | one of `SLOTS` | while the WAL may have unread frames | the WAL does not restart |
+//! | one of `SLOTS` | while the WAL may have unread frames | the WAL does not restart. In a lent database, checkpoints also stop at the unread frames |
 //! | `FILE_READER` | instead of a slot, once all frames are read and checkpointed | the WAL can restart, but only once |
 //!
 //! While the index is invalid we hold none of its locks, because SQLite 3.31 needs all slots to
@@ -57,6 +57,8 @@ pub(crate) struct Attached {
     pub(crate) is_lent: bool,
     /// The reader slot that is locked.
     slot: Option<i64>,
+    /// The read mark that we gave that slot, if any.
+    read_mark: Option<u32>,
     /// Whether the checkpoint lock is held, so that no WAL checkpoint can run until the next poll.
     pub(crate) checkpoints_blocked: bool,
     /// Whether `IN_USE` is held.
@@ -103,6 +105,7 @@ impl Attached {
             page_size,
             is_lent: false,
             slot: None,
+            read_mark: None,
             checkpoints_blocked: false,
             is_joined: false,
             is_parked: false,
@@ -309,10 +312,11 @@ impl Attached {
     fn take_slot(&mut self) -> io::Result<()> {
         let Some(Opened { file, .. }) = &self.index else { return Ok(()) };
         if let Some(slot) = self.slot
-            && index::is_unused(file, slot)?
+            && (self.read_mark.is_some() || index::is_unused(file, slot)?)
         {
             return Ok(());
         }
+        self.read_mark = None;
         let others = locks::SLOTS.into_iter().filter(|slot| Some(*slot) != self.slot);
         let mut any = self.slot;
         for slot in others {
@@ -332,6 +336,31 @@ impl Attached {
             }
         }
         self.slot = any;
+        Ok(())
+    }
+
+    /// Lets checkpoints copy the frames up to `last`, or all of them. Like any reader, it keeps its
+    /// old read mark while other readers hold every slot.
+    pub(crate) fn limit_checkpoints(&mut self, last: Option<u32>) -> io::Result<()> {
+        let (Some(Opened { file, .. }), Some(held)) = (&self.index, self.slot) else {
+            return Ok(());
+        };
+        if self.read_mark == last {
+            return Ok(());
+        }
+        for slot in locks::SLOTS {
+            if !lock(file, LockOp::Own, &(slot..slot + 1))? {
+                continue;
+            }
+            index::set_read_mark(file, slot, last.unwrap_or(index::UNUSED))?;
+            lock(file, LockOp::Share, &(slot..slot + 1))?;
+            if slot != held {
+                lock(file, LockOp::Free, &(held..held + 1))?;
+            }
+            self.slot = Some(slot);
+            self.read_mark = last;
+            break;
+        }
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Commits are in the WAL, up to the frame given by the WAL index. [`Capture::poll`] reads on from
 //! where it stopped, and returns the changed pages. The WAL must not restart in the meantime, so
-//! the capture holds a reader lock, choosing one that does not block WAL checkpoints.
+//! the capture holds a reader lock, which does not keep WAL checkpoints from what it has read.
 //! [`quorate_replication::tail`] decides when the lock may be released, and how to verify
 //! afterwards that nothing was missed.
 //!
@@ -79,6 +79,8 @@ pub struct Capture {
     needs_sweep: bool,
     /// Whether blank frames were read since the index was last fsynced.
     needs_index_sync: bool,
+    /// Whether the last commit was found only after it had become visible.
+    was_ungated: bool,
     tail: Tail,
     sums: Sums,
     txid: u64,
@@ -169,6 +171,7 @@ impl Capture {
             verified: None,
             needs_sweep: false,
             needs_index_sync: false,
+            was_ungated: false,
             tail: Tail::default(),
             sums: Sums::default(),
             txid: 0,
@@ -296,6 +299,12 @@ impl Capture {
             }
         }
         let read = self.read_log(reach, state, evidence).doing("read the WAL of", path)?;
+        if matches!(&read, PollResult::Batch(batch) if batch.size.is_some()) {
+            self.was_ungated = reach == Reach::Committed;
+        }
+        if let Some(state) = state.filter(|_| self.files.is_lent) {
+            self.files.limit_checkpoints(self.checkpoint_limit(state)).doing("lock", path)?;
+        }
         let needs_log = matches!(&read, PollResult::Batch(batch) if !batch.is_buffered());
         if let Some(state) = state.filter(|_| !needs_log && !matches!(read, PollResult::Unsure)) {
             self.allow_restart(reach, state).doing("unlock", path)?;

@@ -16,7 +16,7 @@ const HEADER: usize = 48;
 const SIZE: usize = 136;
 const VERSION: u32 = 3_007_000;
 /// The read mark of an unused reader slot, which does not block checkpoints.
-const UNUSED: u32 = u32::MAX;
+pub(crate) const UNUSED: u32 = u32::MAX;
 /// Number of attempts to read a consistent header. A writer updates it in under a microsecond,
 /// unless it is preempted.
 const TRIES: u32 = 20;
@@ -95,9 +95,17 @@ pub(crate) fn is_copied_beyond(file: &File, log: u64, frames: u32) -> io::Result
 
 /// Returns whether holding the reader lock at byte `slot` leaves checkpoints unblocked.
 pub(crate) fn is_unused(file: &File, slot: i64) -> io::Result<bool> {
-    // The read marks are in the same order as the locks.
-    let offset = 100 + 4 * (slot - 123) as usize;
-    Ok(read(file)?.is_none_or(|bytes| word(&bytes, offset) == UNUSED))
+    Ok(read(file)?.is_none_or(|bytes| word(&bytes, read_mark_offset(slot)) == UNUSED))
+}
+
+/// Sets the last frame that a checkpoint may copy while `slot` is held. Needs its exclusive lock.
+pub(crate) fn set_read_mark(file: &File, slot: i64, frame: u32) -> io::Result<()> {
+    file.write_all_at(&frame.to_ne_bytes(), read_mark_offset(slot) as u64)
+}
+
+/// The read marks are in the same order as the locks.
+fn read_mark_offset(slot: i64) -> usize {
+    100 + 4 * (slot - locks::FILE_READER.start) as usize
 }
 
 fn read(file: &File) -> io::Result<Option<[u8; SIZE]>> {

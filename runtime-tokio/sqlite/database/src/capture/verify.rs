@@ -7,7 +7,7 @@ use std::io;
 
 use quorate_replication::tail::WalIndexState;
 
-use super::Capture;
+use super::{Capture, RESTART_THRESHOLD_FRAMES};
 use crate::error::{Error, IoContext};
 use crate::index;
 use crate::log::{self, Batch, Evidence, Source, WalPosition};
@@ -83,6 +83,17 @@ impl Capture {
         self.ahead.or(self.wal_position).filter(|position| position.frame > 0)
     }
 
+    /// Returns the last frame that a checkpoint may copy. A later one, as from a manual `VACUUM`, would
+    /// overwrite a page before [`builds_on_damage`](Self::builds_on_damage) has compared it.
+    pub(super) fn checkpoint_limit(&self, state: WalIndexState) -> Option<u32> {
+        // A program without the commit gate is always ahead of the capture, so its WAL would never restart.
+        if self.was_ungated && state.frames >= RESTART_THRESHOLD_FRAMES {
+            return None;
+        }
+        let read = self.wal_position.filter(|it| it.log == state.log || self.ahead.is_some());
+        Some(read.map_or(0, |it| it.frame))
+    }
+
     /// Returns whether a page was last changed by a commit that may still fail.
     fn is_unpublished(&self, number: u32) -> bool {
         self.ahead.is_some_and(|base| self.logged.get(&number).is_some_and(|it| *it > base.frame))
@@ -107,6 +118,9 @@ impl Capture {
     ) -> io::Result<bool> {
         let is_ours =
             |state: &WalIndexState| self.wal_position.is_some_and(|it| it.log == state.log);
+        // A partial checkpoint skips each page that has a later frame, which may not have been captured.
+        let may_skip = |it: &WalIndexState| it.frames > read.1 && it.copied < it.frames;
+        let state = if state.as_ref().is_some_and(may_skip) { self.before } else { state };
         let copied = state.filter(is_ours).map_or(0, |state| state.copied);
         let mut data = Vec::new();
         for number in pages.filter(|number| *number != lock_page(self.files.page_size)) {

@@ -57,6 +57,30 @@ fn a_damaged_page_is_found_and_no_commit_on_top_of_it_is_captured() {
 }
 
 #[test]
+fn a_page_that_a_partial_checkpoint_has_skipped_is_no_damage() {
+    let (fixture, mut capture, mut program) = lent();
+    program.sql("UPDATE other SET number = 2");
+    catch_up(&mut capture).unwrap();
+    let mut reader = fixture.program();
+    reader.sql("BEGIN");
+    reader.sql("SELECT * FROM other");
+    program.sql("UPDATE other SET number = 3");
+    program.sql("PRAGMA wal_checkpoint(PASSIVE)");
+    verify(&mut capture).unwrap();
+    catch_up(&mut capture).unwrap();
+    verify(&mut capture).unwrap();
+}
+
+#[test]
+fn a_checkpoint_does_not_hide_the_damage_that_a_vacuum_has_copied() {
+    let (fixture, mut capture, mut program) = lent();
+    damage_row(&fixture.database);
+    program.sql("VACUUM");
+    program.sql("PRAGMA wal_checkpoint(PASSIVE)");
+    assert!(matches!(catch_up(&mut capture), Err(Error::Changed(_))));
+}
+
+#[test]
 fn no_commit_is_captured_that_a_damaged_wal_index_has_misled() {
     // With enough rows, the last frame is in the index's second block.
     for (rows, in_hash_table) in [(1, false), (1, true), (200_000, false)] {
