@@ -54,6 +54,7 @@ impl History {
     /// Notes any other event than a write.
     pub(crate) fn note_close(&mut self, path: &Path) {
         self.closed.insert(path.clone());
+        self.logs.note_close(path);
     }
 
     /// Returns whether everyone who has written to `path` since its last capture still has it open, or
@@ -103,6 +104,7 @@ impl History {
     /// Looks up the touched paths in the archive.
     pub(crate) fn prepare(&mut self, archive: &Tree) {
         self.names = None;
+        self.logs.note_poll();
         let unknown: Vec<Path> =
             self.logs.paths().filter(|path| !self.knows_writers(path)).cloned().collect();
         self.logs.close(&unknown);

@@ -32,6 +32,8 @@ struct Log {
     is_appended: Option<bool>,
     /// Its stamp when that was last true.
     appended: Option<Stamp>,
+    /// Whether its writers were searched after the last poll. One that closed it in between was missed.
+    is_unconfirmed: bool,
 }
 
 impl Log {
@@ -61,6 +63,16 @@ impl Logs {
         }
     }
 
+    pub(crate) fn note_close(&mut self, path: &[u8]) {
+        if self.0.get(path).is_some_and(|log| log.is_unconfirmed) {
+            self.0.remove(path);
+        }
+    }
+
+    pub(crate) fn note_poll(&mut self) {
+        self.0.values_mut().for_each(|log| log.is_unconfirmed = false);
+    }
+
     /// Returns whether the file's writers all append, and nobody else has written since they were found.
     pub(crate) fn has_only_appenders(&self, path: &[u8]) -> bool {
         self.0.get(path).is_some_and(|log| log.is_appended == Some(true) || log.was_only_read())
@@ -85,12 +97,18 @@ impl Logs {
         if !self.0.contains_key(path) && self.0.len() < MAX_LOGS {
             self.0.insert(
                 path.to_vec(),
-                Log { file: at.open()?.into(), is_appended: None, appended: None },
+                Log {
+                    file: at.open()?.into(),
+                    is_appended: None,
+                    appended: None,
+                    is_unconfirmed: false,
+                },
             );
         }
         let Some(log) = self.0.get_mut(path) else { return Ok(None) };
         let id = archived.stamp.file;
         let now = stamp(&log.file.metadata()?);
+        log.is_unconfirmed |= log.is_appended.is_none() && !log.was_only_read();
         let is_log = log.was_only_read()
             || *log.is_appended.get_or_insert_with(|| is_appended(&at.path, id));
         if now.file != id || !is_log {

@@ -490,6 +490,28 @@ fn a_hole_in_a_file_that_is_open_for_appending_is_replicated() {
 }
 
 #[test]
+fn a_writer_that_closes_a_log_during_a_capture_is_not_taken_for_an_appender() {
+    let pair = Pair::new();
+    pair.sh("a", "head -c 500000 /dev/zero | tr '\\0' a > log");
+    let mut archiver = pair.start("a");
+    let path = pair.config("a").state.join("data/log");
+    let mut log = File::options().append(true).open(&path).unwrap();
+    log.write_all(b"x").unwrap();
+    // One of these is read between the poll and the log.
+    pair.sh("a", "echo > a; echo > z");
+    let mut editor = File::options().write(true).open(&path).ok();
+    editor.as_ref().unwrap().write_all_at(b"b", 200_000).unwrap();
+    let mut close = |_, bytes| {
+        editor.take_if(|_| bytes > 0);
+        Ok(())
+    };
+    archiver.capture(Scope::All, &mut close).unwrap();
+    archiver.stop(&mut |_, _| Ok(())).unwrap();
+    pair.run("b", "");
+    assert_eq!(pair.sh("b", "tr -d a < log"), "bx");
+}
+
+#[test]
 fn damage_in_the_old_part_of_a_file_that_is_appended_to_is_not_replicated() {
     let pair = Pair::new();
     pair.sh("a", "head -c 500000 /dev/zero | tr '\\0' a > log");
