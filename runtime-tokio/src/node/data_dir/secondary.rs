@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
+use super::sources::Sources;
 use super::{
     DataDir, DataDirError, IDENTITY_FILE, INSTANCE_FILE, Instance, Role, Unlocked, exists,
     instance, io_at, replace,
@@ -119,6 +120,19 @@ impl DataDir {
     /// Creates the directory of a secondary store that this node has never written to.
     pub(crate) fn create_secondary(path: &Path, keys: Unlocked) -> Result<DataDir, DataDirError> {
         DataDir::make(path, keys, || link_key(path))
+    }
+
+    /// Creates the lost directory of a store with a log that counts as damaged, so that the store does not
+    /// pass for empty.
+    pub(crate) fn rebuild_secondary(
+        path: &Path,
+        keys: Unlocked,
+        sources: &Sources,
+    ) -> Result<DataDir, DataDirError> {
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
+        made.and_then(|()| Sources::save(Some(sources), path))
+            .map_err(|error| io_at(path, error))?;
+        DataDir::open_secondary(path, keys)
     }
 
     /// Opens the directory of a secondary store while the node's own is open. A missing one is created as a key without

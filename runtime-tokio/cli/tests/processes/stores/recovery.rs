@@ -159,6 +159,8 @@ async fn trusting_the_disk_leaves_out_a_store_that_has_not_come_back() {
     fs::remove_dir_all(ada.data.join("stores")).unwrap();
     assert!(ada.run(&["doctor"]).out.contains("its directory is missing"));
     ada.start();
+    ada.until("the store is known to be incomplete", |_| ada.run(&orders(&["list"])).code == 6)
+        .await;
     let doctor = ada.run(&["doctor", "--trust-disk"]);
     assert!(doctor.code == 1 && doctor.out.contains("orders was not trusted"), "{doctor:?}");
     ben.start();

@@ -12,6 +12,7 @@ use super::{StoreReconciler, blocking};
 use crate::disk::damage::{self, Finding, Repair};
 use crate::node::NodeError;
 use crate::node::content::shelf::parse_hash;
+use crate::node::data_dir::sources::Sources;
 use crate::node::data_dir::{DataDir, secondary};
 use crate::node::stores::declared::Declared;
 use crate::node::stores::{DIR, OPENED_FILE, StoresError, directory, opened_before};
@@ -43,6 +44,10 @@ impl StoreReconciler {
         };
         self.remember(declared)?;
         let (keys, at) = (self.node.unlocked(), path.clone());
+        let contacts = self.contacts(declared);
+        let can_refetch = missing.opened_before && !missing.node_restored && !contacts.is_empty();
+        let sources =
+            Sources { founding: declared.founding, contacts, may_be_pruned: true, reached: 0 };
         let open = move || {
             if DataDir::has_secondary(&at)? {
                 let data = DataDir::open_secondary(&at, keys)?;
@@ -51,6 +56,7 @@ impl StoreReconciler {
             }
             let data = match missing.opening() {
                 Opening::Join => DataDir::create_secondary(&at, keys)?,
+                _ if can_refetch => DataDir::rebuild_secondary(&at, keys, &sources)?,
                 _ => DataDir::open_secondary(&at, keys)?,
             };
             Ok((data, missing.opening()))
