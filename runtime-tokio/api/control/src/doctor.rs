@@ -9,6 +9,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::{FutureExt, TryFutureExt};
 use quorate_core::cluster::SuspensionState;
 use quorate_core::machine::{NodeId, WallTime, bug};
 use quorate_core::membership::State;
@@ -27,7 +28,7 @@ use super::hosted::{Hosted, Replies, send};
 use super::protocol::mirror::SideDoc;
 use super::protocol::rollout::{ProposalDoc, RolloutDoc};
 use super::protocol::{CheckDoc, Code, Failure, LongValuesDoc, ReplacedDoc, Reply};
-use super::stores::{Store, Writability, visit_secondary};
+use super::stores::{Store, Writability, check_all_disks, unless_disk_stalls, visit_secondary};
 use super::{address, app, mirror, names, report, rollout, zone};
 
 /// Clock offset, in milliseconds, at which the `clock` check fails. Well below the offset at which
@@ -72,9 +73,20 @@ pub(super) async fn checks(
     trust_disk: bool,
     resources: &mut peers::Resources,
 ) -> Result<Vec<CheckDoc>, Failure> {
-    if let Err(failure) = super::stores::check_all_disks(hosted).await {
-        return Ok(vec![CheckDoc::fail("disk", failure.message)]);
-    }
+    let checks = Box::pin(run_checks(hosted, trust_disk, resources));
+    let checks = match trust_disk {
+        // This changes files, and must not be interrupted.
+        true => check_all_disks(hosted).and_then(|()| checks.map(Ok)).await,
+        false => unless_disk_stalls(hosted, checks).await,
+    };
+    checks.unwrap_or_else(|failure| Ok(vec![CheckDoc::fail("disk", failure.message)]))
+}
+
+async fn run_checks(
+    hosted: &Hosted,
+    trust_disk: bool,
+    resources: &mut peers::Resources,
+) -> Result<Vec<CheckDoc>, Failure> {
     let untrusted = if trust_disk { super::stores::trust_disk(hosted).await? } else { Vec::new() };
     let names = names::all(hosted.first.as_ref().unwrap_or(&hosted.node)).await?;
     // This may wait for a frozen node, which the other checks then already know of.

@@ -111,14 +111,8 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         Request::Names { ask } => naming::answer(hosted, ask, replies).await,
         Request::Ping => Ok(()),
         Request::Status { quick } => {
-            let mut status = stores::status(hosted, quick).await?;
-            status.restoring = crate::backup::is_restoring(hosted);
-            status.split = cluster::split::describe(hosted).await;
-            status.health = match hosted.running {
-                true if quick => None,
-                true => Some(Box::pin(crate::health::assess(hosted, &status)).await?),
-                false => crate::health::of_stopped_node(hosted),
-            };
+            let status =
+                stores::unless_disk_stalls(hosted, Box::pin(status(hosted, quick))).await??;
             send(replies, Reply::Status(Box::new(status))).await
         }
         Request::Peers => peers(node, replies).await,
@@ -159,6 +153,18 @@ async fn isolate(hosted: &Hosted, isolated: bool) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+async fn status(hosted: &Hosted, quick: bool) -> Result<crate::protocol::StatusDoc, Failure> {
+    let mut status = stores::status(hosted, quick).await?;
+    status.restoring = crate::backup::is_restoring(hosted);
+    status.split = cluster::split::describe(hosted).await;
+    status.health = match hosted.running {
+        true if quick => None,
+        true => Some(Box::pin(crate::health::assess(hosted, &status)).await?),
+        false => crate::health::of_stopped_node(hosted),
+    };
+    Ok(status)
 }
 
 async fn peers(node: &Node, replies: &Replies) -> Result<(), Failure> {

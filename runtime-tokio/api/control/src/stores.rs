@@ -1,13 +1,12 @@
 //! Iteration over all stores of a node. Every node-level procedure and report goes through [`visit_all`] or
 //! [`visit_secondary`], so that none covers only the main store, only the stores that opened, or only a running node.
 
+mod disks;
 mod sync;
 mod trust;
 mod writability;
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
 
 use futures_util::future::join_all;
 use quorate_core::machine::NodeId;
@@ -21,9 +20,10 @@ use quorate_runtime_tokio::node::stores::{FIRST, Opened, StoreStatus, directory,
 
 use super::failures::{data_dir_failure, host_code};
 use super::hosted::Hosted;
-use super::protocol::{Code, Failure, StatusDoc, StoreStatusDoc};
+use super::protocol::{Failure, StatusDoc, StoreStatusDoc};
 use super::report;
 
+pub use disks::{check_all_disks, check_disk, unless_disk_stalls};
 pub(super) use sync::{hand_over, sync_blobs, sync_secondary};
 pub(super) use trust::trust_disk;
 pub use writability::{Cause, Writability};
@@ -165,83 +165,6 @@ pub async fn writability(hosted: &Hosted) -> Result<Vec<(String, Writability)>, 
     Ok(all.into_iter().map(judged).collect())
 }
 
-const DISK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(4);
-
-/// Fails if the node's disk hangs, since a report would wait for it.
-#[doc(hidden)]
-pub async fn check_disk(hosted: &Hosted) -> Result<(), Failure> {
-    if !hosted.running {
-        return Ok(());
-    }
-    // A mirror writes nothing to its own store.
-    let of_mirror = async {
-        let Some(mirror) = &hosted.mirror else { return true };
-        tokio::time::timeout(DISK_TIMEOUT, mirror.look(|_| ())).await.is_ok()
-    };
-    if tokio::join!(hosted.node.is_disk_responsive(DISK_TIMEOUT), of_mirror) == (true, true) {
-        return Ok(());
-    }
-    let message = format!(
-        "this node has waited {} s for its disk, which hangs or is overloaded: check the device, \
-         and ask another node about the cluster",
-        DISK_TIMEOUT.as_secs()
-    );
-    Err(Failure::new(Code::TimedOut, message))
-}
-
-/// Fails if the blobs or the audit log have a volume of their own, which hangs or fails.
-async fn check_volumes(hosted: &Hosted) -> Result<(), Failure> {
-    // A probe that hangs occupies a thread, so there is only one.
-    static PROBE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    let data = hosted.data.clone();
-    let probe = async {
-        let guard = PROBE.lock().await;
-        let write = move || {
-            let _guard = guard;
-            let device = |path: &std::path::Path| Some(path.metadata().ok()?.dev());
-            let folders = ["content", "audit"].map(|name| data.join(name));
-            let mut apart =
-                folders.iter().filter(|it| device(it).is_some_and(|it| Some(it) != device(&data)));
-            apart.try_for_each(|it| quorate_platform::fs::write_through(it))
-        };
-        super::hosted::blocking(write).await
-    };
-    // The simulated node has one disk.
-    if cfg!(madsim) {
-        return Ok(());
-    }
-    let (code, what) = match tokio::time::timeout(DISK_TIMEOUT, probe).await {
-        // Only its owner may touch a folder, and a full disk has a check of its own.
-        Ok(Err(error))
-            if !matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::StorageFull) =>
-        {
-            (Code::Storage, format!("fails ({error})"))
-        }
-        Ok(_) => return Ok(()),
-        Err(_) => (Code::TimedOut, "hangs or is overloaded".to_owned()),
-    };
-    let data = hosted.data.display();
-    let message = format!("the volume of `content` or `audit` in {data} {what}: check the device");
-    Err(Failure::new(code, message))
-}
-
-/// Like [`check_disk`], and also fails if a secondary store's disk or another volume hangs.
-#[doc(hidden)]
-pub async fn check_all_disks(hosted: &Hosted) -> Result<(), Failure> {
-    check_disk(hosted).await?;
-    if !hosted.running {
-        return Ok(());
-    }
-    check_volumes(hosted).await?;
-    let check = |store: Store| async move { Ok(check_disk(&store.hosted).await) };
-    for (name, checked) in visit_secondary(hosted, check).await? {
-        if let Ok(Err(failure)) = checked {
-            return Err(Failure::new(failure.code, format!("store `{name}`: {}", failure.message)));
-        }
-    }
-    Ok(())
-}
-
 /// Leaves out the connections whose peers do not answer.
 #[doc(hidden)]
 pub async fn count_links(hosted: &Hosted, doc: &mut StatusDoc) -> Result<(), Failure> {
@@ -253,7 +176,6 @@ pub async fn count_links(hosted: &Hosted, doc: &mut StatusDoc) -> Result<(), Fai
 
 /// Returns the status of the addressed store, with a summary of each secondary store.
 pub(super) async fn status(hosted: &Hosted, quick: bool) -> Result<StatusDoc, Failure> {
-    check_all_disks(hosted).await?;
     let status = if quick { hosted.node.quick_status().await } else { hosted.node.status().await };
     let mut doc = report::status(hosted, status?);
     super::key_status::annotate(hosted, &mut doc).await?;

@@ -50,10 +50,14 @@ async fn quorum(shared: &Front, status: &Status) -> (bool, String) {
 /// Reports whether this node should receive requests: every store accepts writes and, in a cluster,
 /// a leader answers. `?verbose` lists every check, and `?exclude=NAME` skips one.
 pub(super) async fn readyz(shared: Front, RawQuery(query): RawQuery) -> Response {
-    if stores::check_all_disks(&shared.hosted).await.is_err() {
+    let readiness = Box::pin(readiness(shared.clone(), query));
+    stores::unless_disk_stalls(&shared.hosted, readiness).await.unwrap_or_else(|_| {
         let text = "[-] log: the disk does not answer\nnot ready\n";
-        return (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
-    }
+        (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
+    })
+}
+
+async fn readiness(shared: Front, query: Option<String>) -> Response {
     let status = match shared.hosted.node.quick_status().await {
         Ok(status) => status,
         Err(error) => {

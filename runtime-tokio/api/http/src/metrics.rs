@@ -23,7 +23,9 @@ use nix::sys::statvfs::statvfs;
 use quorate_control::access::budget;
 use quorate_control::backup_state::Backups;
 use quorate_control::report::{UNKEPT, panic_capsule};
-use quorate_control::stores::{Store, Writability, check_all_disks, visit_all, writability};
+use quorate_control::stores::{
+    Store, Writability, check_all_disks, unless_disk_stalls, visit_all, writability,
+};
 use quorate_core::apps::service::State as ServiceState;
 use quorate_core::apps::service::catalog::Filter;
 use quorate_core::cluster;
@@ -62,50 +64,54 @@ pub(super) async fn metrics(
     let (checked, disks) = tokio::join!(checks(&mut out, &state), check_all_disks(&state.hosted));
     checked?;
     process(&mut out, &state);
-    let respond = |out: Exposition| ([(header::CONTENT_TYPE, format.content_type())], out.end());
-    // The other metrics would wait for a disk that hangs.
-    if disks.is_err() {
-        return Ok(respond(out).into_response());
+    // The other metrics would wait for a disk that hangs, which the checks have reported.
+    if disks.is_ok() {
+        let others = Box::pin(of_node(&mut out, &state, &caller));
+        unless_disk_stalls(&state.hosted, others).await.unwrap_or(Ok(()))?;
     }
+    Ok(([(header::CONTENT_TYPE, format.content_type())], out.end()).into_response())
+}
+
+async fn of_node(out: &mut Exposition, state: &Front, caller: &Caller) -> Result<(), Problem> {
     let node = &state.hosted.node;
     let status = node.quick_status().await?;
     let (peers, _) = node.peers().await?;
-    let open_stores = all_stores(&state).await?;
-    stores(&mut out, &open_stores);
-    protocols::export(&mut out, &state, &open_stores).await;
-    writes(&mut out, &state).await?;
-    links(&mut out, &status);
-    each_peer(&mut out, &status, &peers);
-    connections(&mut out, &status.host);
-    disk(&mut out, &status);
-    requests(&mut out, &state);
+    let open_stores = all_stores(state).await?;
+    stores(out, &open_stores);
+    protocols::export(out, state, &open_stores).await;
+    writes(out, state).await?;
+    links(out, &status);
+    each_peer(out, &status, &peers);
+    connections(out, &status.host);
+    disk(out, &status);
+    requests(out, state);
     if let Ok(cluster) = node.cluster().status().await {
-        of_cluster(&mut out, &cluster);
-        feature_level(&mut out, &state, cluster.cluster.is_some()).await;
+        of_cluster(out, &cluster);
+        feature_level(out, state, cluster.cluster.is_some()).await;
     }
-    condition::export(&mut out, &state).await;
-    proofs::export(&mut out, &state).await;
-    registry::export(&mut out, &state).await;
-    node_keys::export(&mut out, &state).await;
-    mounts::export(&mut out, &state).await;
-    mirrors::export(&mut out, &state).await;
-    rollouts::export(&mut out, &state).await;
-    services(&mut out, &state);
-    backups(&mut out, &state);
-    scrub::export(&mut out, &state);
+    condition::export(out, state).await;
+    proofs::export(out, state).await;
+    registry::export(out, state).await;
+    node_keys::export(out, state).await;
+    mounts::export(out, state).await;
+    mirrors::export(out, state).await;
+    rollouts::export(out, state).await;
+    services(out, state);
+    backups(out, state);
+    scrub::export(out, state);
     // The names of applications are not public.
     let names_apps = caller.authorize(Permission::ReadAll, &[]).is_ok();
-    ingress::export(&mut out, &state, names_apps);
-    usage::export(&mut out, &state, names_apps);
-    recorder(&mut out, &state);
-    traces(&mut out);
+    ingress::export(out, state, names_apps);
+    usage::export(out, state, names_apps);
+    recorder(out, state);
+    traces(out);
     out.gauge("quorate_audit_bytes", "Size of this node's copy of the audit log")
         .sample(&[], quorate_control::audit::bytes(&state.hosted));
-    apps::export(&mut out, &state, &caller).await;
+    apps::export(out, state, caller).await;
     out.gauge("quorate_joining", "1 while a node started with --join has not finished joining");
     let joining = state.hosted.joining.as_ref().and_then(|joining| joining.progress());
     out.sample(&[], u64::from(joining.is_some()));
-    Ok(respond(out).into_response())
+    Ok(())
 }
 
 /// Exports the results of `quorate doctor`, so that a single alert covers all of its checks.
