@@ -222,7 +222,7 @@ impl Mux {
     }
 
     /// Like [`new`](Self::new), for a connection on which both ends limit their data in flight. It needs
-    /// the [time](Self::set_time).
+    /// the [time](Self::set_time), and a [timer](Self::wait_us).
     #[must_use]
     pub fn paced(dialled: bool) -> Mux {
         Mux { pacing: Some(Pacing::new()), ..Mux::new(dialled) }
@@ -320,6 +320,13 @@ impl Mux {
     #[must_use]
     pub fn is_silent(&self) -> bool {
         self.control_frames.is_empty() && self.credits.is_empty() && self.next_class().is_none()
+    }
+
+    /// Returns the time after which pacing releases more data even if nothing arrives, in microseconds.
+    #[must_use]
+    pub fn wait_us(&self) -> Option<u64> {
+        let has_data = self.lanes.iter().any(|lane| !lane.ready.is_empty());
+        self.pacing.as_ref().filter(|_| has_data)?.wait_us(self.now)
     }
 
     /// Returns the number of received but unread bytes of a stream.
@@ -482,7 +489,9 @@ impl Mux {
             }
             BLOCKED => {
                 if let Some(stream) = self.streams.get_mut(&id) {
-                    stream.peer_blocked |= stream.burst.on_blocked(self.now, stream.window);
+                    // A paced sender keeps the link's queue short by itself.
+                    stream.peer_blocked |=
+                        self.pacing.is_some() || stream.burst.on_blocked(self.now, stream.window);
                     self.grant(id);
                 }
             }
@@ -645,7 +654,7 @@ impl Mux {
     }
 
     fn room(&self, class: Class) -> usize {
-        self.pacing.as_ref().map_or(usize::MAX, |pacing| pacing.room(class))
+        self.pacing.as_ref().map_or(usize::MAX, |pacing| pacing.room(class, self.now))
     }
 
     fn is_ready(&self, class: Class) -> bool {

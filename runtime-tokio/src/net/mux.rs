@@ -444,7 +444,9 @@ impl Connection {
             }
             if batch.is_empty() {
                 self.written();
-                if timeout(keepalive, self.0.writable.notified()).await.is_err() {
+                let paced = self.state().mux.wait_us().map(Duration::from_micros);
+                let wait = paced.unwrap_or(keepalive).min(keepalive);
+                if timeout(wait, self.0.writable.notified()).await.is_err() && wait == keepalive {
                     self.state().mux.keep_alive();
                 }
                 continue;

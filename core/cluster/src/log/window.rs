@@ -31,6 +31,8 @@ pub(crate) struct Window {
     in_flight: u64,
     /// The time of a delivery that did not wait behind others.
     unloaded_us: u64,
+    /// When the first of the latest deliveries that were all late arrived.
+    late_since: Option<Time>,
 }
 
 /// A message in flight.
@@ -44,7 +46,7 @@ pub(crate) struct Flight {
 
 impl Default for Window {
     fn default() -> Window {
-        Window { bytes: FIRST_BYTES::get(), in_flight: 0, unloaded_us: u64::MAX }
+        Window { bytes: FIRST_BYTES::get(), in_flight: 0, unloaded_us: u64::MAX, late_since: None }
     }
 }
 
@@ -74,10 +76,13 @@ impl Window {
         let target_us = self.unloaded_us + self.unloaded_us / 2 + QUEUE_US;
         let load = flight.ahead + flight.bytes;
         let fitting = load.saturating_mul(target_us) / took_us;
+        self.late_since = (took_us > target_us).then(|| self.late_since.unwrap_or(now));
         // A quick delivery of a small load says little about a large one.
-        let bytes = match took_us > target_us {
-            true => self.bytes.min(fitting),
-            false => self.bytes.max(fitting.min(2 * load)),
+        let bytes = match self.late_since {
+            // A retransmission delays all that is in flight, but only once.
+            Some(since) if flight.sent < since => self.bytes,
+            Some(_) => self.bytes.min(fitting),
+            None => self.bytes.max(fitting.min(2 * load)),
         };
         self.bytes = bytes.max(MIN_BYTES::get()).min(MAX_BYTES::get());
     }

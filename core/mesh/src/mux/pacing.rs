@@ -3,7 +3,8 @@
 //! TCP sends until a router's queue is full. Heartbeats then wait in that queue, and behind the
 //! retransmission of whatever it dropped. So the sender puts *marks* between its data, which the
 //! receiver echoes at once. The time until an echo shows the rate at which the data before the mark
-//! drained. The window is what drains at that rate in a round trip plus a short wait.
+//! drained. The window is what drains at that rate in a round trip plus a short wait. It is spread
+//! over the round trip, because after a retransmission all its echoes arrive together.
 
 use alloc::collections::VecDeque;
 
@@ -22,6 +23,8 @@ const SPARE_BYTES: u64 = 2 << 10;
 /// The least and the most time for which data may queue, in microseconds. A long link gets more, because
 /// its window grows by the ratio of this to the round trip.
 const QUEUE_US: (u64, u64) = (50_000, 200_000);
+/// Time by which data may be sent early, in microseconds. It spares a local network any timer.
+const EARLY_US: u64 = 20_000;
 /// Time after which an unused window no longer describes the link, in microseconds.
 const STALE_US: u64 = 3_000_000;
 
@@ -44,8 +47,12 @@ pub(super) struct Pacing {
     spare: u64,
     /// The round trip of a mark that did not wait behind others.
     unloaded_us: u64,
+    /// When the first of the latest deliveries that were all late arrived.
+    late_since: Option<Time>,
     /// When half of the window was last in use.
     used_at: Time,
+    /// When the marked data has left, if a window leaves in each round trip.
+    due_at: Time,
 }
 
 impl Pacing {
@@ -56,15 +63,24 @@ impl Pacing {
             in_flight: 0,
             unmarked: 0,
             spare: SPARE_BYTES,
-            unloaded_us: u64::MAX,
+            unloaded_us: 0,
+            late_since: None,
             used_at: Time::ZERO,
+            due_at: Time::ZERO,
         }
     }
 
+    /// Returns the time until more data may be sent, or `None` if that needs an echo.
+    pub(super) fn wait_us(&self, now: Time) -> Option<u64> {
+        let is_burst = self.in_flight >= IDLE_BYTES;
+        let wait_us = if is_burst { self.due_at.since_us(now.after_us(EARLY_US)) } else { 0 };
+        (self.in_flight < self.window).then_some(wait_us)
+    }
+
     /// Returns how many bytes the next frame of `class` may have.
-    pub(super) fn room(&self, class: Class) -> usize {
+    pub(super) fn room(&self, class: Class, now: Time) -> usize {
         match class {
-            _ if self.in_flight < self.window => usize::MAX,
+            _ if self.wait_us(now) == Some(0) => usize::MAX,
             Class::Control => self.spare as usize,
             _ => 0,
         }
@@ -72,7 +88,7 @@ impl Pacing {
 
     /// Records a frame. Returns whether a mark must follow it.
     pub(super) fn on_sent(&mut self, bytes: u64, now: Time) -> bool {
-        if self.in_flight >= self.window {
+        if self.wait_us(now) != Some(0) {
             self.spare -= bytes;
         }
         if self.marks.is_empty() && now.since_us(self.used_at) > STALE_US {
@@ -82,11 +98,15 @@ impl Pacing {
             self.used_at = now;
         }
         self.unmarked += bytes;
-        if self.unmarked < MARK_BYTES.max(self.window / 8) {
+        if self.unmarked < MARK_BYTES.max(self.window / 16) {
             return false;
         }
         let bytes = core::mem::take(&mut self.unmarked);
         self.marks.push_back(Mark { sent: now, bytes, ahead: self.in_flight });
+        self.due_at = match self.in_flight >= IDLE_BYTES {
+            true => self.due_at.max(now).after_us(bytes * self.unloaded_us / self.window),
+            false => now,
+        };
         self.in_flight += bytes;
         if self.in_flight >= self.window / 2 {
             self.used_at = now;
@@ -100,16 +120,20 @@ impl Pacing {
         self.in_flight -= mark.bytes;
         self.spare = SPARE_BYTES;
         let took_us = now.since_us(mark.sent).max(1);
-        if mark.ahead == 0 || took_us < self.unloaded_us {
+        // With a large window, nothing is ahead only after a stall, which may have delayed this mark too.
+        if mark.ahead == 0 && self.window <= IDLE_BYTES || took_us < self.unloaded_us {
             self.unloaded_us = took_us;
         }
         let target_us = self.unloaded_us + QUEUE_US.1.min(QUEUE_US.0 + self.unloaded_us / 2);
         let load = mark.ahead + mark.bytes;
         let fitting = load.saturating_mul(target_us) / took_us;
+        self.late_since = (took_us > target_us).then(|| self.late_since.unwrap_or(now));
         // A quick delivery of a small load says little about a large one.
-        self.window = match took_us > target_us {
-            true => self.window.min(fitting).max(MARK_BYTES),
-            false => self.window.max(fitting.min(2 * load)),
+        self.window = match self.late_since {
+            // A retransmission delays all that is in flight, but only once.
+            Some(since) if mark.sent < since => self.window,
+            Some(_) => self.window.min(fitting).max(MARK_BYTES),
+            None => self.window.max(fitting.min(2 * load)),
         };
         true
     }

@@ -304,7 +304,8 @@ fn protocol_violations_are_detected() {
     assert!(mux.is_sent(id));
 }
 
-/// Sends on several streams for 16 s. Returns the longest wait in the link's queue, and the time in the
+/// Sends on several streams for 16 s. A paced connection's echoes stall once, as in a retransmission.
+/// Returns the longest wait in the link's queue, and the time in the
 /// second half for which the link was idle, in milliseconds.
 fn saturate(ends: [Mux; 2], streams: usize, bytes_per_ms: usize, delay_ms: usize) -> (usize, u64) {
     const END_MS: u64 = 16_000;
@@ -333,7 +334,9 @@ fn saturate(ends: [Mux; 2], streams: usize, bytes_per_ms: usize, delay_ms: usize
         queue.drain(..sent);
         receiver.receive(&wires[0].pop_front().unwrap()).unwrap();
         ids.iter().for_each(|id| _ = receiver.read(*id, &mut buffer));
-        receiver.gather(&mut batch);
+        if receiver.pacing.is_none() || !(5_000..5_800).contains(&now_ms) {
+            receiver.gather(&mut batch);
+        }
         wires[1].push_back(batch);
         sender.receive(&wires[1].pop_front().unwrap()).unwrap();
     }
