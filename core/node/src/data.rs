@@ -415,6 +415,12 @@ impl Node {
                 step.notice(Notice::InSync(peer));
             }
             sync::Event::Shown { peer, behind } => {
+                // Another peer may supply the difference, and then only a new session lets this one confirm.
+                if self.is_suspect()
+                    && self.peers.open.get(&peer).is_some_and(|it| !it.knows_our_tips)
+                {
+                    self.feed_sync(step, Input::Command(sync::Command::Start { peer }));
+                }
                 self.peers.open.entry(peer).and_modify(|peer| peer.knows_our_tips = true);
                 if !behind {
                     self.peers.open.entry(peer).and_modify(|peer| peer.had_nothing_new = true);
