@@ -148,5 +148,10 @@ fn on_capture_error(host: &mut impl Host, FileError { kind, message }: FileError
     if is_damaged && let Err(failure) = mark_lost(host) {
         return format!("{message}; {failure}");
     }
-    message
+    if !is_damaged {
+        return message;
+    }
+    format!(
+        "{message}; if another process, such as `sqlite3`, has just committed to it, that commit is lost: repeat it"
+    )
 }
