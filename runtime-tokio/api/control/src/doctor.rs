@@ -2,6 +2,7 @@
 //! that is waiting for a node or maintainer names it.
 
 pub(crate) mod peers;
+mod space;
 mod stores;
 #[cfg(test)]
 mod tests;
@@ -15,9 +16,8 @@ use quorate_core::machine::{NodeId, WallTime, bug};
 use quorate_core::membership::State;
 use quorate_core::node::PeerStatus;
 use quorate_runtime_tokio::node::cluster::Seat;
-use quorate_runtime_tokio::node::content::shelf::MIN_FREE_BYTES;
 use quorate_runtime_tokio::node::data_dir::{
-    DataDirError, IDENTITY_FILE, disk, has_lost_journal, node_id,
+    DataDirError, IDENTITY_FILE, has_lost_journal, node_id,
 };
 use quorate_runtime_tokio::node::status::Status;
 use quorate_units::{format_millis, format_size};
@@ -187,17 +187,7 @@ async fn node_checks(
     status: &Status,
     names: &BTreeMap<String, String>,
 ) -> Vec<CheckDoc> {
-    let mut checks = Vec::new();
-    if let Some(free) = disk(&hosted.data).ok().and_then(|disk| disk.free_bytes) {
-        let finding = format!("{} free", format_size(free));
-        checks.push(match free < MIN_FREE_BYTES {
-            true => CheckDoc::warn(
-                "disk",
-                format!("{finding}, too little to store blobs: free some space"),
-            ),
-            false => CheckDoc::pass("disk", finding),
-        });
-    }
+    let mut checks = Vec::from_iter(space::examine(hosted).await);
     checks.extend(key_problem(hosted).map(|finding| CheckDoc::fail("key", finding)));
     let condition = hosted.node.cluster().condition().await;
     let returns = condition.is_ok_and(|condition| condition.returns_unattended);

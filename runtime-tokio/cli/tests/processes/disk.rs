@@ -59,6 +59,18 @@ fn a_file_system_without_birth_times_may_change_device() {
     );
 }
 
+#[test]
+fn the_doctor_warns_of_a_blob_volume_without_room() {
+    with_disks(
+        "$Q --data n id
+        $Q --data n put k 1
+        mkdir -p n/content
+        mount -t tmpfs -o size=1m,mode=700 tmpfs n/content
+        if $Q --data n doctor --strict > out; then exit 9; fi
+        grep 'content has only' out",
+    );
+}
+
 /// The disk is thinly provisioned. Data that it failed to write remains visible in the page cache
 /// until a remount.
 #[test]
