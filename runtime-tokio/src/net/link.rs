@@ -379,6 +379,7 @@ async fn write_frames<W: AsyncWrite>(
     keepalive: Duration,
 ) {
     let mut batch = Vec::new();
+    let mut last_class = None;
     loop {
         while let Ok(outgoing) = frames.try_recv() {
             waiting.push(outgoing);
@@ -412,6 +413,10 @@ async fn write_frames<W: AsyncWrite>(
             match &urgency {
                 Some(urgency) => {
                     for (class, part) in gathered.parts(&batch) {
+                        // Buffered bytes would inherit the higher class, and be counted in it.
+                        if last_class.replace(class) > Some(class) {
+                            stream.flush().await?;
+                        }
                         urgency.set(class);
                         stream.write_all(part).await?;
                     }

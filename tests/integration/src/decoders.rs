@@ -226,8 +226,13 @@ pub fn frames(bytes: &[u8]) -> bool {
     runtime.expect("a runtime in this thread").block_on(async {
         let mut frames = FrameReader::new(bytes, Duration::from_secs(60));
         let mut read = 0;
+        let mut has_fragments = false;
         loop {
+            has_fragments |= bytes.get(read + HEADER_BYTES - 1).is_some_and(|top| *top >= 0x80);
             match frames.next().await {
+                // A frame can be split in many ways, so only its size can be checked.
+                Ok(Some(frame)) if has_fragments => assert!(frame.len() <= MAX_FRAME_BYTES),
+                Ok(None) if has_fragments => return true,
                 Ok(Some(frame)) => {
                     assert!(frame.len() <= MAX_FRAME_BYTES);
                     let sealed = seal(|out| out.extend_from_slice(&frame)).expect("within bounds");
