@@ -149,8 +149,14 @@ fn app_finding(damage: &Damage, view: &View) -> Finding {
         let remedy = format!("no replica is intact: `quorate app status {app}` names the backups");
         return Finding::new(&damage.file, &damage.what, Repair::Impossible, &remedy);
     }
+    if damage.needs_restore() && !damage.is_repaired {
+        let remedy = format!("no other replica has it yet: run `quorate app restore {app}` again");
+        return Finding::new(&damage.file, &damage.what, Repair::Impossible, &remedy);
+    }
     let repair = if damage.is_repaired { Repair::Done } else { Repair::Pending };
-    let remedy = match damage.file.extension().is_some_and(|it| it == "ltx") {
+    let is_history = damage.file.extension().is_some_and(|it| it == "ltx")
+        || damage.file.parent().is_some_and(|it| it.ends_with("past"));
+    let remedy = match is_history {
         _ if !damage.is_repaired && view.app(app).is_some_and(|it| it.stopped) => {
             &format!("it is repaired at `quorate app start {app}`")
         }

@@ -149,3 +149,39 @@ async fn a_backup_of_a_damaged_last_replica_is_incomplete() {
     let done = nodes[0].run(&["backup", "create", backup.to_str().unwrap()]);
     assert!(done.code == 1 && done.out.contains("MISSING"), "{done:?}");
 }
+
+#[tokio::test]
+#[ignore = "slow: runs in the nightly tier"]
+async fn a_restored_file_is_not_used_once_it_is_damaged() {
+    let nodes = cluster_of(1);
+    let home = deploy(&nodes, 1).await;
+    let node = &nodes[0];
+    node.run(&["app", "stop", "shop"]).ok();
+    let closed = node.data.join("apps/shop/database/main/closed");
+    node.until_shop("it has stopped", |shop| shop["state"] == "stopped" && closed.exists()).await;
+    let copy = home.path().join("copy.db");
+    fs::copy(database(node), &copy).unwrap();
+    let restore = ["app", "restore", "shop", "--yes", "--from", copy.to_str().unwrap()];
+    node.run(&restore).ok();
+    node.run(&["scrub"]).ok();
+    damage_needle(node);
+    node.run(&["app", "start", "shop"]);
+    node.until_shop("it is refused", |shop| shop.to_string().contains("had been restored")).await;
+    node.run(&restore).ok();
+    node.until_shop("it runs", |shop| shop["state"] == "ready").await;
+}
+
+#[tokio::test]
+#[ignore = "slow: runs in the nightly tier"]
+async fn the_loss_of_the_newest_history_is_found() {
+    let nodes = cluster_of(1);
+    let _home = deploy(&nodes, 1).await;
+    let past = nodes[0].data.join("apps/shop/past/main");
+    let timeline = || fs::read_to_string(past.join("timeline")).unwrap_or_default();
+    nodes[0].until_shop("a state is recorded", |_| timeline().contains("from_ms")).await;
+    nodes[0].run(&["app", "stop", "shop"]).ok();
+    nodes[0].until_shop("it has stopped", |shop| shop["state"] == "stopped").await;
+    fs::remove_dir_all(past.join("ltx")).unwrap();
+    let is_found = |_: &Json| nodes[0].run(&["scrub"]).out.contains("newest changes are missing");
+    nodes[0].until_shop("a scrub finds it", is_found).await;
+}

@@ -61,6 +61,16 @@ pub(super) fn timeline(folder: &Path, legacy: u64) -> Result<Timeline, String> {
     Ok(timeline.unwrap_or_else(|| Timeline::new(legacy())))
 }
 
+/// Returns whether the timeline refers to later states than the folder has.
+pub(super) fn has_lost_its_end(folder: &Folder) -> Result<bool, String> {
+    let recorded = timeline(folder.path(), 0)?;
+    // The check of each file reports one that cannot be read.
+    let Ok(states) = folder.states() else { return Ok(false) };
+    let mut remaining = recorded.clone();
+    remaining.truncate(states.last().copied().unwrap_or_default());
+    Ok(remaining != recorded)
+}
+
 /// Removes the files that a scrub has found damaged, and the times that depend on them.
 fn repair(path: &Path, damage: &DamageReporter) -> Result<(), String> {
     let last_id = damage.last_id();

@@ -42,6 +42,7 @@ mod probe;
 mod quarantine;
 mod report;
 pub(crate) mod restore;
+mod restored;
 pub(crate) mod scrub;
 mod serve;
 pub(crate) mod snapshot;

@@ -30,7 +30,8 @@ use tokio::time::timeout;
 use super::damage::DamageReporter;
 use super::job::Job;
 use super::{
-    Database, DatabaseSpec, blocking, error_text, history, ownership, quarantine, run_job, serve,
+    Database, DatabaseSpec, blocking, error_text, history, ownership, quarantine, restored,
+    run_job, serve,
 };
 use crate::registry::Registry;
 
@@ -195,7 +196,10 @@ impl Database {
         // Install the file first. Until the registry is updated, this replica counts as lost and
         // the others are untouched.
         let spec = Arc::clone(&self.spec);
-        let install = move || install(&spec, &prepared, &source, token).map_err(error_text);
+        let install = move || {
+            install(&spec, &prepared, &source, token).map_err(error_text)?;
+            restored::record(&spec)
+        };
         blocking(install).await.map_err(unfinished)?;
         let (cluster, me) = (self.node_context.node.cluster(), Id(self.node_context.node.id()));
         let synced = Synced { token, primary: me, members: [me].into() };
@@ -251,8 +255,11 @@ impl Drop for Paused<'_> {
 /// Returns the number and time of the state that the database was in at `at_ms`, if this node has
 /// recorded it.
 fn state_at(folder: &Path, at_ms: u64) -> Result<Option<(u64, u64)>, String> {
+    let mut timeline = history::timeline(folder, u64::MAX)?;
     let states = Folder::beside_its_writer(folder).states().map_err(error_text)?;
-    Ok(history::timeline(folder, u64::MAX)?.state_at(&states, at_ms))
+    // The newest files may have been lost.
+    timeline.truncate(states.last().copied().unwrap_or_default());
+    Ok(timeline.state_at(&states, at_ms))
 }
 
 /// Writes the requested database next to the current one, and returns its path.

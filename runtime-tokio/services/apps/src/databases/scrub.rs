@@ -15,7 +15,8 @@ use tracing::warn;
 use super::damage::{DamageReporter, is_damage};
 use super::job::Job;
 use super::{
-    Database, DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, log_check, run_job,
+    Database, DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, history, log_check,
+    restored, run_job,
 };
 
 /// Number of bytes of a log that one call verifies.
@@ -161,7 +162,11 @@ fn scrub_closed(
         return Err(format!("cannot read {}: {error}", path.display()));
     }
     // Afterwards, so that a migration that has begun meanwhile is noticed.
-    let expected = expected_checksum(&spec.disk());
+    let is_restored = restored::is_pending(spec);
+    let expected = match is_restored {
+        true => restored::expected_checksum(spec)?,
+        false => expected_checksum(&spec.disk()),
+    };
     if let (Ok(bytes @ 1..), Some(_)) = (&read, expected) {
         return Ok((*bytes, Some(partial.pages.into())));
     }
@@ -169,7 +174,7 @@ fn scrub_closed(
     if expected.is_some_and(|expected| read.is_err() || total != expected) {
         let what = "it was overwritten or damaged while its application was stopped. Do not migrate \
                     it: start the application, which repairs it or asks you to decide";
-        damage.found(&spec.path, what);
+        damage.found(&spec.path, if is_restored { restored::DAMAGED } else { what });
     }
     Ok((0, None))
 }
@@ -226,6 +231,10 @@ fn scrub_history(
     damage: &DamageReporter,
 ) -> Progress {
     let mut pass = pass.lock().unwrap_or_else(PoisonError::into_inner);
+    // One listing may overlap with a compaction.
+    if index == 0 && history::has_lost_its_end(folder)? && history::has_lost_its_end(folder)? {
+        damage.found(folder.path(), "its newest changes are missing");
+    }
     let check = pass.take().filter(|_| index > 0).map_or_else(|| FolderCheck::new(folder), Ok);
     match check.and_then(|check| pass.insert(check).step()) {
         Ok(Some(bytes)) => Ok((bytes, Some(index + 1))),

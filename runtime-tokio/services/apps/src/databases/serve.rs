@@ -33,7 +33,7 @@ use super::host::{ReplicaCodec, ReplicaEdge};
 use super::job::Job;
 use super::probe::has_less_space;
 use super::scrub::verify_stopped;
-use super::{DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, log_check};
+use super::{DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, log_check, restored};
 use crate::RETRY;
 use crate::presence::EphemeralKeys;
 
@@ -189,7 +189,9 @@ impl ReplicaTask {
             return Err(format!("{path} is a symbolic link: set `path` to the file itself"));
         }
         let (mut disk, damage) = (self.spec.disk(), self.spec.damage(&self.node_context));
+        let spec = Arc::clone(&self.spec);
         let distrust = move || {
+            restored::verify(&spec)?;
             let is_missing = log_check::is_missing(&disk);
             local::distrust_if_new(&mut disk).map(|()| (disk, is_missing))
         };
