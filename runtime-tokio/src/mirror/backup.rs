@@ -115,6 +115,12 @@ impl Mirror {
 async fn copy(target: &Bucket, founding: Founding, open: Arc<OpenStore>) -> io::Result<BlobStatus> {
     let OpenStore { node, blobs } = &*open;
     let store = founding.store();
+    let status = node.quick_status().await.map_err(io::Error::other)?.node;
+    if status.damaged > 0 && status.held == 0 {
+        let message =
+            "its log has lost its entries: repeat the backup once a member has supplied them again";
+        return Err(io::Error::other(message));
+    }
     target.discard_damaged_log(&store).await?;
     target.upload_log(node, founding, &mut None).await?;
     let (listed, items) = blobs.inventory(|it: &Inventory| (it.blobs(), encode(it.items())));

@@ -8,6 +8,7 @@ use quorate_prover::{ProverError, add_signature, published_key};
 use super::date::now_ms;
 use super::failures::{node_failure, write_failure};
 use super::hosted::Hosted;
+use super::list::check_complete;
 use super::protocol::proof::{ProofDoc, ProofTreeDoc, RootDoc, SignatureDoc};
 use super::protocol::{Blob, Code, Failure, Reply};
 
@@ -20,6 +21,7 @@ fn sign(hosted: &Hosted, root: Root, time_ms: u64) -> RootSignature {
 
 /// Returns the store's signed root. With `publish`, also writes it to the store.
 pub(super) async fn root(hosted: &Hosted, publish: bool) -> Result<Reply, Failure> {
+    check_complete(&hosted.node).await?;
     // The time is read first, so that a slow build does not make the state look newer than it is.
     let (node, time_ms) = (&hosted.node, now_ms());
     let mut signed = hosted.provers.root(&hosted.data, node).await.map_err(failure)?;
@@ -43,6 +45,7 @@ pub(super) async fn root(hosted: &Hosted, publish: bool) -> Result<Reply, Failur
 
 /// Returns the proof for a key, or for the listing of a prefix.
 pub(super) async fn prove(hosted: &Hosted, key: Blob, is_prefix: bool) -> Result<Reply, Failure> {
+    check_complete(&hosted.node).await?;
     let query = if is_prefix { Query::Prefix(key.0) } else { Query::Key(key.0) };
     let time_ms = now_ms();
     let proof = hosted.provers.prove(&hosted.data, &hosted.node, &query).await;

@@ -159,8 +159,6 @@ async fn trusting_the_disk_leaves_out_a_store_that_has_not_come_back() {
     fs::remove_dir_all(ada.data.join("stores")).unwrap();
     assert!(ada.run(&["doctor"]).out.contains("its directory is missing"));
     ada.start();
-    ada.until("the store is known to be incomplete", |_| ada.run(&orders(&["list"])).code == 6)
-        .await;
     let doctor = ada.run(&["doctor", "--trust-disk"]);
     assert!(doctor.code == 1 && doctor.out.contains("orders was not trusted"), "{doctor:?}");
     ben.start();
@@ -214,4 +212,18 @@ async fn a_mirror_is_ready_although_it_takes_no_writes() {
     mirror.until("it is a mirror", |status| status["standing"] == "mirror").await;
     assert_eq!(readiness(&mirror, "").0, 200);
     until(&mirror, &["doctor", "--strict"], "is a mirror").await;
+}
+
+#[tokio::test]
+async fn a_store_whose_directory_is_lost_does_not_read_as_empty() {
+    let (mut ada, mut ben) = pair().await;
+    ben.terminate();
+    ada.terminate();
+    fs::remove_dir_all(ada.data.join("stores/orders").canonicalize().unwrap()).unwrap();
+    ada.start();
+    ada.until("the store is incomplete", |_| ada.run(&orders(&["list"])).code == 6).await;
+    ada.run(&orders(&["proof", "get", "k"])).refused(6);
+    ben.start();
+    until(&ada, &orders(&["put", "other", "v"]), "").await;
+    assert_eq!(ada.run(&orders(&["get", "k"])).ok(), "old");
 }
