@@ -47,7 +47,7 @@ pub(super) async fn examine(
     trust_disk: bool,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    let checks = checks(hosted, trust_disk, &mut BTreeMap::new()).await?;
+    let checks = checks(hosted, trust_disk, &mut peers::Resources::default()).await?;
     let well = checks.iter().all(|check| check.ok);
     for check in checks {
         send(replies, Reply::Check(check)).await?;

@@ -32,7 +32,8 @@ struct Sources<'a> {
 pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<HealthDoc, Failure> {
     // A node that cannot be examined is when its status is needed most.
     let unexamined = |failure: Failure| vec![CheckDoc::fail("doctor", failure.message)];
-    let mut resources = Resources::from([(status.node.clone(), own_resources(hosted))]);
+    let mut resources = Resources::default();
+    resources.usage.insert(status.node.clone(), own_resources(hosted));
     let mut problems =
         doctor::checks(hosted, false, &mut resources).await.unwrap_or_else(unexamined);
     problems.retain(|check| !check.ok || check.warning);
@@ -71,7 +72,7 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
             let id = voter.node.to_string();
             let is_silent =
                 |it: &NodeHealthDoc| it.node == id && it.state == NodeState::Unreachable;
-            voter.reachable && !nodes.iter().any(is_silent)
+            voter.reachable && !nodes.iter().any(is_silent) && !sources.resources.hung.contains(&id)
         };
         QuorumDoc {
             voters: voters.clone().count() as u64,
@@ -146,7 +147,7 @@ impl Sources<'_> {
             restriction: scheduled.and_then(NodeDoc::restriction).map(String::from),
             labels: scheduled.iter().flat_map(|doc| &doc.labels).map(ToString::to_string).collect(),
             apps: current.map(|doc| doc.apps.clone()).unwrap_or_default(),
-            resources: self.resources.get(id).copied(),
+            resources: self.resources.usage.get(id).copied(),
             remarks: peer.map(PeerDoc::remarks).unwrap_or_default(),
         }
     }

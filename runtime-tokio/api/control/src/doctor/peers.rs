@@ -29,7 +29,12 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// What the nodes have reported, by their ids.
-pub(crate) type Resources = BTreeMap<String, ResourcesDoc>;
+#[derive(Default)]
+pub(crate) struct Resources {
+    pub(crate) usage: BTreeMap<String, ResourcesDoc>,
+    /// The nodes whose disk hangs. They are connected, but cannot vote.
+    pub(crate) hung: Vec<String>,
+}
 
 fn streams(hosted: &Hosted) -> Option<&Streams> {
     hosted.joining.as_ref().map(|it| it.streams())
@@ -112,7 +117,10 @@ pub(super) async fn examine(
     });
     let mut findings = Vec::new();
     for (node, failures, reported) in join_all(asked).await.into_iter().flatten() {
-        resources.extend(reported.map(|it| (node.to_string(), it)));
+        resources
+            .hung
+            .extend(failures.iter().any(|it| it.check == "disk").then(|| node.to_string()));
+        resources.usage.extend(reported.map(|it| (node.to_string(), it)));
         let name =
             names.get(&node.to_string()).cloned().unwrap_or_else(|| node.short().to_string());
         findings.extend(failures.first().map(|first| {
