@@ -188,6 +188,8 @@ async fn the_cluster_removes_a_lost_founder_and_those_that_it_invited() {
     let hosts = Hosts::new();
     let [mut founder, mut second, mut third] = hosts.bootstrap().await;
     roles(&second, [3, 0]).await;
+    // The invitation travels through the store, and may arrive after the change of voters.
+    second.until("it knows the third", |it| it["members"].to_string().contains(&third.id)).await;
     second.run(&["remove", &third.id]).refused(4);
     founder.kill();
     let has_removed = |status: &Json, id: &str| {
