@@ -21,13 +21,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, info};
 
 use crate::net::Liveness;
-use crate::net::class::{BatchInfo, Outgoing, SendQueues, cost_bytes};
 use crate::net::closing::CloseCounters;
 pub use crate::net::closing::CloseReason;
 use crate::net::dial::Target;
 use crate::net::frame::{Codec, FrameError, FrameReader, HEADER_BYTES};
 use crate::net::metrics::Offence;
 use crate::net::mux::{Priority, Stream};
+use crate::net::queues::{BatchInfo, Outgoing, SendQueues, cost_bytes};
 use crate::net::tally::Tally;
 use crate::task;
 

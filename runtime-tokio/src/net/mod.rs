@@ -20,6 +20,7 @@ pub mod link;
 pub(crate) mod metrics;
 pub(crate) mod mux;
 pub(crate) mod peer_keys;
+pub(crate) mod queues;
 pub(crate) mod reach;
 pub(crate) mod relay;
 pub mod rooms;
