@@ -167,6 +167,8 @@ fn concurrent_commits_and_checkpoints_are_never_taken_for_damage() {
 fn an_interrupted_draft_is_resumed_and_completed() {
     let (fixture, mut capture, mut program) = lent();
     program.sql("CREATE TABLE large AS SELECT randomblob(3500000)");
+    // A checkpoint copies only what has been captured.
+    catch_up(&mut capture).unwrap();
     program.sql("PRAGMA wal_checkpoint");
     catch_up(&mut capture).unwrap();
     let mut copy = Replica::open(&fixture.directory.path().join("copy.db"), 0).unwrap();
