@@ -128,7 +128,7 @@ impl Pacing {
         let load = mark.ahead + mark.bytes;
         let fitting = load.saturating_mul(target_us) / took_us;
         self.late_since = (took_us > target_us).then(|| self.late_since.unwrap_or(now));
-        // A quick delivery of a small load says little about a large one.
+        // A small sample can overestimate the rate, so the window grows to at most twice the load.
         self.window = match self.late_since {
             // A retransmission delays all that is in flight, but only once.
             Some(since) if mark.sent < since => self.window,

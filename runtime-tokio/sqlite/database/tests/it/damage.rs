@@ -167,7 +167,7 @@ fn concurrent_commits_and_checkpoints_are_never_taken_for_damage() {
 fn an_interrupted_draft_is_resumed_and_completed() {
     let (fixture, mut capture, mut program) = lent();
     program.sql("CREATE TABLE large AS SELECT randomblob(3500000)");
-    // A checkpoint copies only what has been captured.
+    // The capture's read mark stops a WAL checkpoint at the first unread frame.
     catch_up(&mut capture).unwrap();
     program.sql("PRAGMA wal_checkpoint");
     catch_up(&mut capture).unwrap();
