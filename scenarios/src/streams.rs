@@ -31,9 +31,10 @@ pub use wire::{StreamEvent, StreamMessage, TrafficKind, Wire};
 mod rules;
 mod wire;
 
-pub(crate) static SCENARIOS: [Named; 5] = scenarios! { "streams", Streams;
+pub(crate) static SCENARIOS: [Named; 6] = scenarios! { "streams", Streams;
     streams_thin "votes, updates and bulk transfers on a low-bandwidth link, some of them never read" ["vote", "twins", "unread"];
     streams_far "bulk transfers over a high-latency link" ["twins"];
+    streams_paced "bulk transfers through a router whose slow link the sender cannot see" ["vote", "twins"];
     streams_lost "either end of a connection crashes and restarts" ["lost", "vote"];
     streams_upload "one node with an upload limit, and three peers" ["twins", "vote", "unread"];
     streams_pairs "every pair of stream operations and connection faults" *joined![SPOKEN, HEARD];
@@ -84,6 +85,8 @@ pub struct Streams {
     upload_bytes_per_s: Option<u64>,
     /// Whether the link always has its nominal speed.
     is_sound: bool,
+    /// Whether only pacing keeps a sender from filling the link's queue.
+    is_paced: bool,
     nodes: usize,
     saying: SortedMap<u64, InFlightMessage>,
     next: u64,
@@ -103,6 +106,7 @@ impl Streams {
             pages_any_time: true,
             upload_bytes_per_s: None,
             is_sound: true,
+            is_paced: false,
             nodes: 2,
             saying: SortedMap::new(),
             next: 0,
@@ -137,7 +141,8 @@ impl System for Streams {
     }
 
     fn boot(&self, node: usize) -> Wire {
-        Wire::new(self.network.bytes_per_ms, self.upload_bytes_per_s.filter(|_| node == 0))
+        let bytes_per_ms = self.network.bytes_per_ms * if self.is_paced { 100 } else { 1 };
+        Wire::new(bytes_per_ms, self.upload_bytes_per_s.filter(|_| node == 0), self.is_paced)
     }
 
     fn ops(&self, rng: &mut Rng, active: SimTime) -> Vec<(SimTime, usize, TrafficKind)> {
@@ -263,7 +268,9 @@ impl System for Streams {
                     let read = cx.view().machine(reader).map_or(0, |wire| wire.read_of(twin));
                     // Allows for the first and last batches, which one transfer has to itself.
                     let ends_bytes = if self.nodes == 2 { 3 * BATCH_BYTES as u64 } else { 0 };
-                    if read + bytes / 20 + ends_bytes < bytes {
+                    // Where the streams' windows set the rate, one may double a round trip earlier.
+                    let lead_bytes = bytes / if self.is_paced { 2 } else { 20 };
+                    if read + lead_bytes + ends_bytes < bytes {
                         cx.fail(format!(
                             "two equal transfers must share the link fairly: one is complete, and \
                              the other has delivered only {read} bytes"
@@ -339,6 +346,22 @@ fn streams_far(_: u64) -> (Streams, Plan<TrafficKind>) {
     let mut system = Streams::new(Span::new(90_000, 100_000), 2_000, secs(5));
     system.pages_any_time = false;
     let plan = system.plan(SimTime::secs(3)).op(SimTime::ms(500), 0, TrafficKind::Pages);
+    (system, plan)
+}
+
+fn streams_paced(seed: u64) -> (Streams, Plan<TrafficKind>) {
+    let mut rng = Rng::stream(seed, "streams paced", 0);
+    let latency_us = ms(300) >> rng.below(9);
+    let bytes_per_ms = 625 + rng.below(625);
+    // The window needs some round trips to grow.
+    let pages_us = secs(3) + 24 * latency_us;
+    let mut system = Streams::new(Span::new(latency_us, latency_us), bytes_per_ms, pages_us);
+    system.vote_us = 3 * latency_us + ms(250);
+    system.pages_any_time = false;
+    system.is_paced = true;
+    let mut plan = system.plan(SimTime::secs(6)).op(SimTime::secs(2), 0, TrafficKind::Pages);
+    // Without this, the network has no bandwidth limit.
+    plan.swarm.on = Ratio::ALWAYS;
     (system, plan)
 }
 

@@ -16,6 +16,8 @@ quorate_machine::bugs! {
     credit_is_not_renewed in streams: "a sender that has used up its credit is never granted more"
     credit_for_what_has_come in streams: "credit is granted for received bytes even if they are unread"
     one_stream_until_it_is_done in streams: "one stream is sent completely before the next is served"
+    data_in_flight_is_unlimited in streams: "a connection fills the queue of a slow link, in which votes then wait"
+    paced_window_never_grows in streams: "a paced connection uses a fraction of a long link"
     hurry_never_ends in streams: "data written to a stream after urgent data is also treated as urgent"
     limit_is_for_each_peer in streams: "the upload limit is applied to each peer separately"
     first_peer_goes_on in streams: "under an upload limit, the first waiting peer is always served next"

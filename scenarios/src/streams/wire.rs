@@ -6,8 +6,8 @@ mod connection;
 use bytes::Bytes;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, earliest};
-use quorate_core::mux::Class;
 use quorate_core::mux::upload::Upload;
+use quorate_core::mux::{Class, Mux};
 use serde::{Deserialize, Serialize};
 
 use connection::MuxConnection;
@@ -107,6 +107,9 @@ pub struct Wire {
     /// Bandwidth of a connection in each direction.
     pub(super) bytes_per_ms: u64,
     /// The node's total upload limit and its state.
+    is_paced: bool,
+    /// The time of the latest input.
+    now: Time,
     limit: Option<Limit>,
     pub(super) lines: SortedMap<NodeId, MuxConnection>,
     /// The number of the latest connection.
@@ -120,21 +123,18 @@ struct Limit {
     /// How far sending is ahead of the limit (`ahead_us`), as of time `at`.
     ahead_us: u64,
     at: Time,
-    /// When turns were last assigned.
-    now: Time,
 }
 
 impl Wire {
-    pub(super) fn new(bytes_per_ms: u64, upload_bytes_per_s: Option<u64>) -> Wire {
+    pub(super) fn new(bytes_per_ms: u64, upload_bytes_per_s: Option<u64>, is_paced: bool) -> Wire {
         let limit = |bytes_per_s| Limit {
             upload: Upload::new(bytes_per_s),
             bytes_per_s,
             ahead_us: 0,
             at: Time::ZERO,
-            now: Time::ZERO,
         };
         let limit = upload_bytes_per_s.map(limit);
-        Wire { bytes_per_ms, limit, lines: SortedMap::new(), count: 0 }
+        Wire { bytes_per_ms, is_paced, now: Time::ZERO, limit, lines: SortedMap::new(), count: 0 }
     }
 
     /// Returns the number of bytes read so far of the message with this number.
@@ -151,7 +151,6 @@ impl Wire {
             }
             return;
         };
-        limit.now = now;
         loop {
             for (peer, line) in lines.iter() {
                 // A busy connection yields its share to the others.
@@ -194,6 +193,10 @@ impl Machine for Wire {
     fn restore(&mut self, (): ()) {}
 
     fn handle(&mut self, cx: Cx, input: Input<Wire>, fx: &mut dyn Effects<Wire>) {
+        self.now = cx.now;
+        if self.is_paced {
+            self.lines.values_mut().for_each(|line| line.mux.set_time(cx.now));
+        }
         match input {
             Input::Link { peer, up } => {
                 if let Some(line) = self.lines.remove(&peer)
@@ -203,7 +206,8 @@ impl Machine for Wire {
                 }
                 if up {
                     self.count += 1;
-                    self.lines.insert(peer, MuxConnection::new(self.count, cx.me < peer));
+                    let make = if self.is_paced { Mux::paced } else { Mux::new };
+                    self.lines.insert(peer, MuxConnection::new(self.count, make(cx.me < peer)));
                 }
                 fx.emit(StreamEvent::Lost);
             }
@@ -241,10 +245,14 @@ impl Machine for Wire {
 
     fn deadline(&self) -> Option<Time> {
         let waits = self.lines.values().filter(|line| !line.mux.is_silent());
-        let Some(limit) = &self.limit else { return waits.map(|line| line.free_at).min() };
+        let pauses = self.lines.values().filter_map(|line| line.mux.wait_us().filter(|us| *us > 0));
+        let resumes = pauses.min().map(|us| self.now.after_us(us));
+        let Some(limit) = &self.limit else {
+            return earliest(resumes, waits.map(|line| line.free_at).min());
+        };
         // Idle connections have already requested a turn.
-        let busy = waits.map(|line| line.free_at).filter(|free_at| *free_at > limit.now).min();
-        earliest(limit.upload.deadline(), busy)
+        let busy = waits.map(|line| line.free_at).filter(|free_at| *free_at > self.now).min();
+        earliest(limit.upload.deadline(), earliest(resumes, busy))
     }
 
     fn check(&self) {

@@ -72,6 +72,7 @@ impl Pacing {
 
     /// Returns the time until more data may be sent, or `None` if that needs an echo.
     pub(super) fn wait_us(&self, now: Time) -> Option<u64> {
+        bug!(data_in_flight_is_unlimited => return Some(0));
         let is_burst = self.in_flight >= IDLE_BYTES;
         let wait_us = if is_burst { self.due_at.since_us(now.after_us(EARLY_US)) } else { 0 };
         (self.in_flight < self.window).then_some(wait_us)
@@ -128,6 +129,7 @@ impl Pacing {
         let load = mark.ahead + mark.bytes;
         let fitting = load.saturating_mul(target_us) / took_us;
         self.late_since = (took_us > target_us).then(|| self.late_since.unwrap_or(now));
+        bug!(paced_window_never_grows => return true);
         // A small sample can overestimate the rate, so the window grows to at most twice the load.
         self.window = match self.late_since {
             // A retransmission delays all that is in flight, but only once.

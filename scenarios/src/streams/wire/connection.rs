@@ -56,10 +56,10 @@ impl StreamReader {
 }
 
 impl MuxConnection {
-    pub(in crate::streams) fn new(number: u64, dialled: bool) -> MuxConnection {
+    pub(in crate::streams) fn new(number: u64, mux: Mux) -> MuxConnection {
         MuxConnection {
             number,
-            mux: Mux::new(dialled),
+            mux,
             free_at: Time::ZERO,
             carried: Carried::default(),
             writing: SortedMap::new(),
