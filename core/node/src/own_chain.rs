@@ -105,6 +105,13 @@ impl Node {
         self.own.fence == WriteFence::Suspect
     }
 
+    /// Returns whether this node has received all entries of some peer since it started.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_synced_with_a_peer(&self) -> bool {
+        !self.own.synced_with.is_empty()
+    }
+
     /// Returns whether the store has no other active member and no mirror.
     fn has_no_other_members(&self) -> bool {
         let Some(store) = &self.store else { return true };

@@ -25,10 +25,14 @@ use crate::node::long::keep::fetch;
 use crate::task;
 
 /// A longer fetch continues in the background, and its blob is reported as being repaired.
-const FETCH_PATIENCE: Duration = Duration::from_secs(2);
-/// Maximum number of such fetches. Beyond it, a step waits for its own.
-const MAX_FETCHES: usize = 8;
+const FETCH_PATIENCE: Duration = Duration::from_millis(250);
+/// Maximum number of such fetches that run at once. Beyond it, a step waits for its own.
+const MAX_RUNNING: usize = 16;
+/// The same, including those whose result has not been reported yet.
+const MAX_FETCHES: usize = 48;
 
+/// This is shown during the fetch and after it.
+const FROM_PEER: &str = "a peer supplies a new copy";
 const NO_PROVIDER: &str =
     "no connected node has supplied it: start one that has it, or restore its key from a backup";
 
@@ -157,17 +161,20 @@ impl BlobScan {
         file: &Path,
         mut fetching: AbortOnDropHandle<Result<(), ContentError>>,
     ) -> io::Result<(Repair, &'static str)> {
-        let fetched = match timeout(FETCH_PATIENCE, &mut fetching).await {
+        let running = self.fetches.values().filter(|it| !it.is_finished()).count();
+        // The others show that the link is slow.
+        let patience = if running == 0 { FETCH_PATIENCE } else { Duration::ZERO };
+        let fetched = match timeout(patience, &mut fetching).await {
             Ok(fetched) => fetched,
-            Err(_) if self.fetches.len() >= MAX_FETCHES => fetching.await,
+            Err(_) if running >= MAX_RUNNING || self.fetches.len() >= MAX_FETCHES => fetching.await,
             Err(_) => {
                 self.fetches.insert(file.to_owned(), fetching);
-                return Ok((Repair::Pending, "it is being fetched from a peer"));
+                return Ok((Repair::Pending, FROM_PEER));
             }
         };
         Ok(match fetched.map_err(io::Error::other)? {
             Ok(()) => (Repair::Done, "fetched from a peer"),
-            Err(ContentError::Busy) => (Repair::Pending, "it waits for other fetches"),
+            Err(ContentError::Busy) => (Repair::Pending, FROM_PEER),
             Err(ContentError::Full) => {
                 (Repair::Impossible, "the disk is too full for a new copy: free some space")
             }

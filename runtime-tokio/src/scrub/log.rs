@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_node::Node as Machine;
 use tokio::time::{Instant, sleep};
 
 use super::state_files;
@@ -53,7 +54,7 @@ pub(super) async fn step(
         // Only a member can return what a mirror has lost.
         (Owner::Mirrored { .. }, None) => true,
         (Owner::Mirrored { .. }, Some(node)) => {
-            !node.has_open_peer().await.map_err(io::Error::other)?
+            !node.query(Machine::has_synced_with_a_peer).await.map_err(io::Error::other)?
         }
         (_, Some(node)) => node.is_recovering().await.map_err(io::Error::other)?,
         (_, None) => false,

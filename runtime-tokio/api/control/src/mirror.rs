@@ -140,7 +140,7 @@ pub(super) async fn answer(
         MirrorAsk::History => history(mirror).await?,
         MirrorAsk::Backup { folder } => {
             is_mirror(mirror).await?;
-            vec![backup::run(&hosted.data, mirror, &folder).await?]
+            vec![backup::run(hosted, mirror, &folder).await?]
         }
     };
     for answer in answers {

@@ -27,7 +27,15 @@ pub(crate) enum Request {
     /// Run a pass: from when on to report repairs, and where.
     Pass(Option<u64>, oneshot::Sender<ScrubReportDoc>),
     /// Check the unrepaired files again, and then drop this.
-    Recheck(oneshot::Sender<()>),
+    Recheck(Outcome, oneshot::Sender<()>),
+}
+
+/// Why a file no longer counts as damaged.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Outcome {
+    Intact,
+    ApplicationRemoved,
+    LossAccepted,
 }
 
 /// Where a step begins.
@@ -85,20 +93,19 @@ impl State {
         Some(entry)
     }
 
-    /// Records that `file` is intact, or that its application is gone. Returns its entry if it was
-    /// unrepaired.
-    pub(crate) fn close(
-        &mut self,
-        file: &str,
-        is_abandoned: bool,
-        now_ms: u64,
-    ) -> Option<DamageDoc> {
+    /// Records that `file` no longer counts as damaged. Returns its entry if it was unrepaired.
+    pub(crate) fn close(&mut self, file: &str, outcome: Outcome, now_ms: u64) -> Option<DamageDoc> {
         self.open.retain(|(open, _)| open != file);
         let known = self.status.unrepaired().find(|it| it.file == file)?;
-        let remedy = match known.state {
-            _ if is_abandoned => "no longer needed, because its application was removed",
-            DamageState::Repairing => &known.remedy,
-            _ => "it is intact again, or no longer needed",
+        let remedy = match (outcome, known.state) {
+            (Outcome::ApplicationRemoved, _) => {
+                "no longer needed, because its application was removed"
+            }
+            (Outcome::LossAccepted, _) => {
+                "in use again, without what it has lost: `--trust-disk` accepted that"
+            }
+            (Outcome::Intact, DamageState::Repairing) => &known.remedy,
+            (Outcome::Intact, _) => "it is intact again, or no longer needed",
         };
         let finding = Finding::new(Path::new(file), "", Repair::Done, remedy);
         self.record(file, &finding, &Place::default(), now_ms)
@@ -166,9 +173,9 @@ impl Scrubber {
     }
 
     /// Brings the state of the unrepaired files up to date, unless the scrubber is busy.
-    pub(crate) async fn recheck(&self) {
+    pub(crate) async fn recheck(&self, outcome: Outcome) {
         let (sender, done) = oneshot::channel();
-        if self.0.requests.try_send(Request::Recheck(sender)).is_ok() {
+        if self.0.requests.try_send(Request::Recheck(outcome, sender)).is_ok() {
             // After a timeout, the caller reports the previous state.
             let _ = tokio::time::timeout(RECHECK_TIMEOUT, done).await;
         }
@@ -200,7 +207,7 @@ mod tests {
         (0..100).for_each(|_| assert!(record(&mut state, "b", Repair::Done).is_some()));
         assert_eq!((state.status.damage.len(), state.status.unrepaired().count()), (MAX_DAMAGE, 1));
         assert_eq!(
-            state.close("a", false, 2).map(|entry| entry.problem).as_deref(),
+            state.close("a", Outcome::Intact, 2).map(|entry| entry.problem).as_deref(),
             Some("flipped")
         );
         assert_eq!((state.status.found, state.status.repaired, state.open.len()), (101, 101, 0));

@@ -358,6 +358,31 @@ async fn the_only_member_gets_a_deleted_secondary_store_back_from_its_mirror() {
 }
 
 #[tokio::test]
+async fn a_backup_fails_until_a_mirror_has_its_lost_entries_again() {
+    let mut owner = TestNode::up();
+    let mut mirror = TestNode::new();
+    serve(&mut mirror, &[]);
+    use_mirror(&owner, &mirror);
+    owner.run(&["put", "key", "a needle"]).ok();
+    owner.until("the mirror has it", |_| owner.run(&["sync", &mirror.id]).code == 0).await;
+    let store = owner.status()["store"].as_str().unwrap().to_owned();
+    owner.terminate();
+    mirror.terminate();
+    let log = mirror.data.join("mirrored").join(store).join("log.redb");
+    let mut bytes = std::fs::read(&log).unwrap();
+    while let Some(at) = bytes.windows(8).position(|it| it == b"a needle") {
+        bytes[at] ^= 1;
+    }
+    std::fs::write(&log, bytes).unwrap();
+    serve(&mut mirror, &[]);
+    let folder = tempfile::tempdir().unwrap();
+    let backup = ["mirror", "backup", folder.path().to_str().unwrap()];
+    mirror.run(&backup).refused(6);
+    owner.start();
+    mirror.until("the backup is complete", |_| mirror.run(&backup).code == 0).await;
+}
+
+#[tokio::test]
 async fn accounting_matches_the_disk_after_a_kill_at_any_moment() {
     let kills = std::env::var("QUORATE_KILLS").map_or(KILLS, |kills| kills.parse().unwrap());
     let mut mirror = TestNode::new();

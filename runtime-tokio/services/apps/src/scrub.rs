@@ -10,7 +10,7 @@ use tracing::warn;
 
 use crate::databases::damage::{Damage, DamageReporter};
 use crate::databases::scrub::{ClosedReplica, DatabasePart, Progress};
-use crate::databases::{directories, error_text};
+use crate::databases::{directories, error_text, path_of};
 use crate::handle::Apps;
 use crate::registry::Registry;
 use crate::standby_files::Extracted;
@@ -109,6 +109,22 @@ impl Apps {
     #[must_use]
     pub fn damage(&self) -> Vec<Damage> {
         self.node_context.damage.all()
+    }
+
+    /// Returns the directories in which the applications on this node have their data.
+    #[doc(hidden)]
+    pub async fn data_directories(&self) -> Vec<PathBuf> {
+        let view = Registry::new(self.node.cluster()).heard().await.unwrap_or_default();
+        let folder = &self.node_context.folder;
+        let mut all = Vec::new();
+        for (name, app) in view.apps().filter(|(name, _)| folder.join(name.as_str()).exists()) {
+            let databases =
+                app.definition.database.values().map(|it| path_of(folder, name, &it.path));
+            all.extend(databases.filter_map(|it| Some(it.parent()?.to_owned())));
+            all.extend(app.definition.files.iter().map(|it| path_of(folder, name, it)));
+            all.extend(["database", "past"].map(|it| folder.join(name.as_str()).join(it)));
+        }
+        all
     }
 
     /// Returns the application's directories, if it is stopped or this node is one of its standbys.

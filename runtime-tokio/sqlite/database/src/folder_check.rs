@@ -82,6 +82,14 @@ fn gap_after(items: &[ChangeFile]) -> Option<u64> {
 }
 
 impl Folder {
+    /// Returns whether the state after `state` is missing, although later ones exist.
+    #[doc(hidden)]
+    pub fn has_gap_after(&self, state: u64) -> Result<bool, Error> {
+        // One listing may overlap with a compaction.
+        let look = || self.items().map(|items| gap_after(&items) == Some(state));
+        Ok(look()? && look()?)
+    }
+
     /// Removes the `damaged` files, and then as many others as leaves the states without a gap:
     /// those before the next snapshot, or else those after the gap.
     pub fn discard(&self, damaged: &[PathBuf]) -> Result<(), Error> {
@@ -129,6 +137,9 @@ mod tests {
         let Err(Error::BadChange { path, .. }) = FolderCheck::new(&folder).unwrap().step() else {
             panic!("the damage was not found");
         };
+        fs::remove_file(&path).unwrap();
+        assert_eq!(folder.has_gap_after(4).unwrap(), index == 5);
+        fs::write(&path, "damaged").unwrap();
         folder.discard(&[path]).unwrap();
         assert!(FolderCheck::new(&folder).unwrap().step().is_ok());
         folder.states().unwrap().into_iter().map(|(number, _)| number).collect()

@@ -31,6 +31,11 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which a start checks whether a standby's extraction has stopped.
 const LOCK_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Maximum number of steps that follow at once when one has found damage.
+const SURVEY_STEPS: usize = 256;
+/// Maximum number of further damaged files that are named.
+const MAX_ALSO_DAMAGED: usize = 60;
+
 /// The only writer of a file archive. After an error it must be dropped.
 #[derive(Debug)]
 pub struct Archiver {
@@ -42,6 +47,8 @@ pub struct Archiver {
     /// The first file that had disappeared while the program was stopped, their number, and the time.
     missing: Option<(Path, usize, Instant)>,
     cursor: Cursor,
+    /// The first of the files that a pass did not reach, because damage has ended it.
+    unverified: Option<Path>,
     /// Keeps a standby's extraction away from the program's directories.
     _lock: standby::Lock,
     /// When the writers were last searched, and whether a file has changed since.
@@ -110,6 +117,7 @@ impl Archiver {
             unsettled: None,
             missing: None,
             cursor: Cursor::default(),
+            unverified: None,
             _lock: lock,
             search: (None, false),
         };
@@ -226,10 +234,29 @@ impl Archiver {
     /// [`start`](Self::start) restores a damaged file.
     #[doc(hidden)]
     pub fn verify(&mut self, index: u64) -> Verified {
+        let mut all = self.verify_step(index);
+        if all.damaged.is_none() {
+            return all;
+        }
+        // The program is stopped next, which ends the pass. One restart must repair all files.
+        for _ in 0..SURVEY_STEPS {
+            let Some(index) = all.next else { return all };
+            let step = self.verify_step(index);
+            all.bytes += step.bytes;
+            all.next = step.next;
+            all.also_damaged.extend(step.damaged);
+            all.also_damaged.truncate(MAX_ALSO_DAMAGED);
+        }
+        self.unverified = all.next.take().map(|_| self.cursor.path.clone());
+        all
+    }
+
+    fn verify_step(&mut self, index: u64) -> Verified {
         let mut chunks = Vec::new();
         let is_damaged = |file: &File, path: &Path, entry: &Entry, chunk| {
             let is_unwritten = || file.metadata().map(|it| self.local.is_unwritten(&it, entry));
-            if !differs(file, entry, chunk)
+            if self.local.damage.affects(entry)
+                || !differs(file, entry, chunk)
                 || !is_unwritten()?
                 || self.tracker.is_pending(path)
                 || is_mapped(file)?
@@ -303,9 +330,12 @@ impl Archiver {
     /// As for [`capture`](Self::capture).
     pub fn stop(mut self, progress: Progress<'_>) -> Result<(), String> {
         self.capture(Scope::All, progress)?;
-        for entry in self.tree.values_mut().filter(|it| self.local.damage.affects(it)) {
-            // A start reads only the files whose stamps differ.
-            entry.stamp.changed_ns = 0;
+        for (path, entry) in &mut self.tree {
+            let is_unverified = self.unverified.as_ref().is_some_and(|first| path >= first);
+            if self.local.damage.affects(entry) || is_unverified && !entry.chunks().is_empty() {
+                // A start reads only the files whose stamps differ.
+                entry.stamp.changed_ns = 0;
+            }
         }
         Memo::write(&self.local.config.state, Some(self.archive.state()?.0), &self.tree)
     }

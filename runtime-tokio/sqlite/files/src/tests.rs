@@ -595,18 +595,19 @@ fn a_file_that_gives_up_its_name_replicates_no_damage() {
 #[test]
 fn stopping_a_program_for_a_repair_replicates_no_damage() {
     let pair = Pair::new();
-    pair.run("a", "echo good > table; touch -d 2001-01-01 table");
+    pair.run("a", "echo good | tee index > table; touch -d 2001-01-01 *");
     let mut archiver = pair.start("a");
     // The `chmod` gives the archive the new `ctime`, which real damage leaves alone.
-    pair.sh("a", &format!("name=table; {DAMAGE}; chmod 600 table"));
+    pair.sh("a", &format!("for name in *; do {DAMAGE}; chmod 600 $name; done"));
     archiver.capture(Scope::All, &mut |_, _| Ok(())).unwrap();
     let table = File::options().write(true).open(pair.config("a").state.join("data/table"));
-    assert!(archiver.verify(0).damaged.is_some());
+    let found = archiver.verify(0);
+    assert!(found.damaged.is_some() && found.also_damaged.len() == 1, "{found:?}");
     drop(table.unwrap());
     archiver.stop(&mut |_, _| Ok(())).unwrap();
     for node in ["a", "b"] {
         pair.start(node);
-        assert_eq!(pair.sh(node, "cat table").trim(), "good");
+        assert_eq!(pair.sh(node, "cat index table"), "good\ngood");
     }
 }
 

@@ -27,6 +27,9 @@ pub struct Verified {
     pub next: Option<u64>,
     /// A file that has changed although nothing has written to it.
     pub damaged: Option<PathBuf>,
+    /// Further such files.
+    #[serde(default)]
+    pub also_damaged: Vec<PathBuf>,
     /// A file that the disk fails to open.
     #[serde(default)]
     pub unreadable: Option<PathBuf>,
@@ -77,7 +80,7 @@ impl Damage {
 #[derive(Debug, Default)]
 pub(crate) struct Cursor {
     index: u64,
-    path: Path,
+    pub(crate) path: Path,
     chunk: usize,
 }
 

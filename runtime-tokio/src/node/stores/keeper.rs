@@ -4,9 +4,9 @@
 mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink};
+use std::fs;
+use std::io;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,10 +27,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info, info_span, warn};
 
 use super::declared::{self, Declared};
-use super::{CLOSED_FILE, DIR, Host, OPENED_FILE, Opened, StoreStatus, StoresError, directory};
+use super::{CLOSED_FILE, DIR, Host, Opened, StoreStatus, StoresError, directory};
 use crate::clock::Clock;
 use crate::disk::open_files;
-use crate::disk::{damage, files};
+use crate::disk::files;
 use crate::host::wall;
 use crate::net::rooms::{self, Rooms};
 use crate::net::{Net, TokioNet};
@@ -486,20 +486,12 @@ impl StoreReconciler {
     fn remember(&mut self, declared: &Declared) -> Result<(), StoresError> {
         let id = declared.founding.store().to_string();
         if !self.known.contains(&id) {
-            self.note(&id).map_err(|error| StoresError::Io { path: self.dir.clone(), error })?;
-            self.known.insert(id);
+            let mut known = self.known.clone();
+            known.insert(id);
+            recovery::save_known_stores(&self.home, &known)?;
+            self.known = known;
         }
         Ok(())
-    }
-
-    fn note(&self, id: &str) -> io::Result<()> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        let file = self.dir.join(OPENED_FILE);
-        damage::clear_obstacle(&file)?;
-        let mut open = OpenOptions::new().append(true).create(true).mode(0o600).open(&file)?;
-        writeln!(open, "{id}")?;
-        open.sync_all()?;
-        files::sync_parent_dir(&file)
     }
 
     /// Links each store's name to its directory, and publishes the set of open stores.

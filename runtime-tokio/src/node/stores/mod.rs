@@ -71,6 +71,8 @@ pub const FIRST: &str = "main";
 
 /// Name of the file that lists the IDs of the stores to which this node may have written.
 const OPENED_FILE: &str = ".opened";
+/// A copy of that list in the data directory, which survives the loss of all stores.
+const SPARE_OPENED_FILE: &str = "spare/stores";
 /// A store that stopped on an error is reopened at once, and the error is reported for this long.
 const FAILURE_REPORTED: Duration = Duration::from_secs(60);
 
@@ -87,13 +89,21 @@ pub fn directory(data: &Path, store: &Declared) -> PathBuf {
 /// Fails on a file system error.
 pub fn opened_before(data: &Path) -> Result<BTreeSet<String>, StoresError> {
     let path = data.join(DIR).join(OPENED_FILE);
+    let mut opened = spare_opened(data);
     match fs::read(&path) {
-        Ok(contents) => Ok(String::from_utf8_lossy(&contents).lines().map(str::to_owned).collect()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {
-            Ok(BTreeSet::new())
+        Ok(contents) => {
+            opened.extend(String::from_utf8_lossy(&contents).lines().map(str::to_owned))
         }
-        Err(error) => Err(StoresError::Io { path, error }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {}
+        Err(error) => return Err(StoresError::Io { path, error }),
     }
+    Ok(opened)
+}
+
+/// Returns the stores in the spare copy of the list, if it is intact.
+fn spare_opened(data: &Path) -> BTreeSet<String> {
+    let bytes = fs::read(data.join(SPARE_OPENED_FILE)).unwrap_or_default();
+    crate::disk::files::checked(&bytes).unwrap_or_default()
 }
 
 /// Why a secondary store could not be created, opened or archived.

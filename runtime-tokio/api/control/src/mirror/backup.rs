@@ -3,12 +3,14 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_runtime_tokio::disk::storage::FILE_NAME;
 use quorate_runtime_tokio::mirror::{Backup, BackupError, Mirror};
 
 use crate::date::{now_ms, utc};
 use crate::hosted::Hosted;
 use crate::protocol::mirror::MirrorAnswer;
 use crate::protocol::{Code, Failure};
+use crate::scrub_state::Outcome;
 
 /// The time and the folder of the latest backup, as `status` shows them.
 const LAST: &str = "reception/last-backup";
@@ -22,11 +24,21 @@ pub(crate) async fn describe_last(hosted: &Hosted) -> Option<String> {
     })
 }
 
+/// Returns a mirrored log that has lost records, which no member has supplied again.
+async fn incomplete_log(hosted: &Hosted) -> Option<String> {
+    let scrubber = hosted.scrubber.as_ref()?;
+    // The backup may have found the damage, by opening a dormant store.
+    scrubber.recheck(Outcome::Intact).await;
+    let is_log = |file: &String| file.starts_with("mirrored/") && file.ends_with(FILE_NAME);
+    scrubber.status().unrepaired().map(|it| it.file.clone()).find(is_log)
+}
+
 pub(super) async fn run(
-    data: &Path,
+    hosted: &Hosted,
     mirror: &Mirror,
     folder: &Path,
 ) -> Result<MirrorAnswer, Failure> {
+    let data = &hosted.data;
     let refused = |code, why: &str| {
         Failure::new(code, format!("cannot back up to {}: {why}", folder.display()))
     };
@@ -48,6 +60,13 @@ pub(super) async fn run(
         };
         refused(code, &error.to_string())
     })?;
+    if let Some(file) = incomplete_log(hosted).await {
+        return Err(Failure::storage(format!(
+            "the backup in {} may lack entries, because {file} is damaged: repeat it once a member \
+             of that store has connected",
+            folder.display()
+        )));
+    }
     let folder = folder.display().to_string();
     let Backup { stores, blobs, missing_blobs, .. } = backup;
     let lacks = if missing_blobs > 0 { ", without some blobs" } else { "" };

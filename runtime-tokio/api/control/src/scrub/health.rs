@@ -6,6 +6,7 @@ use crate::date::utc;
 use crate::hosted::Hosted;
 use crate::protocol::CheckDoc;
 use crate::protocol::scrub::{DamageDoc, DamageState, ScrubStatusDoc};
+use crate::scrub_state::Outcome;
 
 const NAME: &str = "scrub";
 /// Maximum number of files that the check names.
@@ -14,7 +15,7 @@ const MAX_NAMED: usize = 3;
 pub(crate) async fn examine(hosted: &Hosted, has_accepted_loss: bool) -> Option<CheckDoc> {
     let scrubber = hosted.scrubber.as_ref()?;
     if has_accepted_loss {
-        scrubber.recheck().await;
+        scrubber.recheck(Outcome::LossAccepted).await;
     }
     Some(judge(&scrubber.status()))
 }

@@ -16,7 +16,7 @@ use crate::date::now_ms;
 use crate::hosted::{Hosted, blocking};
 use crate::protocol::properties::Audit;
 use crate::protocol::scrub::{DamageDoc, DamageState, PassDoc, ScrubReportDoc};
-use crate::scrub_state::{Place, Request, Scrubber};
+use crate::scrub_state::{Outcome, Place, Request, Scrubber};
 
 /// Interval between looks at what other parts of the node have found, and at the small files.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
@@ -67,7 +67,10 @@ pub async fn serve(hosted: Hosted) -> String {
             // The client may have gone.
             Some(request) = inbox.recv() => match request {
                 Request::Pass(since_ms, answer) => drop(answer.send(task.run_pass(since_ms).await)),
-                Request::Recheck(_until_done) => task.retry().await,
+                Request::Recheck(outcome, _until_done) => {
+                    task.upkeep().await;
+                    task.retry(outcome).await;
+                }
             },
             () = sleep_until(task.deadline()) => task.tick().await,
         }
@@ -100,7 +103,7 @@ impl Task {
             self.upkeep().await;
         }
         if self.retry_at <= Instant::now() {
-            self.retry().await;
+            self.retry(Outcome::Intact).await;
         }
         if let Some(pace) = self.scrubber.pace().filter(|_| self.step_at <= Instant::now()) {
             self.continue_pass(pace).await;
@@ -132,14 +135,15 @@ impl Task {
     }
 
     /// Repeats the steps that found the files which are not yet repaired.
-    async fn retry(&mut self) {
+    async fn retry(&mut self, outcome: Outcome) {
         let open = self.scrubber.state().open.clone();
         for (file, place) in open {
             let Ok(step) = self.units.step(&place, MAX_STEP_BYTES).await else { continue };
             let is_damaged = step.findings.iter().any(|finding| self.name(&finding.file) == file);
             if !is_damaged && !step.is_recovering {
                 let is_abandoned = self.units.is_abandoned(&file);
-                let closed = self.scrubber.state().close(&file, is_abandoned, now_ms());
+                let outcome = if is_abandoned { Outcome::ApplicationRemoved } else { outcome };
+                let closed = self.scrubber.state().close(&file, outcome, now_ms());
                 self.announce(closed).await;
             }
             self.record_all(&step.findings, step.needs_restart, &place).await;
@@ -189,7 +193,7 @@ impl Task {
         self.upkeep().await;
         let deadline = Instant::now() + REPAIR_PATIENCE;
         while self.restart_for.is_none() && Instant::now() < deadline {
-            self.retry().await;
+            self.retry(Outcome::Intact).await;
             if self.scrubber.status().damage.iter().all(|it| it.state != DamageState::Repairing) {
                 break;
             }

@@ -79,6 +79,19 @@ async fn a_founder_restored_from_its_key_gets_its_store_back() {
 }
 
 #[tokio::test]
+async fn a_store_does_not_read_as_empty_after_the_loss_of_all_stores() {
+    let (mut ada, mut ben) = pair().await;
+    ada.terminate();
+    ben.terminate();
+    fs::remove_dir_all(ben.data.join("stores")).unwrap();
+    ben.start();
+    until_done(&ben, &orders(&["list"]), |done| done.code == 6).await;
+    ada.start();
+    until(&ben, &orders(&["get", "k"]), "old").await;
+    until(&ben, &orders(&["put", "k", "new"]), "").await;
+}
+
+#[tokio::test]
 async fn deleting_the_instance_file_protects_every_store() {
     let (mut ada, mut ben) = pair().await;
     lose_a_write(&mut ada, &mut ben).await;

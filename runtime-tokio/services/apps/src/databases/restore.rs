@@ -256,9 +256,15 @@ impl Drop for Paused<'_> {
 /// recorded it.
 fn state_at(folder: &Path, at_ms: u64) -> Result<Option<(u64, u64)>, String> {
     let mut timeline = history::timeline(folder, u64::MAX)?;
-    let states = Folder::beside_its_writer(folder).states().map_err(error_text)?;
+    let folder = Folder::beside_its_writer(folder);
+    let states = folder.states().map_err(error_text)?;
     // The newest files may have been lost.
     timeline.truncate(states.last().copied().unwrap_or_default());
+    if let Some(state) = timeline.state_at(&states, at_ms)
+        && folder.has_gap_after(state.0).map_err(error_text)?
+    {
+        timeline.truncate(state);
+    }
     Ok(timeline.state_at(&states, at_ms))
 }
 

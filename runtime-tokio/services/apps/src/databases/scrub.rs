@@ -111,9 +111,10 @@ impl DatabasePart {
                 let (reply, verified) = oneshot::channel();
                 watchdog.try_send((index, reply)).map_err(error_text)?;
                 let verified = verified.await.map_err(error_text)?;
-                if let Some(file) = &verified.damaged {
+                for file in verified.damaged.iter().chain(&verified.also_damaged) {
                     self.damage().found(file, "its contents differ from the archive's");
-                } else if let Some(file) = &verified.unreadable {
+                }
+                if let Some(file) = &verified.unreadable {
                     return Err(format!("cannot read {}: check its disk", file.display()));
                 }
                 Ok((verified.bytes, verified.next))

@@ -1,7 +1,9 @@
 //! Keeps a restored or rolled-back node from forking its chain in any store.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 
 use quorate_cluster::cluster;
 use quorate_node::Command;
@@ -10,23 +12,46 @@ use tracing::warn;
 
 use super::{StoreReconciler, blocking};
 use crate::disk::damage::{self, Finding, Repair};
+use crate::disk::files;
 use crate::node::NodeError;
 use crate::node::content::shelf::parse_hash;
 use crate::node::data_dir::sources::Sources;
 use crate::node::data_dir::{DataDir, secondary};
 use crate::node::stores::declared::Declared;
-use crate::node::stores::{DIR, OPENED_FILE, StoresError, directory, opened_before};
+use crate::node::stores::{
+    DIR, OPENED_FILE, SPARE_OPENED_FILE, StoresError, directory, opened_before,
+};
 
 /// Returns the stores to which the node in `home` may have written, and whether that is all of them.
 /// A damaged list is set aside, and the node then recovers it as after a restore.
 pub(super) fn known_stores(home: &Path) -> Result<(BTreeSet<String>, bool), StoresError> {
     let (known, path) = (opened_before(home)?, home.join(DIR).join(OPENED_FILE));
     if known.iter().all(|id| parse_hash(id).is_some()) {
+        if let Err(error) = save_known_stores(home, &known) {
+            warn!(%error, "cannot update both copies of the list of stores");
+        }
         return Ok((known, true));
     }
     damage::set_aside(&path).map_err(|error| StoresError::Io { path: path.clone(), error })?;
     Finding::new(&path, "it is not a list of stores", Repair::Done, "written again").report();
     Ok((BTreeSet::new(), false))
+}
+
+/// Writes the list of stores and its spare copy, unless they are current.
+pub(super) fn save_known_stores(home: &Path, known: &BTreeSet<String>) -> Result<(), StoresError> {
+    let save = |path: PathBuf, bytes: Vec<u8>| {
+        if known.is_empty() || fs::read(&path).is_ok_and(|old| old == bytes) {
+            return Ok(());
+        }
+        let folder = path.parent().expect("the file is in the data directory");
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
+        made.and_then(|()| damage::clear_obstacle(&path))
+            .and_then(|_| files::replace(&path, |_| Ok(bytes)))
+            .map_err(|error| StoresError::Io { path, error })
+    };
+    let lines = known.iter().flat_map(|id| id.bytes().chain(*b"\n"));
+    save(home.join(DIR).join(OPENED_FILE), lines.collect())?;
+    save(home.join(SPARE_OPENED_FILE), files::with_checksum(known))
 }
 
 impl StoreReconciler {
