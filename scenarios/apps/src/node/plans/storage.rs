@@ -10,6 +10,8 @@ use crate::node::system::{Damage, Deployment, Op};
 const MAX_INCIDENTS: u64 = 4;
 /// One seed in this many has interrupted repairs instead.
 const REPAIRS_EVERY: u64 = 8;
+/// One seed in this many has a takeover by a damaged replica instead.
+const TAKEOVERS_EVERY: u64 = 16;
 
 pub(super) fn node_storage(seed: u64) -> (Deployment, Plan<Op>) {
     let layouts: &[&[usize]] = &[&[3], &[3], &[3], &[3], &[3], &[3, 1]];
@@ -19,6 +21,9 @@ pub(super) fn node_storage(seed: u64) -> (Deployment, Plan<Op>) {
     let victim = rng.below(6).saturating_sub(3) as usize;
     if seed % REPAIRS_EVERY == REPAIRS_EVERY - 1 {
         return (system, interrupt_repairs(plan, victim, rng));
+    }
+    if seed % TAKEOVERS_EVERY == TAKEOVERS_EVERY - 2 {
+        return (system, damage_the_successor(plan, rng));
     }
     let span_us = plan.active.0 - SET_UP.0 - secs(5);
     for _ in 0..rng.below(MAX_INCIDENTS) {
@@ -57,4 +62,13 @@ fn interrupt_repairs(mut plan: Plan<Op>, victim: usize, rng: &mut Rng) -> Plan<O
         plan = plan.op(at.after_us(rng.below(secs(3))), victim, Op::FailPower);
     }
     plan
+}
+
+/// The primary fails while its only in-sync standby is damaged, before a scrub can notice.
+fn damage_the_successor(plan: Plan<Op>, rng: &mut Rng) -> Plan<Op> {
+    let successor = 1 + rng.below(2) as usize;
+    let at = SET_UP.after_us(secs(4));
+    plan.fault(SET_UP, Fault::crash(3 - successor).lasting(secs(4)))
+        .fault(at, Fault::crash(0).lasting(secs(15)))
+        .op(at.after_us(rng.below(secs(2))), successor, Op::Damage(0, Damage::Corrupt(PAGES - 1)))
 }
