@@ -342,6 +342,7 @@ async fn status(hosted: &Hosted) -> Result<ClusterDoc, ClusterError> {
     doc.usage = cluster.usage().await?.map(Into::into);
     if status.cluster.is_some() && !cluster.is_external() {
         condition::annotate(&mut doc, &cluster.condition().await?);
+        condition::add_leaders_view(&mut doc, hosted).await;
     }
     doc.etcd = hosted.etcd.report();
     doc.external = cluster.external().map(external::describe);

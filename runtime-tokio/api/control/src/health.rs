@@ -72,7 +72,9 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
             let id = voter.node.to_string();
             let is_silent =
                 |it: &NodeHealthDoc| it.node == id && it.state == NodeState::Unreachable;
-            voter.reachable && !nodes.iter().any(is_silent) && !sources.resources.hung.contains(&id)
+            voter.reachable
+                && !nodes.iter().any(is_silent)
+                && !sources.resources.cannot_vote.contains_key(&id)
         };
         QuorumDoc {
             voters: voters.clone().count() as u64,
@@ -135,6 +137,8 @@ impl Sources<'_> {
             if is_me { &self.status.address } else { peer.map_or(&None, |it| &it.address) };
         let scheduled = self.overview.nodes.iter().find(|doc| doc.node == id);
         let current = scheduled.filter(|_| self.overview.is_current);
+        let mut remarks = peer.map(PeerDoc::remarks).unwrap_or_default();
+        remarks.extend(self.resources.cannot_vote.get(id).map(|why| (*why).to_owned()));
         NodeHealthDoc {
             node: id.to_owned(),
             name: self.aliases.get(id).cloned(),
@@ -148,7 +152,7 @@ impl Sources<'_> {
             labels: scheduled.iter().flat_map(|doc| &doc.labels).map(ToString::to_string).collect(),
             apps: current.map(|doc| doc.apps.clone()).unwrap_or_default(),
             resources: self.resources.usage.get(id).copied(),
-            remarks: peer.map(PeerDoc::remarks).unwrap_or_default(),
+            remarks,
         }
     }
 }

@@ -45,6 +45,7 @@ pub mod mounts;
 pub mod names;
 mod naming;
 mod nodes;
+mod peer_reports;
 mod pipeline;
 #[doc(hidden)]
 pub mod planted;
@@ -65,6 +66,7 @@ mod store;
 pub mod stores;
 pub mod token;
 pub mod traces;
+mod volumes;
 pub mod writing;
 mod zone;
 

@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use quorate_core::apps::artifact::is_placeholder;
 use tar::{Archive, Builder, EntryType, Header};
 
+pub(crate) mod checksums;
 pub(crate) mod placeholders;
 mod virtualenv;
 pub(crate) mod writes;

@@ -1,7 +1,9 @@
 //! What a node provides before it starts a program: the artifact's files, and the secrets.
 //!
 //! An artifact is extracted anew once in each run of the node, from the blob that the store verifies, and
-//! again if its files have changed or its program keeps failing. So they need neither an fsync nor a scrubber.
+//! again if its files have changed or are damaged, or its program keeps failing. So they need no fsync.
+
+pub(crate) mod scrub;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -20,11 +22,14 @@ use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::task;
 use quorate_secrets::Value;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use crate::artifact::checksums::Checksums;
 use crate::artifact::{Census, writes};
 use crate::backend::find_user;
+use crate::databases::damage::DamageReporter;
 use crate::databases::path_of;
 use crate::executable::{self, Defect};
 use crate::libraries::Libraries;
@@ -95,7 +100,7 @@ struct Extracted {
     /// The one that the program was last started from.
     started: Option<String>,
     /// What each had after its extraction.
-    censuses: BTreeMap<String, Census>,
+    censuses: BTreeMap<String, (Census, Arc<Checksums>)>,
     /// The time of the last start, and the number of quick restarts that led up to it.
     restarts: Option<(Instant, u32)>,
     /// When a standby may next compare the files with their census.
@@ -119,7 +124,7 @@ impl Extracted {
         {
             return true;
         }
-        let Some(census) = self.censuses.get(digest).copied() else { return false };
+        let Some(&(census, _)) = self.censuses.get(digest) else { return false };
         let directory = directory.to_owned();
         let is_intact = spawn_blocking(move || census.matches(&directory)).await.unwrap_or(false);
         self.compare_at = Some(began + began.elapsed() * COMPARISON_DUTY_CYCLE);
@@ -138,6 +143,8 @@ pub(crate) struct Provisions {
     pub(crate) folder: PathBuf,
     pub(crate) libraries: Libraries,
     artifacts: Arc<Mutex<BTreeMap<Name, Arc<tokio::sync::Mutex<Extracted>>>>>,
+    /// The directories in which the scrubber has found damage.
+    damaged: watch::Sender<BTreeMap<Name, (PathBuf, DamageReporter)>>,
     /// The secrets with which each program was last started.
     secrets: Arc<Mutex<BTreeMap<Name, BTreeMap<SecretName, Value>>>>,
 }
@@ -149,6 +156,7 @@ impl Provisions {
             folder,
             libraries: Libraries::default(),
             artifacts: Arc::default(),
+            damaged: watch::Sender::default(),
             secrets: Arc::default(),
         }
     }
@@ -321,12 +329,21 @@ impl Provisions {
                 || extracted.started.as_ref() == Some(&digest);
             let starts = purpose == Purpose::Start;
             let keeps_failing = starts && extracted.note_start();
+            let damaged =
+                this.damaged.borrow().get(&app).cloned().filter(|_| purpose != Purpose::Deploy);
             let is_usable = is_current
+                && damaged.is_none()
                 && !keeps_failing
                 && into.exists()
                 && extracted.is_intact(&digest, &into, purpose).await;
             if !is_usable {
                 this.extract(&app, &digest, &into, &mut extracted).await?;
+            }
+            if let Some((_, damage)) = damaged {
+                // The damage may have been in an earlier version.
+                extracted.censuses.retain(|it, _| *it == digest);
+                this.damaged.send_modify(|all| drop(all.remove(&app)));
+                damage.repaired(u64::MAX);
             }
             extracted.digests.retain(|it| *it != digest);
             extracted.digests.push(digest.clone());
@@ -393,7 +410,7 @@ impl Provisions {
             artifact::unpack(BufReader::new(File::open(&archive)?), &into)?;
             fs::remove_file(archive)?;
             writes::mark_extracted(&into)?;
-            Census::of(&into)
+            Ok((Census::of(&into)?, Arc::new(Checksums::of(&into)?)))
         };
         extracted.censuses.insert(digest.to_owned(), blocking(unpack).await?);
         Ok(())

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_core::apps::record::{App, State};
 use quorate_core::apps::replicas::may_extract;
+use quorate_core::apps::words::Name;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
@@ -12,6 +13,7 @@ use crate::databases::damage::{Damage, DamageReporter};
 use crate::databases::scrub::{ClosedReplica, DatabasePart, Progress};
 use crate::databases::{directories, error_text, path_of};
 use crate::handle::Apps;
+use crate::provision::scrub::ArtifactPart;
 use crate::registry::Registry;
 use crate::standby_files::Extracted;
 use crate::zones::StandbyScrubber;
@@ -37,6 +39,7 @@ pub struct Scrubbed {
 
 /// Files that are verified in sequence.
 enum Part {
+    Artifact(ArtifactPart),
     Database(DatabasePart),
     Extracted(Extracted),
     Standby(StandbyScrubber),
@@ -45,6 +48,7 @@ enum Part {
 impl Part {
     fn damage(&self) -> DamageReporter {
         match self {
+            Part::Artifact(it) => it.damage.clone(),
             Part::Database(it) => it.damage(),
             Part::Extracted(it) => it.damage.clone(),
             Part::Standby(it) => it.damage.clone(),
@@ -65,6 +69,7 @@ impl Part {
 
     async fn scrub(&self, index: u64) -> Progress {
         match self {
+            Part::Artifact(it) => it.scrub(index).await,
             Part::Database(it) => it.scrub(index).await,
             Part::Extracted(it) => it.scrub(index).await,
             Part::Standby(it) => it.scrub(index).await,
@@ -111,13 +116,14 @@ impl Apps {
         self.node_context.damage.all()
     }
 
-    /// Returns the directories in which the applications on this node have their data.
+    /// Returns the directories in which the applications on this node, or `only` one, have their data.
     #[doc(hidden)]
-    pub async fn data_directories(&self) -> Vec<PathBuf> {
+    pub async fn data_directories(&self, only: Option<&Name>) -> Vec<PathBuf> {
         let view = Registry::new(self.node.cluster()).heard().await.unwrap_or_default();
         let folder = &self.node_context.folder;
         let mut all = Vec::new();
-        for (name, app) in view.apps().filter(|(name, _)| folder.join(name.as_str()).exists()) {
+        let apps = view.apps().filter(|(name, _)| only.is_none_or(|only| only == *name));
+        for (name, app) in apps.filter(|(name, _)| folder.join(name.as_str()).exists()) {
             let databases =
                 app.definition.database.values().map(|it| path_of(folder, name, &it.path));
             all.extend(databases.filter_map(|it| Some(it.parent()?.to_owned())));
@@ -144,13 +150,25 @@ impl Apps {
         })
     }
 
+    fn artifact(&self, App { definition, .. }: &App) -> Option<ArtifactPart> {
+        let directory = self.local.provisions.directory(definition)?;
+        let state = self.local.reports.borrow().get(&definition.name).map(|it| it.state);
+        Some(ArtifactPart {
+            provisions: self.local.provisions.clone(),
+            definition: Box::new(definition.clone()),
+            damage: self.node_context.damage.reporter(&definition.name, directory.parent()?),
+            directory,
+            is_idle: state.is_none_or(|it| it == State::StandingBy),
+        })
+    }
+
     /// Returns the parts, sorted by their names in a cursor.
     async fn parts(&self) -> Vec<(String, Part)> {
         let mut parts = Vec::new();
         // A node without a cluster has no applications.
         let view = Registry::new(self.node.cluster()).heard().await.unwrap_or_default();
         for (_, app) in view.apps().filter(|(name, _)| self.databases(name).is_empty()) {
-            let closed = ClosedReplica::parts(&self.node_context, &app.definition);
+            let closed = ClosedReplica::parts(&self.node_context, &view, app);
             parts.extend(closed.into_iter().map(|(name, it)| (name, Part::Database(it))));
         }
         for (name, app) in view
@@ -159,6 +177,11 @@ impl Apps {
         {
             let extracted = self.extracted(app);
             parts.extend(extracted.map(|it| (format!("{name}/extracted"), Part::Extracted(it))));
+        }
+        for (name, app) in view.apps() {
+            parts.extend(
+                self.artifact(app).map(|it| (format!("{name}/artifact"), Part::Artifact(it))),
+            );
         }
         for database in self.local.databases.borrow().values().flatten() {
             parts.extend(database.parts().into_iter().map(|(name, it)| (name, Part::Database(it))));

@@ -322,7 +322,7 @@ impl Steps {
         let provisions = self.provisions.clone();
         let version = crate::jobs::release_version(definition);
         let artifact = self.provisions.directory(definition).filter(|_| !cfg!(madsim));
-        let search = artifact.map(|it| writes::report(app.clone(), it, self.tell.clone()));
+        let search = artifact.clone().map(|it| writes::report(app.clone(), it, self.tell.clone()));
         let wait = async move {
             let _search = search.map(|it| AbortOnDropHandle::new(task::spawn(it)));
             let start = async {
@@ -341,7 +341,11 @@ impl Steps {
             let runs = result.is_ok();
             let _ = command_tx.send(Command::Ended { app: name.clone(), run, result }).await;
             if runs {
-                let why = provisions.redact(&name, program.ended().await);
+                let why = tokio::select! {
+                    biased;
+                    why = program.ended() => provisions.redact(&name, why),
+                    () = provisions.until_damaged(artifact) => "its artifact is damaged".to_owned(),
+                };
                 let _ = command_tx.send(Command::Broke { app: name, run, why }).await;
             }
         };

@@ -20,6 +20,9 @@ use crate::{IN_FLIGHT, blocking};
 
 /// Number of objects that one request to a bucket lists.
 const LISTED_PER_REQUEST: usize = 1_000;
+/// The bytes and the number of objects after which a check of a folder stops reading.
+const VERIFY_BYTES: u64 = 16 << 20;
+const VERIFY_OBJECTS: usize = 256;
 
 /// The changes to some databases, relative to the previous increment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +76,8 @@ pub struct IncrementWriter {
     chunks: Vec<String>,
     /// The number of calls to `exists`.
     checks: AtomicUsize,
+    /// The object that is read next, counting the chunks and then the increments.
+    cursor: AtomicUsize,
 }
 
 impl IncrementWriter {
@@ -90,8 +95,8 @@ impl IncrementWriter {
         self.repository.backend.sync(INCREMENTS).await
     }
 
-    /// Returns whether the backup is still there, and its increments 1 and `last` unless that is 0.
-    /// The chunks of a large backup are looked for only in some calls.
+    /// Returns whether the backup is still there, and its increments up to `last`. The objects of a
+    /// large backup are listed only in some calls. In a folder, each call also verifies some of them.
     ///
     /// # Errors
     ///
@@ -104,15 +109,43 @@ impl IncrementWriter {
                 return Ok(false);
             }
         }
-        let period = self.chunks.len().div_ceil(LISTED_PER_REQUEST);
+        let period = (self.chunks.len() + last as usize).div_ceil(LISTED_PER_REQUEST);
         if self.checks.fetch_add(1, Ordering::Relaxed).is_multiple_of(period) {
             let stored = backend.list(CHUNKS).await?.into_iter().filter(|it| it.bytes > 0);
             let stored: BTreeSet<String> = stored.map(|it| it.name).collect();
-            if !self.chunks.iter().all(|chunk| stored.contains(chunk)) {
+            let mut increments = self.repository.list_increments().await?;
+            increments.retain(|(id, number)| *id == self.id && *number <= last);
+            if (increments.len() as u64) < last || !self.chunks.iter().all(|it| stored.contains(it))
+            {
                 return Ok(false);
             }
         }
+        // Downloads from a bucket cost money, and it has checksums of its own.
+        if matches!(backend, Backend::Folder(_)) {
+            match self.verify_some(last).await {
+                Err(Error::Damaged(_) | Error::NotFound(_)) => return Ok(false),
+                verified => verified?,
+            }
+        }
         Ok(self.repository.ids().await?.contains(&self.id))
+    }
+
+    async fn verify_some(&self, last: u64) -> Result<(), Error> {
+        self.repository.manifest(&self.id).await?;
+        let count = self.chunks.len() + last as usize;
+        let mut bytes = 0;
+        for _ in 0..count.min(VERIFY_OBJECTS) {
+            let at = self.cursor.load(Ordering::Relaxed) % count;
+            self.cursor.store(at + 1, Ordering::Relaxed);
+            bytes += match at.checked_sub(self.chunks.len()) {
+                None => self.repository.chunk(self.chunks[at].clone()).await?.len() as u64,
+                Some(index) => self.repository.increment(&self.id, index as u64 + 1).await?.bytes(),
+            };
+            if bytes >= VERIFY_BYTES {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -134,6 +167,7 @@ impl Repository {
             salt,
             chunks,
             checks: 0.into(),
+            cursor: 0.into(),
         })
     }
 

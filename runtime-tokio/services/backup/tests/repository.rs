@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_backup::{
-    Committed, Contents, Error, Location, Manifest, Origin, Passphrase, Repository, Retention,
-    Writer,
+    Committed, Contents, Error, Increment, Location, Manifest, Origin, Passphrase, Repository,
+    Retention, Writer,
 };
 
 fn noise(seed: u8, bytes: usize) -> Vec<u8> {
@@ -250,4 +250,28 @@ fn only_complete_backups_of_the_same_series_push_out_complete_ones() {
     assert_eq!(expired(keep(1), &left_cluster), ["2"]);
     let clock_jumped = [1, 2, 3, 4, 1_000_000].map(|id| backup(id, "mesh", true));
     assert_eq!(expired(Retention::Age(Duration::from_secs(60)), &clock_jumped), ["2", "1"]);
+}
+
+#[tokio::test]
+async fn the_writer_of_increments_notices_any_lost_or_damaged_part() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = Location::Folder(directory.path().into());
+    let id = back_up(&location, b"pages").await.manifest.id;
+    let writer = Repository::open(&location, None).await.unwrap().append_to(&id).await.unwrap();
+    for number in 1..=3 {
+        writer.put(number, &Increment { at_ms: number, changes: Vec::new() }).await.unwrap();
+    }
+    let parts = ["chunks", "increments"].map(|it| files(&directory.path().join(it))).concat();
+    assert_eq!(parts.len(), 4);
+    for part in parts {
+        assert!(writer.exists(3).await.unwrap());
+        let intact = fs::read(&part).unwrap();
+        let mut flipped = intact.clone();
+        *flipped.last_mut().unwrap() ^= 1;
+        fs::write(&part, flipped).unwrap();
+        assert!(!writer.exists(3).await.unwrap(), "{part:?}");
+        fs::remove_file(&part).unwrap();
+        assert!(!writer.exists(3).await.unwrap(), "{part:?}");
+        fs::write(&part, intact).unwrap();
+    }
 }

@@ -196,13 +196,16 @@ impl Shipper {
         let verify_interval = VERIFY_INTERVAL.min(Duration::from_millis(every.0));
         let (mut chain, mut checked_at, mut due_at) = (None, Instant::now(), Instant::now());
         let mut ship_error = None;
+        let last_scrub = || self.hosted.scrubber.as_ref()?.state().status.last?.finished_ms;
+        let mut scrubbed_ms = last_scrub();
         loop {
             let began = Instant::now();
             let new = self.shared().chain.take();
             let is_new = new.is_some();
             (chain, ship_error) = (new.or(chain), ship_error.filter(|_| !is_new));
             if let Some(chain) = chain.as_mut().filter(|_| began >= due_at) {
-                let verify = checked_at.elapsed() >= verify_interval;
+                let was_scrubbed = std::mem::replace(&mut scrubbed_ms, last_scrub()) != scrubbed_ms;
+                let verify = was_scrubbed || checked_at.elapsed() >= verify_interval;
                 checked_at = if verify { began } else { checked_at };
                 let shipped = self.ship(chain, verify).await;
                 ship_error = shipped.err().map(|why| format!("changes are not shipped: {why}"));
@@ -263,6 +266,7 @@ impl Shipper {
     /// still at its location, which someone may have emptied.
     async fn ship(&self, chain: &mut Chain, verify: bool) -> Result<(), Failure> {
         if verify && !chain.writer.exists(chain.size.increments).await.map_err(failure)? {
+            warn!(app = %self.name, "the latest snapshot is damaged or incomplete: taking another");
             (chain.checksums, chain.positions, chain.pending) = (None, None, None);
             self.request_snapshot();
         }

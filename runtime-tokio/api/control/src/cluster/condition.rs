@@ -8,6 +8,7 @@ use quorate_runtime_tokio::node::cluster::{Condition, Repair, Role};
 use quorate_units::format_millis_exact;
 
 use crate::hosted::Hosted;
+use crate::peer_reports::ask_leader;
 use crate::protocol::CheckDoc;
 use crate::protocol::cluster::{ClusterDoc, TimingDoc};
 
@@ -31,6 +32,17 @@ pub(super) fn annotate(doc: &mut ClusterDoc, condition: &Condition) {
     for (node, why) in &condition.stranded {
         let member = doc.members.iter_mut().find(|member| member.node == node.to_string());
         member.into_iter().for_each(|member| member.stranded = Some(why.as_str().to_owned()));
+    }
+}
+
+/// Marks the members that only the leader knows to be stranded.
+pub(super) async fn add_leaders_view(doc: &mut ClusterDoc, hosted: &Hosted) {
+    let mut stranded = ask_leader(hosted).await.unwrap_or_default();
+    if doc.health == "whole" && !stranded.is_empty() {
+        "degraded".clone_into(&mut doc.health);
+    }
+    for member in &mut doc.members {
+        member.stranded = member.stranded.take().or(stranded.remove(&member.node));
     }
 }
 

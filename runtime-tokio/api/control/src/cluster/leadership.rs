@@ -8,6 +8,7 @@ use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Error, Read};
 use super::PROBE_KEY;
 use crate::hosted::Hosted;
 use crate::nodes::resolve_target;
+use crate::peer_reports::ask_leader;
 use crate::protocol::Failure;
 use crate::protocol::cluster::Answer;
 use crate::refusals::failure;
@@ -31,6 +32,12 @@ pub(super) async fn transfer(
         if let Some(target) = members.iter().find(|it| Some(it.node) == to && !it.reachable) {
             let target = target.node.short();
             let message = format!("{target} is unreachable: start it, or choose another voter");
+            return Err(Failure::unreachable(message));
+        }
+        let stranded = ask_leader(hosted).await.unwrap_or_default();
+        if let Some(target) = to.filter(|it| stranded.contains_key(&it.to_string())) {
+            let target = target.short();
+            let message = format!("{target} does not follow the leader: see `quorate doctor`");
             return Err(Failure::unreachable(message));
         }
         cluster.hand_over(to).await.map_err(|error| refusal(me, &error))?;

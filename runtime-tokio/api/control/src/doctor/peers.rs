@@ -9,21 +9,21 @@ use futures_util::future::join_all;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use quorate_runtime_tokio::node::cluster::{Repair, Stranded};
 use quorate_runtime_tokio::node::data_dir::disk;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 use tracing::debug;
 
 use crate::hosted::Hosted;
 use crate::lines;
+use crate::peer_reports::{ROOM, Report, StrandedMembers, ask};
 use crate::protocol::CheckDoc;
 use crate::protocol::health::ResourcesDoc;
 use crate::stores::{Store, Writability};
 
-const ROOM: &str = "health";
 /// Maximum number of members that are asked, and of requests that are answered at once.
 const MAX_NODES: usize = 16;
-const MAX_ANSWER_BYTES: u64 = 16 << 10;
 /// The time after which an answer says that the disk hangs.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -32,8 +32,29 @@ const TIMEOUT: Duration = Duration::from_millis(2_500);
 #[derive(Default)]
 pub(crate) struct Resources {
     pub(crate) usage: BTreeMap<String, ResourcesDoc>,
-    /// The nodes whose disk hangs. They are connected, but cannot vote.
-    pub(crate) hung: Vec<String>,
+    /// The nodes that are connected but cannot vote, each with the reason.
+    pub(crate) cannot_vote: BTreeMap<String, &'static str>,
+}
+
+impl Resources {
+    fn note(&mut self, stranded: StrandedMembers) {
+        let repairing = stranded.into_iter().filter(|(_, why)| why == Stranded::Repairing.as_str());
+        self.cannot_vote.extend(repairing.map(|(node, _)| (node, "it has lost records")));
+    }
+}
+
+/// Returns the stranded members that this node knows of: all if it leads, and otherwise at most itself.
+async fn own_stranded(hosted: &Hosted) -> StrandedMembers {
+    let Ok(mut condition) = hosted.node.cluster().condition().await else {
+        return StrandedMembers::new();
+    };
+    let abstains = condition.repair == Some(Repair::LostRecords);
+    condition.stranded.extend(abstains.then(|| (hosted.node.id(), Stranded::Repairing)));
+    condition
+        .stranded
+        .iter()
+        .map(|(node, why)| (node.to_string(), why.as_str().to_owned()))
+        .collect()
 }
 
 fn streams(hosted: &Hosted) -> Option<&Streams> {
@@ -63,6 +84,7 @@ async fn answer(hosted: &Hosted, peer: NodeId, mut stream: Stream) -> io::Result
     } else if hosted.node.standing(peer).await.map_err(io::Error::other)? == Some(State::Active) {
         lines::write(&mut stream, &own_failures(hosted).await).await?;
         lines::write(&mut stream, &own_resources(hosted)).await?;
+        lines::write(&mut stream, &own_stranded(hosted).await).await?;
     }
     stream.shutdown().await
 }
@@ -96,30 +118,24 @@ pub(super) async fn examine(
     names: &BTreeMap<String, String>,
     resources: &mut Resources,
 ) -> Option<CheckDoc> {
-    // The simulated operator judges each node by its own checks.
-    let streams = streams(hosted).filter(|_| !cfg!(madsim))?;
     let members = hosted.node.cluster().status().await.ok()?.members;
     let mut contacts = hosted.node.contacts().await.ok()?;
     contacts.retain(|contact| {
         contact.node != hosted.node.id()
             && members.iter().any(|it| it.node == contact.node && it.reachable)
     });
-    let asked = contacts.iter().take(MAX_NODES).map(|contact| async move {
-        let ask = async {
-            let room = format!("{}/{ROOM}", contact.address);
-            let stream = streams.open(&room, contact.node).await?;
-            let mut answer = BufReader::new(stream.take(MAX_ANSWER_BYTES));
-            let failures: Option<Vec<CheckDoc>> = lines::read(&mut answer).await?;
-            let reported: Option<ResourcesDoc> = lines::read(&mut answer).await?;
-            io::Result::Ok((contact.node, failures.unwrap_or_default(), reported))
-        };
-        timeout(TIMEOUT, ask).await.ok()?.ok()
-    });
+    let asked = contacts
+        .iter()
+        .take(MAX_NODES)
+        .map(|contact| async move { Some((contact.node, ask(hosted, contact, TIMEOUT).await?)) });
     let mut findings = Vec::new();
-    for (node, failures, reported) in join_all(asked).await.into_iter().flatten() {
-        resources
-            .hung
-            .extend(failures.iter().any(|it| it.check == "disk").then(|| node.to_string()));
+    resources.note(own_stranded(hosted).await);
+    for (node, report) in join_all(asked).await.into_iter().flatten() {
+        let Report { failures, resources: reported, stranded } = report;
+        resources.note(stranded);
+        if failures.iter().any(|it| it.check == "disk") {
+            resources.cannot_vote.insert(node.to_string(), "its disk hangs");
+        }
         resources.usage.extend(reported.map(|it| (node.to_string(), it)));
         let name =
             names.get(&node.to_string()).cloned().unwrap_or_else(|| node.short().to_string());

@@ -123,6 +123,9 @@ impl Task {
         }
         let (findings, place) = self.units.news().await;
         self.record_all(&findings, false, &place).await;
+        if self.units.has_repaired() {
+            self.retry_at = Instant::now();
+        }
         for place in self.units.suspects() {
             let is_same =
                 |open: &Place| (&open.unit, &open.cursor.item) == (&place.unit, &place.cursor.item);

@@ -30,6 +30,8 @@ pub(super) struct Units {
     journal: journal::Watcher,
     /// The id of the last damage that was taken over from the applications.
     app_damage_id: u64,
+    /// The number of their files that were last seen under repair.
+    app_repairs: usize,
     /// The units as of the start of the pass, or of this process.
     names: BTreeSet<String>,
 }
@@ -44,6 +46,7 @@ impl Units {
             files,
             journal: journal::Watcher::default(),
             app_damage_id: 0,
+            app_repairs: 0,
             names: BTreeSet::new(),
         }
     }
@@ -75,6 +78,12 @@ impl Units {
             }
         }
         (findings, Place { unit: REPAIRS.to_owned(), cursor: Cursor::default() })
+    }
+
+    /// Returns whether an application's repair has ended since the last call.
+    pub(super) fn has_repaired(&mut self) -> bool {
+        let open = self.app_damage().iter().filter(|it| !it.is_repaired).count();
+        std::mem::replace(&mut self.app_repairs, open) > open
     }
 
     /// Verifies about `budget` bytes from `place` on, and repairs what it can.
@@ -149,8 +158,8 @@ fn app_finding(damage: &Damage, view: &View) -> Finding {
         let remedy = format!("no replica is intact: `quorate app status {app}` names the backups");
         return Finding::new(&damage.file, &damage.what, Repair::Impossible, &remedy);
     }
-    if damage.needs_restore() && !damage.is_repaired {
-        let remedy = format!("no other replica has it yet: run `quorate app restore {app}` again");
+    if let Some(remedy) = damage.manual_remedy().filter(|_| !damage.is_repaired) {
+        let remedy = format!("no other replica has it yet: {remedy}");
         return Finding::new(&damage.file, &damage.what, Repair::Impossible, &remedy);
     }
     let repair = if damage.is_repaired { Repair::Done } else { Repair::Pending };

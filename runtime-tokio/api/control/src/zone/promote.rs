@@ -12,6 +12,7 @@ use crate::app::secrets;
 use crate::date::utc;
 use crate::protocol::zone::{PromoteDoc, ZoneAnswer};
 use crate::protocol::{Code, Failure};
+use crate::volumes;
 
 const NO_PROOF: &str = "a node in one of the two zones runs an older version, which cannot prove that every commit was replicated";
 
@@ -28,6 +29,18 @@ impl Zones<'_> {
         })
     }
 
+    /// The same holds if the only replica of this zone cannot be written.
+    async fn check_volumes(&self, name: &Name) -> Result<(), Failure> {
+        let view = self.registry.heard().await.map_err(|error| self.failed(name, &error))?;
+        let is_only = view.followed(name).map(|(node, _)| node).eq([self.hosted.node.id()]);
+        let Some(apps) = self.hosted.apps.as_ref().filter(|_| is_only) else { return Ok(()) };
+        let folders = apps.data_directories(Some(name)).await;
+        match volumes::find_fault(&self.hosted.data, folders, false).await {
+            Some(fault) => Err(Failure::storage(format!("nothing was changed, because {fault}"))),
+            None => Ok(()),
+        }
+    }
+
     pub(super) async fn promote(
         &self,
         name: &Name,
@@ -35,6 +48,7 @@ impl Zones<'_> {
         lossless: bool,
     ) -> Result<(), Failure> {
         self.check_secrets(name).await?;
+        self.check_volumes(name).await?;
         let promoted =
             promote_zone(&self.hosted.node, self.hosted.apps.as_ref(), name, yes, lossless);
         let unfinished = |message: String| Failure::new(Code::TimedOut, message);
@@ -87,7 +101,7 @@ fn cause(cancellation: Cancellation) -> &'static str {
         }
         Cancellation::NoProof => NO_PROOF,
         Cancellation::TimedOut => {
-            "the other zone did not complete it in time, and remains the primary zone"
+            "this zone did not get the last commits in time, so the other remains the primary zone"
         }
     }
 }

@@ -135,11 +135,9 @@ fn warning(view: &View, name: &Name, zone: &Zone, lease: Option<Duration>) -> Op
                  data would be lost, and takes over",
                 utc(since)
             ),
-            None => format!(
-                "no replica in this zone is keeping up with the primary zone. A large transfer \
-                 may be in progress; otherwise `quorate zone status {name}` shows the cause on \
-                 each node"
-            ),
+            None if !best.why.is_empty() => format!("no replica in this zone is keeping up with the primary zone: {}", best.why),
+            None => "no replica in this zone is keeping up with the primary zone. A large transfer \
+                 may be in progress, or a disk may hang: run `quorate doctor` on the replicas' nodes".to_owned(),
         });
     }
     copies().any(|copy| copy.unconfirmed || !copy.checks_proof).then(|| {

@@ -185,3 +185,56 @@ async fn the_loss_of_the_newest_history_is_found() {
     let is_found = |_: &Json| nodes[0].run(&["scrub"]).out.contains("newest changes are missing");
     nodes[0].until_shop("a scrub finds it", is_found).await;
 }
+
+#[tokio::test]
+#[ignore = "slow: runs in the nightly tier"]
+async fn damage_after_a_scrubbed_migration_reaches_no_other_replica() {
+    let nodes = three();
+    let _home = deploy(&nodes, 2).await;
+    let node = &nodes[0];
+    node.until_shop("all replicas are in sync", all_replicas_in_sync).await;
+    node.run(&["app", "stop", "shop"]).ok();
+    let state = |node: &TestNode| node.data.join("apps/shop/database/main");
+    let are_closed = |_: &Json| nodes.iter().all(|it| state(it).join("closed").exists());
+    node.until_shop("the replicas are closed", are_closed).await;
+    python(
+        "import sqlite3, sys\nsqlite3.connect(sys.argv[1]).execute('CREATE TABLE new (x)')",
+        &database(node),
+    );
+    node.run(&["scrub"]).ok();
+    damage_needle(node);
+    assert_eq!(node.run(&["scrub"]).code, 6);
+    fs::remove_dir_all(state(&nodes[2])).unwrap();
+    assert_eq!(nodes[2].run(&["scrub"]).code, 6, "a replica without its state is damaged");
+    node.run(&["app", "start", "shop"]);
+    node.until_shop("it is refused", |shop| shop.to_string().contains("had been migrated")).await;
+    fs::remove_file(database(node)).unwrap();
+    let is_repaired = |shop: &Json| {
+        let is_intact = |it: &TestNode| find_needle(it).is_some() && it.run(&["scrub"]).code == 0;
+        all_replicas_in_sync(shop) && nodes.iter().all(is_intact)
+    };
+    node.until_shop("every replica has the intact row", is_repaired).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: runs in the nightly tier"]
+async fn a_damaged_artifact_is_extracted_again_for_its_program() {
+    let nodes = cluster_of(1);
+    let home = tempfile::tempdir().unwrap();
+    let starts = home.path().join("starts");
+    let file = home.path().join("shop.toml");
+    fs::create_dir(home.path().join("build")).unwrap();
+    fs::write(home.path().join("build/price"), "100\n").unwrap();
+    let run = format!("['/bin/sh', '-c', 'cat price >> {}; exec sleep 600']", starts.display());
+    fs::write(&file, format!("name = 'shop'\nartifact = './build'\nttl = '30s'\nrun = {run}"))
+        .unwrap();
+    nodes[0].run(&["app", "apply", file.to_str().unwrap()]).ok();
+    let seen = || fs::read_to_string(&starts).unwrap_or_default();
+    nodes[0].until_shop("it runs", |_| seen() == "100\n").await;
+    let all = fs::read_dir(nodes[0].data.join("apps/shop/artifacts")).unwrap();
+    let price = all.map(|it| it.unwrap().path().join("price")).find(|it| it.exists());
+    rot(&price.unwrap(), 0, b"0");
+    assert!(nodes[0].run(&["scrub"]).out.contains("/price"));
+    nodes[0].until_shop("it restarts with the intact file", |_| seen() == "100\n100\n").await;
+    nodes[0].run(&["scrub"]).ok();
+}

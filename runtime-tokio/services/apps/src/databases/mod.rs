@@ -101,7 +101,7 @@ pub(crate) struct NodeContext {
     pub(crate) damage: DamageLog,
     pub(crate) restore_points: history::Requests,
     /// The scrubber's progress in the database of a stopped application.
-    pub(crate) closed_pass: Arc<std::sync::Mutex<quorate_database::PartialChecksum>>,
+    pub(crate) closed_pass: Arc<std::sync::Mutex<scrub::ClosedPass>>,
     pub(crate) closed_history_pass: scrub::HistoryPass,
     pub(crate) extracted_pass: scrub::ExtractedPass,
 }

@@ -3,8 +3,12 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_core::apps::definition::Definition;
-use quorate_core::replication::local::{Disk, MAX_BLOCKING_VERIFY_BYTES, expected_checksum};
+use quorate_core::apps::record::{App, View};
+use quorate_core::apps::words::Id;
+use quorate_core::apps::zone::Zone;
+use quorate_core::replication::local::{
+    Disk, Fingerprint, MAX_BLOCKING_VERIFY_BYTES, StateFile, expected_checksum,
+};
 use quorate_database::{Error, Folder, FolderCheck, PartialChecksum};
 use quorate_files::{StandbyCheck, Verified};
 use quorate_platform::fs;
@@ -22,11 +26,22 @@ use super::{
 /// Number of bytes of a log that one call verifies.
 const LOG_BYTES: u64 = 1 << 20;
 
+const DAMAGED_AT_REST: &str = "it was overwritten or damaged while its application was stopped. Do \
+    not migrate it: start the application, which repairs it or asks you to decide";
+
 /// The pass over a history that is in progress.
 pub(crate) type HistoryPass = Arc<Mutex<Option<FolderCheck>>>;
 
 /// The scrubber's pass over a standby's directories, with the application's own directory.
 pub(crate) type ExtractedPass = Arc<Mutex<Option<(PathBuf, StandbyCheck)>>>;
+
+/// The pass over a stopped application's database.
+#[derive(Debug, Default)]
+pub(crate) struct ClosedPass {
+    partial: PartialChecksum,
+    /// The file when the pass began, unless SQLite had it open.
+    file: Option<Fingerprint>,
+}
 
 /// Files that are verified in sequence.
 pub(crate) enum DatabasePart {
@@ -45,6 +60,8 @@ pub(crate) enum DatabasePart {
 pub(crate) struct ClosedReplica {
     node_context: NodeContext,
     spec: Arc<DatabaseSpec>,
+    /// Whether the registry counts it as in sync, so that it must have a log.
+    is_relied_on: bool,
 }
 
 /// The number of bytes that were read and the index at which to continue, or why nothing was.
@@ -89,7 +106,7 @@ impl DatabasePart {
                 let (pass, damage) = (Arc::clone(&it.history_pass), self.damage());
                 blocking(move || scrub_history(&folder, &pass, index, &damage)).await
             }
-            DatabasePart::Closed(ClosedReplica { node_context, spec }) => {
+            DatabasePart::Closed(ClosedReplica { node_context, spec, .. }) => {
                 let partial = Arc::clone(&node_context.closed_pass);
                 let spec = Arc::clone(spec);
                 let damage = self.damage();
@@ -98,7 +115,8 @@ impl DatabasePart {
             DatabasePart::ClosedLog(it) => {
                 let spec = Arc::clone(&it.spec);
                 let damage = self.damage();
-                blocking(move || scrub_closed_log(&spec, &damage)).await
+                let is_relied_on = it.is_relied_on;
+                blocking(move || scrub_closed_log(&spec, is_relied_on, &damage)).await
             }
             DatabasePart::ClosedHistory(it) => {
                 let folder = Folder::beside_its_writer(&it.spec.history_dir);
@@ -146,14 +164,15 @@ pub(super) async fn verify_stopped(node_context: NodeContext, spec: Arc<Database
 /// Repairing needs the other replicas, so damage is only reported.
 fn scrub_closed(
     spec: &DatabaseSpec,
-    pass: &Mutex<PartialChecksum>,
+    pass: &Mutex<ClosedPass>,
     index: u64,
     damage: &DamageReporter,
 ) -> Progress {
-    let mut partial = pass.lock().unwrap_or_else(PoisonError::into_inner);
+    let ClosedPass { partial, file } = &mut *pass.lock().unwrap_or_else(PoisonError::into_inner);
     // After a restart, the sum of the earlier pages is lost.
-    if u64::from(partial.pages) != index {
+    if u64::from(partial.pages) != index || index == 0 {
         *partial = PartialChecksum::default();
+        *file = restored::at_rest(spec);
     }
     let read = partial.advance(&spec.path);
     if let Err(Error::Io { error, path, .. }) = &read
@@ -163,27 +182,34 @@ fn scrub_closed(
         return Err(format!("cannot read {}: {error}", path.display()));
     }
     // Afterwards, so that a migration that has begun meanwhile is noticed.
-    let is_restored = restored::is_pending(spec);
-    let expected = match is_restored {
+    let expected = match restored::is_pending(spec) {
         true => restored::expected_checksum(spec)?,
-        false => expected_checksum(&spec.disk()),
+        false => expected_checksum(&spec.disk()).map(|checksum| (checksum, DAMAGED_AT_REST)),
     };
-    if let (Ok(bytes @ 1..), Some(_)) = (&read, expected) {
-        return Ok((*bytes, Some(partial.pages.into())));
+    if let Ok(bytes @ 1..) = read
+        && (expected.is_some() || file.is_some())
+    {
+        return Ok((bytes, Some(partial.pages.into())));
     }
-    let total = std::mem::take(&mut *partial).total();
-    if expected.is_some_and(|expected| read.is_err() || total != expected) {
-        let what = "it was overwritten or damaged while its application was stopped. Do not migrate \
-                    it: start the application, which repairs it or asks you to decide";
-        damage.found(&spec.path, if is_restored { restored::DAMAGED } else { what });
+    let total = std::mem::take(partial).total();
+    match (expected, *file) {
+        (Some((checksum, what)), _) if read.is_err() || total != checksum => {
+            damage.found(&spec.path, what)
+        }
+        (None, Some(file)) if read.is_ok() => restored::record_migration(spec, file, total)?,
+        _ => {}
     }
     Ok((0, None))
 }
 
-fn scrub_closed_log(spec: &DatabaseSpec, damage: &DamageReporter) -> Progress {
+fn scrub_closed_log(spec: &DatabaseSpec, is_relied_on: bool, damage: &DamageReporter) -> Progress {
+    let disk = spec.disk();
+    if is_relied_on && !disk.has_log() && !disk.has(StateFile::Reset) {
+        damage.found(&spec.folder.join(FILE_NAME), log_check::MISSING);
+        return Ok((0, None));
+    }
     let lock = fs::open(&spec.folder).map_err(error_text)?;
     lock.try_lock().map_err(error_text)?;
-    let disk = spec.disk();
     // SQLite would have replaced the sentinel.
     if disk.has_wal() && disk.has_sentinel() {
         let what = "a `-wal` file was put beside it. Do not open it: start the application first";
@@ -204,17 +230,28 @@ impl ClosedReplica {
     /// Returns the parts for the databases of an application whose replicas are not open here.
     pub(crate) fn parts(
         node_context: &NodeContext,
-        definition: &Definition,
+        view: &View,
+        App { definition, stopped, zone, .. }: &App,
     ) -> Vec<(String, DatabasePart)> {
         let specs = definition
             .database
             .keys()
             .filter_map(|name| DatabaseSpec::of(node_context, definition, name));
         let mut parts = Vec::new();
-        for spec in specs.filter(|spec| spec.folder.exists()) {
+        for spec in specs {
+            let synced = view.synced(&spec.app, &spec.name);
+            let is_relied_on = *stopped
+                && zone.as_ref().is_none_or(Zone::runs)
+                && synced.is_some_and(|it| it.members.contains(&Id(node_context.node.id())));
+            if !is_relied_on && !spec.folder.exists() {
+                continue;
+            }
             let name = format!("{}/database/{}/closed", spec.app, spec.name);
-            let replica =
-                ClosedReplica { node_context: node_context.clone(), spec: Arc::new(spec) };
+            let replica = ClosedReplica {
+                node_context: node_context.clone(),
+                spec: Arc::new(spec),
+                is_relied_on,
+            };
             if replica.spec.history_dir.exists() {
                 parts.push((format!("{name}/past"), DatabasePart::ClosedHistory(replica.clone())));
             }

@@ -137,7 +137,8 @@ impl ReplicaTask {
                 warn!(%app, %database, why, "a database replica has failed");
                 last.clone_from(&why);
             }
-            let edited = self.spec.disk().has(StateFile::Offline);
+            let edited =
+                self.spec.disk().has(StateFile::Offline) || restored::is_pending(&self.spec);
             let why = format!("{why}.{} The node retries every second", hint(&self.spec.path));
             self.report(Some(CopyReport { why, failed: true, edited, ..CopyReport::default() }));
             let _ = timeout(REOPEN_DELAY, self.until_unwanted()).await;

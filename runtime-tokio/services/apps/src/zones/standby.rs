@@ -164,9 +164,13 @@ impl Worker {
                 Request::Save(report) => {
                     let file = self.marker().join(SAVED);
                     let draft = file.with_extension("tmp");
+                    let save = move || {
+                        fs::write(&draft, encode(&report))
+                            .and_then(|()| fs::rename(&draft, &file))
+                            .map_err(error_text)
+                    };
                     // Without the file, the next start reports a replica of unknown age.
-                    let _ =
-                        fs::write(&draft, encode(&report)).and_then(|()| fs::rename(&draft, &file));
+                    let _ = blocking(save).await;
                 }
                 Request::Chown(ownership) => self.chown(ownership),
                 Request::Scrub(index, reply) => drop(reply.send(self.scrub(index).await)),
@@ -275,7 +279,8 @@ impl Worker {
         }
         self.files = files;
         // An application may have no databases.
-        fs::create_dir_all(self.marker()).map_err(error_text)
+        let marker = self.marker();
+        blocking(move || fs::create_dir_all(marker).map_err(error_text)).await
     }
 
     async fn release(&mut self, definition: &Definition) -> Result<(), String> {
