@@ -12,8 +12,11 @@ use quorate_machine::Time;
 
 use super::Class;
 
-/// The window of a connection that has not been busy lately, in bytes.
-const IDLE_BYTES: u64 = 48 << 10;
+/// The window of a connection that has not been busy lately, in bytes. Its link may have become slow,
+/// so this is about TCP's initial window.
+const IDLE_BYTES: u64 = 16 << 10;
+/// The data in flight from which more is spread over the round trip, in bytes.
+const BURST_BYTES: u64 = 48 << 10;
 /// The smallest window and the least data between two marks, in bytes. With the streams' credit, it
 /// limits the number of marks in flight.
 const MARK_BYTES: u64 = 8 << 10;
@@ -73,7 +76,7 @@ impl Pacing {
     /// Returns the time until more data may be sent, or `None` if that needs an echo.
     pub(super) fn wait_us(&self, now: Time) -> Option<u64> {
         bug!(data_in_flight_is_unlimited => return Some(0));
-        let is_burst = self.in_flight >= IDLE_BYTES;
+        let is_burst = self.in_flight >= BURST_BYTES;
         let wait_us = if is_burst { self.due_at.since_us(now.after_us(EARLY_US)) } else { 0 };
         (self.in_flight < self.window).then_some(wait_us)
     }
@@ -104,7 +107,7 @@ impl Pacing {
         }
         let bytes = core::mem::take(&mut self.unmarked);
         self.marks.push_back(Mark { sent: now, bytes, ahead: self.in_flight });
-        self.due_at = match self.in_flight >= IDLE_BYTES {
+        self.due_at = match self.in_flight >= BURST_BYTES {
             true => self.due_at.max(now).after_us(bytes * self.unloaded_us / self.window),
             false => now,
         };
@@ -122,7 +125,7 @@ impl Pacing {
         self.spare = SPARE_BYTES;
         let took_us = now.since_us(mark.sent).max(1);
         // With a large window, nothing is ahead only after a stall, which may have delayed this mark too.
-        if mark.ahead == 0 && self.window <= IDLE_BYTES || took_us < self.unloaded_us {
+        if mark.ahead == 0 && self.window <= BURST_BYTES || took_us < self.unloaded_us {
             self.unloaded_us = took_us;
         }
         let target_us = self.unloaded_us + QUEUE_US.1.min(QUEUE_US.0 + self.unloaded_us / 2);

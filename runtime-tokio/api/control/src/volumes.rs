@@ -15,7 +15,11 @@ use quorate_units::format_size;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::hosted::blocking;
+use crate::hosted::{Hosted, blocking};
+use crate::stores::{Store, visit_secondary};
+
+/// The folders that may have a volume of their own, apart from those of secondary stores and applications.
+const FOLDERS: [&str; 5] = ["content", "journal", "audit", "apps", "mirrored"];
 
 /// Time within which the volumes must complete a write.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -24,6 +28,21 @@ const PATIENCE: Duration = Duration::from_secs(2);
 static TURN: Semaphore = Semaphore::const_new(1);
 /// The folder that the holder of the turn is at.
 static CURRENT: Mutex<PathBuf> = Mutex::new(PathBuf::new());
+
+/// Returns the folders with the node's data that may have a volume of their own.
+pub(crate) async fn folders(hosted: &Hosted) -> Vec<PathBuf> {
+    let mut folders = FOLDERS.map(|name| hosted.data.join(name)).to_vec();
+    if let Some(apps) = &hosted.apps {
+        folders.extend(apps.data_directories(None).await);
+    }
+    if hosted.running {
+        let content = |store: Store| async move { Ok(store.hosted.data.join("content")) };
+        // A store that is not open has a check of its own.
+        let stores = visit_secondary(hosted, content).await.unwrap_or_default();
+        folders.extend(stores.into_iter().filter_map(|(_, folder)| folder.ok()));
+    }
+    folders
+}
 
 /// Describes the first fault of the volumes of `folders`. Little space is one if the caller `needs_space`.
 pub(crate) async fn find_fault(

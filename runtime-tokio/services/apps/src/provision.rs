@@ -101,6 +101,8 @@ struct Extracted {
     started: Option<String>,
     /// What each had after its extraction.
     censuses: BTreeMap<String, (Census, Arc<Checksums>)>,
+    /// The file that the scrubber last found deleted or emptied.
+    lost: Option<PathBuf>,
     /// The time of the last start, and the number of quick restarts that led up to it.
     restarts: Option<(Instant, u32)>,
     /// When a standby may next compare the files with their census.
@@ -124,9 +126,13 @@ impl Extracted {
         {
             return true;
         }
-        let Some(&(census, _)) = self.censuses.get(digest) else { return false };
+        let Some((census, checksums)) = self.censuses.get(digest).cloned() else { return false };
         let directory = directory.to_owned();
-        let is_intact = spawn_blocking(move || census.matches(&directory)).await.unwrap_or(false);
+        let compare = move || {
+            census.matches(&directory)
+                && !(purpose == Purpose::Start && checksums.is_evidently_damaged(&directory))
+        };
+        let is_intact = spawn_blocking(compare).await.unwrap_or(false);
         self.compare_at = Some(began + began.elapsed() * COMPARISON_DUTY_CYCLE);
         if !is_intact {
             tracing::warn!(digest, "an artifact's files have changed: extracting it again");

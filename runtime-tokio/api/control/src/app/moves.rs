@@ -61,7 +61,9 @@ impl Apps<'_> {
             );
         }
         if members.unreachable.contains(&node) {
-            return refuse("is unreachable: start it, or run this command on that node");
+            return refuse(
+                "is unreachable or does not answer: start it, or run `quorate doctor` there",
+            );
         }
         let judged = explain(&view, name).into_iter().find(|judged| judged.node == node);
         if let Some(reason) = judged.iter().flat_map(|it| &it.reasons).find(|it| it.bars) {

@@ -16,11 +16,13 @@ use crate::address;
 use crate::audit::files::Files;
 use crate::hosted::{Hosted, blocking};
 use crate::scrub_state::Place;
+use crate::volumes::{find_fault, folders};
 
 const ADDRESS: &str = "address";
 const APPS: &str = "apps";
 const AUDIT: &str = "audit";
 const JOURNAL: &str = "journal";
+const VOLUMES: &str = "volumes";
 /// No part of a pass: its step lists the damage that other parts of the node are repairing.
 const REPAIRS: &str = "repairs";
 
@@ -54,7 +56,7 @@ impl Units {
     /// Returns the start of the unit after `unit`, or of the first one.
     pub(super) async fn after(&mut self, unit: Option<&str>) -> Option<Place> {
         if unit.is_none() || self.names.is_empty() {
-            let own = [ADDRESS, APPS, AUDIT, JOURNAL].map(String::from);
+            let own = [ADDRESS, APPS, AUDIT, JOURNAL, VOLUMES].map(String::from);
             self.names = self.files.units().await.into_iter().chain(own).collect();
         }
         let from = unit.map_or(Bound::Unbounded, Bound::Excluded);
@@ -126,6 +128,7 @@ impl Units {
                 blocking(move || Files::of(&data).scrub(day)).await
             }
             JOURNAL => journal::step(&self.hosted, cursor, budget).await,
+            VOLUMES => check_volumes(&self.hosted).await,
             REPAIRS => {
                 let mut findings = Vec::from_iter(journal::unrepaired(&self.hosted).await);
                 let damage = self.app_damage();
@@ -151,6 +154,16 @@ impl Units {
     }
 }
 
+/// A hung or failed volume may have served the pass from its cache.
+async fn check_volumes(hosted: &Hosted) -> io::Result<Step> {
+    let look = async || find_fault(&hosted.data, folders(hosted).await, false).await;
+    // The result stands until the next pass, so one slow write must not count.
+    match look().await.and(look().await) {
+        Some(fault) => Err(io::Error::other(fault)),
+        None => Ok(Step::default()),
+    }
+}
+
 fn app_finding(damage: &Damage, view: &View) -> Finding {
     let app = &damage.app;
     let mut databases = view.app(app).into_iter().flat_map(|it| it.definition.database.keys());
@@ -167,7 +180,7 @@ fn app_finding(damage: &Damage, view: &View) -> Finding {
         || damage.file.parent().is_some_and(|it| it.ends_with("past"));
     let remedy = match is_history {
         _ if !damage.is_repaired && view.app(app).is_some_and(|it| it.stopped) => {
-            &format!("it is repaired at `quorate app start {app}`")
+            &format!("its repair begins at `quorate app start {app}`")
         }
         true => "removed, so its times can no longer be restored on this node",
         false if damage.is_repaired => "rebuilt from an intact copy",

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quorate_core::apps::definition::Definition;
 
 use super::{Provisions, Purpose, blocking, lock};
+use crate::artifact::checksums::is_gone;
 use crate::databases::damage::DamageReporter;
 use crate::databases::error_text;
 use crate::databases::scrub::Progress;
@@ -26,15 +27,18 @@ impl ArtifactPart {
         let shared = lock(&provisions.artifacts).get(&definition.name).cloned();
         // Without checksums, the files are extracted again before they are used.
         let Some(shared) = shared else { return Ok((0, None)) };
-        let extracted = shared.lock().await;
+        let mut extracted = shared.lock().await;
         let known = definition.artifact_digest().and_then(|it| extracted.censuses.get(it));
         let Some((_, checksums)) = known else { return Ok((0, None)) };
         let checksums = Arc::clone(checksums);
+        let repaired = extracted.lost.clone();
         let root = directory.clone();
-        let step =
-            blocking(move || Ok(checksums.verify(&root, index))).await.map_err(error_text)?;
+        let step = blocking(move || Ok(checksums.verify(&root, index, repaired.as_deref())))
+            .await
+            .map_err(error_text)?;
         if let Some(file) = &step.damaged {
-            damage.found(file, "its contents differ from the artifact's");
+            damage.found(file, "it is missing, or differs from the artifact's");
+            extracted.lost = Some(file.clone()).filter(|it| is_gone(it));
             let entry = (directory.clone(), damage.clone());
             provisions.damaged.send_modify(|all| drop(all.insert(definition.name.clone(), entry)));
             drop(extracted);
