@@ -14,6 +14,10 @@ pub(super) const RECORD_HEADER_BYTES: usize = 24;
 /// Alignment of records, in bytes.
 const ALIGN: usize = 8;
 
+/// No group has this many records. Without this bound, a search through incompressible data would take
+/// some of it for long records, and spend minutes on their checksums.
+const MAX_GROUP_RECORDS: u64 = 1 << 32;
+
 /// The valid prefix of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ValidPrefix {
@@ -65,7 +69,7 @@ fn decode_record(bytes: &[u8]) -> Option<Record<'_>> {
     let end = RECORD_HEADER_BYTES.checked_add((sum_and_length >> 32) as usize)?;
     // Do the cheap checks first, because recovery calls this at every offset.
     let length = end.next_multiple_of(ALIGN);
-    if durable > position || length > bytes.len() {
+    if position.checked_sub(durable)? >= MAX_GROUP_RECORDS || length > bytes.len() {
         return None;
     }
     let sound = crc32fast::hash(&bytes[4..end]) == sum_and_length as u32;
@@ -117,11 +121,36 @@ pub(super) fn records(bytes: Bytes, first: u64) -> Vec<(u64, Bytes)> {
 /// Returns whether `bytes` contains a valid record that was written after the record at `position`
 /// became durable. `bytes` must start at an aligned offset.
 pub(super) fn shows_durable(bytes: &[u8], position: u64) -> bool {
-    let offsets = (0..bytes.len()).step_by(ALIGN);
-    offsets.filter_map(|at| decode_record(&bytes[at..])).any(|record| record.durable > position)
+    let mut at = 0;
+    while at < bytes.len() {
+        at += match decode_record(&bytes[at..]) {
+            Some(record) if record.durable > position => return true,
+            Some(record) => record.length,
+            None => ALIGN,
+        };
+    }
+    false
 }
 
 /// Returns whether `bytes` is all zeros, which means that no record was written there.
 pub(super) fn is_blank(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| *byte == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_passes_over_intact_records_and_implausible_headers() {
+        let record = |position, durable, bytes: &[u8]| {
+            let mut out = Vec::new();
+            encode_record(position, durable, bytes, &mut out);
+            out
+        };
+        let later = record(9, 9, b"later");
+        assert!(shows_durable(&[&[0xff; 16], &later[..]].concat(), 5));
+        assert!(!shows_durable(&record(1, 1, &later), 5), "a value is not a record");
+        assert!(!shows_durable(&record(u64::MAX, 9, b""), 5));
+    }
 }
