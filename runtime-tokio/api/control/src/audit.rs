@@ -14,7 +14,10 @@ use std::time::{Duration, Instant};
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::data_dir::home_of;
+use quorate_runtime_tokio::task;
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::date::now_ms;
@@ -42,6 +45,14 @@ const DENIAL_INTERVAL: Duration = Duration::from_secs(600);
 const MAX_DENIALS: usize = 50;
 /// Maximum length of a field, in characters.
 const MAX_FIELD_CHARS: usize = 512;
+
+/// Time for which a running node delays a request until its record is durable.
+const WRITE_PATIENCE: Duration = Duration::from_secs(2);
+/// Maximum number of records that wait longer. Each occupies a thread.
+const MAX_OVERDUE: usize = 64;
+
+/// Has one permit less for each such record.
+static OVERDUE: Semaphore = Semaphore::const_new(MAX_OVERDUE);
 
 tokio::task_local! {
     static INITIATOR: Option<Arc<Initiator>>;
@@ -178,7 +189,7 @@ impl Pending {
         Pending { data: hosted.data.clone(), record: Some(record) }
     }
 
-    async fn finish(mut self, failure: Option<&Failure>) {
+    async fn finish(mut self, failure: Option<&Failure>, is_running: bool) {
         if let Some(record) = &mut self.record {
             record.error = failure.map(|it| it.code);
             match failure {
@@ -187,17 +198,36 @@ impl Pending {
                 Some(_) => record.outcome = "failed".into(),
             }
         }
-        let _ = spawn_blocking(move || drop(self)).await;
+        if OVERDUE.available_permits() == 0 {
+            return;
+        }
+        // The write logs its own errors.
+        let mut written = spawn_blocking(move || self.write());
+        if !is_running {
+            drop(written.await);
+        } else if timeout(WRITE_PATIENCE, &mut written).await.is_err() {
+            warn!("an audit record is delayed, because its disk hangs or is overloaded");
+            let overdue = OVERDUE.try_acquire();
+            task::spawn(async move { drop((written.await, overdue)) });
+        }
     }
-}
 
-impl Drop for Pending {
-    fn drop(&mut self) {
+    fn write(&mut self) {
         if let Some(record) = self.record.as_mut().filter(|it| it.outcome != "succeeded") {
             record.subject = abbreviate(&record.subject);
         }
         if let Err(error) = Files::of(&self.data).append(self.record.take().as_slice()) {
             warn!(%error, "cannot write to the audit log");
+        }
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        if OVERDUE.available_permits() == MAX_OVERDUE {
+            self.write();
+        } else if let Some(AuditRecord { action, .. }) = &self.record {
+            warn!(action, "an audit record is lost, because its disk hangs");
         }
     }
 }
@@ -214,7 +244,7 @@ pub(super) async fn around<T>(
     let done = work.await;
     audit.into_iter().for_each(|audit| line(audit, done.as_ref().err()));
     if let Some(pending) = pending {
-        Box::pin(pending.finish(done.as_ref().err())).await;
+        Box::pin(pending.finish(done.as_ref().err(), hosted.running)).await;
     }
     done
 }

@@ -56,23 +56,19 @@ async fn upload(data: &Path, source: &Path, definition: &mut Definition) -> Resu
     definition.artifact = Some(format!("{DIGEST_PREFIX}{digest}"));
     let key = Blob(format!("{}{digest}", key_prefix(&definition.name)).into_bytes());
     let mut session = Session::open_soon(data, true).await?;
-    // Reading its last byte shows that the blob is still there, and not only its key.
-    let length = archive.metadata().map_or(0, |it| it.len());
-    if !is_stored(&mut session, key.clone(), length).await {
+    if !is_stored(&mut session, key.clone()).await {
         session.put_long(key, &mut pieces_of(archive)).await?;
     }
     session.close().await
 }
 
-async fn is_stored(session: &mut Session, key: Blob, length: u64) -> bool {
+/// Reads the whole blob, since a deploy is how its only copy is repaired.
+async fn is_stored(session: &mut Session, key: Blob) -> bool {
     let Ok(Some(Reply::Item(item))) = session.last_reply(Request::Get { key }).await else {
         return false;
     };
     let ValueDoc::Register(reference) = item.value else { return false };
-    session
-        .last_reply(Request::GetLong { reference, from: length.saturating_sub(1), to: None })
-        .await
-        .is_ok()
+    session.last_reply(Request::GetLong { reference, from: 0, to: None }).await.is_ok()
 }
 
 /// Returns when the application's latest release command began.

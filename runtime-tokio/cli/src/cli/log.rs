@@ -4,6 +4,7 @@
 //! top-level keys next to the message, and `node` is always present. Stored data is escaped, so it
 //! cannot forge a log line.
 
+mod queue;
 mod stderr;
 
 use std::fmt::{self, Debug};
@@ -26,7 +27,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use quorate_control::protocol::Failure;
 use stderr::LogWriter;
-pub(super) use stderr::copy_to;
+pub(super) use stderr::{copy_to, flush};
 
 /// The id of the node that this process runs, once it is known.
 static NODE: OnceLock<String> = OnceLock::new();
@@ -120,7 +121,7 @@ pub(super) fn start(wanted: LogConfig) -> Result<(), Failure> {
 }
 
 fn dropped_message(count: u64) -> String {
-    format!("{count} log lines were dropped, because standard error was not read")
+    format!("{count} log lines were dropped, because standard error was not read or its disk hung")
 }
 
 /// Sets the node id that all later JSON log lines include.

@@ -124,12 +124,14 @@ pub fn main() -> ExitCode {
     }
     let runs_another = matches!(cli.command, Command::Leader(_) | Command::Lock(_));
     let result = run_and_restart(&cli);
+    log::flush();
     if runs_another {
         signals::end_if_interrupted();
     }
     result.unwrap_or_else(|failure| {
         if is_logged_elsewhere(&cli.command) {
             tracing::error!("{failure}");
+            log::flush();
         }
         exit(&failure, json)
     })

@@ -40,7 +40,9 @@ pub(super) async fn run(data: &Path, output: &mut Output) -> Result<(), Failure>
     output.end()?;
     match (left, skipped) {
         (0, 0) => Ok(()),
-        (0, _) => Err(Failure::failed("some files could not be read: see the node's log")),
+        (0, _) => Err(Failure::failed(
+            "some files could not be read: see `quorate doctor` and the node's log",
+        )),
         _ => {
             let message = format!("files that are still damaged: {left}; the node keeps trying");
             Err(Failure::storage(message))

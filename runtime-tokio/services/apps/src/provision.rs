@@ -68,7 +68,9 @@ pub(crate) enum Purpose {
 pub(crate) enum ProvisionError {
     #[error("its artifact is not in this node's store: apply the definition file again")]
     Missing,
-    #[error("cannot fetch its artifact: {0}")]
+    #[error(
+        "cannot fetch its artifact: {0}. If no node has it intact, apply the definition file again"
+    )]
     Fetch(Box<NodeError>),
     #[error(
         "its artifact does not have the digest in the definition: apply the definition file again"

@@ -92,7 +92,7 @@ pub fn opened_before(data: &Path) -> Result<BTreeSet<String>, StoresError> {
     let mut opened = spare_opened(data);
     match fs::read(&path) {
         Ok(contents) => {
-            opened.extend(String::from_utf8_lossy(&contents).lines().map(str::to_owned))
+            opened.extend(String::from_utf8_lossy(&contents).lines().map(str::to_owned));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {}
         Err(error) => return Err(StoresError::Io { path, error }),

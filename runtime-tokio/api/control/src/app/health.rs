@@ -36,6 +36,7 @@ pub(super) struct Members {
     /// This node's applications, which know their leases from other zones.
     apps: Option<quorate_app_host::Apps>,
     round_trip_ms: u64,
+    farthest: Option<NodeId>,
 }
 
 impl Members {
@@ -44,8 +45,10 @@ impl Members {
         let members = status.map(|status| status.members).unwrap_or_default();
         let unreachable = members.iter().filter(|member| !member.reachable);
         let condition = hosted.node.cluster().condition().await.ok();
+        let round_trip_us = condition.and_then(|it| it.round_trip_us);
         Members {
-            round_trip_ms: condition.and_then(|it| it.round_trip_us).unwrap_or(0) / 1_000,
+            farthest: crate::cluster::condition::farthest_voter(hosted, round_trip_us).await,
+            round_trip_ms: round_trip_us.unwrap_or(0) / 1_000,
             apps: hosted.apps.clone(),
             all: members.iter().map(|member| member.node).collect(),
             unreachable: unreachable.map(|member| member.node).collect(),
@@ -129,18 +132,20 @@ pub(super) fn assess(
             "the move to {target} is not in effect, because that node is unreachable"
         ));
     }
-    warnings.extend(removed_places(app, members).chain(short_ttl(app, members)));
+    warnings.extend(removed_places(app, members).chain(short_ttl(app, members, names)));
     warnings.extend(deployment::warnings(view, names, &app.definition, &doc.deployment));
     doc.warnings = warnings;
     doc
 }
 
-fn short_ttl(app: &App, Members { round_trip_ms, .. }: &Members) -> Option<String> {
+fn short_ttl(app: &App, members: &Members, names: &NodeNames) -> Option<String> {
+    let Members { round_trip_ms, farthest, .. } = members;
     let is_short = app.definition.ttl.0 < MIN_TTL_ROUND_TRIPS * round_trip_ms;
     (is_short && app.definition.mode != Mode::Pool).then(|| {
+        let voter = farthest.map_or("a voter".to_owned(), |it| names.node(it));
         format!(
-            "at a round trip of {round_trip_ms} ms its lease cannot be renewed in time: raise `ttl` \
-             as `quorate doctor` advises"
+            "the round trip to {voter} is {round_trip_ms} ms, so its lease cannot be renewed in time \
+             whenever that link is needed: fix the link, or raise `ttl` as `quorate doctor` advises"
         )
     })
 }

@@ -399,8 +399,8 @@ async fn document(
             };
             let message = format!(
                 "this node has no history of `{database}` for that time: the node was down or out \
-                 of sync, the application was stopped, or the clock was \
-                 stepped{closest}{elsewhere}"
+                 of sync, its disk was full, hung or damaged, the application was stopped, or the \
+                 clock was stepped{closest}{elsewhere}"
             );
             Failure::not_found(message)
         }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use quorate_app_host::registry::Registry;
 use quorate_core::hooks::PARTING_PERCENT;
-use quorate_runtime_tokio::node::cluster::{Condition, Repair, Role};
+use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::node::cluster::{Condition, Repair, Role, Seat};
 use quorate_units::format_millis_exact;
 
 use crate::hosted::Hosted;
@@ -14,6 +15,8 @@ use crate::protocol::cluster::{ClusterDoc, TimingDoc};
 
 /// The longest random delay that a voter adds to its election timeout, in microseconds.
 const STAGGER_US: u64 = 120_000;
+/// The round trip from which a link is named, in microseconds.
+const FAR_US: u64 = 50_000;
 /// The round trips of an election, and of the renewal that follows it.
 const ROUND_TRIPS: u64 = 4;
 /// The part of a `ttl` for which a holder can wait for a leader. It renews after a third, leaves 10 %
@@ -53,7 +56,7 @@ pub(crate) async fn examine(hosted: &Hosted, names: &BTreeMap<String, String>) -
     repairs(&condition, names)
         .into_iter()
         .chain(replay)
-        .chain([timing(hosted, &condition).await])
+        .chain([timing(hosted, &condition, names).await])
         .collect()
 }
 
@@ -87,10 +90,28 @@ pub(crate) fn repairs(condition: &Condition, names: &BTreeMap<String, String>) -
     (!findings.is_empty()).then(|| CheckDoc::warn("members", findings.join("; ")))
 }
 
-async fn timing(hosted: &Hosted, condition: &Condition) -> CheckDoc {
+/// Returns the voter to which this node has the longest round trip, if that explains the cluster's.
+pub(crate) async fn farthest_voter(hosted: &Hosted, round_trip_us: Option<u64>) -> Option<NodeId> {
+    let round_trip_us = round_trip_us.filter(|it| *it >= FAR_US)?;
+    let mut voters = hosted.node.cluster().status().await.ok()?.members;
+    voters.retain(|it| it.seat != Seat::Learner);
+    let (mut peers, _) = hosted.node.peers().await.ok()?;
+    peers.retain(|peer| voters.iter().any(|it| it.node == peer.node));
+    let farthest = peers.iter().max_by_key(|it| it.rtt_us)?;
+    (farthest.rtt_us? >= round_trip_us / 4).then_some(farthest.node)
+}
+
+async fn timing(
+    hosted: &Hosted,
+    condition: &Condition,
+    names: &BTreeMap<String, String>,
+) -> CheckDoc {
     let Condition { election_timeout_us, heartbeat_us, round_trip_us, .. } = *condition;
+    let link = farthest_voter(hosted, round_trip_us).await.map_or_else(String::new, |node| {
+        format!(" to {}", names.get(&node.to_string()).cloned().unwrap_or(node.short().to_string()))
+    });
     let measured = format!(
-        "the election timeout is {}, at a round trip of {}",
+        "the election timeout is {}, at a round trip of {}{link}",
         format_millis_exact(election_timeout_us.div_ceil(1_000)),
         round_trip_us.map_or("unknown length".into(), |us| format_millis_exact(us.div_ceil(1_000)))
     );

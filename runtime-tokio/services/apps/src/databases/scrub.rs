@@ -194,7 +194,7 @@ fn scrub_closed(
     let total = std::mem::take(partial).total();
     match (expected, *file) {
         (Some((checksum, what)), _) if read.is_err() || total != checksum => {
-            damage.found(&spec.path, what)
+            damage.found(&spec.path, what);
         }
         (None, Some(file)) if read.is_ok() => restored::record_migration(spec, file, total)?,
         _ => {}
