@@ -111,6 +111,8 @@ pub async fn wipe(world: &World, host: Host, keeps_key: bool) {
         "# {name} gets an empty disk{}",
         if keeps_key { ", and its saved key" } else { "" }
     ));
+    // A killed process keeps its ports until the simulator has dropped all of its tasks.
+    tokio::time::sleep(Duration::from_millis(1)).await;
     fs::rename(&key, "saved.key").expect("the node has a key");
     fs::remove_dir_all(name).expect("the data directory exists");
     if keeps_key {
