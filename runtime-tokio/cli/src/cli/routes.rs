@@ -10,10 +10,13 @@ const LOCAL: &str = "up, etcd, mirror serve, dev, demo, init, config, shell, sim
     backup list, backup verify, backup delete, store snapshot, rollout keys, rollout sign, \
     rollout rollback, rollout publish, rollout verify, proof verify, key protect, reg import";
 
+/// This has the node write to any path, which no caller from the network may do.
+const SOCKET_ONLY: &str = "mirror backup";
+
 fn without_route(parent: &Command, path: &str) -> Vec<String> {
     let check = |command: &Command| {
         let path = format!("{path}{}", command.get_name());
-        let mut known = quorate_http::commands().chain(LOCAL.split(", "));
+        let mut known = quorate_http::commands().chain(LOCAL.split(", ")).chain([SOCKET_ONLY]);
         match known.any(|it| it == path) {
             true => Vec::new(),
             false if command.has_subcommands() => without_route(command, &format!("{path} ")),

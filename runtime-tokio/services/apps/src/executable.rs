@@ -159,6 +159,6 @@ mod tests {
         assert!(verdict(&binary).contains("/xd-"));
         assert!(verdict(b"#!/bin/sh\r\n").contains("line endings"));
         assert!(verdict(b"#! /no/python\n").contains("needs /no/python"));
-        assert!(verdict(b"<html>404").contains("neither") && verdict(b"").contains("neither"));
+        assert!(verdict(b"<html>404").contains("neither") && verdict(b"").contains("truncated"));
     }
 }
