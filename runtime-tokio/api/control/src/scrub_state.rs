@@ -1,6 +1,7 @@
 //! The scrubber's state. It is saved in `scrub.json`, so that a pass and its repairs continue after
 //! a restart.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -53,6 +54,9 @@ pub(crate) struct State {
     pub(crate) place: Place,
     /// Each unrepaired file, and the step that shows whether it still is.
     pub(crate) open: Vec<(String, Place)>,
+    /// The size that each day's audit file was last seen with, and the first day that has not expired.
+    pub(crate) audit_sizes: BTreeMap<u64, u64>,
+    pub(crate) audit_horizon: u64,
 }
 
 impl State {

@@ -108,3 +108,22 @@ fn a_record_names_its_store_and_its_join_token() {
     let created: Json = serde_json::from_str(&created).unwrap();
     assert_eq!(records(&node, &["--subject", created["id"].as_str().unwrap()]).len(), 1);
 }
+
+#[tokio::test]
+async fn a_lost_file_is_reported_whether_the_node_runs_or_not() {
+    let mut node = TestNode::up();
+    for (count, is_stopped) in [(1, false), (2, true)] {
+        for _ in 0..4 {
+            node.run(&["scrub"]).ok();
+        }
+        if is_stopped {
+            node.terminate();
+        }
+        let folder = node.data.join("audit");
+        std::fs::rename(folder, node.data.with_extension(format!("lost-{count}"))).unwrap();
+        if is_stopped {
+            node.start();
+        }
+        until(&node, &["audit", "--action", "repair damage"], "deleted or truncated").await;
+    }
+}

@@ -18,6 +18,7 @@ use quorate_runtime_tokio::scrub::{Cursor, Step};
 
 use crate::date::{self, now_ms, utc};
 use crate::protocol::audit::{AuditQuery, AuditRecord};
+use crate::scrub_state::Scrubber;
 
 /// Maximum size of one day's file, in bytes: about 200,000 records.
 const MAX_DAY_BYTES: u64 = 64 << 20;
@@ -25,8 +26,8 @@ const MAX_DAY_BYTES: u64 = 64 << 20;
 /// What precedes a line's checksum, and the number of its digits.
 const SUM_FIELD: &[u8] = br#","sum":""#;
 const SUM_DIGITS: usize = 8;
-const REFETCHED: &str =
-    "the intact records are kept, and members that have the others send them again";
+const REFETCHED: &str = "the intact records are kept, and members that have the others send them again. Any that \
+     no member has are lost";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Files {
@@ -150,6 +151,23 @@ impl Files {
         }
         [&directory, &self.data].into_iter().try_for_each(|it| File::open(it)?.sync_all())?;
         Ok(file)
+    }
+
+    /// Reports the files that have shrunk or disappeared since the last call, which no checksum shows.
+    pub(crate) fn report_losses(&self, scrubber: &Scrubber) -> io::Result<()> {
+        // In this order, neither a concurrent append nor an expiry looks like a loss.
+        let before = scrubber.state().audit_sizes.clone();
+        let sizes = self.sizes()?;
+        scrubber.state().audit_sizes.clone_from(&sizes);
+        let horizon = scrubber.state().audit_horizon;
+        for (day, had) in before.range(horizon..) {
+            let has = sizes.get(day).unwrap_or(&0);
+            if has < had {
+                let problem = format!("it was deleted or truncated, from {had} bytes to {has}");
+                Finding::new(&self.path(*day), &problem, Repair::Done, REFETCHED).report();
+            }
+        }
+        Ok(())
     }
 
     /// Verifies the file of the first day from `from` on. Its damaged lines are erased, which makes

@@ -105,6 +105,10 @@ impl Replicator {
         *read = sizes;
         let horizon = index.horizon(now_ms() / DAY_MS, self.retention_days);
         bug!(audit_retention_trusts_the_clock => let horizon = now_ms() / DAY_MS - self.retention_days);
+        if let Some(scrubber) = &self.hosted.scrubber {
+            scrubber.state().audit_horizon = horizon;
+            self.files.report_losses(scrubber)?;
+        }
         read.range(..horizon).try_for_each(|(day, _)| self.files.remove(*day))?;
         Ok((horizon, index.summary(horizon)))
     }

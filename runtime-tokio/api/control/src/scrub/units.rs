@@ -125,7 +125,13 @@ impl Units {
             }
             AUDIT => {
                 let day = cursor.offset;
-                blocking(move || Files::of(&data).scrub(day)).await
+                let scrubber = self.hosted.scrubber.clone();
+                let files = Files::of(&data);
+                blocking(move || {
+                    scrubber.iter().try_for_each(|it| files.report_losses(it))?;
+                    files.scrub(day)
+                })
+                .await
             }
             JOURNAL => journal::step(&self.hosted, cursor, budget).await,
             VOLUMES => check_volumes(&self.hosted).await,

@@ -38,7 +38,7 @@ pub async fn check_disk(hosted: &Hosted) -> Result<(), Failure> {
     Err(Failure::new(Code::TimedOut, message))
 }
 
-/// Fails if the blobs or the audit log have a volume of their own, which hangs or fails.
+/// Fails if the blobs have a volume of their own, which hangs or fails.
 async fn check_volumes(hosted: &Hosted, stores: Vec<PathBuf>) -> Result<(), Failure> {
     // A probe that hangs occupies a thread, so there is only one.
     static PROBE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -49,10 +49,9 @@ async fn check_volumes(hosted: &Hosted, stores: Vec<PathBuf>) -> Result<(), Fail
             let _guard = guard;
             let device = |path: &Path| Some(path.metadata().ok()?.dev());
             let contents = stores.iter().chain([&data]).map(|store| store.join("content"));
-            let folders: Vec<_> = contents.chain([data.join("audit")]).collect();
             let mut apart =
-                folders.iter().filter(|it| device(it).is_some_and(|it| Some(it) != device(&data)));
-            apart.try_for_each(|it| quorate_platform::fs::write_through(it))
+                contents.filter(|it| device(it).is_some_and(|it| Some(it) != device(&data)));
+            apart.try_for_each(|it| quorate_platform::fs::write_through(&it))
         };
         blocking(write).await
     };
@@ -71,7 +70,7 @@ async fn check_volumes(hosted: &Hosted, stores: Vec<PathBuf>) -> Result<(), Fail
         Err(_) => (Code::TimedOut, "hangs or is overloaded".to_owned()),
     };
     let data = hosted.data.display();
-    let message = format!("the volume of `content` or `audit` in {data} {what}: check the device");
+    let message = format!("the volume of `content` in {data} {what}: check the device");
     Err(Failure::new(code, message))
 }
 
