@@ -38,6 +38,8 @@ pub(super) struct OwnStore {
 /// Number of failed requests, and the backoff of a mirror that is behind, from which it is stalled.
 const STALLED_FAILURES: u32 = 2;
 const STALLED_BACKOFF: u32 = 3;
+/// The time that those receipts must span, in milliseconds. An operator's requests skip the backoff.
+const STALLED_MS: u64 = 4 * CHANGE_DELAY_MS;
 
 /// The owner's state for one mirror that it uses.
 #[derive(Clone, Debug)]
@@ -66,6 +68,8 @@ pub struct Side {
     /// The backoff exponent for a mirror that is behind. It grows with each receipt that shows no
     /// progress.
     lag_backoff: u32,
+    /// When the first and the latest of those receipts arrived.
+    lagging: (Time, Time),
     audit_at: Option<Time>,
     /// The request ID and the sampled positions whose hashes the host is looking up.
     sampled: Option<(u64, Vec<EntryPosition>)>,
@@ -103,6 +107,7 @@ impl Side {
             next_request_at: None,
             failures: 0,
             lag_backoff: 0,
+            lagging: (Time::ZERO, Time::ZERO),
             audit_at: None,
             sampled: None,
             open: None,
@@ -144,7 +149,9 @@ impl Side {
     /// what it lacks.
     #[must_use]
     pub fn is_stalled(&self) -> bool {
-        let is_stuck = self.failures >= STALLED_FAILURES || self.lag_backoff >= STALLED_BACKOFF;
+        let (first, latest) = self.lagging;
+        let lags = self.lag_backoff >= STALLED_BACKOFF && latest >= first.after_ms(STALLED_MS);
+        let is_stuck = self.failures >= STALLED_FAILURES || lags;
         self.linked && self.refusal.is_none() && is_stuck
     }
 
@@ -190,6 +197,8 @@ impl Side {
             (true, true) => 1,
             (true, false) => (self.lag_backoff + 1).min(12),
         };
+        let first = if self.lag_backoff > 1 { self.lagging.0 } else { step.cx.now };
+        self.lagging = (first, step.cx.now);
         let pause = if behind { CHANGE_DELAY_MS << self.lag_backoff } else { third };
         self.next_request_at = Some(step.cx.now.after_ms(pause.min(third).max(BACKOFF_MS)));
         self.audit_at.get_or_insert_with(|| next_audit(step));
