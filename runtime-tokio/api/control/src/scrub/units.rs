@@ -163,7 +163,7 @@ impl Units {
 /// A hung or failed volume may have served the pass from its cache.
 async fn check_volumes(hosted: &Hosted) -> io::Result<Step> {
     let look = async || find_fault(&hosted.data, folders(hosted).await, false).await;
-    // The result stands until the next pass, so one slow write must not count.
+    // `doctor` reports a failure until the next pass, so check twice to ignore one slow write.
     match look().await.and(look().await) {
         Some(fault) => Err(io::Error::other(fault)),
         None => Ok(Step::default()),

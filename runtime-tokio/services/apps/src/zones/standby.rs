@@ -170,7 +170,9 @@ impl Worker {
                             .map_err(error_text)
                     };
                     // Without the file, the next start reports a replica of unknown age.
-                    let _ = blocking(save).await;
+                    if let Err(error) = blocking(save).await {
+                        warn!(app = %self.app, error, "cannot save a standby replica's report");
+                    }
                 }
                 Request::Chown(ownership) => self.chown(ownership),
                 Request::Scrub(index, reply) => drop(reply.send(self.scrub(index).await)),
