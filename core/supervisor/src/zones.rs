@@ -54,7 +54,12 @@ const HANDOVER_MS: u64 = 60_000;
 /// Returns a zone's endpoints: the addresses of its nodes that are up and run applications.
 #[must_use]
 pub fn endpoints(view: &View, addresses: &BTreeMap<NodeId, String>) -> Vec<Gate> {
-    let live = addresses.iter().filter(|(node, _)| view.is_up(**node)).take(MAX_GATES);
+    // A node that shuts down is no longer up, but may have the only copy of its program's last commits.
+    let is_at_work = |node| {
+        view.apps().any(|(name, _)| view.report(name, node).is_some_and(|it| it.is_at_work()))
+    };
+    let live = addresses.iter().filter(|(node, _)| view.is_up(**node) || is_at_work(**node));
+    let live = live.take(MAX_GATES);
     live.map(|(node, address)| Gate { node: Id(*node), address: address.clone() }).collect()
 }
 
