@@ -51,6 +51,9 @@ pub struct MutateArgs {
     /// Test a uniform random sample of N mutants instead of all
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     sample: Option<u32>,
+    /// Draw the --sample from each package, and report each package's score
+    #[arg(long, requires = "sample")]
+    per_package: bool,
     /// Test only the mutants that the previous invocation did not detect
     #[arg(long)]
     again: bool,
@@ -150,6 +153,9 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
         report.lines().iter().try_for_each(|line| print(line))?;
     } else {
         print(&report.to_string())?;
+        if args.per_package {
+            report.packages().try_for_each(|line| print(&line))?;
+        }
         if args.again {
             print("only the mutants that the previous invocation did not detect were tested")?;
         }
@@ -223,6 +229,12 @@ fn candidates(
         all.retain(|mutant| before.contains(&mutant.id));
     }
     Ok(match args.sample {
+        Some(sample) if args.per_package => {
+            let package = |it: &Candidate| report::package(&sources[it.file].path);
+            let packages = all.chunk_by(|a, b| package(a) == package(b));
+            let drawn = packages.flat_map(|it| sampled(it.to_vec(), sample as usize));
+            sampled(drawn.collect(), usize::MAX)
+        }
         Some(sample) => sampled(all, sample as usize),
         None => all,
     })

@@ -1,7 +1,7 @@
 //! The results of mutation testing: as text, as JSON lines, and as an HTML page of the source.
 
 use std::fmt::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use quorate_sim::picture::escaped;
 use serde_json::json;
@@ -72,7 +72,20 @@ impl Count {
     }
 }
 
+/// Returns the directory of the package that has this source file.
+pub(super) fn package(file: &Path) -> PathBuf {
+    file.iter().take_while(|part| *part != "src").collect()
+}
+
 impl Report {
+    /// Returns a line with the score of each package.
+    pub(super) fn packages(&self) -> impl Iterator<Item = String> {
+        self.files.chunk_by(|a, b| package(&a.path) == package(&b.path)).map(|files| {
+            let count = Count::of(files.iter().flat_map(|file| &file.tried));
+            format!("{}: {count}", package(&files[0].path).display())
+        })
+    }
+
     fn tried(&self) -> impl Iterator<Item = (&File, &TestedMutant)> {
         self.files.iter().flat_map(|file| file.tried.iter().map(move |tried| (file, tried)))
     }
