@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The scenario tables. Each is defined in its system's own file.
-static SYSTEMS: [&[Named]; 26] = [
+static SYSTEMS: [&[Named]; 28] = [
     &meshes::SCENARIOS,
     &consensus_faults::SCENARIOS,
     &overload::SCENARIOS,
@@ -27,10 +27,12 @@ static SYSTEMS: [&[Named]; 26] = [
     &coordination::restore::SCENARIOS,
     &coordination::upgrade::SCENARIOS,
     &coordination::ranges::SCENARIOS,
+    &coordination::ranges::alone::SCENARIOS,
     &coordination::hazards::SCENARIOS,
     &registry::SCENARIOS,
     &mirrors::EVERYTHING,
     &mirrors::SCENARIOS,
+    &mirrors::pair::SCENARIOS,
     &large_mesh::SCENARIOS,
     &blobs::SCENARIOS,
     &streams::SCENARIOS,
@@ -47,7 +49,7 @@ const SMALL_LIMITS: &str = "swarm prune prune_sealed long_absence equivocation m
     cluster_far_behind cluster_several cluster_lost cluster_restore cluster_upgrade cluster_ranges \
     cluster_files_recovery cluster_damage fleet mirrors mirror_deletions crowd providers content \
     content_reads streams_thin apps ring ring_data services databases database_operators \
-    directory_captures node_cluster node_zones node_witness node_federation \
+    directory_captures ranges_alone node_cluster node_zones node_witness node_federation \
     node_stores node_storage node_updates zone_switchover events etcd_backend";
 
 /// Returns all scenarios.

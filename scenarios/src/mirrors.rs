@@ -22,6 +22,7 @@ mod everything;
 mod host;
 mod operation;
 mod owner;
+pub(crate) mod pair;
 mod pairs;
 mod plans;
 mod process;

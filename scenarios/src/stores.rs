@@ -41,7 +41,7 @@ use crate::memo::remembered_identity;
 use crate::scenario::{Named, scenarios};
 
 use bookmarks_and_invitations::Reader;
-use draw::{Dice, KEYS, StoresConfig};
+use draw::{KEYS, StoresConfig};
 use observed::Stable;
 use store_machine::{Record, StoreCommand, StoreMachine};
 
@@ -259,7 +259,7 @@ impl Script {
         let mut rng = Rng::stream(seed, "stores", 0);
         let (nodes, keys) = (
             (2 + rng.below(3) as usize).max(3 * usize::from(is_about_keys(seed))),
-            rng.among(&[1, 2, 3, 5, KEYS.len()]),
+            rng.any(&[1, 2, 3, 5, KEYS.len()]),
         );
         let mut identities: Vec<Identity> = (1..=6).map(|n| remembered_identity([n; 32])).collect();
         rng.shuffle(&mut identities);
@@ -268,7 +268,7 @@ impl Script {
         let mut script = Script { ops: Vec::new(), at: SimTime::secs(1), rng };
         let mut invited = vec![0];
         for guest in 1..=nodes {
-            let by = script.rng.among(&invited);
+            let by = script.rng.any(&invited);
             let comes_late = is_about_keys(seed) && guest == nodes - 1;
             if !comes_late && !script.rng.one_in(10) {
                 invited.push(guest);
@@ -284,7 +284,7 @@ impl Script {
     }
 
     fn then(&mut self, node: usize, kind: Kind) {
-        self.at = self.at.after_us(self.rng.among(&[100, 100, ms(2), ms(100)]));
+        self.at = self.at.after_us(self.rng.any(&[100, 100, ms(2), ms(100)]));
         self.ops.push((self.at, node, Op { kind, seed: self.rng.next_u64() }));
     }
 
@@ -293,10 +293,10 @@ impl Script {
         let mut node = 0;
         for _ in 0..count {
             if pauses && self.rng.one_in(20) {
-                self.at = self.at.after_us(secs(self.rng.among(&[5, 200, 310, 590])));
+                self.at = self.at.after_us(secs(self.rng.any(&[5, 200, 310, 590])));
             }
             node = if self.rng.one_in(3) { node } else { self.rng.below(nodes as u64) as usize };
-            let kind = self.rng.among(kinds);
+            let kind = self.rng.any(kinds);
             self.then(node, kind);
         }
     }

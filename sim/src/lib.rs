@@ -152,7 +152,7 @@ pub use swarm::{Plan, Swarm, Timed};
 pub use system::{Command, Event, HostCx, Message, Record, System, View};
 pub use time::{FOREVER_US, SimTime, ms, secs};
 pub use torn::{Tail, Torn};
-pub use violation::{mismatch, violated};
+pub use violation::{ensure, mismatch, require, violated};
 
 /// The value that a progress callback returns to continue a search. `ControlFlow::Break` stops it.
 pub const CONTINUE: core::ops::ControlFlow<()> = core::ops::ControlFlow::Continue(());

@@ -216,6 +216,16 @@ impl Rng {
         (!items.is_empty()).then(|| &items[self.below(items.len() as u64) as usize])
     }
 
+    /// Returns `true` once in `count` calls, on average.
+    pub fn one_in(&mut self, count: u64) -> bool {
+        self.below(count) == 0
+    }
+
+    /// Returns a copy of a random element of `items`, which must not be empty.
+    pub fn any<T: Clone>(&mut self, items: &[T]) -> T {
+        items[self.below(items.len() as u64) as usize].clone()
+    }
+
     /// Puts `items` into a random order.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {

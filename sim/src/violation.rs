@@ -57,6 +57,31 @@ pub fn violated(property: impl Display, expected: impl Display, actual: impl Dis
     report(&property, &expected.to_string(), &actual.to_string())
 }
 
+/// Checks that two values are equal.
+///
+/// # Errors
+/// The [`mismatch`] of the values.
+pub fn require<T: PartialEq + Debug + ?Sized>(
+    property: &str,
+    expected: &T,
+    actual: &T,
+) -> Result<(), String> {
+    if expected == actual { Ok(()) } else { Err(mismatch(property, expected, actual)) }
+}
+
+/// Checks a property that `holds` or not. `actual` says what happened if it does not.
+///
+/// # Errors
+/// The report of the [`violated`] property.
+pub fn ensure(
+    holds: bool,
+    property: &str,
+    expected: impl Display,
+    actual: impl Display,
+) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(violated(property, expected, actual)) }
+}
+
 /// The non-generic part of [`mismatch`], which takes the `Debug` text of both values.
 pub(crate) fn compare(property: &dyn Display, expected: &str, actual: &str) -> String {
     let expected: Vec<char> = readable(expected).chars().collect();

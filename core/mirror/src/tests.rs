@@ -24,7 +24,6 @@ use super::{Command, Config, Event, Message, Using};
 
 mod limits;
 mod owner;
-mod secondary;
 mod server;
 
 const UNIT: u64 = NEW_STORE_BYTES;

@@ -6,28 +6,33 @@
 //!   after those that finished before it.
 //! - A write takes effect at most once, and never if it was refused or unavailable. One with an
 //!   unknown outcome does not take effect after a later write of its node.
+//! - A lease lasts for its TTL. A lock goes to its best candidate, and is taken from a holder only
+//!   a TTL after it was asked to step down. One such request concerns one holder.
 //! - A watch reports each change once and in order, or ends as compacted.
-//! - In the end every lock with candidates has a holder, and every local copy is current.
+//! - A node does not use an etcd that has lost an acknowledged write.
+//! - In the end every request is answered, every lock with candidates has a holder, and every local
+//!   copy and watch is current.
 
+mod answers;
+mod locks;
 mod process;
 mod server;
 mod store;
+mod workload;
 
-use bytes::Bytes;
 use quorate_core::client::{Call, Response, Stage};
-use quorate_core::cluster::{ClientRequest, Error, Read, Request, State, WatchUpdate};
-use quorate_core::machine::NodeId;
+use quorate_core::cluster::{ClientRequest, Error, Request, WatchUpdate};
 use quorate_core::machine::sorted::SortedMap;
-use quorate_core::registry::{
-    self, Act, Change, Compare, Fence, Item, Origin, Proposal, Query, Refusal, Registry, Relation,
-    Reply, Subject, Target,
-};
+use quorate_core::registry::{Change, Item, Reply, Target};
 use quorate_sim::trial::Named;
-use quorate_sim::{HostCx, Loss, Plan, Ratio, Rng, SimTime, System, View, mismatch, ms, scenarios};
+use quorate_sim::{
+    HostCx, Loss, Plan, Ratio, Rng, SimTime, System, View, ensure, ms, require, scenarios, secs,
+};
 use serde::{Deserialize, Serialize};
 
 use process::{Command, Event, LOCKS, Process};
 use server::Server;
+use workload::{Client, NAMES};
 
 pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "etcd", Etcd;
     etcd_backend "keys, locks and watches in an etcd that loses responses, changes its leader and compacts"
@@ -37,23 +42,27 @@ pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "etcd", Etcd;
 const NODES: usize = 4;
 const ETCD: usize = 0;
 const KEYS: &[u8] = b"keys/";
-/// The id of each node's watch. Tickets are above it.
-const WATCH: u64 = 0;
+/// The number of watch ids of each node.
+const WATCHES: u64 = 3;
+const ACTIVE: SimTime = SimTime::secs(20);
+/// Time after the faults from which every request must get a result, in microseconds.
+const RECOVERY_US: u64 = secs(20);
 
 /// An operation of a client, or an incident in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Op {
-    Write,
-    /// Writes with the token that this node last had for a lock.
-    WriteFenced(usize),
-    Read,
-    Watch,
+    /// Makes a request that is generated from its type.
+    Ask,
+    Watch(u64),
     Campaign(usize, u8),
     Leave(usize),
-    StepDown(usize),
     /// Changes etcd's leader. The old one answers renewals for this many milliseconds.
     Elect(u64),
     Compact,
+    /// etcd serves no watch for this many milliseconds.
+    Lag(u64),
+    /// etcd's database is full for this many milliseconds.
+    Fill(u64),
 }
 
 #[derive(Clone, Debug)]
@@ -61,7 +70,8 @@ struct Asked {
     /// The node and its incarnation.
     process: (usize, u32),
     request: Request,
-    /// The highest revision that a client had seen when it was made.
+    at: SimTime,
+    /// etcd's revision when it was made.
     floor: u64,
     /// Its answer, and the first ticket after that.
     answer: Option<(Result<Reply, Error>, u64)>,
@@ -71,191 +81,102 @@ struct Asked {
 pub(crate) struct Etcd {
     server: Server,
     asked: SortedMap<u64, Asked>,
-    seen: u64,
-    /// The next revision that each node's watch must report.
-    watches: [Option<u64>; NODES],
+    client: Client,
+    /// By node and id, each watch and the next revision that it must report.
+    watches: SortedMap<(usize, u64), (Target, Option<u64>)>,
     tokens: [[u64; LOCKS.len()]; NODES],
-}
-
-fn require<T: PartialEq + std::fmt::Debug>(
-    rule: &str,
-    expected: &T,
-    found: &T,
-) -> Result<(), String> {
-    if expected == found { Ok(()) } else { Err(mismatch(rule, expected, found)) }
 }
 
 fn user_item(item: &Item) -> Option<Item> {
     item.key.starts_with(KEYS).then(|| Item { key: item.key.slice(KEYS.len()..), ..item.clone() })
 }
 
-/// Returns a random write whose values are `ticket`.
-fn any_write(rng: &mut Rng, ticket: u64, seen: u64) -> registry::Command {
-    let key = |rng: &mut Rng| Bytes::from(vec![b'a' + rng.below(4) as u8]);
-    let value = |ticket: u64| Bytes::from(ticket.to_be_bytes().to_vec());
-    let previous = (rng.below(4) == 0).then(|| seen.saturating_sub(rng.below(4)) * rng.below(2));
-    let ops = |rng: &mut Rng| {
-        let op = |_| match (rng.below(3), key(rng)) {
-            (0, key) => registry::Op::Delete { key },
-            (1, key) => registry::Op::Get { key },
-            (_, key) => registry::Op::Put { key, value: value(ticket), lease: None },
-        };
-        (0..2).map(op).collect()
-    };
-    let compare = |rng: &mut Rng| {
-        let relations = [Relation::Equal, Relation::NotEqual, Relation::NotEqual, Relation::Less];
-        let subject = match rng.below(4) {
-            0 => Subject::ModRevision(seen),
-            1 => Subject::Version(rng.below(3)),
-            _ => Subject::Value(value(ticket.saturating_sub(rng.below(4)))),
-        };
-        Compare { key: key(rng), subject, relation: relations[rng.below(4) as usize] }
-    };
-    match rng.below(5) {
-        0 => registry::Command::Delete { key: key(rng), previous, fence: None },
-        1 | 2 => registry::Command::Put {
-            key: key(rng),
-            value: value(ticket),
-            lease: None,
-            previous,
-            fence: None,
-        },
-        _ => {
-            let compare = (0..rng.below(4)).map(|_| compare(rng)).collect();
-            registry::Command::Txn { compare, then: ops(rng), otherwise: ops(rng), fence: None }
-        }
-    }
-}
-
 impl Etcd {
-    fn ask(&mut self, request: Request, cx: &mut HostCx<'_, Self>) {
-        let (ticket, node) = (self.next_ticket(), cx.node());
-        let (process, timeout_ms) = ((node, cx.view().deaths(node)), 300 << cx.rng().below(4));
-        self.asked.insert(
-            ticket,
-            Asked { process, request: request.clone(), floor: self.seen, answer: None },
-        );
-        cx.command(Command::Client(Call::Ask(ClientRequest { ticket, timeout_ms, request })));
+    fn ask(&mut self, cx: &mut HostCx<'_, Self>) {
+        let ticket = self.next_ticket();
+        let floor = self.server.store.revision;
+        let request = self.client.request(ticket, self.server.store.state(floor), cx.rng());
+        let timeout_ms =
+            if cx.view().healed().is_some() { 5_000 } else { 300 << cx.rng().below(4) };
+        let process = (cx.node(), cx.view().deaths(cx.node()));
+        let asked = Asked { process, request: request.clone(), at: cx.now(), floor, answer: None };
+        if cx.command(Command::Client(Call::Ask(ClientRequest { ticket, timeout_ms, request }))) {
+            self.asked.insert(ticket, asked);
+        }
     }
 
     fn next_ticket(&self) -> u64 {
-        self.asked.len() as u64 + 1
+        self.asked.len() as u64 + WATCHES
     }
 
-    /// Returns Quorate's own registry with the keys that etcd had at `revision`.
-    fn registry(&self, revision: u64) -> Registry {
-        let state = self.server.store.state(revision);
-        let state = State::from_items(state.values().filter_map(user_item), revision);
-        state.expect("etcd's keys are a valid registry").registry().clone()
+    fn watch(&mut self, watch: u64, cx: &mut HostCx<'_, Self>) {
+        if self.watches.contains_key(&(cx.node(), watch)) {
+            return;
+        }
+        let target: Target = self.client.any(cx.rng());
+        let from = (self.server.store.revision + 4).saturating_sub(cx.rng().below(20));
+        let from = cx.rng().one_in(2).then_some(from);
+        if cx.command(Command::Client(Call::Watch { watch, target: target.clone(), from })) {
+            self.watches.insert((cx.node(), watch), (target, from));
+        }
     }
 
-    /// Returns the results that Quorate's own registry gives for a write that etcd answered at
-    /// `revision`: if it took that revision, and if it changed nothing.
-    fn expected(&self, command: &registry::Command, revision: u64) -> [Result<Reply, Refusal>; 2] {
-        let proposal =
-            Proposal { at_ms: 0, origin: Origin::default(), act: Act::Command(command.clone()) };
-        [revision - 1, revision].map(|before| {
-            let mut result = self.registry(before).apply(before + 1, &proposal);
-            if let Ok(Reply::Deleted { revision: at, .. } | Reply::Txn { revision: at, .. }) =
-                &mut result
-            {
-                *at = revision;
-            }
-            result
+    /// Returns the first update that a watch must report from a revision on.
+    fn next_update(&self, target: &Target, from: u64) -> Option<WatchUpdate> {
+        let store = &self.server.store;
+        let events = &store.events[store.events.partition_point(|it| it.revision < from)..];
+        events.chunk_by(|a, b| a.revision == b.revision).find_map(|events| {
+            let revision = events[0].revision;
+            let keys = events.iter().filter(|it| it.key.starts_with(KEYS)).map(|it| {
+                let deleted = Change::Deleted { key: it.key.slice(KEYS.len()..) };
+                it.item.as_ref().and_then(user_item).map_or(deleted, Change::Put)
+            });
+            let has_locks = matches!(target, Target::Name(_) | Target::Names(_));
+            let locks = NAMES.iter().filter(|_| has_locks).filter_map(|name| {
+                let holder = store.lock(name.as_bytes(), revision).holder;
+                let has_changed = holder != store.lock(name.as_bytes(), revision - 1).holder;
+                has_changed.then(|| Change::Name { name: (*name).into(), holder })
+            });
+            let changes: Vec<Change> = keys.chain(locks).filter(|it| target.matches(it)).collect();
+            (!changes.is_empty()).then_some(WatchUpdate::Changed { revision, changes })
         })
     }
 
-    fn check_answer(
+    fn check_update(
         &mut self,
-        ticket: u64,
-        result: &Result<Reply, Error>,
-        cx: &HostCx<'_, Self>,
+        watch: u64,
+        update: WatchUpdate,
+        cx: &mut HostCx<'_, Self>,
     ) -> Result<(), String> {
-        let next_ticket = self.next_ticket();
-        let asked = self.asked.get_mut(&ticket).ok_or("an answer must have a request")?;
-        require(
-            "a request must be answered once",
-            &None,
-            &asked.answer.replace((result.clone(), next_ticket)),
-        )?;
-        let Asked { request, floor, .. } = asked.clone();
-        let rule = "the result must be that of Quorate's own registry";
-        let revision = match (result, &request) {
-            (
-                Ok(reply @ (Reply::Value { revision, .. } | Reply::Items { revision, .. })),
-                Request::Query { query, read },
-            ) => {
-                require(rule, &self.registry(*revision).query(query).as_ref(), &Ok(reply))?;
-                if *read == Read::Local {
-                    return Ok(());
-                }
-                *revision
+        let (target, next) =
+            self.watches.remove(&(cx.node(), watch)).ok_or("an ended watch reports nothing")?;
+        let next = match update {
+            WatchUpdate::Began { from } => {
+                require("a watch begins at its revision", &next.unwrap_or(from), &from)?;
+                from
             }
-            (
-                Ok(Reply::Written { revision, .. }),
-                Request::Change(registry::Command::Put { fence: Some(fence), .. }),
-            ) => {
-                let state = self.server.store.state(*revision);
-                let token = state
-                    .get(&[b"holders/", &fence.name[..]].concat()[..])
-                    .map(|it| it.mod_revision);
-                require("a fenced write needs the holder's token", &token, &Some(fence.token))?;
-                *revision
-            }
-            (
-                Ok(
-                    reply @ (Reply::Written { revision, .. }
-                    | Reply::Deleted { revision, .. }
-                    | Reply::Txn { revision, .. }),
-                ),
-                Request::Change(command),
-            ) => {
-                let expected = self.expected(command, *revision);
-                if !expected.contains(&Ok(reply.clone())) {
-                    return Err(mismatch(rule, &expected, reply));
-                }
-                *revision
-            }
-            (other, _) => {
-                match other {
-                    Ok(Reply::SteppingDown { .. }) => cx.mark("stepping down"),
-                    Err(Error::Refused(Refusal::StaleToken { .. })) => cx.mark("old token refused"),
-                    Err(Error::Unknown(_)) => cx.mark("outcome unknown"),
-                    _ => {}
-                }
-                return Ok(());
-            }
-        };
-        self.seen = self.seen.max(revision);
-        require(
-            "a request must follow those that finished before it",
-            &revision.max(floor),
-            &revision,
-        )
-    }
-
-    fn check_update(&mut self, update: WatchUpdate, cx: &HostCx<'_, Self>) -> Result<(), String> {
-        let next = &mut self.watches[cx.node()];
-        match update {
-            WatchUpdate::Began { from } => *next = Some(from),
-            WatchUpdate::Changed { revision, changes } => {
-                let from = next.replace(revision + 1).ok_or("a watch must begin first")?;
-                let events = self.server.store.events.iter();
-                let events = events.filter(|it| {
-                    (from..=revision).contains(&it.revision) && it.key.starts_with(KEYS)
-                });
-                let expected = events.map(|it| match it.item.as_ref().and_then(user_item) {
-                    Some(item) => Change::Put(item),
-                    None => Change::Deleted { key: it.key.slice(KEYS.len()..) },
-                });
-                require("a watch must report each change in order", &expected.collect(), &changes)?;
+            WatchUpdate::Changed { revision, .. } => {
+                let expected = next.and_then(|from| self.next_update(&target, from));
+                require("a watch reports each change once and in order", &expected, &Some(update))?;
+                let delay_us = cx.rng().below(ms(2_000)) >> cx.rng().below(4);
+                cx.command_after(delay_us, Command::Taken(watch));
+                revision + 1
             }
             WatchUpdate::Compacted { .. } | WatchUpdate::Ended(_) => {
                 cx.mark("watch compacted");
-                *next = None;
+                return Ok(());
             }
-        }
+        };
+        self.watches.insert((cx.node(), watch), (target, Some(next)));
         Ok(())
+    }
+
+    fn on_server_event(&mut self, event: Event, cx: &mut HostCx<'_, Self>) -> Result<(), String> {
+        let before = self.server.store.revision;
+        self.server.on_event(event, cx);
+        let store = &self.server.store;
+        let events = store.events.iter().rev().take_while(|it| it.revision > before);
+        events.into_iter().try_for_each(|event| self.check_lock_change(event, &cx.view()))
     }
 
     /// Compares the answers with the revisions at which each ticket's values were written.
@@ -311,62 +232,21 @@ impl System for Etcd {
         if node == ETCD { Process::default() } else { Process::node(self.id(node), self.id(ETCD)) }
     }
 
-    fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
-        let ticket = self.next_ticket();
-        let request = match op {
-            Op::Write => Request::Change(any_write(cx.rng(), ticket, self.seen)),
-            Op::WriteFenced(lock) => {
-                let fence =
-                    Some(Fence { name: LOCKS[lock].into(), token: self.tokens[node][lock] });
-                let (key, value) = ("fenced".into(), ticket.to_be_bytes().to_vec().into());
-                Request::Change(registry::Command::Put {
-                    key,
-                    value,
-                    lease: None,
-                    previous: None,
-                    fence,
-                })
-            }
-            Op::Read => {
-                let after = (cx.rng().below(2) == 0).then(|| "a".into());
-                let query = Query::List {
-                    prefix: "".into(),
-                    after,
-                    limit: 3,
-                    keys_only: ticket.is_multiple_of(2),
-                };
-                Request::Query {
-                    query,
-                    read: if ticket.is_multiple_of(3) { Read::Local } else { Read::Linearizable },
-                }
-            }
-            Op::StepDown(lock) => {
-                let to: Option<NodeId> = (cx.rng().below(2) == 0).then(|| self.id(node));
-                Request::Change(registry::Command::StepDown { name: LOCKS[lock].into(), to })
-            }
-            Op::Watch if self.watches[node].is_some() => return,
-            Op::Watch => {
-                let call =
-                    Call::Watch { watch: WATCH, target: Target::Prefix("".into()), from: None };
-                cx.command(Command::Client(call));
-                return;
-            }
-            Op::Campaign(lock, priority) => {
-                cx.command(Command::Campaign(lock, priority));
-                return;
-            }
-            Op::Leave(lock) => {
-                cx.command(Command::Leave(lock));
-                return;
-            }
-            Op::Elect(overlap_ms) => return self.server.elect(cx.now(), ms(overlap_ms)),
+    fn op(&mut self, _: usize, op: Op, cx: &mut HostCx<'_, Self>) {
+        match op {
+            Op::Ask => self.ask(cx),
+            Op::Watch(watch) => self.watch(watch, cx),
+            Op::Campaign(lock, priority) => drop(cx.command(Command::Campaign(lock, priority))),
+            Op::Leave(lock) => drop(cx.command(Command::Leave(lock))),
+            Op::Elect(overlap_ms) => self.server.elect(cx.now(), ms(overlap_ms)),
+            Op::Lag(lasts_ms) => self.server.lags_until = cx.now().after_us(ms(lasts_ms)),
+            Op::Fill(lasts_ms) => self.server.store.full_until = cx.now().after_us(ms(lasts_ms)),
             Op::Compact => {
                 // Another program has written outside the prefix.
                 self.server.store.revision += 1;
-                return self.server.store.compacted = self.server.store.revision;
+                self.server.store.compacted = self.server.store.revision;
             }
-        };
-        self.ask(request, cx);
+        }
     }
 
     fn event(&mut self, _: usize, event: Event, cx: &mut HostCx<'_, Self>) {
@@ -374,14 +254,14 @@ impl System for Etcd {
             Event::Client(Response::Answer(ticket, result)) => {
                 self.check_answer(ticket, &result, cx)
             }
-            Event::Client(Response::Watched(_, update)) => self.check_update(update, cx),
-            event => return self.server.on_event(event, cx),
+            Event::Client(Response::Watched(watch, update)) => self.check_update(watch, update, cx),
+            event => self.on_server_event(event, cx),
         };
         checked.unwrap_or_else(|why| cx.fail(why));
     }
 
     fn crashed(&mut self, node: usize, _: Loss, _: &mut HostCx<'_, Self>) {
-        self.watches[node] = None;
+        self.watches.retain(|(owner, _), _| *owner != node);
     }
 
     fn restarted(&mut self, node: usize, cx: &mut HostCx<'_, Self>) {
@@ -413,17 +293,18 @@ impl System for Etcd {
             let Some(process) = &process.node else { continue };
             require("etcd must be usable", &None, &process.backend.problem())?;
             require("a local copy must be current", &expected, &process.backend.items().collect())?;
-            for (lock, candidate) in process.candidates.iter().enumerate() {
-                let has_holder =
-                    state.contains_key(&[b"holders/", LOCKS[lock].as_bytes()].concat()[..]);
-                let is_waiting =
-                    candidate.as_ref().is_some_and(|it| !matches!(it.stage(), Stage::Granted(_)));
-                if is_waiting && !has_holder {
-                    return Err(format!(
-                        "a free lock must be granted: node {node} waits for {lock}"
-                    ));
-                }
-            }
+            let is_open =
+                |it: &&Asked| it.process == (node, view.deaths(node)) && it.answer.is_none();
+            let open = self.asked.values().find(is_open).map(|it| &it.request);
+            require("every request is answered", &None, &open)?;
+        }
+        for lock in NAMES.map(|name| self.server.store.lock(name.as_bytes(), u64::MAX)) {
+            let is_granted = lock.holder.is_some() || lock.queue.is_empty();
+            ensure(is_granted, "a free lock is granted", "a holder", "only candidates")?;
+        }
+        for (target, next) in self.watches.values() {
+            let missing = self.next_update(target, next.ok_or("a watch begins")?);
+            require("a watch reports each change once and in order", &missing, &None)?;
         }
         let request = state.keys().find(|key| key.starts_with(b"stepdowns/"));
         require("a holder that does not step down must be evicted", &None, &request)
@@ -435,30 +316,46 @@ impl System for Etcd {
 }
 
 fn etcd_backend(seed: u64) -> (Etcd, Plan<Op>) {
-    let (mut rng, mut plan) = (Rng::stream(seed, "etcd", 0), Plan::new(SimTime::secs(20)));
+    let mut rng = Rng::stream(seed, "etcd", 0);
+    let mut plan = Plan::new(ACTIVE);
+    plan.swarm.on = Ratio::new(rng.any(&[0, 1, 2, 4]), 8);
     // A lost, reordered or corrupt message ends a connection, so few are enough.
     let (network, rarely) = (&mut plan.swarm.network, Ratio::per_mille(5));
     (network.loss, network.reorder, network.corrupt) = (rarely, rarely, Ratio::NEVER);
     // A new etcd process must not accept the beginning of an old connection.
     (network.duplicate, network.replay, network.bytes_per_ms) = (Ratio::NEVER, Ratio::NEVER, 0);
     plan.poll_us = ms(500);
-    for _ in 0..300 {
-        let (lock, node) =
-            (rng.below(LOCKS.len() as u64) as usize, 1 + rng.below(NODES as u64 - 1) as usize);
-        let op = match rng.below(100) {
-            0..2 => Op::Elect(rng.below(3_000)),
-            2..5 => Op::Compact,
-            5..9 => Op::StepDown(lock),
-            9..17 => Op::Leave(lock),
-            17..35 => Op::Campaign(lock, rng.below(2) as u8),
-            35..42 => Op::Watch,
-            42..52 => Op::WriteFenced(lock),
-            52..65 => Op::Read,
-            _ => Op::Write,
+    let incidents = 4 << rng.below(4);
+    let mut at = SimTime(0);
+    for _ in 0..400 {
+        let lock = rng.below(LOCKS.len() as u64) as usize;
+        let op = match rng.below(200) {
+            drawn if drawn < incidents => {
+                let lasts_ms = rng.below(3_000);
+                rng.any(&[
+                    Op::Elect(lasts_ms),
+                    Op::Compact,
+                    Op::Compact,
+                    Op::Lag(lasts_ms),
+                    Op::Fill(lasts_ms / 8),
+                ])
+            }
+            40..48 => Op::Leave(lock),
+            48..70 => Op::Campaign(lock, rng.below(2) as u8),
+            70..80 => Op::Watch(rng.below(WATCHES)),
+            _ => Op::Ask,
         };
-        let at = SimTime(rng.below(plan.active.0));
-        plan = plan.op(at, node, op);
+        // Requests come in bursts, so that they conflict.
+        at = if rng.one_in(3) {
+            SimTime(rng.below(plan.active.0))
+        } else {
+            at.after_us(rng.below(ms(20)))
+        };
+        plan = plan.op(at, 1 + rng.below(NODES as u64 - 1) as usize, op);
     }
-    let (asked, watches, tokens) = Default::default();
-    (Etcd { server: Server::new(), asked, seen: 0, watches, tokens }, plan)
+    for node in (1..NODES).filter(|_| seed.is_multiple_of(4)) {
+        plan = plan.op(ACTIVE.after_us(RECOVERY_US), node, Op::Ask);
+    }
+    let (asked, client, watches, tokens) = Default::default();
+    (Etcd { server: Server::new(), asked, client, watches, tokens }, plan)
 }

@@ -3,11 +3,15 @@
 //! checked against the guides.
 
 mod calls;
+mod claims;
 mod definitions;
 mod delivery;
+mod directories;
+mod extraction;
 mod formats;
 mod generators;
 mod grammar;
+mod hooks;
 mod mirrored;
 mod placer;
 mod records;
@@ -21,18 +25,25 @@ use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
-pub(crate) static OF_APPS: [Named; 8] = scenarios! { "apps", Functions;
+pub(crate) static OF_APPS: [Named; 9] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at and beyond its limits, are accepted or rejected as documented" ["read", "refused"];
     app_grammar "definitions that are generated from their type are checked, stored and kept from older nodes" ["new setting"];
     mirror_deletions "members that lag list blobs at mirrors that share a bucket, and logs are rolled back and uploaded" ["blob unlisted", "upload skipped"];
     service_catalog "service instances register, become unhealthy and deregister, and are looked up, watched and called" *calls::MARKS;
     app_placer "one placer with arbitrary registry contents, over seconds or days" *placer::MARKS;
     app_holding "one virtual IP receives arbitrary responses from its OS and link, at any time" *virtual_ip::MARKS;
+    app_hooks "one agent's singleton moves, crashes, stops and is misplaced, while its hooks take time and fail" *hooks::MARKS;
     app_records "registry keys of every kind are written, deleted, made unreadable and looked up" *records::MARKS;
     snapshot_retention "snapshots are shipped, pruned and restored over months, with failovers, wrong clocks, corruption and a second mesh" *retention::MARKS;
 };
 
-pub(crate) static OF_ZONES: [Named; 1] = scenarios! { "zones", Functions;
+pub(crate) static OF_DIRECTORIES: [Named; 2] = scenarios! { "directories", Functions;
+    directory_captures "captures of a directory that changes while it is read" *directories::MARKS;
+    directory_starts "a program starts beside an archive and a local directory in any state, with any exclusions" [];
+};
+
+pub(crate) static OF_ZONES: [Named; 2] = scenarios! { "zones", Functions;
+    zone_claims "three zones exchange their status with any delay, while operators request, cancel and force promotions" *claims::MARKS;
     zone_switchover "two zones of three nodes replicate step by step and are promoted with --lossless, while \
          nodes crash, leave and lose quorum" *switchover::MARKS;
 };
@@ -43,7 +54,7 @@ pub(crate) static OF_EVENTS: [Named; 1] = scenarios! { "events", Functions;
 
 /// A fuzzing case, with the seed of its input.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum Case {
+pub enum Case {
     Definition(u64),
     Words(u64),
     Calls(u64),
@@ -57,14 +68,19 @@ pub(crate) enum Case {
     Grammar(u64),
     MirroredBlobs(u64),
     Uploads(u64),
+    /// Runs the function that was given to [`repeated`].
+    Given(u64),
 }
 
 /// A system of one idle node, whose operations run the fuzzing cases.
 #[derive(Clone, Debug)]
-pub(crate) struct Functions;
+pub struct Functions(Option<Check>);
 
 /// Records a coverage mark.
-type Mark<'a> = &'a dyn Fn(&'static str);
+pub type Mark<'a> = &'a dyn Fn(&'static str);
+
+/// Draws one case, and returns the report of a violated property.
+pub type Check = fn(&mut Rng, Mark<'_>) -> Result<(), String>;
 
 impl System for Functions {
     type Machine = Activation;
@@ -94,6 +110,7 @@ impl System for Functions {
             Case::MirroredBlobs(seed) => mirrored::judge_blobs(&mut rng(seed), &mark),
             Case::Uploads(seed) => mirrored::judge_uploads(&mut rng(seed), &mark),
             Case::Switchover(seed) => switchover::judge(&mut rng(seed), &mark),
+            Case::Given(seed) => self.0.map_or(Ok(()), |check| check(&mut rng(seed), &mark)),
         };
         if let Err(wrong) = judged {
             cx.fail(wrong);
@@ -107,11 +124,6 @@ impl System for Functions {
     }
 }
 
-/// Returns a random element of `of`.
-fn any<T: Clone>(rng: &mut Rng, of: &[T]) -> T {
-    of[rng.below(of.len() as u64) as usize].clone()
-}
-
 /// Checks that the actual value `is` equals the expected value `meant`. `what` names the property
 /// in the failure report.
 fn check_equal<T: PartialEq + std::fmt::Debug>(what: &str, is: T, meant: T) -> Result<(), String> {
@@ -121,10 +133,27 @@ fn check_equal<T: PartialEq + std::fmt::Debug>(what: &str, is: T, meant: T) -> R
 fn cases(seed: u64, kinds: &[fn(u64) -> Case], count: u64) -> (Functions, Plan<Case>) {
     let mut rng = Rng::stream(seed, "cases", 0);
     let add = |plan: Plan<Case>, at| {
-        let kind = any(&mut rng, kinds);
+        let kind = rng.any(kinds);
         plan.op(SimTime::ms(1 + at), 0, kind(rng.next_u64()))
     };
-    (Functions, (0..count).fold(Plan::calm(SimTime::secs(1)), add))
+    (Functions(None), (0..count).fold(Plan::calm(SimTime::secs(1)), add))
+}
+
+/// Returns a run of `count` cases of one check.
+pub fn repeated(seed: u64, check: Check, count: u64) -> (Functions, Plan<Case>) {
+    (Functions(Some(check)), cases(seed, &[Case::Given], count).1)
+}
+
+fn app_hooks(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, hooks::check, 4)
+}
+
+fn directory_captures(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, directories::check, 4)
+}
+
+fn directory_starts(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, extraction::check, 200)
 }
 
 fn app_definitions(seed: u64) -> (Functions, Plan<Case>) {
@@ -165,4 +194,8 @@ fn snapshot_retention(seed: u64) -> (Functions, Plan<Case>) {
 
 fn zone_switchover(seed: u64) -> (Functions, Plan<Case>) {
     cases(seed, &[Case::Switchover], 4)
+}
+
+fn zone_claims(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, claims::check, 10)
 }

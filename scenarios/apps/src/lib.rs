@@ -6,10 +6,10 @@
 
 mod apps;
 mod databases;
-mod directories;
 mod etcd;
 mod events;
-mod fuzz;
+#[doc(hidden)]
+pub mod fuzz;
 mod node;
 mod restores;
 #[doc(hidden)]
@@ -35,7 +35,7 @@ pub static SYSTEMS: [&[Named]; 19] = [
     &databases::SCENARIOS,
     &databases::LOGS,
     &restores::SCENARIOS,
-    &directories::SCENARIOS,
+    &fuzz::OF_DIRECTORIES,
     &node::SCENARIOS,
     &witnesses::SCENARIOS,
     &fuzz::OF_ZONES,

@@ -196,9 +196,9 @@ impl WitnessSite {
                 let meant = asking.agreed(announcement.zone, self.vigil.lease());
                 round.agreed(announcement.zone);
                 self.vigil.renewed(round);
-                if self.vigil.lease() != meant {
-                    fx.emit_now(WitnessEvent::Wrong(format!("the lease after a grant must match the model: found {:?}, expected lease {meant:?}", self.vigil)));
-                }
+                let promise =
+                    "a lease needs the witness or all standbys, and lasts 90 % of the TTL";
+                agrees(quorate_sim::require(promise, &meant, &self.vigil.lease()), fx);
             }
             WitnessMessage::Fetches(life, asked_at) => {
                 return Some(WitnessMessage::Copy(life, asked_at, self.database));

@@ -91,7 +91,8 @@ impl Lifecycle {
         let stays = self.active.is_some() && self.active != self.leads;
         if std::mem::replace(&mut self.last, now) < now && (waits || stays || self.owed.is_some()) {
             return Err(format!(
-                "a hook that is due must start immediately, but one is delayed; host state: {self:?}"
+                "a hook that is due must start immediately, but one is delayed: active in epoch {:?}, leading in {:?}",
+                self.active, self.leads
             ));
         }
         Ok(())

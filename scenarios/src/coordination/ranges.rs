@@ -20,14 +20,16 @@ use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::kv::{self, Keys, Select, Update, Watch, Watches};
 use quorate_core::registry::{self, Act, Item, Level, Proposal, Query, Registry, Reply};
 use quorate_sim::{
-    Fault, HostCx, Loss, Plan, Rng, SimTime, System, View, mismatch, ms, secs, violated,
+    Fault, HostCx, Loss, Plan, Rng, SimTime, System, View, ms, require, secs, violated,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Named, scenarios};
 
+pub(crate) mod alone;
 mod model;
 pub(super) mod process;
+mod watchers;
 mod workload;
 
 use model::{Model, Part, Verdict};
@@ -107,14 +109,6 @@ pub(crate) struct Ranges {
 
 fn command(cx: &mut HostCx<'_, Ranges>, command: Command) {
     cx.command(HostCommand::Cluster(command));
-}
-
-fn require<T: PartialEq + std::fmt::Debug>(
-    rule: &str,
-    expected: &T,
-    found: &T,
-) -> Result<(), String> {
-    if expected == found { Ok(()) } else { Err(mismatch(rule, expected, found)) }
 }
 
 impl Ranges {

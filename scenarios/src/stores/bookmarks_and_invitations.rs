@@ -11,7 +11,7 @@ use quorate_core::watch::Pattern;
 use quorate_sim::{Rng, View};
 
 use super::Stores;
-use super::draw::{Dice, pattern};
+use super::draw::pattern;
 use super::marks::lost;
 use super::reference::{Head, OpEffect};
 use super::store_machine::StoreMachine;
@@ -141,7 +141,7 @@ impl StoreMachine {
 
     /// Checks a random member's invitation against every store.
     pub(super) fn show(&self, rng: &mut Rng, view: &View<'_, Stores>) {
-        let (guest, members) = (rng.among(&self.habits.ids), &self.reference.members);
+        let (guest, members) = (rng.any(&self.habits.ids), &self.reference.members);
         let Some(member) = members.get(&guest).filter(|it| !it.mirror) else { return };
         let path: Vec<_> =
             self.store.invitation_positions(&guest).into_iter().map(|at| self.entry(at)).collect();

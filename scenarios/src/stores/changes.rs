@@ -12,7 +12,7 @@ use quorate_core::store::Change;
 use quorate_core::value::Type;
 
 use super::Kind;
-use super::draw::{Dice, KEYS};
+use super::draw::KEYS;
 use super::reference::draft::{BODY_MAX_BYTES, KEY_MAX_BYTES, OPS_MAX, SEALING_BYTES};
 use super::reference::{DISTANCE_MAX, DRIFT_MS, PlainEntry};
 use super::store_machine::StoreMachine;
@@ -27,7 +27,7 @@ impl StoreMachine {
             Kind::Bulk => return self.bulk(),
             Kind::State => vec![self.statement()],
             Kind::Seal => {
-                let newcomers = self.rng.among(&[Newcomers::ReadAll, Newcomers::ReadFromNow]);
+                let newcomers = self.rng.any(&[Newcomers::ReadAll, Newcomers::ReadFromNow]);
                 vec![if self.rng.one_in(3) {
                     Change::RotateKey
                 } else {
@@ -67,22 +67,22 @@ impl StoreMachine {
     }
 
     fn key(&mut self) -> Bytes {
-        Bytes::from_static(self.rng.among(&KEYS[..self.habits.keys]))
+        Bytes::from_static(self.rng.any(&KEYS[..self.habits.keys]))
     }
 
     fn change(&mut self, key: Option<Bytes>) -> Change {
         let key = key.unwrap_or_else(|| self.key());
         let (rng, heads) = (&mut self.rng, &self.seen.heads);
-        let (member, number) = (Bytes::from_static(rng.among(&MEMBERS)), rng.among(&NUMBERS));
+        let (member, number) = (Bytes::from_static(rng.any(&MEMBERS)), rng.any(&NUMBERS));
         let fitting: &[u8] = match heads.kind(&key).filter(|_| !rng.one_in(8)) {
             Some(Type::Register) => b"pprde",
             Some(Type::Counter) => b"aaande",
             Some(Type::Set) => b"jjllde",
             None => b"ppraaajjjldne",
         };
-        match rng.among(fitting) {
+        match rng.any(fitting) {
             b'p' => {
-                Change::Put { key, value: Bytes::from_static(rng.among(&[&b""[..], b"v", b"w"])) }
+                Change::Put { key, value: Bytes::from_static(rng.any(&[&b""[..], b"v", b"w"])) }
             }
             b'r' => {
                 let long = Reference {
@@ -112,7 +112,7 @@ impl StoreMachine {
     }
 
     fn statement(&mut self) -> Change {
-        let (node, rng) = (self.rng.among(&self.habits.ids), &mut self.rng);
+        let (node, rng) = (self.rng.any(&self.habits.ids), &mut self.rng);
         // The last identity usually acts as a mirror that is admitted and removed repeatedly.
         let mirror = self.habits.ids[self.habits.ids.len() - 1];
         match rng.below(8) {
@@ -162,7 +162,7 @@ impl StoreMachine {
 
     /// Ingests entries that no store would write, usually from an identity without a store.
     pub(super) fn forge(&mut self) {
-        let from = self.rng.among(&self.habits.ids);
+        let from = self.rng.any(&self.habits.ids);
         if let Some(late) = self.withheld.take() {
             return self.take(from, &[late]);
         }
@@ -185,7 +185,7 @@ impl StoreMachine {
             1 => draft.hlc = Hlc(before.0.saturating_sub(self.rng.below(2)).max(1)),
             2 => {
                 draft.hlc =
-                    Hlc((self.wall.0 + DRIFT_MS + self.rng.among(&[0, 1, 5_000, 700_000])) << 16);
+                    Hlc((self.wall.0 + DRIFT_MS + self.rng.any(&[0, 1, 5_000, 700_000])) << 16);
             }
             3 | 8 | 9 => draft.hlc = Hlc(self.reference.clock.0.max(before.0 + 1)),
             4 => (draft.seq, draft.prev) = (seq + DISTANCE_MAX - self.rng.below(2), Hash([3; 32])),
@@ -206,7 +206,7 @@ impl StoreMachine {
 
     /// Returns an entry with a random operation and random dependencies.
     fn made(&mut self, by: usize, draft: Draft<'_>, is_signed: bool) -> Arc<PlainEntry> {
-        let (key, node) = (self.key(), self.rng.among(&self.habits.ids));
+        let (key, node) = (self.key(), self.rng.any(&self.habits.ids));
         // Prefers members with a truncated chain, because a membership change may move the
         // truncation point.
         let ended =
@@ -231,10 +231,10 @@ impl StoreMachine {
             .rfind(|applied| applied.known.epoch().is_some())
             .map(|applied| applied.known.entry.ops());
         let height = (reference.top(node) + 1).saturating_sub(rng.below(4));
-        let (key, member) = (&key[..], rng.among(&MEMBERS));
+        let (key, member) = (&key[..], rng.any(&MEMBERS));
         let op = match rng.below(if is_signed { 11 } else { 5 }) {
             0 => Op::Delete { key },
-            1 => Op::Add { key, delta: 1, total: rng.among(&NUMBERS) },
+            1 => Op::Add { key, delta: 1, total: rng.any(&NUMBERS) },
             2 => Op::SetAdd { key, member },
             3 => Op::SetRemove { key, member },
             5 | 6 => Op::Invite { node },

@@ -31,24 +31,8 @@ pub(super) struct StoresConfig {
     pub(super) keys: usize,
 }
 
-/// Shorthands for random choices.
-pub(super) trait Dice {
-    fn one_in(&mut self, all: u64) -> bool;
-    fn among<T: Clone>(&mut self, all: &[T]) -> T;
-}
-
-impl Dice for Rng {
-    fn one_in(&mut self, all: u64) -> bool {
-        self.below(all) == 0
-    }
-
-    fn among<T: Clone>(&mut self, all: &[T]) -> T {
-        self.pick(all).expect("the list of choices is not empty").clone()
-    }
-}
-
 pub(super) fn pattern(rng: &mut Rng) -> Pattern {
-    let key = Bytes::from_static(rng.among(&KEYS));
+    let key = Bytes::from_static(rng.any(&KEYS));
     match rng.below(5) {
         0 => Pattern::Key(key),
         1 => Pattern::Prefix(key.slice(..key.len().min(2))),
@@ -57,7 +41,7 @@ pub(super) fn pattern(rng: &mut Rng) -> Pattern {
             let parts: [&[u8]; 9] = [b"a", b"a", b"b", b"*", b"*", b"*", b"?", b"\\*", b"\0"];
             Pattern::Glob(
                 (0..=rng.below(4))
-                    .flat_map(|_| rng.among(&parts))
+                    .flat_map(|_| rng.any(&parts))
                     .copied()
                     .collect::<Vec<u8>>()
                     .into(),

@@ -11,7 +11,6 @@ use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::orphans::Wait;
 use quorate_core::store::{Arrival, Outcome, Refusal};
 
-use super::draw::Dice;
 use super::marks::came;
 use super::reference::{AppliedEntry, DISTANCE_MAX, OpEffect, PlainEntry, WAIT_MS, Waiting};
 use super::store_machine::{Record, StoreMachine};
@@ -442,7 +441,7 @@ impl StoreMachine {
     /// Expels a member at a lower sequence number than before, as a removal in the main store
     /// would.
     pub(super) fn expel(&mut self) {
-        let node = self.rng.among(&self.habits.ids);
+        let node = self.rng.any(&self.habits.ids);
         let height = (self.reference.top(node) + 1).saturating_sub(self.rng.below(4));
         if self.reference.expelled.get(&node).is_none_or(|before| height < *before) {
             self.note(Record::Expelled(node, height));

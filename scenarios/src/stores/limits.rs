@@ -26,7 +26,6 @@ use quorate_core::store::{
 use quorate_core::value::{self, Found};
 use quorate_sim::Rng;
 
-use super::draw::Dice;
 use super::marks::{UNFORMED, unformed};
 use crate::memo::remembered_identity;
 

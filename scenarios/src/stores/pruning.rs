@@ -12,7 +12,6 @@ use quorate_core::store::Readers;
 use quorate_sim::{Rng, View};
 
 use super::Stores;
-use super::draw::Dice;
 use super::marks::unfit;
 use super::observed::Stable;
 use super::reference::AppliedEntry;

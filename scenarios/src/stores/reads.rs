@@ -13,7 +13,7 @@ use quorate_core::store::Sealing;
 use quorate_core::value::{self, Found, Reading};
 use quorate_core::watch::Pattern;
 
-use super::draw::{Dice, KEYS};
+use super::draw::KEYS;
 use super::reference::{Head, Heads, ReferenceAction};
 use super::store_machine::{Record, StoreMachine};
 
@@ -166,7 +166,7 @@ impl StoreMachine {
         if self.rng.one_in(4) {
             self.seen.frontier.digest();
             self.seen.frontier.check();
-            let (frontier, first) = (&self.seen.frontier, self.rng.among(&self.habits.ids));
+            let (frontier, first) = (&self.seen.frontier, self.rng.any(&self.habits.ids));
             assert!(
                 frontier.after(Some(first)).eq(frontier.iter().filter(|tip| tip.author > first))
             );
@@ -322,7 +322,7 @@ impl StoreMachine {
                 "the heads of key {key:?} (left) must match the model (right)"
             );
         }
-        let (from, key) = (self.rng.among(&keys), self.rng.among(&keys));
+        let (from, key) = (self.rng.any(&keys), self.rng.any(&keys));
         let (from, prefix) = (
             &from[..self.rng.below(3).min(from.len() as u64) as usize],
             &key[..self.rng.below(3).min(key.len() as u64) as usize],

@@ -18,7 +18,7 @@ use quorate_core::sigchain::ForkProof;
 use quorate_core::store::{Change, Founding, Store};
 use quorate_sim::Rng;
 
-use super::draw::{Dice, KEYS, StoresConfig};
+use super::draw::{KEYS, StoresConfig};
 use super::observed::{ObservedStore, Stable, StoreWatchers};
 use super::reference::{AppliedEntry, PlainEntry, StoreReference, Waiting};
 use super::{Kind, Op};
@@ -140,7 +140,7 @@ impl StoreMachine {
         self.rng = Rng::new(if let StoreCommand::Do(op) = order { op.seed } else { entropy });
         if matches!(order, StoreCommand::Do(Op { kind: Kind::Clock, .. })) {
             self.off_ms =
-                self.rng.among(&[0, 0, 0, 1, -200, 200, 299, 301, -301, 700, -700, 3_600]) * 1_000;
+                self.rng.any(&[0, 0, 0, 1, -200, 200, 299, 301, -301, 700, -700, 3_600]) * 1_000;
         }
         (self.now, self.wall) = (now, WallTime(wall.0.saturating_add_signed(self.off_ms)));
         self.unpark();

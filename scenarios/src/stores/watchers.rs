@@ -7,7 +7,7 @@ use quorate_core::value::Found;
 use quorate_core::watch::WINDOW;
 use quorate_core::watch::{Pattern, Update, Watches};
 
-use super::draw::{Dice, KEYS, pattern};
+use super::draw::{KEYS, pattern};
 use super::marks::told;
 use super::observed::{Queue, StoreWatchers};
 use super::store_machine::StoreMachine;
@@ -111,12 +111,12 @@ impl StoreMachine {
     /// steps.
     pub(super) fn tell_watchers(&mut self) {
         for (id, queue) in &mut self.watchers.queues {
-            let taken = self.rng.among(&[0, 0, 1, 2, 300]);
+            let taken = self.rng.any(&[0, 0, 1, 2, 300]);
             self.watchers.watches.acknowledge(*id, taken);
             queue.on_their_way = queue.on_their_way.saturating_sub(taken);
         }
         if self.rng.one_in(2) {
-            let most = self.rng.among(&[1, usize::MAX]);
+            let most = self.rng.any(&[1, usize::MAX]);
             self.send(most);
         }
     }
@@ -154,7 +154,7 @@ impl StoreMachine {
     /// Reaches and exceeds one of the limits on watches.
     pub(super) fn flood(&mut self) {
         self.judge();
-        let key = Bytes::from_static(self.rng.among(&KEYS[..2]));
+        let key = Bytes::from_static(self.rng.any(&KEYS[..2]));
         if self.rng.one_in(3) {
             let (mut watches, dag) = (Watches::default(), self.store.dag());
             let begin =
@@ -179,7 +179,7 @@ impl StoreMachine {
             self.send(usize::MAX);
         }
         self.tell_change(&key, PENDING_MAX - self.watchers.queues[&0].pending.len());
-        let most = self.rng.among(&[0, 1]);
+        let most = self.rng.any(&[0, 1]);
         self.send(most);
         for _ in 0..3 {
             self.tell_change(&key, 1);

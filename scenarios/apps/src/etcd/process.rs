@@ -8,7 +8,8 @@ use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Effects, Events, Input, Machine, Never, NodeId, Time, earliest};
 
 pub(super) const LOCKS: [&str; 2] = ["a", "a/b"];
-pub(super) const TTL_MS: u64 = 2_000;
+/// The TTL for each lock. etcd has only whole seconds.
+const TTL_MS: [u64; 2] = [2_000, 2_900];
 /// The scenario's own tickets and watch ids are below this, and the candidates' above.
 const CANDIDATE_IDS: u64 = 1 << 32;
 
@@ -44,6 +45,8 @@ pub(crate) enum Command {
     /// Enters or leaves the campaign for a lock: its index, and the priority.
     Campaign(usize, u8),
     Leave(usize),
+    /// Acknowledges an update of the watch with this id.
+    Taken(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -107,7 +110,7 @@ impl Process {
                         self.send(to, Body::Call(body), fx);
                     }
                     etcd::Event::Client(response) => {
-                        if let client::Response::Watched(watch, _) = response {
+                        if let client::Response::Watched(watch @ CANDIDATE_IDS.., _) = response {
                             inputs.push_back(Input::Command(etcd::Command::Taken {
                                 watch,
                                 count: 1,
@@ -132,9 +135,12 @@ impl Process {
             (Command::Client(call), _) => {
                 return self.run(cx, Input::Command(etcd::Command::Client(call)), fx);
             }
+            (Command::Taken(watch), _) => {
+                return self.run(cx, Input::Command(etcd::Command::Taken { watch, count: 1 }), fx);
+            }
             (Command::Campaign(lock, priority), Some(node)) => {
                 let campaign =
-                    Campaign { priority, ..Campaign::new(Bytes::from(LOCKS[lock]), TTL_MS) };
+                    Campaign { priority, ..Campaign::new(Bytes::from(LOCKS[lock]), TTL_MS[lock]) };
                 node.candidates[lock].get_or_insert_with(|| Candidate::new(campaign));
             }
             (Command::Leave(lock), Some(node)) => {

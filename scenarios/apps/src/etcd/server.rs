@@ -19,11 +19,17 @@ pub(super) struct Server {
     watches: SortedMap<NodeId, (Caller, u64)>,
     /// Until this time, the previous leader still answers renewals.
     deposed_until: SimTime,
+    pub(super) lags_until: SimTime,
 }
 
 impl Server {
     pub(super) fn new() -> Server {
-        Server { store: Store::new(), watches: SortedMap::new(), deposed_until: SimTime(0) }
+        Server {
+            store: Store::new(),
+            watches: SortedMap::new(),
+            deposed_until: SimTime(0),
+            lags_until: SimTime(0),
+        }
     }
 
     pub(super) fn restart<S: System<Machine = Process>>(&mut self, cx: &mut HostCx<'_, S>) {
@@ -62,12 +68,12 @@ impl Server {
                 cx.command_after(delay_us, Command::Echo(Event::Delayed(caller, call)));
             }
             Event::Received(caller, call) => {
-                let result = self.store.execute(&call, cx.now());
+                let result = self.store.execute(&call, caller.node, cx.now());
                 cx.command(Command::Respond(caller, result));
             }
-            Event::Delayed(_, call) => {
+            Event::Delayed(caller, call) => {
                 let before = self.store.revision;
-                drop(self.store.execute(&call, cx.now()));
+                drop(self.store.execute(&call, caller.node, cx.now()));
                 if self.store.revision > before {
                     cx.mark("failed write took effect");
                 }
@@ -75,7 +81,7 @@ impl Server {
             Event::Tick => _ = cx.command_after(TICK_US, Command::Echo(Event::Tick)),
             Event::Client(_) => {}
         }
-        if !is_faulty || cx.rng().below(4) > 0 {
+        if cx.now() >= self.lags_until && (!is_faulty || cx.rng().below(4) > 0) {
             self.serve_watches(cx);
         }
     }
@@ -88,6 +94,9 @@ impl Server {
                 cx.command(Command::Respond(*caller, Err(Failure::Compacted)));
                 return false;
             }
+            // A response has whole revisions, but not always all.
+            let end = events.first().map_or(0, |it| it.revision + cx.rng().below(16));
+            let events = &events[..events.partition_point(|it| it.revision <= end)];
             if let Some(last) = events.last() {
                 *next = last.revision + 1;
                 cx.command(Command::Respond(*caller, Ok(Response::Events(events.to_vec()))));

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_core::etcd::api::{
     Call, Compare, Failure, Header, KeyEvent, Op, Outcome, Response, Txn,
 };
+use quorate_core::machine::NodeId;
 use quorate_core::machine::cow::CowMap;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::kv::Keys;
@@ -13,7 +14,7 @@ use quorate_sim::{SimTime, secs};
 /// etcd's default limit on the operations of a transaction, including the levels above it.
 const MAX_OPS: usize = 128;
 
-type State = CowMap<Bytes, Item>;
+pub(super) type State = CowMap<Bytes, Item>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Store {
@@ -24,7 +25,10 @@ pub(super) struct Store {
     states: CowMap<u64, State>,
     pub(super) events: Vec<KeyEvent>,
     /// The TTL and the deadline of each lease.
-    leases: SortedMap<u64, (u64, SimTime)>,
+    pub(super) leases: SortedMap<u64, (u64, SimTime)>,
+    /// The node and the time of each transaction that took a revision.
+    pub(super) writers: SortedMap<u64, (NodeId, SimTime)>,
+    pub(super) full_until: SimTime,
 }
 
 fn select<'a>(state: &'a State, keys: &'a Keys) -> impl Iterator<Item = &'a Item> {
@@ -63,8 +67,17 @@ fn fits(txn: &Txn, max_ops: usize) -> bool {
 
 impl Store {
     pub(super) fn new() -> Store {
-        let (states, events, leases) = Default::default();
-        Store { revision: 1, term: 1, compacted: 0, states, events, leases }
+        let (states, events, leases, writers) = Default::default();
+        Store {
+            revision: 1,
+            term: 1,
+            compacted: 0,
+            states,
+            events,
+            leases,
+            writers,
+            full_until: SimTime(0),
+        }
     }
 
     pub(super) fn header(&self) -> Header {
@@ -146,7 +159,12 @@ impl Store {
     }
 
     /// Executes any call but a watch.
-    pub(super) fn execute(&mut self, call: &Call, now: SimTime) -> Result<Response, Failure> {
+    pub(super) fn execute(
+        &mut self,
+        call: &Call,
+        node: NodeId,
+        now: SimTime,
+    ) -> Result<Response, Failure> {
         let unknown = Failure::Refused(Refusal::UnknownLease);
         match call {
             Call::Txn(txn) if !fits(txn, MAX_OPS) => {
@@ -155,7 +173,12 @@ impl Store {
             Call::Txn(txn) => {
                 let mut state = self.state(self.revision);
                 let (held, outcomes) = self.run(txn, &mut state)?;
+                let revision = self.revision + 1;
+                if now < self.full_until && state.values().any(|it| it.mod_revision == revision) {
+                    return Err(Failure::Refused(Refusal::Full));
+                }
                 self.commit(state);
+                self.writers.extend((self.revision == revision).then_some((revision, (node, now))));
                 return Ok(Response::Txn { header: self.header(), held, outcomes });
             }
             Call::Grant { lease, ttl_s } => {

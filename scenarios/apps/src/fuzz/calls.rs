@@ -16,7 +16,7 @@ use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, Time};
 use quorate_sim::Rng;
 
-use super::{Mark, any, check_equal};
+use super::{Mark, check_equal};
 
 pub(super) const MARKS: &[&str] = &[
     "one of several instances removed",
@@ -50,7 +50,7 @@ struct CatalogFuzzer {
 }
 
 fn service(rng: &mut Rng) -> Name {
-    any(rng, &["web", "web", "web-2"]).parse().expect("a name")
+    rng.any(&["web", "web", "web-2"]).parse().expect("a name")
 }
 
 fn some<T: Clone, C: FromIterator<T>>(rng: &mut Rng, of: &[T]) -> C {
@@ -73,12 +73,12 @@ fn key((service, id): &Which) -> Vec<u8> {
 pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let mut fuzzer = CatalogFuzzer::default();
     // If no instance ever answers, the backoff reaches its maximum.
-    let answers = any(rng, &[0, 1, 3]);
+    let answers = rng.any(&[0, 1, 3]);
     for _ in 0..60 {
         fuzzer.change(rng, mark)?;
         fuzzer.find(rng)?;
         fuzzer.call(rng, answers, mark)?;
-        fuzzer.now = fuzzer.now.after_ms(any(rng, &[0, 999, 1_000, 4_000, 29_000, 30_000]));
+        fuzzer.now = fuzzer.now.after_ms(rng.any(&[0, 999, 1_000, 4_000, 29_000, 30_000]));
     }
     fuzzer.check_round_robin(&service(rng), mark)?;
     if rng.below(8) == 0 { fuzzer.forgets() } else { Ok(()) }
@@ -108,13 +108,13 @@ impl CatalogFuzzer {
             app: (rng.below(6) > 0).then(|| name.clone()),
             address: format!("10.0.0.{node}"),
             service: Service { port, tags: tags(rng), meta: meta(rng), address: None },
-            state: any(rng, &[State::Passing, State::Passing, State::Warning, State::Critical]),
+            state: rng.any(&[State::Passing, State::Passing, State::Warning, State::Critical]),
             why: String::new(),
             ttl: None,
             origin: None,
         };
         let old = self.all.remove(&instance_key);
-        let new = any(rng, &[None, old.clone(), Some(new.clone()), Some(new)]);
+        let new = rng.any(&[None, old.clone(), Some(new.clone()), Some(new)]);
         // A record in a later version's format counts as deleted.
         let value =
             new.as_ref().map(encode).or_else(|| (rng.below(3) == 0).then(|| b"[]".to_vec()));
@@ -201,8 +201,8 @@ impl CatalogFuzzer {
     fn call(&mut self, rng: &mut Rng, answers: u64, mark: Mark<'_>) -> Result<(), String> {
         let (name, may_repeat) = (service(rng), rng.below(2) == 0);
         let on = Whom::On(NodeId([rng.below(4) as u8; 32]));
-        let selector = any(rng, &[Whom::Anybody, Whom::Anybody, Whom::Anybody, on, Whom::Nobody]);
-        let until = self.now.after_ms(any(rng, &[0, 50, 120, 300]));
+        let selector = rng.any(&[Whom::Anybody, Whom::Anybody, Whom::Anybody, on, Whom::Nobody]);
+        let until = self.now.after_ms(rng.any(&[0, 50, 120, 300]));
         let (mut call, mut tried) = (Call::new(name.clone(), until, may_repeat), SortedSet::new());
         loop {
             let all = self.targets(&name, selector);
@@ -248,7 +248,7 @@ impl CatalogFuzzer {
                     None,
                 )?;
             }
-            self.now = self.now.after_ms(any(rng, &[0, 10, 60]));
+            self.now = self.now.after_ms(rng.any(&[0, 10, 60]));
             let why = "it fails".to_owned();
             let (came, then, name) = match (rng.below(4) < answers, rng.below(3) == 0) {
                 (true, _) => (AttemptOutcome::Answer, Then::Answered, "answered"),

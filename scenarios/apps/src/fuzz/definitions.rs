@@ -9,7 +9,7 @@ use quorate_core::apps::record::{View, encode};
 use quorate_core::apps::words::{Mode, Name, Ready};
 use quorate_sim::Rng;
 
-use super::{Mark, any, check_equal};
+use super::{Mark, check_equal};
 
 /// Bit flags for backends and modes. A value is valid for those whose bits it has.
 const RUN: u8 = 1;
@@ -119,18 +119,18 @@ fn text(keys: &[(&str, &str)]) -> String {
 
 pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let modes = [(SINGLE, r#""singleton""#), (POOL, r#""pool""#), (RING, r#""ring""#)];
-    let (runs, (mode, mode_name)) = (any(rng, &RUNS), modes[rng.below(4) as usize % 3]);
+    let (runs, (mode, mode_name)) = (rng.any(&RUNS), modes[rng.below(4) as usize % 3]);
     let is = runs.1 & BACKENDS | mode;
     let mut drawn = vec![runs];
-    drawn.extend((0..rng.below(4)).map(|_| any(rng, KEYS)));
-    drawn.extend((rng.below(20) == 0).then(|| any(rng, &RUNS)));
+    drawn.extend((0..rng.below(4)).map(|_| rng.any(KEYS)));
+    drawn.extend((rng.below(20) == 0).then(|| rng.any(&RUNS)));
     let (mut keys, mut is_right) = (vec![("mode", mode_name)], true);
     for (key, with, right, wrong) in drawn {
         // As a second backend, `run` must have a non-empty value.
         let wrong = if keys.len() > 1 && key == "run" { &[] } else { wrong };
         if keys.iter().all(|(existing, _)| *existing != key) {
             let is_wrong = right.is_empty() || !wrong.is_empty() && rng.below(4) == 0;
-            keys.push((key, any(rng, if is_wrong { wrong } else { right })));
+            keys.push((key, rng.any(if is_wrong { wrong } else { right })));
             is_right &= !is_wrong && with & is == is;
         }
     }

@@ -17,8 +17,8 @@ use quorate_core::machine::Time;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_sim::Rng;
 
-use super::generators::{node, one_in};
-use super::{Mark, any, check_equal};
+use super::generators::node;
+use super::{Mark, check_equal};
 
 pub(super) const MARKS: &[&str] = &[
     "a gap",
@@ -37,7 +37,7 @@ const PATTERNS: usize = 64;
 const TIMES: usize = 1_024;
 
 fn pattern(rng: &mut Rng) -> Pattern {
-    any(rng, &["a.a", "a.b", "b.a", "a.*", "*.a", ">"]).parse().expect("a pattern")
+    rng.any(&["a.a", "a.b", "b.a", "a.*", "*.a", ">"]).parse().expect("a pattern")
 }
 
 fn patterns(rng: &mut Rng) -> Vec<Pattern> {
@@ -45,7 +45,7 @@ fn patterns(rng: &mut Rng) -> Vec<Pattern> {
 }
 
 fn event(rng: &mut Rng, to: u64, bytes: usize) -> Arc<Event> {
-    let subject = any(rng, &["a.a", "a.b", "b.a"]).parse().expect("a subject");
+    let subject = rng.any(&["a.a", "a.b", "b.a"]).parse().expect("a subject");
     Arc::new(Event { subject, value: vec![0; bytes], node: node(to), app: None, zone: None })
 }
 
@@ -59,26 +59,26 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
 #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
 fn followed(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let (mut recent, mut all) = (Recent::new(1), Vec::new());
-    let (subjects, bytes) = (patterns(rng), any(rng, &[1, 1, 1, 1, 1, 256 << 10]));
+    let (subjects, bytes) = (patterns(rng), rng.any(&[1, 1, 1, 1, 1, 256 << 10]));
     let some: Vec<FeedItem> = (0..9)
         .map(|at| FeedItem::Event(event(rng, at / 7, bytes)))
         .chain([FeedItem::Gap])
         .collect();
     let mut publish = |rng: &mut Rng, recent: &mut Recent| {
-        for _ in 0..any(rng, &[0, 1, 7, 64, 65, if bytes == 1 { 8_300 } else { 90 }]) {
-            all.push(any(rng, &some));
+        for _ in 0..rng.any(&[0, 1, 7, 64, 65, if bytes == 1 { 8_300 } else { 90 }]) {
+            all.push(rng.any(&some));
             recent.hear(all[all.len() - 1].clone());
         }
         all.clone()
     };
     let published = publish(rng, &mut recent).len() as u64;
     let from = EventCursor {
-        life: any(rng, &[1, 1, 1, 2]),
-        next: any(rng, &[0, published / 2, published, 99_999]),
+        life: rng.any(&[1, 1, 1, 2]),
+        next: rng.any(&[0, published / 2, published, 99_999]),
     };
     let (mut following, before) =
-        (Following { place: (!one_in(rng, 4)).then_some(from) }, one_in(rng, 2));
-    let count = any(rng, &[PATTERNS, PATTERNS + 1]);
+        (Following { place: (!rng.one_in(4)).then_some(from) }, rng.one_in(2));
+    let count = rng.any(&[PATTERNS, PATTERNS + 1]);
     let long = Question { from: None, subjects: vec![Pattern::all(); count] };
     check_equal(
         "a poll must be accepted exactly when it has at most 64 patterns",
@@ -143,23 +143,23 @@ fn followed(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
 fn check_backfill(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let (mut recent, mut saying, mut now, mut all) =
         (Recent::new(1), PublishedSubjects::default(), Time::ZERO, Vec::new());
-    let count = if one_in(rng, 12) { 3 * TIMES } else { 30 };
+    let count = if rng.one_in(12) { 3 * TIMES } else { 30 };
     for _ in 0..count {
         let it = event(rng, 0, 0);
         saying.said(&it.subject, &recent, now);
         recent.hear(FeedItem::Event(Arc::clone(&it)));
         all.push((now, it));
-        now = now.after_ms(any(rng, &[0, 300, 999, 1_000, 4_000]));
+        now = now.after_ms(rng.any(&[0, 300, 999, 1_000, 4_000]));
     }
-    let age = |rng: &mut Rng| if one_in(rng, 5) { 0 } else { rng.below(now.0 / 900 + 1) };
+    let age = |rng: &mut Rng| if rng.one_in(5) { 0 } else { rng.below(now.0 / 900 + 1) };
     let mut ages: Vec<(Pattern, u64)> =
         patterns(rng).into_iter().map(|it| (it, age(rng))).collect();
     let subjects: Vec<Pattern> = ages.iter().map(|it| it.0.clone()).collect();
-    if one_in(rng, 4) {
+    if rng.one_in(4) {
         let other = ("c".parse().expect("a pattern"), u64::MAX);
         ages.splice(0..0, vec![other; 2 * PATTERNS - ages.len()]);
     }
-    let from = one_in(rng, 3).then(|| EventCursor { life: 1, next: rng.below(30) });
+    let from = rng.one_in(3).then(|| EventCursor { life: 1, next: rng.below(30) });
     let mut telling = saying
         .answer(Question { from, subjects }, &ages, &recent, now)
         .ok_or("a valid poll must be accepted, but was refused")?;
@@ -232,8 +232,8 @@ fn check_resume(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
                 left.push((subjects, recent.end(), now));
             }
             _ => {
-                let back = rng.pick(&left).filter(|_| !one_in(rng, 3));
-                let from = back.map(|it| EventCursor { life: any(rng, &[1, 1, 1, 1, 2]), ..it.1 });
+                let back = rng.pick(&left).filter(|_| !rng.one_in(3));
+                let from = back.map(|it| EventCursor { life: rng.any(&[1, 1, 1, 1, 2]), ..it.1 });
                 let subjects = back.map_or_else(|| patterns(rng), |it| it.0.clone());
                 let since = |it: &Pattern| {
                     subscribed.iter().filter(|(all, _)| all.covers(it)).map(|it| *it.1).min()
@@ -271,7 +271,7 @@ fn ages(rng: &mut Rng) -> Result<(), String> {
     let all: Vec<_> = (0..6).map(|_| event(rng, 0, 0).subject.clone()).collect();
     for step in 1..10 {
         let (now, mut wanted) = (Time::ZERO.after_ms(1_000 * step), patterns(rng));
-        let are_many = one_in(rng, 8);
+        let are_many = rng.one_in(8);
         if are_many {
             wanted.push("c.>".parse().expect("a pattern"));
             let more = (0..2 * PATTERNS).map(|at| format!("c.{at}").parse().expect("a pattern"));

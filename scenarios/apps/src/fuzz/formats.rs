@@ -13,7 +13,7 @@ use quorate_core::apps::zone::witness::Terms;
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_sim::Rng;
 
-use super::{any, check_equal};
+use super::check_equal;
 
 const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 const DAY_MINUTES: u64 = 24 * 60;
@@ -25,8 +25,8 @@ pub(super) fn judge(rng: &mut Rng) -> Result<(), String> {
     names(rng)?;
     lines(rng)?;
     registration(rng)?;
-    let (unit, ms) = any(rng, &[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)]);
-    let count = any(rng, &[0, 1, 59, 60, 90, 1_000, 1_500]);
+    let (unit, ms) = rng.any(&[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)]);
+    let count = rng.any(&[0, 1, 59, 60, 90, 1_000, 1_500]);
     check_equal(
         "a duration must parse with its unit",
         format!("{count}{unit}").parse(),
@@ -37,8 +37,8 @@ pub(super) fn judge(rng: &mut Rng) -> Result<(), String> {
         Span(count * ms).to_string().parse(),
         Ok(Span(count * ms)),
     )?;
-    let (ip, bare) = any(rng, &[("", ""), ("10.0.0.1:", "10.0.0.1"), ("[::1]:", "::1")]);
-    let (end, protocol) = any(rng, &[("", "tcp"), ("/tcp", "tcp"), ("/udp", "udp")]);
+    let (ip, bare) = rng.any(&[("", ""), ("10.0.0.1:", "10.0.0.1"), ("[::1]:", "::1")]);
+    let (end, protocol) = rng.any(&[("", "tcp"), ("/tcp", "tcp"), ("/udp", "udp")]);
     let port = Port { ip: bare, host: 8080, inside: 80, protocol };
     check_equal(
         "a port mapping must parse as documented",
@@ -50,7 +50,7 @@ pub(super) fn judge(rng: &mut Rng) -> Result<(), String> {
         host_of(&format!("{ip}4470")),
         if ip.is_empty() { "4470" } else { bare },
     )?;
-    let (ttl, lag) = (any(rng, &[4_999, 5_000, 3_600_000, 3_600_001]), any(rng, &[4_999, 5_000]));
+    let (ttl, lag) = (rng.any(&[4_999, 5_000, 3_600_000, 3_600_001]), rng.any(&[4_999, 5_000]));
     let terms = Terms { ttl: Span(ttl), lag: Span(lag) };
     check_equal(
         "witness terms must be accepted exactly when they are within their limits",
@@ -63,7 +63,7 @@ pub(super) fn judge(rng: &mut Rng) -> Result<(), String> {
 /// starts.
 fn window(rng: &mut Rng) -> Result<(), String> {
     let days: Vec<u64> = (0..7).filter(|_| rng.below(4) == 0).collect();
-    let minute = |rng: &mut Rng| any(rng, &[0, 1, 120, 690, 1_320, 1_439]);
+    let minute = |rng: &mut Rng| rng.any(&[0, 1, 120, 690, 1_320, 1_439]);
     let (begins, ends) = (minute(rng), minute(rng) + 1);
     let named: Vec<&str> = days.iter().map(|day| DAYS[*day as usize]).collect();
     let time = |at: u64| format!("{:02}:{:02}", at / 60, at % 60);
@@ -88,22 +88,19 @@ fn window(rng: &mut Rng) -> Result<(), String> {
 }
 
 fn names(rng: &mut Rng) -> Result<(), String> {
-    let long = "a".repeat(any(rng, &[63, 64, 128, 129]));
-    let (text, is_name, is_label) = any(
-        rng,
-        &[
-            ("a-1", true, true),
-            ("", false, false),
-            ("-a", false, true),
-            ("a-", false, true),
-            ("aBc", false, true),
-            ("a/b.c_d=e", false, true),
-            ("a=b=c", false, false),
-            ("=b", false, false),
-            ("a b", false, false),
-            (&long, long.len() <= 63, long.len() <= 128),
-        ],
-    );
+    let long = "a".repeat(rng.any(&[63, 64, 128, 129]));
+    let (text, is_name, is_label) = rng.any(&[
+        ("a-1", true, true),
+        ("", false, false),
+        ("-a", false, true),
+        ("a-", false, true),
+        ("aBc", false, true),
+        ("a/b.c_d=e", false, true),
+        ("a=b=c", false, false),
+        ("=b", false, false),
+        ("a b", false, false),
+        (&long, long.len() <= 63, long.len() <= 128),
+    ]);
     check_equal(
         &format!("{text:?} must be valid as (name, label) as documented"),
         (text.parse::<Name>().is_ok(), text.parse::<Label>().is_ok()),
@@ -111,24 +108,21 @@ fn names(rng: &mut Rng) -> Result<(), String> {
     )?;
     let name = |text: &str| text.parse::<Name>().expect("a name");
     let (app, db, node) = (name("at"), name("db"), NodeId([rng.next_u64() as u8; 32]));
-    let (partition, own) = (any(rng, &[0, 10, 1_023]), ".quorate/app/at");
-    let (key, text) = any(
-        rng,
-        &[
-            (Key::App(app.clone()), own.to_owned()),
-            (Key::Table(app.clone()), format!("{own}/place")),
-            (Key::Report(app.clone(), node), format!("{own}/at/{node}")),
-            (Key::Database(app.clone(), db.clone()), format!("{own}/db/db")),
-            (Key::Copy(app.clone(), db, node), format!("{own}/db/db/at/{node}")),
-            (Key::Followed(app.clone(), node), format!("{own}/zone/{node}")),
-            (Key::Ring(app.clone(), RingKey::Seat(node)), format!("{own}/on/{node}")),
-            (Key::Ring(app.clone(), RingKey::Owner(partition)), format!("{own}/own/{partition}")),
-            (Key::Ring(app, RingKey::Word(partition)), format!("{own}/word/{partition}")),
-            (Key::Card(node), format!(".quorate/node/{node}")),
-            (Key::Up(node), format!(".quorate/node/{node}/up")),
-        ],
-    );
-    let odd = any(rng, &["own/01", "own/+1", "own/1024", "word/", "", "at/7"]);
+    let (partition, own) = (rng.any(&[0, 10, 1_023]), ".quorate/app/at");
+    let (key, text) = rng.any(&[
+        (Key::App(app.clone()), own.to_owned()),
+        (Key::Table(app.clone()), format!("{own}/place")),
+        (Key::Report(app.clone(), node), format!("{own}/at/{node}")),
+        (Key::Database(app.clone(), db.clone()), format!("{own}/db/db")),
+        (Key::Copy(app.clone(), db, node), format!("{own}/db/db/at/{node}")),
+        (Key::Followed(app.clone(), node), format!("{own}/zone/{node}")),
+        (Key::Ring(app.clone(), RingKey::Seat(node)), format!("{own}/on/{node}")),
+        (Key::Ring(app.clone(), RingKey::Owner(partition)), format!("{own}/own/{partition}")),
+        (Key::Ring(app, RingKey::Word(partition)), format!("{own}/word/{partition}")),
+        (Key::Card(node), format!(".quorate/node/{node}")),
+        (Key::Up(node), format!(".quorate/node/{node}/up")),
+    ]);
+    let odd = rng.any(&["own/01", "own/+1", "own/1024", "word/", "", "at/7"]);
     check_equal(
         "a malformed registry key must not parse",
         Key::read(format!("{own}/{odd}").as_bytes()),
@@ -148,8 +142,8 @@ fn names(rng: &mut Rng) -> Result<(), String> {
 
 /// Checks the output lines of a ring program, and the mapping of keys to partitions.
 fn lines(rng: &mut Rng) -> Result<(), String> {
-    let (number, long) = (any(rng, &[0, 1_023, 1_024]), "w".repeat(any(rng, &[4_096, 4_097])));
-    let note = any(rng, &["", "at s3://shop/17", &long]).to_owned();
+    let (number, long) = (rng.any(&[0, 1_023, 1_024]), "w".repeat(rng.any(&[4_096, 4_097])));
+    let note = rng.any(&["", "at s3://shop/17", &long]).to_owned();
     let fits = number < 1_024 && note.len() <= 4_096;
     let parse = |line: String| line.parse::<FromProgram>().ok();
     let last = Some(note.clone()).filter(|note| !note.is_empty());
@@ -164,7 +158,7 @@ fn lines(rng: &mut Rng) -> Result<(), String> {
         parse(format!("note {number} {note}")),
         fits.then_some(FromProgram::Note { partition: number, word: note }),
     )?;
-    let address = "h".repeat(any(rng, &[0, 9, 256, 257]));
+    let address = "h".repeat(rng.any(&[0, 9, 256, 257]));
     let is_one = (1..=256).contains(&address.len());
     check_equal(
         "an `address` line must parse exactly when it is within its limits",
@@ -173,11 +167,11 @@ fn lines(rng: &mut Rng) -> Result<(), String> {
     )?;
     check_equal(
         "an unknown line from a ring program must be rejected",
-        parse(any(rng, &["", "release 7", "released", "note x y"]).to_owned()),
+        parse(rng.any(&["", "release 7", "released", "note x y"]).to_owned()),
         None,
     )?;
-    let (key, crc) = any(rng, &[("", 0), ("a", 0xe8b7_be43), ("123456789", 0xcbf4_3926_u32)]);
-    let count = any(rng, &[1, 7, 256, 1_000, 1_024]);
+    let (key, crc) = rng.any(&[("", 0), ("a", 0xe8b7_be43), ("123456789", 0xcbf4_3926_u32)]);
+    let count = rng.any(&[1, 7, 256, 1_000, 1_024]);
     check_equal(
         "a key's partition must be its CRC-32 modulo the partition count",
         u32::from(partition(key.as_bytes(), count)),
@@ -188,10 +182,9 @@ fn lines(rng: &mut Rng) -> Result<(), String> {
 /// Checks the registration and health states of external services.
 fn registration(rng: &mut Rng) -> Result<(), String> {
     let check =
-        any(rng, &[None, None, Some(Ready::Tcp(9)), Some(Ready::Started), Some(Ready::Notify)]);
-    let ttl = any(rng, &[None, None, Some(999), Some(1_000), Some(86_400_000), Some(86_400_001)]);
-    let (address, port) =
-        (any(rng, &[None, Some("db.example".to_owned())]), any(rng, &[0, 80, 80]));
+        rng.any(&[None, None, Some(Ready::Tcp(9)), Some(Ready::Started), Some(Ready::Notify)]);
+    let ttl = rng.any(&[None, None, Some(999), Some(1_000), Some(86_400_000), Some(86_400_001)]);
+    let (address, port) = (rng.any(&[None, Some("db.example".to_owned())]), rng.any(&[0, 80, 80]));
     let (is_right, asks) = match (&check, ttl) {
         (None, None) => (address.is_none(), Some(Ready::Tcp(port))),
         (None, Some(ms)) => (ms % 1_000 == 0, None),
@@ -207,7 +200,7 @@ fn registration(rng: &mut Rng) -> Result<(), String> {
     )?;
     let most = 1 + rng.below(3) as u32;
     let (mut answers, mut missed) =
-        any(rng, &[(Answers::new(most), 0), (Answers::none(most), most)]);
+        rng.any(&[(Answers::new(most), 0), (Answers::none(most), most)]);
     (0..6).try_for_each(|_| {
         missed = if rng.below(3) == 0 { 0 } else { missed + 1 };
         let ill = if missed < most { State::Warning } else { State::Critical };

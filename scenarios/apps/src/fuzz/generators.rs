@@ -9,8 +9,6 @@ use quorate_core::machine::NodeId;
 use quorate_sim::Rng;
 use serde::Serialize;
 
-pub(super) use super::any;
-
 pub(super) const STATES: [State; 7] = [
     State::StandingBy,
     State::Waiting,
@@ -23,10 +21,6 @@ pub(super) const STATES: [State; 7] = [
 
 /// The zone under test. Other zones have lower and higher ids.
 pub(super) const OWN: ZoneId = ZoneId([1; 16]);
-
-pub(super) fn one_in(rng: &mut Rng, count: u64) -> bool {
-    rng.below(count) == 0
-}
 
 pub(super) fn node(number: u64) -> NodeId {
     NodeId([number as u8; 32])
@@ -51,19 +45,19 @@ pub(super) fn claim(rng: &mut Rng, epoch: u64) -> Claim {
 }
 
 pub(super) fn terms(rng: &mut Rng) -> Terms {
-    Terms { ttl: Span(any(rng, &[5_000, 7_000])), lag: Span(any(rng, &[5_000, 12_000])) }
+    Terms { ttl: Span(rng.any(&[5_000, 7_000])), lag: Span(rng.any(&[5_000, 12_000])) }
 }
 
 /// Draws a zone that is primary, handing off, a standby or a witness.
 pub(super) fn zone(rng: &mut Rng) -> Zone {
     let mut it = Zone::new(OWN, String::new());
-    if one_in(rng, 2) {
+    if rng.one_in(2) {
         it.claim = claim(rng, 3);
     }
     let next = Claim { epoch: it.claim.epoch + 1, zone: ZoneId([2; 16]) };
-    it.gives = (it.claim.zone == OWN && one_in(rng, 3))
+    it.gives = (it.claim.zone == OWN && rng.one_in(3))
         .then_some(SwitchoverRequest { claim: next, turn: 1 });
-    let (zone, over) = (zone_id(rng), Some(it.claim).filter(|_| !one_in(rng, 4)));
+    let (zone, over) = (zone_id(rng), Some(it.claim).filter(|_| !rng.one_in(4)));
     if zone != it.claim.zone {
         it.witness = Some(Witness { zone, terms: terms(rng), over });
     }

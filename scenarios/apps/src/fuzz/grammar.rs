@@ -3,14 +3,16 @@
 //! Properties: checking a definition never panics. A valid one is read back from the registry
 //! unchanged. One that the last release cannot read is not applied while a node runs that release.
 
-use quorate_core::apps::definition::Definition;
+use quorate_core::apps::definition::{Database, Definition};
+use quorate_core::apps::files::ARCHIVE;
 use quorate_core::apps::record::{Key, SETTINGS, View, encode, features_key};
+use quorate_core::apps::words::Span;
 use quorate_sim::generate::{Path, Vocabulary, generate};
 use quorate_sim::{Rng, violated};
 
 use super::definitions::read;
 use super::generators::node;
-use super::{Mark, any, check_equal};
+use super::{Mark, check_equal};
 
 /// The settings of the last release.
 const RELEASED: &str = "name mode count partitions partition_data run unit image backend args mounts \
@@ -33,21 +35,21 @@ struct Author {
 
 impl Vocabulary for Author {
     fn number(&mut self, _: Path<'_>, rng: &mut Rng) -> u64 {
-        any(rng, &[0, 1, 1, 2, 2, 3, 80, 256, 257, 1_024, 1_025, u64::MAX])
+        rng.any(&[0, 1, 1, 2, 2, 3, 80, 256, 257, 1_024, 1_025, u64::MAX])
     }
 
     fn text(&mut self, path: Path<'_>, rng: &mut Rng) -> Vec<u8> {
         match path {
             ["name" | "run" | "image"] => b"shop".to_vec(),
-            ["mode"] => any(rng, &["singleton", "pool", "ring"]).into(),
+            ["mode"] => rng.any(&["singleton", "pool", "ring"]).into(),
             // One below, at and one above each power of two, which most limits are.
             _ if rng.below(20) == 0 => vec![b'a'; (16 << rng.below(9)) + rng.below(3) as usize - 1],
-            _ => any(rng, WORDS).into(),
+            _ => rng.any(WORDS).into(),
         }
     }
 
     fn length(&mut self, _: Path<'_>, rng: &mut Rng) -> u64 {
-        any(rng, &[0, 1, 1, 1, 1, 1, 2, 2, 3])
+        rng.any(&[0, 1, 1, 1, 1, 1, 2, 2, 3])
     }
 
     fn is_some(&mut self, _: Path<'_>, _: &mut Rng) -> bool {
@@ -60,7 +62,7 @@ impl Vocabulary for Author {
 }
 
 pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
-    let backend = any(rng, &["run", "run", "image", "unit", "backend"]);
+    let backend = rng.any(&["run", "run", "image", "unit", "backend"]);
     let definition: Definition = generate(rng, &mut Author { backend })
         .map_err(|why| violated("every setting must be generated", "a word for it", why))?;
     if definition.check().is_err() {
@@ -68,6 +70,7 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     }
     let (text, promise) = (encode(&definition), "a definition is read back as it was applied");
     check_equal(promise, read(&text).as_ref(), Some(&definition))?;
+    check_archive(definition.clone(), rng)?;
     let mut view = View::default();
     view.take(Key::Up(node(1)).text().as_bytes(), Some(b"{}"));
     view.take(features_key(node(1)).as_bytes(), Some(&encode(&[SETTINGS])));
@@ -80,4 +83,25 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         return Err(violated(promise, format!("`{key}` is refused"), "it is applied"));
     }
     Ok(())
+}
+
+fn check_archive(mut definition: Definition, rng: &mut Rng) -> Result<(), String> {
+    let database = |name: &str| {
+        let copies = 1 + rng.below(3) as u32;
+        let database = Database { path: format!("{name}.db"), copies, keep: Span(rng.below(3)) };
+        (name.parse().expect("a valid name"), database)
+    };
+    definition.database = ["a", "z"].map(database).into();
+    definition.files = vec!["uploads".into()];
+    definition.add_archive();
+    let order: Vec<&str> = definition.copy_order().map(|name| name.as_str()).collect();
+    check_equal(
+        "files are copied after the rows that refer to them",
+        &order[..],
+        &["a", "z", ARCHIVE],
+    )?;
+    let archive = &definition.database[definition.archive().ok_or("`files` have an archive")?];
+    let mut all = definition.database.values();
+    let safer = all.find(|it| it.copies > archive.copies || it.keep > archive.keep);
+    check_equal("no database has more copies or a longer history than the files", safer, None)
 }

@@ -18,8 +18,8 @@ use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Cx, Events, Input, Machine, Time, WallTime, earliest};
 use quorate_sim::Rng;
 
-use super::generators::{entry, node, one_in};
-use super::{Mark, any, check_equal};
+use super::generators::{entry, node};
+use super::{Mark, check_equal};
 use changes::CaseShape;
 use reference::{Planner, best};
 
@@ -88,8 +88,8 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
             fuzzer.draw(rng, revision)
         };
         fuzzer.step(input, mark).map_err(|wrong| format!("step {revision}: {wrong}"))?;
-        if one_in(rng, 6) {
-            fuzzer.explains(&any(rng, &fuzzer.sort.names), mark)?;
+        if rng.one_in(6) {
+            fuzzer.explains(&rng.any(&fuzzer.sort.names), mark)?;
         }
     }
     Ok(())
@@ -119,26 +119,25 @@ impl PlacerFuzzer {
     }
 
     fn draw(&mut self, rng: &mut Rng, revision: u64) -> Input<Agent> {
-        if let Some(tables) =
-            self.term.as_mut().and_then(|it| it.asked.take_if(|_| !one_in(rng, 4)))
+        if let Some(tables) = self.term.as_mut().and_then(|it| it.asked.take_if(|_| !rng.one_in(4)))
         {
-            let (is_done, key) = (!one_in(rng, 6), Key::Table);
+            let (is_done, key) = (!rng.one_in(6), Key::Table);
             let written = tables.into_iter().filter(|_| is_done);
             self.take(
                 &written.map(|(name, it)| entry(&key(name), it.as_ref())).collect::<Vec<_>>(),
             );
             return Input::Command(Command::Placed(is_done));
         }
-        let passes_ms = any(rng, &[0, 0, 0, 100, 4_999, 5_000, 29_999, 30_000, 4_000_000]);
+        let passes_ms = rng.any(&[0, 0, 0, 100, 4_999, 5_000, 29_999, 30_000, 4_000_000]);
         self.now = self.now.after_ms(passes_ms);
-        self.ahead_ms += if one_in(rng, 30) { rng.below(86_400_000) } else { 0 };
+        self.ahead_ms += if rng.one_in(30) { rng.below(86_400_000) } else { 0 };
         if let Some(due) = self.agent.deadline().filter(|due| *due <= self.now) {
             self.now = due;
             return Input::Tick;
         }
-        if one_in(rng, if self.term.is_some() { 30 } else { 2 }) {
+        if rng.one_in(if self.term.is_some() { 30 } else { 2 }) {
             let current = self.term.as_ref().map(|term| term.token);
-            let token = any(rng, &[None, current, Some(revision), Some(revision)]);
+            let token = rng.any(&[None, current, Some(revision), Some(revision)]);
             if token != current {
                 self.term = token.map(|token| Term {
                     token,
@@ -154,7 +153,7 @@ impl PlacerFuzzer {
         }
         let change = self.sort.change(rng, &self.view, revision);
         self.take(&change);
-        if !one_in(rng, 25) {
+        if !rng.one_in(25) {
             return Input::Command(Command::Changed(change));
         }
         // After a full reload the placer cannot know which nodes joined or left. After a restart it
@@ -162,7 +161,7 @@ impl PlacerFuzzer {
         if self.view.nodes().into_iter().any(|it| self.view.is_up(it)) {
             self.disturb();
         }
-        if one_in(rng, 2) && !self.is_stopping {
+        if rng.one_in(2) && !self.is_stopping {
             (self.agent, self.view, self.term) = (Agent::default(), View::default(), None);
             self.registry.iter().for_each(|(key, value)| self.view.take(key, Some(value)));
         }

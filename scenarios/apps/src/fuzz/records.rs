@@ -15,8 +15,8 @@ use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_sim::Rng;
 use serde::Serialize;
 
-use super::generators::{OWN, STATES, claim, node, one_in, report, zone};
-use super::{Mark, any, check_equal};
+use super::generators::{OWN, STATES, claim, node, report, zone};
+use super::{Mark, check_equal};
 
 pub(super) const MARKS: &[&str] = &["several complete replicas", "unreadable application record"];
 
@@ -40,14 +40,14 @@ fn app(rng: &mut Rng, name: Name) -> App {
         let database = Database { path: name.to_string(), copies: 2, keep: Span(0) };
         definition.database.insert(name, database);
     }
-    let mut zone = (!one_in(rng, 4)).then(|| zone(rng));
+    let mut zone = (!rng.one_in(4)).then(|| zone(rng));
     // Set every field, to test that it survives serialization.
-    if let Some(it) = zone.as_mut().filter(|_| one_in(rng, 2)) {
+    if let Some(it) = zone.as_mut().filter(|_| rng.one_in(2)) {
         (it.wants, it.elected, it.turn, it.is_stopped_there) =
             (Some(claim(rng, 5)), Some(claim(rng, 5)), 7, true);
         it.began.insert(definition.name.clone(), vec![1, 2]);
     }
-    App { definition, build: 1, stopped: one_in(rng, 2), moved: None, zone }
+    App { definition, build: 1, stopped: rng.one_in(2), moved: None, zone }
 }
 
 fn followed(rng: &mut Rng) -> Followed {
@@ -56,7 +56,7 @@ fn followed(rng: &mut Rng) -> Followed {
     let mut claim = claim(rng, 1);
     claim.zone = OWN;
     Followed {
-        claim: Some(claim).filter(|_| !one_in(rng, 5)),
+        claim: Some(claim).filter(|_| !rng.one_in(5)),
         stands: positions,
         at_ms: rng.below(9),
         given: Some(SwitchoverRequest { claim, turn: 1 }),
@@ -71,7 +71,7 @@ fn followed(rng: &mut Rng) -> Followed {
 pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let (mut view, mut model) = (View::default(), ViewModel::default());
     for step in 0..120 {
-        let (name, other, at) = (any(rng, &names()), any(rng, &names()), node(rng.below(3)));
+        let (name, other, at) = (rng.any(&names()), rng.any(&names()), node(rng.below(3)));
         let (key, value) = model.draw(rng, (name.clone(), other.clone(), at), mark);
         view.take(key.text().as_bytes(), value.as_deref());
         model.answers(&view, (&name, &other, at))?;
@@ -91,7 +91,7 @@ impl ViewModel {
         mark: Mark<'_>,
     ) -> (Key, Option<Vec<u8>>) {
         let (id, number) = (Id(at), rng.below(9));
-        let (new, copy, state) = (app(rng, name.clone()), followed(rng), any(rng, &STATES));
+        let (new, copy, state) = (app(rng, name.clone()), followed(rng), rng.any(&STATES));
         let (key, value) = match rng.below(14) {
             0 | 1 => (Key::App(name), encode(&new)),
             2 => (
@@ -120,10 +120,10 @@ impl ViewModel {
             9 => (Key::Up(at), b"{}".to_vec()),
             _ => (Key::Followed(name, at), encode(&copy)),
         };
-        let (is_gone, is_odd) = (one_in(rng, 6), one_in(rng, 8) && !matches!(key, Key::Up(_)));
+        let (is_gone, is_odd) = (rng.one_in(6), rng.one_in(8) && !matches!(key, Key::Up(_)));
         let odd = match &key {
             // A record whose name differs from its key.
-            Key::App(_) if one_in(rng, 2) => encode(&app(rng, "c".parse().expect("a name"))),
+            Key::App(_) if rng.one_in(2) => encode(&app(rng, "c".parse().expect("a name"))),
             _ => b"7".to_vec(),
         };
         if let (Key::App(name), false, true) = (&key, is_gone, is_odd) {

@@ -15,7 +15,7 @@ use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, Time};
 use quorate_sim::Rng;
 
-use super::{Mark, any, check_equal};
+use super::{Mark, check_equal};
 
 /// Maximum number of announced patterns, and maximum bytes in each.
 const ANNOUNCED: (usize, usize) = (16, 64);
@@ -34,8 +34,8 @@ fn fits(pattern: &[&str], subject: &[&str]) -> bool {
 }
 
 fn words(rng: &mut Rng) -> Vec<&'static str> {
-    let mut words: Vec<_> = (0..rng.below(3)).map(|_| any(rng, &["a", "ab", "*"])).collect();
-    words.push(any(rng, &["a", "ab", "*", ">"]));
+    let mut words: Vec<_> = (0..rng.below(3)).map(|_| rng.any(&["a", "ab", "*"])).collect();
+    words.push(rng.any(&["a", "ab", "*", ">"]));
     words
 }
 
@@ -50,7 +50,7 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         all.extend(["a", "ab", "c"].map(|segment| [&all[at][..], &[segment]].concat()));
     }
     for _ in 0..20 {
-        let (one, other, subject) = (words(rng), words(rng), any(rng, &all));
+        let (one, other, subject) = (words(rng), words(rng), rng.any(&all));
         let (first, second, text) =
             (pattern(&one.join(".")), pattern(&other.join(".")), subject.join("."));
         let covers = all.iter().all(|it| fits(&one, it) || !fits(&other, it));
@@ -96,7 +96,7 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
 
 /// Checks that a node buffers at most 8,192 events and 16 MB.
 fn remembered(rng: &mut Rng) -> Result<(), String> {
-    let (bytes, most) = any(rng, &[(8, 8_192), (256 << 10, 63), (100 << 10, 163)]);
+    let (bytes, most) = rng.any(&[(8, 8_192), (256 << 10, 63), (100 << 10, 163)]);
     let (subject, mut recent) = ("a".parse().expect("a subject"), Recent::new(1));
     let (event, first) = (
         Arc::new(Event {
@@ -119,10 +119,10 @@ fn remembered(rng: &mut Rng) -> Result<(), String> {
 
 fn announced(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let (mut saying, recent, mut now) = (PublishedSubjects::default(), Recent::new(1), Time::ZERO);
-    let (mut published, firsts) = (SortedMap::<Subject, Time>::new(), any(rng, &[2, 12, 40]));
+    let (mut published, firsts) = (SortedMap::<Subject, Time>::new(), rng.any(&[2, 12, 40]));
     for _ in 0..50 {
-        let long = "x".repeat(any(rng, &[0, 0, 0, 0, 0, 0, 59, 62]));
-        let (first, rest) = (rng.below(firsts), any(rng, &["", ".a", ".b", ".a.b"]));
+        let long = "x".repeat(rng.any(&[0, 0, 0, 0, 0, 0, 59, 62]));
+        let (first, rest) = (rng.below(firsts), rng.any(&["", ".a", ".b", ".a.b"]));
         let subject: Subject = format!("{long}{first}{rest}").parse().expect("a subject");
         let before: Vec<Pattern> = saying.subjects().cloned().collect();
         let is_news = saying.said(&subject, &recent, now);
@@ -132,7 +132,7 @@ fn announced(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
             !saying.subjects().eq(&before),
         )?;
         published.insert(subject, now);
-        now = now.after_ms(any(rng, &[0, 0, 0, 0, 1_000, 1_000, SPOKEN_MS / 4]));
+        now = now.after_ms(rng.any(&[0, 0, 0, 0, 1_000, 1_000, SPOKEN_MS / 4]));
         saying.forget(now);
         published.retain(|_, at| at.after_ms(SPOKEN_MS) > now);
         let all: Vec<&Pattern> = saying.subjects().collect();

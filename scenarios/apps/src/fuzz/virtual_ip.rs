@@ -8,8 +8,8 @@ use quorate_core::apps::holding::{Command, Event, Holding, Seen};
 use quorate_core::machine::{Cx, Events, Input, Machine, Time, WallTime};
 use quorate_sim::{Rng, joined, marks};
 
-use super::generators::{node, one_in};
-use super::{Mark, any};
+use super::Mark;
+use super::generators::node;
 
 marks! {
     /// Coverage marks for the state machine's commands. `app_address` covers its events.
@@ -29,30 +29,30 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     // The ends of the lease and of the IP's longest lifetime.
     let (mut now, mut lease, mut expired) = (Time::ZERO, Time::ZERO, Time::ZERO);
     let (odd, ttl_ms, leaves) =
-        (any(rng, &[3, 12, 60]), any(rng, &[3_000, 5_300, 90_000]), rng.below(200));
+        (rng.any(&[3, 12, 60]), rng.any(&[3_000, 5_300, 90_000]), rng.below(200));
     // Whether the OS has the IP, and the interface's fault.
-    let (mut is_assigned, mut outlet, mut answers) = (one_in(rng, 20), 0, 0);
+    let (mut is_assigned, mut outlet, mut answers) = (rng.one_in(20), 0, 0);
     for step in 0..leaves + 40 {
-        if one_in(rng, if outlet == 0 { 2 * odd } else { 8 }) {
-            outlet = any(rng, &[0, 0, 1, 1, 2]);
+        if rng.one_in(if outlet == 0 { 2 * odd } else { 8 }) {
+            outlet = rng.any(&[0, 0, 1, 1, 2]);
         }
         let command = match rng.below(8) {
             _ if answers > 0 => {
                 answers -= 1;
-                is_assigned &= !one_in(rng, 2 * odd);
+                is_assigned &= !rng.one_in(2 * odd);
                 let seen = Seen { link: outlet == 0, there: is_assigned };
                 Some(Command::Done(if outlet == 2 { Err("none".to_owned()) } else { Ok(seen) }))
             }
             0 | 1 if step >= leaves => Some(Command::Leave),
             0 | 1 => {
-                lease = now.after_ms(any(rng, &[ttl_ms, ttl_ms, ttl_ms, 1_700]));
+                lease = now.after_ms(rng.any(&[ttl_ms, ttl_ms, ttl_ms, 1_700]));
                 Some(Command::Until(lease))
             }
-            2 if one_in(rng, odd / 3) => Some(Command::Claimed("another".to_owned())),
+            2 if rng.one_in(odd / 3) => Some(Command::Claimed("another".to_owned())),
             _ => {
                 // Occasionally the node is paused beyond its deadline.
-                let due = holding.deadline().filter(|_| !one_in(rng, 20));
-                let then = now.after_ms(any(rng, &[30, 449, 1_000, 7_000]));
+                let due = holding.deadline().filter(|_| !rng.one_in(20));
+                let then = now.after_ms(rng.any(&[30, 449, 1_000, 7_000]));
                 now = due.map_or(then, |due| due.clamp(now, then));
                 None
             }
@@ -77,7 +77,7 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
                     }
                     (is_assigned, expired) = (is_assigned || outlet < 2, expired.max(ends));
                 }
-                Event::Remove => is_assigned &= outlet > 0 || one_in(rng, 2),
+                Event::Remove => is_assigned &= outlet > 0 || rng.one_in(2),
                 Event::Announce if now >= lease => {
                     return Err("a virtual IP must not be announced after the lease".to_owned());
                 }

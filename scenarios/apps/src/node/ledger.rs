@@ -2,10 +2,10 @@
 
 use quorate_core::apps::zone::promotion::Progress;
 use quorate_core::apps::zone::{Claim, Zone, ZoneId};
-use quorate_core::machine::WallTime;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
+use quorate_core::machine::{Time, WallTime};
 use quorate_core::supervisor::protocol::REQUEST_TIMEOUT_MS;
-use quorate_sim::{SimTime, ms};
+use quorate_sim::{SimTime, ensure, ms, require, violated};
 
 use super::sites::TERMS;
 
@@ -45,8 +45,8 @@ pub(super) struct Epoch {
 #[derive(Clone, Debug)]
 struct Acknowledgement {
     at: SimTime,
-    /// The same time by each node's wall clock.
-    walls: Vec<WallTime>,
+    /// The same time by each node's clocks.
+    clocks: Vec<(WallTime, Time)>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -79,15 +79,22 @@ impl Ledger {
             _ if is_forced && before.owns() => Origin::Kept,
             _ if is_forced => Origin::Forced,
             _ => {
-                return Err(format!(
-                    "a zone must take over only with proof, by election, or with an operator's \
-                     consent: {before:?} became {after:?}"
+                let promise =
+                    "a zone takes over only with proof, by election, or with an operator's consent";
+                return Err(violated(
+                    promise,
+                    "it stays a standby",
+                    format!("it claims epoch {}", claim.epoch),
                 ));
             }
         };
         let is_given = |it: &Epoch| it.origin == Origin::Handover && it.parent == before.claim;
         if origin == Origin::Kept && self.epochs.range(claim..).any(|(_, it)| is_given(it)) {
             return Err(format!("taking back must supersede the handover: {claim:?} does not"));
+        }
+        if origin == Origin::Handover && before.is_fail_safe() && before.witnessed().is_some() {
+            let promise = "a fail-safe application stays so across a switchover";
+            ensure(after.witnessed().is_some(), promise, "it needs leases", "it runs without")?;
         }
         self.begin(claim, before.claim, origin, now);
         Ok(origin)
@@ -168,9 +175,9 @@ impl Ledger {
         &mut self,
         claim: Claim,
         row: u32,
-        (at, walls): (SimTime, Vec<WallTime>),
+        (at, clocks): (SimTime, Vec<(WallTime, Time)>),
     ) -> Result<(), String> {
-        self.acknowledged.insert(row, Acknowledgement { at, walls });
+        self.acknowledged.insert(row, Acknowledgement { at, clocks });
         self.epochs.get_mut(&claim).expect("a program runs under a known claim").rows.insert(row);
         self.check_current(claim)
     }
@@ -182,14 +189,32 @@ impl Ledger {
         rows: &SortedSet<u32>,
     ) -> Result<(), String> {
         let required = self.required(claim);
-        match required.difference(rows).find(|row| self.acknowledged[*row].walls[node].0 < at_ms) {
+        match required.difference(rows).find(|row| self.acknowledged[*row].clocks[node].0.0 < at_ms)
+        {
             Some(row) => Err(format!(
                 "a standby must have every commit from before the time that it reports: it \
                  reports {at_ms}, and lacks row {row} from {}",
-                self.acknowledged[row].walls[node].0
+                self.acknowledged[row].clocks[node].0.0
             )),
             None => Ok(()),
         }
+    }
+
+    /// Checks the lag with which a standby campaigns. Its clock is comparable only since it `booted`.
+    pub(super) fn check_lag(
+        &self,
+        (node, booted): (usize, SimTime),
+        (claim, copied): (Claim, Time),
+        rows: &SortedSet<u32>,
+    ) -> Result<(), String> {
+        let is_earlier = |it: &Acknowledgement| it.at > booted && it.clocks[node].1 < copied;
+        let required = self.required(claim);
+        let missing = required.difference(rows).find(|row| is_earlier(&self.acknowledged[*row]));
+        require(
+            "a standby lacks no row that is older than the lag it campaigns with",
+            &None,
+            &missing,
+        )
     }
 
     /// Withdraws the promise for some rows, because the operator has restored a backup without them.

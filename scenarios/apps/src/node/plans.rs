@@ -8,21 +8,24 @@ use quorate_sim::{
     System, ms, scenarios, secs,
 };
 
-use super::sites::{Sites, WITNESS, name};
+use super::sites::{Sites, TERMS, WITNESS, name};
 use super::system::{Assumptions, Deployment, Op, SET_UP};
 
+mod drills;
 mod incidents;
 mod storage;
 mod updates;
 
+use drills::node_drills;
 use storage::node_storage;
 use updates::{node_moves, node_updates};
 
-pub(crate) static SCENARIOS: [Named; 8] = scenarios! { "whole nodes", Deployment;
+pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "whole nodes", Deployment;
     node_cluster "a singleton with databases and a pool on three whole nodes, with an operator, damaged files and all faults" ["started on another node", "damaged", "replica failed", "shut down", "program killed on stop", "power failed during a write", "remedy: backup restored"];
     node_zones "two zones of whole nodes, with promotions, site outages and all faults" ["handed over", "forced promotion", "lossless promotion refused", "standby report checked", "lost rows are quarantined", "standby damaged"];
     node_witness "two zones of whole nodes and a zone witness, with promotions, site outages and all faults" ["elected", "zone lease ended", "handed over"];
     node_federation "fail-safe or coordinated zones of whole nodes that share a service, with promotions, site outages and all faults" ["fail-safe promotion", "zone lease ended", "handed over"];
+    node_drills "zones meet one incident at a time, and must reach its documented outcome in time" ["elected", "handed over", "forced promotion"];
     node_stores "whole nodes whose cluster runs over the mesh, beside a main and a secondary store, with all faults" ["started on another node", "wrote to the main store", "wrote to the secondary store", "handed over"];
     node_storage "whole nodes that scrub, with damage to any file at any time, manual writes, hung disks and all faults" ["damaged", "replica failed", "disk hung", "manual write"];
     node_updates "rolling, canary and blue-green updates on four whole nodes, some to versions that crash" ["update passed", "update rolled back"];
@@ -167,6 +170,7 @@ fn draw_with(
             .collect(),
         copies: if rng.below(4) == 0 { 1 } else { 2 },
         ttl: Duration([2_000, 3_000, 5_000, 20_000][rng.below(4) as usize]),
+        terms: TERMS,
         hooks: None,
         only_moves: false,
         zones: None,

@@ -28,6 +28,7 @@ pub(super) struct Sites {
     /// The `copies` of each database, in a zone with enough nodes.
     pub(super) copies: usize,
     pub(super) ttl: Span,
+    pub(super) terms: Terms,
     pub(super) hooks: Option<Hooks>,
     /// Whether nothing but a planned move ever stops the singleton.
     pub(super) only_moves: bool,

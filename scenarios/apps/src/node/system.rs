@@ -22,18 +22,22 @@ use super::sites::Sites;
 
 mod convergence;
 mod damage;
+mod drills;
 mod operator;
 mod stores;
 mod updates;
 
 pub(super) use damage::Damage;
 use damage::Migration;
+pub(super) use drills::Expectation;
 pub(super) use operator::Op;
 use operator::PendingPromotion;
 pub(super) use updates::Release;
 
 /// Maximum pause between a program's commits, in microseconds.
 const COMMIT_PAUSE_US: u64 = 600_000;
+/// A pause after which a node must assume that it has missed a promotion, even with a slow clock.
+const SUSPENDED_US: u64 = secs(6);
 /// Number of commits that a program makes once the faults have ended.
 const FINAL_COMMITS: u32 = 4;
 
@@ -46,7 +50,7 @@ pub(super) struct Assumptions {
     pub(super) reliable_links: bool,
     /// At most one link between two sites is down at a time, and nothing else fails.
     pub(super) single_cuts: bool,
-    /// There are no faults, and each release ends before the next.
+    /// There are no random faults, and each release or drill ends before the next.
     pub(super) is_calm: bool,
 }
 
@@ -92,6 +96,8 @@ pub(crate) struct Deployment {
     ledger: Ledger,
     clients: BTreeMap<usize, Client>,
     booted: SortedMap<usize, SimTime>,
+    /// For each node, its last step, and the end of its last long pause.
+    awake: Vec<(SimTime, SimTime)>,
     /// The nodes that have reported a complete standby replica, with their zone's last claim then.
     standbys: SortedMap<usize, Option<Claim>>,
     last_row: u32,
@@ -129,6 +135,7 @@ impl Deployment {
     pub(super) fn new(sites: Sites, assumptions: Assumptions) -> Deployment {
         Deployment {
             zones: vec![Site::default(); sites.sizes.len()],
+            awake: vec![(SimTime(0), SimTime(0)); sites.nodes()],
             sites: Arc::new(sites),
             assumptions,
             ledger: Ledger::default(),
@@ -172,6 +179,10 @@ impl Deployment {
         let (zone, Some(machine)) = (self.sites.zone_of(node), view.machine(node)) else {
             return Ok(());
         };
+        let (stepped, resumed) = &mut self.awake[node];
+        if std::mem::replace(stepped, view.now()).after_us(SUSPENDED_US) < view.now() {
+            *resumed = view.now();
+        }
         let (registry, known) = (machine.cluster().registry(), self.zones[zone].revision);
         if registry.revision() <= known {
             return Ok(());
@@ -275,10 +286,10 @@ impl Deployment {
         Ok(())
     }
 
-    /// Checks that a node whose zone was replaced while it was down does not start the program,
-    /// unless its query to the other zone has timed out.
+    /// Checks that a node whose zone was replaced while it was down or paused does not start the
+    /// program, unless its query to the other zone has timed out.
     fn check_return(&self, node: usize, claim: Claim, view: &View<'_, Self>) -> Result<(), String> {
-        let booted = self.booted[&node];
+        let booted = self.booted[&node].max(self.awake[node].1);
         // This zone was promoted after the node had returned, by an operator who accepted the risk.
         let own = &self.ledger.epochs[&claim];
         if own.since >= booted && matches!(own.origin, Origin::Forced | Origin::Kept) {
@@ -322,8 +333,9 @@ impl Deployment {
     ) -> Result<(), String> {
         let (view, client) = (cx.view(), self.clients.get_mut(&node).expect("it has started"));
         view.mark("committed");
-        let walls = (0..view.nodes()).map(|node| view.wall(node)).collect();
-        self.ledger.acknowledge(client.claim, row, (view.now(), walls))?;
+        let clocks =
+            (0..view.nodes()).map(|node| (view.wall(node), view.monotonic(node))).collect();
+        self.ledger.acknowledge(client.claim, row, (view.now(), clocks))?;
         client.final_commits += u32::from(view.healed().is_some());
         if client.final_commits < FINAL_COMMITS {
             let pid = client.pid;
@@ -384,6 +396,16 @@ impl Deployment {
                 cx.command_after(delay_us, NodeCommand::Crash(pid));
             }
             NodeEvent::Followed(report) => self.on_report(node, &report, &cx.view())?,
+            NodeEvent::Campaigned(claim, copied) => {
+                let is_intact = self.zones[self.sites.zone_of(node)].victim != Some(node);
+                if let Some(machine) = cx.view().machine(node).filter(|_| is_intact) {
+                    self.ledger.check_lag(
+                        (node, self.booted[&node]),
+                        (claim, copied),
+                        &rows(machine),
+                    )?;
+                }
+            }
             NodeEvent::Promotion(id, outcome) => self.on_outcome(id, &outcome, cx)?,
             NodeEvent::Exited(_, why) => cx.mark(why),
             NodeEvent::ShutDown => cx.mark("shut down"),

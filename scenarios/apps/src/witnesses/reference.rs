@@ -6,6 +6,7 @@ use quorate_core::apps::zone::witness::{Due, Terms, WitnessRequest};
 use quorate_core::apps::zone::{Claim, Zone, ZoneAnnouncement, ZoneId};
 use quorate_core::machine::Time;
 use quorate_core::machine::sorted::SortedSet;
+use quorate_sim::{ensure, require};
 
 /// The model's timers for one zone.
 #[derive(Clone, Debug, Default)]
@@ -87,12 +88,24 @@ impl TimerModel {
                 (meant, !meant || after.claim == next && is_watched(after))
             }
         };
-        if granted != meant || !is_noted || after.claim < before.claim {
-            return Err(format!(
-                "a request must be granted and recorded as the model requires: {request:?} with status {announcement:?}, granted: {granted}; zone before {before:?}, after {after:?}"
-            ));
-        }
-        Ok(())
+        let promise = match request {
+            WitnessRequest::Offer(_) => "a primary zone accepts its witness",
+            WitnessRequest::Renew(..) => {
+                "only the primary zone gets a lease, and none after an election"
+            }
+            WitnessRequest::Stand(..) => {
+                "a standby is elected after a TTL of silence, if its lag is allowed"
+            }
+        };
+        let answer = |is_granted| if is_granted { "granted" } else { "refused" };
+        require(promise, answer(meant), answer(granted))?;
+        let promise = "a zone records what it grants: the claim, its witness, and whether the application is stopped";
+        ensure(
+            is_noted && after.claim >= before.claim,
+            promise,
+            "a record",
+            "none, or an older one",
+        )
     }
 
     /// Checks the action that a zone considers due.
@@ -118,12 +131,8 @@ impl TimerModel {
             is_candidate
                 .then_some(Due::Ask(witness.zone, WitnessRequest::Stand(witness, behind_ms)))
         });
-        if due == meant.as_ref() {
-            Ok(())
-        } else {
-            Err(format!(
-                "a zone's next due action must match the model: expected {meant:?}, found {due:?}: {zone:?}"
-            ))
-        }
+        let promise =
+            "a standby campaigns after a TTL of silence, and takes over a TTL after its election";
+        require(promise, &meant.as_ref(), &due)
     }
 }

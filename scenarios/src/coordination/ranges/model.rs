@@ -57,6 +57,8 @@ pub(super) struct Model {
     pub(super) is_dense: bool,
     /// The oldest revision that can be read.
     pub(super) compacted: u64,
+    /// The oldest revision that the history's quota has left.
+    pub(super) trimmed: u64,
     quota_bytes: Option<u64>,
     leases: SortedSet<u64>,
     states: SortedMap<u64, State>,
@@ -72,8 +74,17 @@ struct Draft<'a> {
     parts: Vec<Part>,
 }
 
+fn contains(keys: &Keys, key: &Bytes) -> bool {
+    let is_within = match keys {
+        Keys::One(one) => one == key,
+        Keys::Range { start, end: None } => start <= key,
+        Keys::Range { start, end: Some(end) } => (start..end).contains(&key),
+    };
+    is_within && !key.starts_with(RESERVED_PREFIX)
+}
+
 fn within(state: &State, keys: &Keys) -> Vec<Item> {
-    state.values().filter(|item| keys.contains(&item.key)).cloned().collect()
+    state.values().filter(|item| contains(keys, &item.key)).cloned().collect()
 }
 
 fn read(state: &State, select: &Select) -> Part {
@@ -126,7 +137,7 @@ fn is_flawed(txn: &Txn) -> bool {
     let puts = txn.ops().filter_map(|op| if let Op::Put(put) = op { Some(&put.key) } else { None });
     let writes = |key: &Bytes, op: &Op| match op {
         Op::Put(put) => put.key == *key,
-        Op::Delete { keys, .. } => keys.contains(key),
+        Op::Delete { keys, .. } => contains(keys, key),
         _ => false,
     };
     let uses = |index: usize| txn.ops().filter(|op| **op == Op::Nested(index as u32)).count();
@@ -159,7 +170,7 @@ impl Draft<'_> {
 
     fn delete(&mut self, keys: &Keys) -> Vec<Item> {
         let items = within(&self.state, keys);
-        self.state.retain(|key, _| !keys.contains(key));
+        self.state.retain(|key, _| !contains(keys, key));
         self.changes.extend(items.iter().map(|item| (item.key.clone(), None)));
         items
     }
@@ -188,10 +199,19 @@ impl Draft<'_> {
         refuse(compare.len() > MAX_OPS, "it has too many comparisons")?;
         let held = compare.iter().all(|it| holds(self.model.state(u64::MAX), it));
         self.parts.push(Part::Held(held));
-        for op in if held { then } else { otherwise } {
+        let ops = if held { then } else { otherwise };
+        let deletes = |op: &Op, key| match op {
+            Op::Delete { keys: Keys::Range { end: None, .. }, .. } => false,
+            Op::Delete { keys, .. } => contains(keys, key),
+            _ => false,
+        };
+        for op in ops {
             let part = match op {
                 Op::Select(select) if select.revision.is_none() => read(&self.state, select),
                 Op::Select(select) => self.model.select(select, self.model.revision - 1)?,
+                Op::Put(put) if ops.iter().any(|op| deletes(op, &put.key)) => {
+                    return Err("it puts and deletes a key");
+                }
                 Op::Put(put) => self.put(put)?,
                 Op::Delete { keys, previous } => {
                     let items = self.delete(keys);
@@ -234,7 +254,7 @@ impl Model {
     pub(super) fn select(&self, select: &Select, newest: u64) -> Result<Part, &'static str> {
         let at = select.revision.unwrap_or(newest);
         refuse(
-            !(self.compacted..=newest).contains(&at),
+            !(self.compacted.max(self.trimmed)..=newest).contains(&at),
             "it reads a revision that is not retained",
         )?;
         Ok(self.read_at(select, at))
@@ -245,7 +265,22 @@ impl Model {
     }
 
     pub(super) fn changes(&self, keys: &Keys, from: u64) -> impl Iterator<Item = KeyChange> {
-        self.changes.iter().filter(move |it| it.0 >= from && keys.contains(&it.1)).cloned()
+        self.changes.iter().filter(move |it| it.0 >= from && contains(keys, &it.1)).cloned()
+    }
+
+    /// Returns the store that has these keys at `revision`.
+    pub(super) fn of(items: impl Iterator<Item = Item>, revision: u64) -> Model {
+        let states = [(0, items.map(|it| (it.key.clone(), it)).collect())].into_iter().collect();
+        Model { index: revision, revision, states, ..Model::default() }
+    }
+
+    /// Applies an entry that ends a lease.
+    pub(super) fn revoke(&mut self, lease: u64) {
+        self.leases.remove(&lease);
+        let leased = self.state(u64::MAX).values().filter(|it| it.lease == Some(lease));
+        let delete = |it: &Item| Op::Delete { keys: Keys::One(it.key.clone()), previous: false };
+        let deletion = Command::Txn(Txn::of(leased.map(delete).collect()));
+        self.apply(&deletion).expect("a lease has few keys");
     }
 
     /// Applies an entry without a command.

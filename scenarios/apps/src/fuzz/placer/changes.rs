@@ -9,7 +9,7 @@ use quorate_core::apps::words::{Id, Label, Mode, Name};
 use quorate_core::machine::NodeId;
 use quorate_sim::Rng;
 
-use super::super::generators::{STATES, any, entry, node, one_in, report, zone};
+use super::super::generators::{STATES, entry, node, report, zone};
 
 /// The shape of a case: its applications, its nodes, and how many constraints they have.
 pub(super) struct CaseShape {
@@ -23,10 +23,10 @@ pub(super) struct CaseShape {
 
 impl CaseShape {
     pub(super) fn new(rng: &mut Rng) -> CaseShape {
-        let names = (0..any(rng, &[1, 2, 3, 4, 7])).map(|at| format!("a{at}").parse());
+        let names = (0..rng.any(&[1, 2, 3, 4, 7])).map(|at| format!("a{at}").parse());
         let names = names.collect::<Result<_, _>>().expect("names");
-        let (nodes, sparse) = (2 + rng.below(4), any(rng, &[3, 6, 20]));
-        CaseShape { names, nodes, sparse, windows: any(rng, &[2, 6, 1_000]) }
+        let (nodes, sparse) = (2 + rng.below(4), rng.any(&[3, 6, 20]));
+        CaseShape { names, nodes, sparse, windows: rng.any(&[2, 6, 1_000]) }
     }
 
     /// Draws the initial registry contents.
@@ -40,24 +40,24 @@ impl CaseShape {
 
     fn window(&self, rng: &mut Rng) -> Option<Window> {
         let all = ["00:02-00:05", "00:30-02:00", "22:00-00:10", "sat 02:00-04:00", "05:00-05:01"];
-        one_in(rng, self.windows).then(|| any(rng, &all).parse().expect("a window"))
+        rng.one_in(self.windows).then(|| rng.any(&all).parse().expect("a window"))
     }
 
     fn some<T: Clone>(&self, rng: &mut Rng, rarer: u64, of: &[T]) -> Vec<T> {
-        let count = if one_in(rng, self.sparse * rarer / 2) { 1 + rng.below(3) / 2 } else { 0 };
+        let count = if rng.one_in(self.sparse * rarer / 2) { 1 + rng.below(3) / 2 } else { 0 };
         (0..count).filter_map(|_| rng.pick(of).cloned()).collect()
     }
 
     fn app(&self, rng: &mut Rng, name: &Name) -> Entry {
         let key = Key::App(name.clone());
-        if one_in(rng, 12) {
-            return entry(&key, any(rng, &[None, Some(&"of a later version")]));
+        if rng.one_in(12) {
+            return entry(&key, rng.any(&[None, Some(&"of a later version")]));
         }
         let mut it = Definition::new(name.clone(), vec!["/a".to_owned()]);
-        it.mode = any(rng, &[Mode::Singleton, Mode::Singleton, Mode::Pool, Mode::Pool, Mode::Ring]);
-        it.count = any(rng, &[None, Some(2), Some(3)]).filter(|_| it.mode != Mode::Singleton);
-        it.partitions = (it.mode == Mode::Ring).then(|| any(rng, &[1, 5, 12]));
-        it.size = if one_in(rng, self.sparse) { any(rng, &[2, 2, 3, 600_000]) } else { 1 };
+        it.mode = rng.any(&[Mode::Singleton, Mode::Singleton, Mode::Pool, Mode::Pool, Mode::Ring]);
+        it.count = rng.any(&[None, Some(2), Some(3)]).filter(|_| it.mode != Mode::Singleton);
+        it.partitions = (it.mode == Mode::Ring).then(|| rng.any(&[1, 5, 12]));
+        it.size = if rng.one_in(self.sparse) { rng.any(&[2, 2, 3, 600_000]) } else { 1 };
         let wanted = labels(&["zone", "zone=a", "zone=b", "ssd"]);
         let others: Vec<Name> = self.names.iter().filter(|it| *it != name).cloned().collect();
         let ids: Vec<String> = (0..self.nodes).map(|at| Id(node(at)).to_string()).collect();
@@ -74,10 +74,10 @@ impl CaseShape {
         let Constraints { prefer, avoid, beside, apart_from, .. } = &mut it.place;
         apart_from.retain(|other| !beside.contains(other));
         // No number of lower-priority reasons may outweigh a higher-priority one.
-        for list in [prefer, avoid].into_iter().filter(|_| one_in(rng, 8)) {
+        for list in [prefer, avoid].into_iter().filter(|_| rng.one_in(8)) {
             *list = list.iter().cycle().take(64).cloned().collect();
         }
-        let (stopped, zone) = (one_in(rng, 12), one_in(rng, 10).then(|| zone(rng)));
+        let (stopped, zone) = (rng.one_in(12), rng.one_in(10).then(|| zone(rng)));
         entry(
             &key,
             Some(&App { definition: it, build: 1 + rng.below(2), stopped, moved: None, zone }),
@@ -85,33 +85,33 @@ impl CaseShape {
     }
 
     fn card(&self, rng: &mut Rng, at: NodeId) -> Entry {
-        let has = any(rng, &[&[][..], &["zone=a"], &["zone=b"], &["zone=a", "ssd"], &["ssd"]]);
+        let has = rng.any(&[&[][..], &["zone=a"], &["zone=b"], &["zone=a", "ssd"], &["ssd"]]);
         let card = Card {
             labels: labels(has).into_iter().collect(),
-            cordoned: one_in(rng, 8),
-            draining: one_in(rng, 5),
-            capacity: one_in(rng, self.sparse).then(|| rng.below(6) as u32),
+            cordoned: rng.one_in(8),
+            draining: rng.one_in(5),
+            capacity: rng.one_in(self.sparse).then(|| rng.below(6) as u32),
             window: self.window(rng),
         };
-        entry(&Key::Card(at), Some(&card).filter(|_| !one_in(rng, 8)))
+        entry(&Key::Card(at), Some(&card).filter(|_| !rng.one_in(8)))
     }
 
     /// Draws a registry change.
     pub(super) fn change(&self, rng: &mut Rng, view: &View, revision: u64) -> Vec<Entry> {
-        let (name, at) = (any(rng, &self.names), node(rng.below(self.nodes)));
+        let (name, at) = (rng.any(&self.names), node(rng.below(self.nodes)));
         let one = match (rng.below(14), view.app(&name)) {
             (0..=3, _) => return self.follow(view, revision),
             (4..=6, _) => self.card(rng, at),
-            (7, _) => entry(&Key::Up(at), (!view.is_up(at) || one_in(rng, 2)).then_some(&0)),
+            (7, _) => entry(&Key::Up(at), (!view.is_up(at) || rng.one_in(2)).then_some(&0)),
             (8, Some(app)) => {
                 let moved = Some(Moved { to: Id(at), at: revision });
                 entry(&Key::App(name), Some(&App { moved, ..app.clone() }))
             }
             (9 | 10, Some(app)) => {
-                let state = if one_in(rng, 2) { State::Failed } else { any(rng, &STATES) };
+                let state = if rng.one_in(2) { State::Failed } else { rng.any(&STATES) };
                 let mut it = report(state, app.build - rng.below(4) / 3);
-                it.token = one_in(rng, 4).then(|| rng.below(2 * revision + 1));
-                entry(&Key::Report(name, at), Some(&it).filter(|_| !one_in(rng, 6)))
+                it.token = rng.one_in(4).then(|| rng.below(2 * revision + 1));
+                entry(&Key::Report(name, at), Some(&it).filter(|_| !rng.one_in(6)))
             }
             (11, _) => {
                 let key = Key::Ring(name, Spot::Owner(rng.below(5) as u16));

@@ -1,8 +1,9 @@
 //! The messages, records, commands and events of a whole node.
 
 use quorate_core::apps::words::Name;
-use quorate_core::apps::zone::Followed;
+use quorate_core::apps::zone::{Claim, Followed};
 use quorate_core::cluster::{self, Request};
+use quorate_core::machine::Time;
 use quorate_core::registry::Change;
 use quorate_core::supervisor::protocol::ZoneRequest;
 use quorate_core::supervisor::zones::promotion::Outcome;
@@ -93,4 +94,6 @@ pub(crate) enum NodeEvent {
     /// For traces: the registry's changes as the supervisor learns of them.
     Changed(Vec<Change>),
     Stores(Box<server::Event>),
+    /// The node has told the witness that it has every commit of this claim up to this time.
+    Campaigned(Claim, Time),
 }

@@ -1,10 +1,12 @@
 //! Carries requests between zones, and times them out.
 
 use quorate_core::machine::{NodeId, Time};
-use quorate_core::supervisor::protocol::{REQUEST_TIMEOUT_MS, ZoneRequest, ZoneResponse};
+use quorate_core::supervisor::protocol::{
+    REQUEST_TIMEOUT_MS, RequestKind, ZoneRequest, ZoneResponse,
+};
 use quorate_core::supervisor::{Command, Output, ZoneReply};
 
-use super::{Fx, Node, NodeMessage};
+use super::{Fx, Node, NodeEvent, NodeMessage};
 use crate::node::replica::DatabaseCommand;
 
 /// Time after which a connection is refused, in milliseconds.
@@ -27,6 +29,11 @@ impl Node {
         request: Box<ZoneRequest>,
         fx: Fx<'_>,
     ) {
+        if let RequestKind::Campaign(status, _, behind_ms, _) = &request.what {
+            // The lag is rounded down twice.
+            let copied = Time(self.cx.now.0.saturating_sub((behind_ms + 2) * 1_000));
+            fx.emit_now(NodeEvent::Campaigned(status.claim, copied));
+        }
         // An unreachable node either refuses the connection or is silent.
         let is_refused = !self.links.contains(&to) && self.rng.below(2) == 0;
         let timeout_ms = if is_refused { REFUSAL_MS } else { REQUEST_TIMEOUT_MS };

@@ -6,7 +6,7 @@ use quorate_core::apps::words::Span;
 use quorate_sim::{Plan, Ratio, Rng, SimTime, ms, secs};
 
 use super::{Incident, Script, swarm};
-use crate::node::sites::{Sites, name};
+use crate::node::sites::{Sites, TERMS, name};
 use crate::node::system::{Assumptions, Deployment, Op, Release};
 
 const INCIDENTS: [Incident; 7] = [
@@ -19,7 +19,7 @@ const INCIDENTS: [Incident; 7] = [
     Incident::Command(Op::Move),
 ];
 
-fn sites(only_moves: bool) -> Sites {
+pub(super) fn sites(only_moves: bool) -> Sites {
     let mut hooks = Hooks::default();
     (hooks.before_move, hooks.after_move) = (vec!["is-idle".into()], vec!["notify".into()]);
     Sites {
@@ -31,6 +31,7 @@ fn sites(only_moves: bool) -> Sites {
         pool: Some(name("web")),
         databases: vec![name("main")],
         copies: 2,
+        terms: TERMS,
         ttl: Span(3_000),
         stop_within: Span(1_000),
         legacy: None,

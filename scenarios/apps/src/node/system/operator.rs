@@ -15,11 +15,12 @@ use serde::{Deserialize, Serialize};
 
 use super::Deployment;
 use super::damage::Damage;
+use super::drills::Expectation;
 use super::updates::Release;
 use crate::node::disk::FileFault;
 use crate::node::host::{Node, NodeCommand};
 use crate::node::ledger::Origin;
-use crate::node::sites::{TERMS, WITNESS};
+use crate::node::sites::WITNESS;
 use crate::server::{MAIN, SECONDARY};
 
 /// Time for which the operator waits for a pending promotion to complete, in microseconds.
@@ -61,6 +62,10 @@ pub(crate) enum Op {
     PutMain,
     PutSecondary,
     Release(Release),
+    /// Deletes this database, or else hangs the disk, although the zone has no other replica.
+    FailDisk(Option<usize>),
+    /// Checks the node's zone.
+    Expect(Expectation),
 }
 
 /// A promotion that may still take effect.
@@ -142,6 +147,12 @@ impl Deployment {
             Op::PutMain => self.put(MAIN, cx),
             Op::PutSecondary => self.put(SECONDARY, cx),
             Op::Release(release) => drop(self.release(release, cx)),
+            Op::FailDisk(deleted) => self.fail_disk(deleted, cx),
+            Op::Expect(expected) => {
+                let checked =
+                    self.check_expectation(self.sites.zone_of(node), expected, &cx.view());
+                checked.unwrap_or_else(|why| cx.fail(why));
+            }
             Op::Migrate => self.migrate(cx),
             Op::WriteByHand => self.write_by_hand(cx),
             Op::Interrupt => drop(cx.command(NodeCommand::Interrupt)),
@@ -227,7 +238,7 @@ impl Deployment {
             record.claim = first.claim;
             record.gates.insert(first.own, self.sites.members(0).map(gate).collect());
         }
-        let record = if zone == WITNESS { record.witnessing(TERMS) } else { record };
+        let record = if zone == WITNESS { record.witnessing(self.sites.terms) } else { record };
         create(self.sites.singleton_definition(zone), (self.zones.len() > 1).then_some(record), cx);
         false
     }

@@ -1,0 +1,108 @@
+//! Generates requests from their types, with keys, leases and tokens that exist.
+
+use quorate_core::cluster::{Read, Request};
+use quorate_core::machine::NodeId;
+use quorate_core::registry::{Command, Item};
+use quorate_sim::Rng;
+use quorate_sim::generate::{Path, Vocabulary, generate};
+use serde::de::DeserializeOwned;
+
+use super::process::LOCKS;
+use super::store::State;
+
+/// The locks of the nodes' candidates, and one whose holders ignore requests to step down.
+pub(super) const NAMES: [&str; 3] = [LOCKS[0], LOCKS[1], MANUAL];
+pub(super) const MANUAL: &str = "m";
+/// The only key that is written with a lease. No query reads it.
+pub(super) const LEASED: &str = "z";
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Client {
+    /// The leases that it was granted, oldest first.
+    pub(super) leases: Vec<u64>,
+    /// The value of its next write.
+    ticket: u64,
+    state: State,
+}
+
+impl Client {
+    fn item(&self, family: &str, rng: &mut Rng) -> Option<&Item> {
+        let items = self.state.values().filter(|it| it.key.starts_with(family.as_bytes()));
+        rng.pick(&items.collect::<Vec<_>>()).copied()
+    }
+
+    pub(super) fn any<T: DeserializeOwned>(&mut self, rng: &mut Rng) -> T {
+        generate(rng, self).expect("requests accept all numbers and bytes")
+    }
+
+    pub(super) fn request(&mut self, ticket: u64, state: State, rng: &mut Rng) -> Request {
+        self.ticket = ticket;
+        self.state = state;
+        let mut command = match rng.below(12) {
+            0 => return Request::KeepAlive { lease: self.number(&["lease"], rng) },
+            1..4 => {
+                return Request::Query {
+                    query: self.any(rng),
+                    read: rng.any(&[Read::Local, Read::Linearizable]),
+                };
+            }
+            _ => self.any(rng),
+        };
+        match &mut command {
+            Command::Put { key, lease: Some(_), .. } => *key = LEASED.into(),
+            Command::StepDown { to: Some(to), .. } => {
+                *to = NodeId([0; 32]);
+                to.0[4] = 1 + rng.below(3) as u8;
+            }
+            _ => {}
+        }
+        Request::Change(command)
+    }
+}
+
+impl Vocabulary for Client {
+    fn number(&mut self, path: Path<'_>, rng: &mut Rng) -> u64 {
+        match path {
+            [.., "lease"] => self.leases.iter().nth_back(rng.below(4) as usize).map_or(1, |it| *it),
+            [.., "ttl_ms"] => 500 + rng.below(8_000),
+            [.., "priority" | "Version"] => rng.below(3),
+            [.., "limit"] => rng.below(6),
+            _ if rng.one_in(5) => 0,
+            [.., "token"] => self.item("holders/", rng).map_or(1, |it| it.mod_revision),
+            _ => self
+                .item("keys/", rng)
+                .map_or(1, |it| rng.any(&[it.mod_revision, it.create_revision])),
+        }
+    }
+
+    fn text(&mut self, path: Path<'_>, rng: &mut Rng) -> Vec<u8> {
+        match path {
+            [.., "value"] => self.ticket.to_be_bytes().into(),
+            [.., "Value"] => self.item("keys/", rng).map_or(Vec::new(), |it| it.value.to_vec()),
+            ["Campaign" | "Withdraw" | "Release", "name"] => MANUAL.into(),
+            ["Names" | "Prefix"] | ["Names", "prefix"] if rng.one_in(2) => Vec::new(),
+            [.., "name" | "Name"] | ["Names", ..] => rng.any(&NAMES).into(),
+            _ => rng.any(&["k", "k\0", "k/", "k/a", "l"]).into(),
+        }
+    }
+
+    fn length(&mut self, path: Path<'_>, rng: &mut Rng) -> u64 {
+        rng.below(if path.ends_with(&["compare"]) { 4 } else { 3 })
+    }
+
+    /// Skips the requests that need Quorate's own cluster, and prefers those that build up state.
+    fn variant(&mut self, names: &[&'static str], rng: &mut Rng) -> usize {
+        let index = rng.below(names.len() as u64) as usize;
+        let redraws = match names[index] {
+            "Kv" | "Lease" | "Leases" | "Index" => true,
+            "Put" | "Txn" | "Campaign" | "Value" | "NotEqual" => false,
+            "Revoke" | "Withdraw" => !rng.one_in(4),
+            _ => rng.one_in(2),
+        };
+        if redraws { self.variant(names, rng) } else { index }
+    }
+
+    fn is_some(&mut self, path: Path<'_>, rng: &mut Rng) -> bool {
+        !matches!(path, ["Txn", .., "lease"]) && rng.one_in(4)
+    }
+}

@@ -1,0 +1,228 @@
+//! Captures of a directory whose program creates, rewrites, renames and deletes entries between any
+//! two system calls, while notifications overflow.
+//!
+//! - A capture shows the directory as it was at one instant since the commit began.
+//! - If it reports that the directory did not settle, it has every entry that stayed in place.
+//! - An fsync returns only once the archive has what was written to its file, however large, and
+//!   under each of its names.
+
+use quorate_core::machine::sorted::SortedSet;
+use quorate_core::replication::files::capture::{Change, Directories, Scope, Tracker};
+use quorate_core::replication::files::{Contents, Entry, Path, Stamp, Tree, join, split};
+use quorate_sim::{Rng, ensure, require};
+
+use super::Mark;
+
+pub(super) const MARKS: &[&str] = &[CONCURRENT, UNSETTLED];
+
+const CONCURRENT: &str = "changed during a capture";
+const UNSETTLED: &str = "did not settle";
+const ROOT: &[u8] = b"r";
+/// Maximum number of queued notifications.
+const MAX_QUEUED: usize = 12;
+
+struct FileSystem {
+    tree: Tree,
+    watched: SortedSet<Path>,
+    queue: Vec<(Path, Change)>,
+    /// Every state since the commit began.
+    states: Vec<Tree>,
+    /// The share of a capture's system calls before which another thread makes a change.
+    busy_percent: u64,
+    /// The inodes with writes that were neither closed nor fsynced.
+    unsynced: SortedSet<(u64, u64)>,
+    has_hard_links: bool,
+    clock_ns: i64,
+    rng: Rng,
+}
+
+fn is_within(path: &[u8], top: &[u8]) -> bool {
+    path.strip_prefix(top).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+}
+
+impl FileSystem {
+    /// Returns a path in an existing directory. Two names sort just around the entries of `a`.
+    fn pick(&mut self) -> Path {
+        let parents = self.tree.iter().filter(|(path, it)| it.is_directory() && path.len() < 6);
+        let parents: Vec<&Path> = parents.map(|(path, _)| path).collect();
+        let name = self.rng.any(&["a", "a.", "a0"]);
+        join(parents[self.rng.below(parents.len() as u64) as usize], name.as_bytes())
+    }
+
+    fn notify(&mut self, path: &Path, change: Change) {
+        if split(path).is_some_and(|(parent, _)| self.watched.contains(parent)) {
+            self.queue.push((path.clone(), change));
+        }
+    }
+
+    fn notify_name(&mut self, path: &Path, entry: &Entry) {
+        self.notify(path, if entry.is_directory() { Change::Subtree } else { Change::Entry });
+    }
+
+    /// Removes an entry and everything below it.
+    fn take(&mut self, path: &Path) -> Tree {
+        let Some(entry) = self.tree.get(path).cloned() else { return Tree::new() };
+        self.notify_name(path, &entry);
+        self.watched.retain(|it| !is_within(it, path));
+        self.tree.extract_if(.., |it, _| is_within(it, path)).collect()
+    }
+
+    fn new_file(&mut self) -> Entry {
+        let inode = 1 + self.rng.below(1 << 60);
+        Entry {
+            contents: Contents::File(vec![[inode as u8; 32]]),
+            stamp: Stamp { file: (0, inode), length: 1 << self.rng.below(40), changed_ns: 0 },
+            link: if self.has_hard_links { inode } else { 0 },
+            ..Entry::default()
+        }
+    }
+
+    fn change(&mut self) {
+        let to = self.pick();
+        let from = self.pick();
+        let directory = self.tree.get_mut(&to).filter(|it| it.is_directory());
+        if let Some(directory) = directory.filter(|_| self.rng.one_in(2)) {
+            directory.mode += 1;
+            return self.notify(&to, Change::Entry);
+        }
+        self.take(&to);
+        let linked = self.tree.get(&from).filter(|it| it.link != 0).cloned();
+        let new = match self.rng.below(6) {
+            0 | 1 if !is_within(&from, &to) && !is_within(&to, &from) => self.take(&from),
+            2 | 3 => [(from.clone(), Entry::default())].into(),
+            4 | 5 => [(from.clone(), linked.unwrap_or_else(|| self.new_file()))].into(),
+            _ => Tree::new(),
+        };
+        for (path, entry) in new {
+            let path = [&to, &path[from.len()..]].concat();
+            self.notify_name(&path, &entry);
+            self.tree.insert(path, entry);
+        }
+    }
+
+    /// Writes to a file, and then closes it, fsyncs it or leaves it open.
+    fn write(&mut self, tracker: &mut Tracker) {
+        let path = self.pick();
+        let Some(entry) = self.tree.get(&path).filter(|it| !it.is_directory()) else { return };
+        let file = entry.stamp.file;
+        // A write through a memory mapping causes no notification, and leaves the stamp as it is.
+        let is_mapped = !self.has_hard_links && self.rng.one_in(4);
+        self.clock_ns += 1;
+        for name in self.tree.values_mut().filter(|it| it.stamp.file == file) {
+            name.contents = Contents::File(vec![[self.clock_ns as u8; 32]]);
+            name.stamp.changed_ns = if is_mapped { name.stamp.changed_ns } else { self.clock_ns };
+        }
+        self.unsynced.remove(&file);
+        if is_mapped {
+            return tracker.flush(file, Some(path));
+        }
+        self.notify(&path, Change::Written);
+        match self.rng.below(3) {
+            0 if !self.has_hard_links => drop(self.unsynced.insert(file)),
+            1 => tracker.flush(file, None),
+            _ => self.notify(&path, Change::Entry),
+        }
+    }
+
+    /// Returns whether the archive has this entry. An open file may have any contents there.
+    fn is_archived(&self, (path, entry): (&Path, &Entry), archive: &Tree) -> bool {
+        let file = entry.stamp.file;
+        let is_open = self.unsynced.contains(&file);
+        archive.get(path).is_some_and(|it| it == entry || is_open && it.stamp.file == file)
+    }
+
+    fn interleave(&mut self) {
+        if self.rng.below(100) < self.busy_percent {
+            self.change();
+            self.states.push(self.tree.clone());
+        }
+    }
+}
+
+impl Directories for FileSystem {
+    fn poll(&mut self) -> Result<Option<Vec<(Path, Change)>>, String> {
+        self.interleave();
+        Ok(Some(std::mem::take(&mut self.queue)).filter(|queue| queue.len() <= MAX_QUEUED))
+    }
+
+    fn read(
+        &mut self,
+        path: &[u8],
+        known: Option<&Entry>,
+        has_changed: bool,
+    ) -> Result<Option<Entry>, String> {
+        self.interleave();
+        let Some(entry) = self.tree.get(path) else { return Ok(None) };
+        let known =
+            known.filter(|it| !has_changed && !it.is_directory() && it.stamp == entry.stamp);
+        Ok(Some(known.unwrap_or(entry).clone()))
+    }
+
+    fn list(&mut self, path: &[u8]) -> Result<Option<Vec<Vec<u8>>>, String> {
+        self.interleave();
+        self.watched
+            .extend(self.tree.get(path).filter(|it| it.is_directory()).map(|_| path.to_vec()));
+        let children = self.tree.keys().filter_map(|it| split(it)).filter(|it| it.0 == path);
+        Ok(Some(children.map(|(_, name)| name.to_vec()).collect()))
+    }
+}
+
+pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+    let mut files = FileSystem {
+        tree: [(ROOT.to_vec(), Entry::default())].into(),
+        watched: SortedSet::new(),
+        queue: Vec::new(),
+        states: Vec::new(),
+        busy_percent: 0,
+        unsynced: SortedSet::new(),
+        has_hard_links: rng.one_in(4),
+        clock_ns: 0,
+        rng: Rng::new(rng.next_u64()),
+    };
+    let mut tracker = Tracker::new(vec![ROOT.to_vec()]);
+    let mut archive = Tree::new();
+    for _ in 0..40 {
+        // A write is notified only under its own name, which must therefore stay until the capture.
+        files.busy_percent = if files.has_hard_links { 0 } else { rng.below(100) >> rng.below(5) };
+        (0..rng.below(16) >> rng.below(4)).for_each(|_| files.change());
+        (0..rng.below(6)).for_each(|_| files.write(&mut tracker));
+        let scope = if rng.one_in(6) { Scope::All } else { Scope::Closed };
+        files.unsynced.retain(|_| scope == Scope::Closed);
+        files.states = vec![files.tree.clone()];
+        let capture = tracker.capture(&mut files, &archive, scope)?;
+        let is_settled = capture.unsettled.is_none();
+        for (path, entry) in capture.entries {
+            let promise = "a capture that has not settled deletes nothing";
+            ensure(is_settled || entry.is_some(), promise, "no deletion", path.escape_ascii())?;
+            archive.remove(&path);
+            archive.extend(entry.map(|entry| (path, entry)));
+        }
+        let has_stayed = |(path, entry): &(&Path, &Entry)| {
+            files.states.iter().all(|it| it.get(*path) == Some(entry))
+        };
+        let missing =
+            files.tree.iter().filter(has_stayed).find(|it| !files.is_archived(*it, &archive));
+        if let Some((path, entry)) = missing {
+            let promise =
+                "a capture has every file that was closed before the commit, or is being fsynced";
+            require(promise, &Some(entry), &archive.get(path))?;
+        }
+        let is_concurrent = files.states.len() > 1;
+        if !is_settled && is_concurrent {
+            mark(UNSETTLED);
+            continue;
+        }
+        let is_shown = |state: &Tree| {
+            state.len() == archive.len() && state.iter().all(|it| files.is_archived(it, &archive))
+        };
+        let promise = "a capture shows one instant since the commit began";
+        ensure(
+            is_settled && files.states.iter().any(is_shown),
+            promise,
+            "a state that the directory had",
+            "a mixture",
+        )?;
+        mark(if is_concurrent { CONCURRENT } else { "captured at rest" });
+    }
+    Ok(())
+}

@@ -1,0 +1,60 @@
+//! The outcomes that the manual promises for one incident on a healthy network.
+
+use quorate_core::apps::service::SERVICES;
+use quorate_sim::{HostCx, View, ensure, require};
+use serde::{Deserialize, Serialize};
+
+use super::{Deployment, rows};
+use crate::node::disk::FileFault;
+use crate::node::host::NodeCommand;
+
+/// What holds in a zone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Expectation {
+    Running,
+    Stopped,
+    /// It lists no instance of the shared service.
+    Unlisted,
+    EveryCommit,
+}
+
+impl Deployment {
+    pub(super) fn check_expectation(
+        &self,
+        zone: usize,
+        expected: Expectation,
+        view: &View<'_, Self>,
+    ) -> Result<(), String> {
+        let runs = self.running(view).any(|(node, _)| self.sites.zone_of(node) == zone);
+        let members = self.sites.members(zone).filter_map(|node| view.machine(node));
+        match expected {
+            Expectation::Running => {
+                let promise =
+                    "after one incident, the program runs in the surviving or promoted zone";
+                ensure(runs, promise, format_args!("it runs in zone {zone} by now"), "it does not")
+            }
+            Expectation::Stopped => {
+                let promise = "a program that is stopped, replaced or without a lease does not run";
+                ensure(!runs, promise, format_args!("none runs in zone {zone} by now"), "one does")
+            }
+            Expectation::Unlisted => {
+                let mut keys =
+                    members.flat_map(|it| it.cluster().registry().items()).map(|it| it.key);
+                let listed = keys.find(|key| key.starts_with(SERVICES.as_bytes()));
+                require("the instances of an unreachable zone are withdrawn", &None, &listed)
+            }
+            Expectation::EveryCommit => {
+                let claim = self.zones[1 - zone].claim.ok_or("the other zone is the primary")?;
+                let checked = self.ledger.check_rows(claim, &members.flat_map(rows).collect());
+                checked.map_err(|why| format!("after a clean shutdown, the standby zone's {why}"))
+            }
+        }
+    }
+
+    /// Deletes the only replica of a database in its zone, or else hangs its disk.
+    pub(super) fn fail_disk(&mut self, deleted: Option<usize>, cx: &mut HostCx<'_, Self>) {
+        self.void = Some("void: a zone has lost its only disk");
+        let delete = |database| NodeCommand::Damage(database, FileFault::Delete);
+        cx.command(deleted.map_or(NodeCommand::HangDisk(u64::MAX), delete));
+    }
+}
