@@ -121,9 +121,13 @@ impl Releases {
     }
 
     /// Records that the command of `version` has exited with `code` in this `build`. A code that reports
-    /// a signal means that it was interrupted, which is no failure.
+    /// a request to stop means that it was interrupted, which is no failure. A crash is one.
     pub fn fail(&mut self, version: &str, build: u64, code: i32) {
-        let own = self.releases.iter_mut().filter(|it| it.version == version && code <= 128);
+        // A shell adds 128 to a signal. SIGILL to SIGFPE, and SIGSEGV, come from the program itself.
+        if matches!(code, 129..=192) && !matches!(code, 132..=136 | 139) {
+            return;
+        }
+        let own = self.releases.iter_mut().filter(|it| it.version == version);
         own.for_each(|it| it.failed_build = Some(build));
     }
 
@@ -274,6 +278,16 @@ mod tests {
         assert!(!releases.is_under_way());
         releases.begin("1", NODE, 20);
         assert!(releases.is_under_way());
+    }
+
+    #[test]
+    fn a_crash_or_a_high_exit_code_is_a_failure() {
+        for code in [128, 134, 139, 255] {
+            let mut releases = Releases::default();
+            releases.begin("1", NODE, 10);
+            releases.fail("1", 7, code);
+            assert!(releases.has_failed("1", 7), "{code}");
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@ use quorate_machine::NodeId;
 use crate::definition::{Definition, MAX_LISTED};
 use crate::ingress::{HostName, Http, Tcp};
 use crate::record::{AWAITING_TRAFFIC, FAILED_CHECK, Report, State, View};
+use crate::update::withheld_builds;
 use crate::words::{Name, Ready, Wrong};
 
 #[cfg(test)]
@@ -203,8 +204,14 @@ pub fn instances<'a>(
     view: &'a View,
     name: &Name,
 ) -> impl Iterator<Item = (NodeId, Availability, u64)> + 'a {
-    let availability = |report: &Report| match report.state {
-        State::Ready if report.why == AWAITING_TRAFFIC => Some(Availability::Draining),
+    // A report gives one reason, so probation or a failed check hides that traffic is withheld.
+    let withheld = withheld_builds(view, name);
+    let is_withheld = move |report: &Report| {
+        report.why == AWAITING_TRAFFIC
+            || withheld.as_ref().is_some_and(|it| it.contains(&report.build))
+    };
+    let availability = move |report: &Report| match report.state {
+        State::Ready if is_withheld(report) => Some(Availability::Draining),
         State::Ready if report.why.starts_with(FAILED_CHECK) => Some(Availability::Failing),
         State::Ready => Some(Availability::Healthy),
         State::Stopping => Some(Availability::Draining),

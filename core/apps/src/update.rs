@@ -218,6 +218,20 @@ pub(crate) fn reinstated_build(view: &View, running: &Definition) -> Option<u64>
     running.runs_like(&update.current).then_some(update.build)
 }
 
+/// Returns the builds of a blue-green version that has not passed its trial, if an instance of the proven
+/// version is ready to take the requests instead.
+pub(crate) fn withheld_builds(view: &View, name: &Name) -> Option<core::ops::RangeInclusive<u64>> {
+    let update = view.update(name)?;
+    let (candidate, builds) = match update.phase {
+        Phase::Complete => return None,
+        Phase::Trial => (&update.current, update.build..=u64::MAX),
+        Phase::Aborted => (&update.previous, update.previous_build..=update.previous_build),
+    };
+    let serves = |it: &Report| it.state == State::Ready && !builds.contains(&it.build);
+    let has_substitute = view.reports(name).any(|(_, report)| serves(report));
+    (has_substitute && is_withheld(view, candidate)).then_some(builds)
+}
+
 /// Returns whether an instance of `running` must stay out of service discovery: it is a blue-green
 /// version that has not passed its trial, and an instance of the proven version is ready.
 #[must_use]

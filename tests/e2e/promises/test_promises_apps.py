@@ -133,6 +133,24 @@ class Releases(Case):
             self.assertEqual(query(node, "SELECT x FROM t"), [str(attempts)])
 
 
+class FailedRelease(Case):
+    def assert_runs_once(self, end: str) -> None:
+        (node,) = self.cluster("a", "--apps")
+        self.apply(node, self.program(), "release = " + shell(f"echo release >> {self.events}; {end}"))
+        self.await_event("release")
+        time.sleep(8)
+        self.assertEqual(words(self.events), ["release"])
+
+    def test_exit_1_is_not_repeated(self) -> None:
+        self.assert_runs_once("exit 1")
+
+    def test_exit_255_is_not_repeated(self) -> None:
+        self.assert_runs_once("exit 255")
+
+    def test_a_crash_is_not_repeated(self) -> None:
+        self.assert_runs_once("ulimit -c 0; kill -ABRT $$")
+
+
 class Applications(Case):
     def test_a_rollback_begins_no_trial(self) -> None:
         node = self.cluster("ab", "--apps")[0]

@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 
 from promise_case import BINARY, Case, shell, words
-from quorate_harness import TIMEOUT_S, Node, form_cluster, free_address, free_port, retry
+from quorate_harness import TIMEOUT_S, Node, form_cluster, free_address, free_port, retry, until
 from trace_nodes import ENVIRONMENT
 from web_site import HOST, Site
 
@@ -65,6 +65,15 @@ class Pools(Case):
 
     def await_answers(self, *expected: str) -> None:
         retry(lambda: self.assertEqual(self.answers(), set(expected)), tolerate=(OSError,))
+
+    def test_a_blue_green_version_gets_no_request_during_its_trial(self) -> None:
+        self.deploy("blue")
+        self.await_answers("blue")
+        began = time.monotonic()
+        self.deploy("green", 'update = { strategy = "blue-green", observe = "15s" }')
+        until("another version answers", lambda: self.answers() != {"blue"})
+        self.assertGreater(time.monotonic() - began, 15)
+        self.await_answers("green")
 
     def test_a_failing_instance_gets_requests_only_if_all_fail(self) -> None:
         check = shell(f"test ! -e {self.directory}/$NAME.ill")

@@ -217,12 +217,12 @@ pub(crate) async fn release(
             }
             Ok(registry.update(&key, |all: &mut Releases| all.finish(version)).await?)
         }
-        exit @ Exit::Code(code) => {
+        exit => {
+            let code = exit.status();
             // A restart that was requested meanwhile is no answer to this failure.
             let build = current_build().await?;
             registry.update(&key, |all: &mut Releases| all.fail(version, build, code)).await?;
             Err(ReleaseError::Failed(app.clone(), exit))
         }
-        exit => Err(ReleaseError::Failed(app.clone(), exit)),
     }
 }

@@ -133,7 +133,6 @@ pub(crate) enum Exit {
 
 impl Exit {
     /// Returns the status that a shell would report.
-    #[cfg(all(target_os = "linux", not(madsim)))]
     pub(crate) fn status(self) -> i32 {
         match self {
             Exit::Code(code) => code,
