@@ -26,7 +26,7 @@ pub fn write_definition(world: &World, host: Host, version: Definition) -> Strin
     let path = if version == Definition::WrongPath { "mian.db" } else { "main.db" };
     let copies = if host == REMOTE { 1 } else { 2 };
     let name = format!("shop-{}-{version:?}.toml", &HOSTS[host][..1]).to_lowercase();
-    let Features { uploads, confined, sharing, snapshots } = world.features;
+    let Features { uploads, confined, sharing, snapshots, .. } = world.features;
     let features = [
         (uploads, "files = [\"uploads\"]\n"),
         (confined, confinement::SETTINGS),
@@ -91,6 +91,7 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
         let notes = world.notes.borrow();
         !notes.has_mistake && !notes.has_lost_redundancy
     };
+    let had_mistake = world.notes.borrow().has_mistake;
     world.notes.borrow_mut().has_mistake |= is_mistake;
     let was_excused = world.shop.borrow().is_excused;
     if is_restore || matches!(action, A::Failover) {
@@ -115,6 +116,7 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
     });
     if output.is_refused() && change.is_alone() {
         world.shop.borrow_mut().is_excused = was_excused;
+        world.notes.borrow_mut().has_mistake = had_mistake;
     }
     // A complete restore leaves no row without its file.
     if (output.is_refused() || (output.is_ok() && is_restore)) && change.is_alone() {
@@ -126,7 +128,12 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
     if is_restore && change.is_alone() && !was_excused {
         world.notes.borrow_mut().origin = line.1;
     }
-    let is_changed = before.is_none() || before != definition().await;
+    let after = definition().await;
+    let is_changed = before.is_none() || before != after;
+    let is_correct = after.is_some_and(|it| it.contains("main.db") && !it.contains("shpo"));
+    if is_correct && is_changed && change.is_undisturbed() {
+        world.notes.borrow_mut().has_mistake = had_mistake;
+    }
     let can_run = || {
         let notes = world.notes.borrow();
         !notes.has_mistake && !notes.has_lost_redundancy && !was_excused

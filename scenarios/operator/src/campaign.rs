@@ -17,6 +17,9 @@ pub const PLAN_FILE: &str = "plan.json";
 pub const BUG_VARIABLE: &str = "QUORATE_OPERATOR_BUG";
 pub const LOG_VARIABLE: &str = "QUORATE_OPERATOR_LOG";
 
+/// Simulated time stands still in a busy loop, so only the real clock can end one.
+const RUN_TIME_MAX: &str = "5m";
+
 #[derive(clap::Args)]
 pub struct Runner {
     /// Activate this planted bug
@@ -42,7 +45,8 @@ impl Runner {
         let directory = tempfile::tempdir_in("/dev/shm").expect("/dev/shm is writable");
         std::fs::write(directory.path().join(PLAN_FILE), serialise(plan))
             .expect("the plan is written");
-        let mut child = Command::new(std::env::current_exe().expect("the binary has a path"));
+        let mut child = Command::new("timeout");
+        child.arg(RUN_TIME_MAX).arg(std::env::current_exe().expect("the binary has a path"));
         child.arg(ARGUMENT).current_dir(&directory).env_clear();
         child.envs(self.bug.iter().map(|bug| (BUG_VARIABLE, bug)));
         child.envs(self.log.iter().map(|level| (LOG_VARIABLE, level.as_str())));

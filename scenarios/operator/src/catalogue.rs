@@ -199,7 +199,7 @@ const UNUSED: &[&str] = &[
     "demo",
     "shell",
     "sim",
-    // The operator's build has no etcd listener.
+    // It takes etcd's flags in place of `--data`. The operator uses `up --etcd`.
     "etcd",
     // It needs the kernel's FUSE.
     "mount",

@@ -1,12 +1,13 @@
 //! Commands on the registry and the cluster's members, and their effects.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use crate::etcd;
 use crate::ledger::Contents;
-use crate::plan::{ClusterAction, HOSTS, Host};
+use crate::plan::{CLUSTER, ClusterAction, HOSTS, Host};
 use crate::report::require;
 use crate::stores::{PREFIX, contents};
-use crate::world::{Output, World};
+use crate::world::{Output, World, insist};
 
 pub async fn list(world: &World, host: Host, options: &str) -> Option<Contents> {
     contents(&world.look(host, &format!("reg list {PREFIX} --json {options}")).await)
@@ -103,14 +104,24 @@ async fn transfer_leader(world: &World, host: Host, node: Host) {
 
 async fn put(world: &World, host: Host) {
     let key = format!("{PREFIX}{}", world.unique());
-    if world.run(host, &format!("reg put {key} v")).await.is_ok() {
+    let is_written = if etcd::is_next(world) {
+        let put = json!({ "key": etcd::encode(&key), "value": etcd::encode("v") });
+        etcd::call(host, "kv/put", put).await.is_some()
+    } else {
+        world.run(host, &format!("reg put {key} v")).await.is_ok()
+    };
+    if is_written {
         world.registry.borrow_mut().acknowledge(&key, Some("\"v\"".to_owned()));
     }
 }
 
 async fn get(world: &World, host: Host, choice: usize) {
     let Some((key, _)) = world.registry.borrow().pick(choice) else { return };
-    let is_missing = world.run(host, &format!("reg get {key}")).await.code == 3;
+    let is_missing = if etcd::is_next(world) {
+        etcd::call(host, "kv/range", etcd::key(&key)).await.is_some_and(|it| it["kvs"][0].is_null())
+    } else {
+        world.run(host, &format!("reg get {key}")).await.code == 3
+    };
     require!(
         Durability,
         !is_missing || !world.registry.borrow().expects(&key),
@@ -122,7 +133,29 @@ async fn get(world: &World, host: Host, choice: usize) {
 async fn delete(world: &World, host: Host, choice: usize) {
     let Some((key, _)) = world.registry.borrow().pick(choice) else { return };
     world.registry.borrow_mut().forget(&key);
-    if world.run(host, &format!("reg delete {key}")).await.is_ok() {
+    let is_deleted = if etcd::is_next(world) {
+        etcd::call(host, "kv/deleterange", etcd::key(&key)).await.is_some()
+    } else {
+        world.run(host, &format!("reg delete {key}")).await.is_ok()
+    };
+    if is_deleted {
         world.registry.borrow_mut().acknowledge(&key, None);
+    }
+}
+
+/// Checks that every member of a healthy cluster serves the same keys to etcd clients.
+pub async fn check_etcd(world: &World) {
+    for host in CLUSTER {
+        insist(async || {
+            // Below feature level 3, the listener refuses requests and names this command.
+            world.run(host, "cluster upgrade").await;
+            let expected = list(world, host, "--timeout 5s").await.ok_or("`reg list` must succeed")?.len();
+            let range = json!({ "key": etcd::encode(PREFIX), "range_end": etcd::encode(&format!("{PREFIX}~")) });
+            let response = etcd::call(host, "kv/range", range).await;
+            let found = response.map(|it| it["kvs"].as_array().map_or(0, Vec::len));
+            let why = format!("{} must serve etcd clients {expected} keys, not {found:?}", HOSTS[host]);
+            (found == Some(expected)).then_some(()).ok_or(why)
+        })
+        .await;
     }
 }

@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use crate::disks::{FOUNDER, copy_tree, restore_cluster, wipe};
 use crate::plan::{CLUSTER, Drill, Fault, HOSTS, Host, SPARE, StoreAction};
 use crate::report::{require, say};
-use crate::world::{PATIENCE, World, address, insist};
-use crate::{audit, snapshots, stores};
+use crate::world::{PATIENCE, World, address, eventually, insist};
+use crate::{apps, audit, locks, ring, snapshots, stores};
 
 /// Time for a node's background work after a change.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -35,6 +35,10 @@ pub async fn perform(world: &World, drill: Drill) {
         Drill::WrongClock => step_clock(world).await,
         Drill::LongAuditLog => extend_audit_log(world).await,
         Drill::Ipv6Seeds => join_ipv6_seed(world).await,
+        Drill::Lock(host, fault) => locks::drill(world, host, fault).await,
+        Drill::Ring(host, fault) => ring::drill(world, host, fault).await,
+        Drill::Witness if world.has_shop && world.has_remote() => lose_primary_zone(world).await,
+        Drill::Witness => {}
     }
 }
 
@@ -221,4 +225,45 @@ async fn join_ipv6_seed(world: &World) {
     let host = start_alone(world, "up --join [2001:db8::1]:4470 --secret-file secret").await;
     expect(world, host, "doctor", "--listen [::]", "`doctor` must say why a node cannot join")
         .await;
+}
+
+async fn lose_primary_zone(world: &World) {
+    let witness = SPARE[0];
+    world.learn_id(witness).await;
+    world.boot(witness, "up").await;
+    world.must(witness, "cluster init").await;
+    let running = || world.shop.borrow().running.keys().next().copied();
+    insist(async || running().map(drop).ok_or("shop must run".into())).await;
+    let primary = running().expect("shop runs");
+    let invited = world.must(primary, "zone invite shop --json").await.document();
+    world
+        .must(witness, &format!("zone witness {}", invited["ticket"].as_str().unwrap_or_default()))
+        .await;
+    let replicated = world.shop.borrow().running[&primary].orders.clone();
+    sleep(PAUSE).await;
+    // The last commits before a failover may be lost.
+    world.shop.borrow_mut().is_excused = true;
+    world.shop.borrow_mut().uploads.may_be_lost = true;
+    let lost = || world.hosts.iter().filter(|host| apps::is_same_zone(primary, **host));
+    lost().for_each(|host| world.inject(*host, Fault::PowerOff));
+    let runs_there = |host: &Host| apps::is_same_zone(primary, *host);
+    insist(async || {
+        let shop = world.shop.borrow();
+        let successor = shop.running.iter().find(|(host, _)| !runs_there(host));
+        let (_, program) = successor.ok_or("with a witness, the standby zone must take over")?;
+        // The program has deleted some orders since.
+        let kept = replicated.intersection(&shop.acknowledged);
+        let missing = kept.filter(|order| !program.orders.contains(order)).count();
+        require!(
+            Durability,
+            missing == 0,
+            "a failover must keep the older orders: {missing} are lost"
+        );
+        Ok(())
+    })
+    .await;
+    lost().for_each(|host| world.start(*host));
+    let has_restarted =
+        eventually(PAUSE, async || world.shop.borrow().running.keys().any(runs_there)).await;
+    require!(Exclusion, !has_restarted, "a zone that was replaced must return as a standby");
 }

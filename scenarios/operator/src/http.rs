@@ -36,14 +36,15 @@ impl Curl {
     pub fn start(host: Host, request: &str, headers: &[&str]) -> Curl {
         let mut words = request.splitn(3, ' ');
         let [method, path, body] = [(); 3].map(|()| words.next().unwrap_or_default());
+        let to = if path.starts_with("/v3/") { crate::etcd::ADDRESS } else { ADDRESS };
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         // With HTTP/1.0, the body of the response is not chunked.
         let request = format!(
-            "{method} {path} HTTP/1.0\r\nhost: {ADDRESS}\r\ncontent-length: {}\r\n{headers}\r\n{body}",
+            "{method} {path} HTTP/1.0\r\nhost: {to}\r\ncontent-length: {}\r\n{headers}\r\n{body}",
             body.len()
         );
         Curl(Process::start("curl", address(host), async move {
-            let Ok(mut stream) = TcpStream::connect(ADDRESS).await else { return 7 };
+            let Ok(mut stream) = TcpStream::connect(to).await else { return 7 };
             let _ = stream.write_all(request.as_bytes()).await;
             let mut buffer = [0; 4_096];
             while let Ok(length @ 1..) = stream.read(&mut buffer).await {

@@ -45,9 +45,15 @@ pub enum Drill {
     WrongClock,
     LongAuditLog,
     Ipv6Seeds,
+    /// This fault strikes the host of a lock's holder.
+    Lock(Host, Fault),
+    /// This fault strikes a host that owns partitions.
+    Ring(Host, Fault),
+    /// The primary zone loses power beside a zone witness.
+    Witness,
 }
 
-/// The optional settings of `shop`.
+/// The optional settings of `shop` and of the nodes.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Features {
@@ -58,6 +64,8 @@ pub struct Features {
     pub sharing: bool,
     /// Whether it ships snapshots and increments to a directory.
     pub snapshots: bool,
+    /// Whether the cluster serves etcd clients.
+    pub etcd: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -256,13 +264,18 @@ impl Plan {
                 action: Action::Inspect,
             }));
         }
-        let features = Features {
+        let mut features = Features {
             uploads: shop && dice.percent(50),
             confined: shop && dice.percent(30),
             sharing: shop && remote && dice.percent(60),
             snapshots: shop && dice.percent(30),
+            etcd: dice.percent(40),
         };
-        let drill = Some(draw_drill(&mut dice, features));
+        // Without users, the listener cannot tell a client from the confined program, and refuses it.
+        features.etcd &= !features.confined;
+        let has_witness = shop && remote && dice.percent(25);
+        let drill =
+            Some(if has_witness { Drill::Witness } else { draw_drill(&mut dice, features) });
         Plan { seed, shop, remote, features, drill, steps }
     }
 }
@@ -272,7 +285,12 @@ fn draw_drill(dice: &mut Dice, features: Features) -> Drill {
         return Drill::UnmountedSnapshots;
     }
     let invitee = dice.pick(&CLUSTER[1..]);
+    let victim = dice.pick(&CLUSTER);
+    let fault =
+        dice.pick(&[Fault::Kill, Fault::Terminate, Fault::PowerOff, Fault::Pause, Fault::Isolate]);
     dice.pick(&[
+        Drill::Lock(victim, fault),
+        Drill::Ring(victim, fault),
         Drill::ClonedImage,
         Drill::StolenKey(invitee),
         Drill::LostFounder(invitee),

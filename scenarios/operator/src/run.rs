@@ -52,6 +52,9 @@ pub fn simulate(plan: Plan) {
         join(&mut pending).await;
         recovery::perform(&world).await;
         audit::verify(&world).await;
+        if plan.features.etcd {
+            cluster::check_etcd(&world).await;
+        }
         if plan.features.snapshots {
             snapshots::check_restore(&world).await;
         }

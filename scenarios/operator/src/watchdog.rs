@@ -137,6 +137,14 @@ async fn run(
         gate.stopped().await;
         return Ok(EXITED);
     }
+    if let Some(socket) = spec["env"]["QUORATE_RING"].as_str() {
+        gate.started().await;
+        return tokio::select! {
+            biased;
+            () = gate.stopped() => Ok(EXITED),
+            ended = crate::ring::run_program(world, host, socket) => ended.map(|()| EXITED).map_err(|error| error.to_string()),
+        };
+    }
     // The real watchdog waits for its predecessor's file lock.
     let _lock = world.watchdog_locks[host].lock().await;
     let mut archiver = match serde_json::from_value(spec["files"].clone()).expect("a valid spec") {

@@ -117,6 +117,7 @@ pub struct World {
     /// Held by the watchdog of `shop` on each host.
     pub watchdog_locks: [tokio::sync::Mutex<()>; HOSTS.len()],
     pub events: RefCell<Events>,
+    pub partitions: RefCell<BTreeMap<String, crate::ring::Partition>>,
     pub backup: RefCell<Option<Backup>>,
     pub notes: RefCell<Notes>,
 }
@@ -279,9 +280,15 @@ impl World {
         self.check_exit(host);
         say(format_args!("{}$ quorate {command} --apps &", HOSTS[host]));
         let address = address(host);
+        let serves_etcd = self.features.etcd && CLUSTER.contains(&host);
+        let etcd = if serves_etcd {
+            format!(" --etcd {} --etcd-auth none", crate::etcd::ADDRESS)
+        } else {
+            String::new()
+        };
         let node = self.spawn(
             host,
-            &format!("{command} --apps --listen {address}:4470 --http {}", http::ADDRESS),
+            &format!("{command}{etcd} --apps --listen {address}:4470 --http {}", http::ADDRESS),
         );
         let mut machines = self.machines.borrow_mut();
         (machines[host].node, machines[host].is_off) = (Some(node), false);

@@ -14,6 +14,14 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+// The simulated operator runs this package on simulated sockets, threads and processes.
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as hyper_util;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio_util;
+
 mod access;
 mod authority;
 mod backend;

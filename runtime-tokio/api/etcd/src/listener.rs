@@ -322,5 +322,5 @@ async fn serve_calls(
         () = backend.closed(), if serves_clients => {}
     }
     connection.as_mut().graceful_shutdown();
-    timeout(CLOSE_TIMEOUT, connection).await?
+    timeout(CLOSE_TIMEOUT, connection.boxed()).await?
 }

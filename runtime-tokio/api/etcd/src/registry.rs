@@ -67,7 +67,7 @@ impl Driver {
                 event = self.transport.next() => self.perform(event),
                 Some(ended) = self.tasks.join_next() => match ended {
                     Ok(call) => drop(self.calls.remove(&call)),
-                    Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                    Err(error) if error.is_panic() => panic!("a call to etcd has failed: {error}"),
                     Err(_) => {}
                 },
             }

@@ -17,6 +17,7 @@ pub mod task;
 pub mod thread;
 pub mod time;
 
+pub use hyper_util::server;
 pub use madsim::task::spawn;
 pub use tokio::{io, join, pin, select, task_local, try_join};
 

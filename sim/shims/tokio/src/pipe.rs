@@ -75,6 +75,25 @@ impl Stream {
         tokio::io::split(self)
     }
 
+    /// Like tokio's, this may return before a read would.
+    pub async fn readable(&self) -> io::Result<()> {
+        self.peek(&mut []).await.map(drop)
+    }
+
+    /// Shows the next segment, even if it is still on its way.
+    pub async fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        std::future::poll_fn(|cx| {
+            let mut pipe = lock(&self.incoming);
+            pipe.reader = Some(cx.waker().clone());
+            match pipe.segments.front() {
+                Some((_, segment)) => Poll::Ready(io::Read::read(&mut &segment[..], buffer)),
+                None if pipe.writer_closed => Poll::Ready(Ok(0)),
+                None => Poll::Pending,
+            }
+        })
+        .await
+    }
+
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let mut pipe = lock(&self.outgoing);
         // Behind a blocked link, the writer cannot know that the reader has closed the socket.

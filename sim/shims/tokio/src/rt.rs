@@ -1,10 +1,25 @@
-//! hyper's timer.
+//! hyper's executor and timer.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 pub use hyper_util::rt::TokioIo;
+
+#[derive(Clone, Debug, Default)]
+pub struct TokioExecutor;
+
+impl TokioExecutor {
+    pub fn new() -> TokioExecutor {
+        TokioExecutor
+    }
+}
+
+impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for TokioExecutor {
+    fn execute(&self, task: F) {
+        crate::spawn(task);
+    }
+}
 
 #[derive(Clone, Debug, Default)]
 pub struct TokioTimer;
