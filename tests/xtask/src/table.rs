@@ -38,6 +38,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("installed",      Nightly, Static, install::and_run,       ""),
     suite("clients",        Nightly, Timing, clients::packages,      "BINARY"),
     suite("access",         Nightly, Timing, e2e::access,            "BINARY [--update]"),
+    suite("promises",       Nightly, Timing, e2e::promises,          "BINARY [-k PATTERN]"),
     suite("console",        Nightly, Timing, e2e::console,           "BINARY [NAME...]"),
     suite("web",            Nightly, Timing, e2e::web,               "BINARY [NAME...]"),
     suite("tutorial",       Nightly, Timing, e2e::tutorial,          "BINARY [binary | compose]"),

@@ -46,6 +46,15 @@ pub(crate) fn access(cx: &Context) -> Result {
     Ok(cmd!(cx.sh, "python3 tests/e2e/access/access_links.py {binary}").run()?)
 }
 
+/// The promises of the manual that no other suite checks.
+pub(crate) fn promises(cx: &Context) -> Result {
+    let programs = ["sqlite3", "openssl", "node", "flock"];
+    tools::programs(cx, &programs, "sqlite3 openssl nodejs util-linux")?;
+    cx.sh.set_var("PATH", tools::etcd(cx, false)?);
+    let tests = cmd!(cx.sh, "python3 -m unittest discover -v -s tests/e2e/promises");
+    Ok(tests.args(&cx.input.args).env("QUORATE", cx.binary()?).run()?)
+}
+
 /// Operators' tasks in a browser, and axe-core on every view. Screenshots go to `target/console`.
 pub(crate) fn console(cx: &Context) -> Result {
     tools::programs(cx, &["chromium"], "chromium")?;
