@@ -82,6 +82,8 @@ pub(crate) struct Etcd {
     server: Server,
     asked: SortedMap<u64, Asked>,
     client: Client,
+    /// Whether nothing fails in this run.
+    is_healthy: bool,
     /// By node and id, each watch and the next revision that it must report.
     watches: SortedMap<(usize, u64), (Target, Option<u64>)>,
     tokens: [[u64; LOCKS.len()]; NODES],
@@ -96,8 +98,11 @@ impl Etcd {
         let ticket = self.next_ticket();
         let floor = self.server.store.revision;
         let request = self.client.request(ticket, self.server.store.state(floor), cx.rng());
-        let timeout_ms =
-            if cx.view().healed().is_some() { 5_000 } else { 300 << cx.rng().below(4) };
+        let timeout_ms = if self.is_healthy || cx.view().healed().is_some() {
+            5_000
+        } else {
+            cx.rng().any(&[300, 1_200, 5_000, 5_000])
+        };
         let process = (cx.node(), cx.view().deaths(cx.node()));
         let asked = Asked { process, request: request.clone(), at: cx.now(), floor, answer: None };
         if cx.command(Command::Client(Call::Ask(ClientRequest { ticket, timeout_ms, request }))) {
@@ -293,6 +298,26 @@ impl System for Etcd {
             let Some(process) = &process.node else { continue };
             require("etcd must be usable", &None, &process.backend.problem())?;
             require("a local copy must be current", &expected, &process.backend.items().collect())?;
+            let report = process.backend.report();
+            let bytes = state.values().map(|it| (it.key.len() + it.value.len()) as u64).sum();
+            require(
+                "a node reports the registry's keys and size",
+                &(expected.len(), bytes),
+                &(report.keys, report.bytes),
+            )?;
+            require(
+                "a local copy keeps up with compactions",
+                &self.server.store.revision,
+                &report.revision,
+            )?;
+            // A node may start before etcd does.
+            let is_steady = !self.is_healthy || report.reconnects <= 1;
+            ensure(
+                is_steady,
+                "a node stays with a healthy member",
+                "at most one reconnection",
+                report.reconnects,
+            )?;
             let is_open =
                 |it: &&Asked| it.process == (node, view.deaths(node)) && it.answer.is_none();
             let open = self.asked.values().find(is_open).map(|it| &it.request);
@@ -324,13 +349,17 @@ fn etcd_backend(seed: u64) -> (Etcd, Plan<Op>) {
     (network.loss, network.reorder, network.corrupt) = (rarely, rarely, Ratio::NEVER);
     // A new etcd process must not accept the beginning of an old connection.
     (network.duplicate, network.replay, network.bytes_per_ms) = (Ratio::NEVER, Ratio::NEVER, 0);
+    let is_healthy = seed % 8 == 7;
+    if is_healthy {
+        plan = Plan::calm(ACTIVE);
+    }
     plan.poll_us = ms(500);
     let incidents = 4 << rng.below(4);
     let mut at = SimTime(0);
     for _ in 0..400 {
         let lock = rng.below(LOCKS.len() as u64) as usize;
         let op = match rng.below(200) {
-            drawn if drawn < incidents => {
+            drawn if drawn < incidents && !is_healthy => {
                 let lasts_ms = rng.below(3_000);
                 rng.any(&[
                     Op::Elect(lasts_ms),
@@ -356,6 +385,17 @@ fn etcd_backend(seed: u64) -> (Etcd, Plan<Op>) {
     for node in (1..NODES).filter(|_| seed.is_multiple_of(4)) {
         plan = plan.op(ACTIVE.after_us(RECOVERY_US), node, Op::Ask);
     }
-    let (asked, client, watches, tokens) = Default::default();
-    (Etcd { server: Server::new(), asked, client, watches, tokens }, plan)
+    let client = Client::new(&mut rng);
+    let (asked, watches, tokens) = Default::default();
+    (
+        Etcd {
+            server: Server::new((!is_healthy).then(|| rng.any(&[4, 10, 40]))),
+            asked,
+            client,
+            is_healthy,
+            watches,
+            tokens,
+        },
+        plan,
+    )
 }

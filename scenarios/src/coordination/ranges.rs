@@ -86,6 +86,9 @@ pub(crate) struct Ranges {
     /// The last node is not added before this time.
     late: SimTime,
     disks: [Disk; NODES],
+    /// One file job in this many is slow, and one in that many finds the disk full.
+    slow_every: u64,
+    full_every: u64,
     /// The registry that each node has published.
     copies: [Option<Registry>; NODES],
     model: Model,
@@ -327,14 +330,15 @@ impl Ranges {
     }
 
     fn run_job(&mut self, job: Box<FileJob>, cx: &mut HostCx<'_, Self>) {
-        let (is_slow, is_faulty) = (cx.rng().below(20) == 0, cx.view().healed().is_none());
+        let is_slow = cx.rng().one_in(self.slow_every);
+        let is_faulty = cx.view().healed().is_none();
         let delay_us = cx.rng().below(if is_slow && is_faulty { ms(800) } else { ms(10) });
         if cx.rng().below(2) == 0 {
             cx.command_after(delay_us, HostCommand::Requeue(job));
             return;
         }
         let disk = &mut self.disks[cx.node()];
-        disk.is_full = is_faulty && cx.rng().below(25) == 0;
+        disk.is_full = is_faulty && cx.rng().one_in(self.full_every);
         if disk.is_full {
             cx.mark("disk full");
         }
@@ -517,6 +521,8 @@ fn with_workload(seed: u64, mut plan: Plan<Op>, late: SimTime) -> (Ranges, Plan<
         seats: [Seat::Voter, Seat::Voter, third, last],
         late,
         disks: Default::default(),
+        slow_every: rng.any(&[4, 20]),
+        full_every: rng.any(&[6, 25]),
         copies: Default::default(),
         model: Model::default(),
         keys,

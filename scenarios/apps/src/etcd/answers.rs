@@ -26,6 +26,16 @@ impl Etcd {
         let earlier = asked.answer.replace((result.clone(), next_ticket));
         require("a request is answered once", &None, &earlier)?;
         let Asked { request, mut floor, at, .. } = asked.clone();
+        if let Err(error @ (Error::Refused(_) | Error::Unavailable(_))) = result {
+            let effect = self.effect_of(ticket, &cx.view());
+            let actual = format_args!("{request:?} got `{error}`, but made revision {effect:?}");
+            ensure(
+                effect.is_none(),
+                "a refused or unavailable request changes nothing",
+                "no change",
+                actual,
+            )?;
+        }
         let answer = match result.clone() {
             Err(Error::Refused(refusal)) if refusal != Refusal::Full => Err(refusal),
             Err(error) => {
@@ -34,7 +44,7 @@ impl Etcd {
                 } else {
                     "failed"
                 });
-                let is_early = at < ACTIVE.after_us(RECOVERY_US);
+                let is_early = !self.is_healthy && at < ACTIVE.after_us(RECOVERY_US);
                 return ensure(
                     is_early,
                     "requests succeed once etcd is healthy",
@@ -54,7 +64,16 @@ impl Etcd {
                 self.client.leases.push(*lease);
             }
             (Request::Query { read: Read::Local, .. }, _) => floor = 1,
-            (_, Ok(Reply::Written { revision, .. })) => check_rollback(*revision, cx)?,
+            (_, Ok(Reply::Written { revision, .. })) => {
+                check_visible(*revision, at, cx)?;
+                check_rollback(*revision, cx)?;
+            }
+            (Request::Change(Command::Txn { compare, then, .. }), Ok(_))
+                if compare.is_empty() && then.is_empty() =>
+            {
+                // A backup relies on the empty transaction's taking a revision.
+                floor += 1;
+            }
             (_, Ok(Reply::SteppingDown { .. })) => cx.mark("stepping down"),
             (_, Err(Refusal::StaleToken { .. })) => cx.mark("old token refused"),
             _ => {}
@@ -281,4 +300,17 @@ fn check_rollback(revision: u64, host: &HostCx<'_, Etcd>) -> Result<(), String> 
         }
     }
     Ok(())
+}
+
+fn check_visible(
+    revision: u64,
+    asked_at: quorate_sim::SimTime,
+    cx: &HostCx<'_, Etcd>,
+) -> Result<(), String> {
+    let process = cx.view().machine(cx.node()).and_then(|it| it.node.as_ref());
+    let local = process.map_or(0, |it| it.backend.revision());
+    // The node's clock may be 5 % fast.
+    let is_visible = local >= revision || cx.now() > asked_at.after_us(ms(237));
+    let promise = "a write is answered once a local read sees it, or after 250 ms";
+    ensure(is_visible, promise, revision, local)
 }

@@ -1,6 +1,7 @@
 //! Reads the locks from etcd's keys, by their documented layout, and checks each of their changes.
 
 use std::cmp::Reverse;
+use std::mem::discriminant;
 
 use bytes::Bytes;
 use quorate_core::apps::words::Id;
@@ -118,6 +119,49 @@ impl Etcd {
             format_args!("{ttl_ms} ms"),
             format_args!("it was evicted after {} ms", waited_us / 1_000),
         )
+    }
+
+    /// Returns the revision of a change to a lock or lease that only this request can have made.
+    pub(super) fn effect_of(&self, ticket: u64, view: &View<'_, Etcd>) -> Option<u64> {
+        let store = &self.server.store;
+        let Asked { request: Request::Change(command), process, floor, .. } = &self.asked[&ticket]
+        else {
+            return None;
+        };
+        let is_rival = |it: &&Asked| {
+            let is_alike = matches!(&it.request, Request::Change(other) if discriminant(other) == discriminant(command));
+            let may_write = it.answer.as_ref().is_none_or(|(result, later)| {
+                *later > ticket || matches!(result, Err(Error::Unknown(_)))
+            });
+            it.process.0 == process.0 && is_alike && may_write
+        };
+        let is_effect = |event: &KeyEvent| match command {
+            Command::Revoke { lease } => event.key == format!("leases/{lease}"),
+            Command::StepDown { name, .. } => {
+                event.key.strip_prefix(b"stepdowns/") == Some(name) && event.item.is_some()
+            }
+            Command::Withdraw { name, lease } => {
+                let has_won =
+                    store.lock(name, event.revision).holder.is_some_and(|it| it.lease == *lease);
+                let is_removed = event.key.ends_with(format!("{MANUAL}/{lease}").as_bytes())
+                    && event.item.is_none();
+                is_removed && !has_won && store.ttl_ms(*lease, event.revision).is_some()
+            }
+            Command::Release { name, token } => {
+                let holder = store.lock(name, event.revision - 1).holder;
+                let holder = holder.filter(|it| it.token == *token && it.stepping_down.is_none());
+                let is_alive =
+                    holder.is_some_and(|it| store.ttl_ms(it.lease, event.revision).is_some());
+                is_alive && event.key.strip_prefix(b"holders/") == Some(name)
+            }
+            _ => false,
+        };
+        let is_own = |it: &&KeyEvent| {
+            store.writers.get(&it.revision).is_some_and(|it| it.0 == view.id(process.0))
+        };
+        let events = store.events.iter().rev().take_while(|it| it.revision > *floor);
+        let effect = events.filter(is_own).find(|it| is_effect(it))?;
+        (self.asked.values().filter(is_rival).count() == 1).then_some(effect.revision)
     }
 
     fn check_step_down(

@@ -20,15 +20,18 @@ pub(super) struct Server {
     /// Until this time, the previous leader still answers renewals.
     deposed_until: SimTime,
     pub(super) lags_until: SimTime,
+    /// One write in this many fails, although it is executed.
+    fails_every: Option<u64>,
 }
 
 impl Server {
-    pub(super) fn new() -> Server {
+    pub(super) fn new(fails_every: Option<u64>) -> Server {
         Server {
             store: Store::new(),
             watches: SortedMap::new(),
             deposed_until: SimTime(0),
             lags_until: SimTime(0),
+            fails_every,
         }
     }
 
@@ -49,7 +52,7 @@ impl Server {
         cx: &mut HostCx<'_, S>,
     ) {
         self.store.expire(cx.now());
-        let is_faulty = cx.view().healed().is_none();
+        let is_faulty = self.fails_every.is_some() && cx.view().healed().is_none();
         match event {
             Event::Received(caller, Call::Watch(from)) => {
                 _ = self.watches.insert(caller.node, (caller, from));
@@ -59,13 +62,14 @@ impl Server {
                 let header = Header { term: self.store.term - 1, ..self.store.header() };
                 cx.command_after(ms(20), Command::Respond(caller, Ok(Response::Lease(header))));
             }
-            Event::Received(caller, call) if is_faulty && cx.rng().below(40) == 0 => {
-                let delay_us = cx.rng().below(ms(1_500)) >> cx.rng().below(8);
-                cx.command(Command::Respond(
-                    caller,
-                    Err(Failure::Lost("request timed out".into())),
-                ));
-                cx.command_after(delay_us, Command::Echo(Event::Delayed(caller, call)));
+            Event::Received(caller, call) if is_faulty && cx.rng().one_in(self.odds(&call)) => {
+                let failure = Err(Failure::Lost("request timed out".into()));
+                for command in
+                    [Command::Respond(caller, failure), Command::Echo(Event::Delayed(caller, call))]
+                {
+                    let delay_us = cx.rng().below(ms(1_500)) >> cx.rng().below(6);
+                    cx.command_after(delay_us, command);
+                }
             }
             Event::Received(caller, call) => {
                 let result = self.store.execute(&call, caller.node, cx.now());
@@ -84,6 +88,12 @@ impl Server {
         if cx.now() >= self.lags_until && (!is_faulty || cx.rng().below(4) > 0) {
             self.serve_watches(cx);
         }
+    }
+
+    /// Returns the number of such calls of which one fails.
+    fn odds(&self, call: &Call) -> u64 {
+        let is_read = matches!(call, Call::Txn(txn) if txn.compare.is_empty());
+        self.fails_every.filter(|_| !is_read).unwrap_or(60)
     }
 
     fn serve_watches<S: System<Machine = Process>>(&mut self, cx: &mut HostCx<'_, S>) {

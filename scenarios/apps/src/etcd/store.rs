@@ -26,7 +26,7 @@ pub(super) struct Store {
     pub(super) events: Vec<KeyEvent>,
     /// The TTL and the deadline of each lease.
     pub(super) leases: SortedMap<u64, (u64, SimTime)>,
-    /// The node and the time of each transaction that took a revision.
+    /// The node and the time of each call that took a revision.
     pub(super) writers: SortedMap<u64, (NodeId, SimTime)>,
     pub(super) full_until: SimTime,
 }
@@ -166,6 +166,7 @@ impl Store {
         now: SimTime,
     ) -> Result<Response, Failure> {
         let unknown = Failure::Refused(Refusal::UnknownLease);
+        let revision = self.revision + 1;
         match call {
             Call::Txn(txn) if !fits(txn, MAX_OPS) => {
                 return Err(Failure::Refused(Refusal::TooManyOps));
@@ -173,7 +174,6 @@ impl Store {
             Call::Txn(txn) => {
                 let mut state = self.state(self.revision);
                 let (held, outcomes) = self.run(txn, &mut state)?;
-                let revision = self.revision + 1;
                 if now < self.full_until && state.values().any(|it| it.mod_revision == revision) {
                     return Err(Failure::Refused(Refusal::Full));
                 }
@@ -188,7 +188,10 @@ impl Store {
                 let (ttl_s, deadline) = self.leases.get_mut(lease).ok_or(unknown)?;
                 *deadline = SimTime(now.0 + secs(*ttl_s));
             }
-            Call::Revoke(lease) if self.leases.contains_key(lease) => self.revoke(*lease),
+            Call::Revoke(lease) if self.leases.contains_key(lease) => {
+                self.revoke(*lease);
+                self.writers.extend((self.revision == revision).then_some((revision, (node, now))));
+            }
             Call::Revoke(_) | Call::Watch(_) => return Err(unknown),
         }
         Ok(Response::Lease(self.header()))

@@ -16,16 +16,29 @@ pub(super) const MANUAL: &str = "m";
 /// The only key that is written with a lease. No query reads it.
 pub(super) const LEASED: &str = "z";
 
+const RARE: [&[&str]; 4] = [
+    &[],
+    &["Put", "Delete", "Txn"],
+    &["Put", "Delete", "Txn", "Revoke", "Withdraw", "Grant"],
+    &["Grant", "Revoke", "Campaign", "Withdraw", "Release", "StepDown"],
+];
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Client {
     /// The leases that it was granted, oldest first.
     pub(super) leases: Vec<u64>,
+    /// The variants that this seed rarely draws, so that the others meet more often.
+    rare: &'static [&'static str],
     /// The value of its next write.
     ticket: u64,
     state: State,
 }
 
 impl Client {
+    pub(super) fn new(rng: &mut Rng) -> Client {
+        Client { rare: rng.any(&RARE), ..Client::default() }
+    }
+
     fn item(&self, family: &str, rng: &mut Rng) -> Option<&Item> {
         let items = self.state.values().filter(|it| it.key.starts_with(family.as_bytes()));
         rng.pick(&items.collect::<Vec<_>>()).copied()
@@ -95,6 +108,7 @@ impl Vocabulary for Client {
         let index = rng.below(names.len() as u64) as usize;
         let redraws = match names[index] {
             "Kv" | "Lease" | "Leases" | "Index" => true,
+            name if self.rare.contains(&name) => !rng.one_in(10),
             "Put" | "Txn" | "Campaign" | "Value" | "NotEqual" => false,
             "Revoke" | "Withdraw" => !rng.one_in(4),
             _ => rng.one_in(2),

@@ -7,7 +7,8 @@
 
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::witness::{Terms, Witness};
-use quorate_core::apps::zone::{Claim, Zone, ZoneId};
+use quorate_core::apps::zone::{Claim, Inquiry, Zone, ZoneId};
+use quorate_core::machine::Time;
 use quorate_sim::{Rng, ensure};
 
 use super::Mark;
@@ -32,7 +33,20 @@ fn keep(zone: &mut Zone, has_witness: bool) -> Result<(), String> {
     )
 }
 
+fn check_return(rng: &mut Rng) -> Result<(), String> {
+    let others = [1, 2, 3].map(|number| ZoneId([number; 16]));
+    let mut inquiry = Inquiry::begin(others, Time::ZERO);
+    let answers: Vec<ZoneId> = (0..rng.below(6)).map(|_| rng.any(&others)).collect();
+    answers.iter().for_each(|zone| inquiry.answered(*zone));
+    let silent = others.iter().filter(|zone| !answers.contains(zone)).count();
+    let ms = rng.any(&[0, 4_999, 5_000]);
+    let is_right = inquiry.is_over(Time::ZERO.after_ms(ms)) == (silent == 0 || ms == 5_000);
+    let actual = format_args!("the opposite, with {silent} silent zones after {ms} ms");
+    ensure(is_right, "a returning zone waits for every other zone", "for up to 5 s", actual)
+}
+
 pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+    check_return(rng)?;
     let name: Name = "main".parse().expect("a valid name");
     let first = Zone::new(ZoneId([1; 16]), String::new());
     let mut zones = [1, 2, 3].map(|number| Zone { own: ZoneId([number; 16]), ..first.clone() });

@@ -100,18 +100,20 @@ impl FileSystem {
         }
     }
 
-    /// Writes to a file, and then closes it, fsyncs it or leaves it open.
-    fn write(&mut self, tracker: &mut Tracker) {
+    /// Writes to a file, and then closes it, fsyncs it or leaves it open. Only the thread that
+    /// commits has the `tracker`; others close their files.
+    fn write(&mut self, tracker: Option<&mut Tracker>) {
         let path = self.pick();
         let Some(entry) = self.tree.get(&path).filter(|it| !it.is_directory()) else { return };
         let file = entry.stamp.file;
         // A write through a memory mapping causes no notification, and leaves the stamp as it is.
-        let is_mapped = !self.has_hard_links && self.rng.one_in(4);
+        let is_mapped = tracker.is_some() && !self.has_hard_links && self.rng.one_in(4);
         self.clock_ns += 1;
         for name in self.tree.values_mut().filter(|it| it.stamp.file == file) {
             name.contents = Contents::File(vec![[self.clock_ns as u8; 32]]);
             name.stamp.changed_ns = if is_mapped { name.stamp.changed_ns } else { self.clock_ns };
         }
+        let Some(tracker) = tracker else { return self.notify(&path, Change::Entry) };
         self.unsynced.remove(&file);
         if is_mapped {
             return tracker.flush(file, Some(path));
@@ -133,7 +135,11 @@ impl FileSystem {
 
     fn interleave(&mut self) {
         if self.rng.below(100) < self.busy_percent {
-            self.change();
+            if self.has_hard_links || self.rng.one_in(3) {
+                self.write(None);
+            } else {
+                self.change();
+            }
             self.states.push(self.tree.clone());
         }
     }
@@ -182,10 +188,14 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let mut tracker = Tracker::new(vec![ROOT.to_vec()]);
     let mut archive = Tree::new();
     for _ in 0..40 {
-        // A write is notified only under its own name, which must therefore stay until the capture.
-        files.busy_percent = if files.has_hard_links { 0 } else { rng.below(100) >> rng.below(5) };
-        (0..rng.below(16) >> rng.below(4)).for_each(|_| files.change());
-        (0..rng.below(6)).for_each(|_| files.write(&mut tracker));
+        // A write is notified only under its own name, which must therefore stay until it is captured.
+        if files.has_hard_links && files.busy_percent > 0 {
+            files.busy_percent = 0;
+        } else {
+            files.busy_percent = rng.below(100) >> rng.below(5);
+            (0..rng.below(16) >> rng.below(4)).for_each(|_| files.change());
+            (0..rng.below(6)).for_each(|_| files.write(Some(&mut tracker)));
+        }
         let scope = if rng.one_in(6) { Scope::All } else { Scope::Closed };
         files.unsynced.retain(|_| scope == Scope::Closed);
         files.states = vec![files.tree.clone()];
@@ -208,7 +218,8 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
             require(promise, &Some(entry), &archive.get(path))?;
         }
         let is_concurrent = files.states.len() > 1;
-        if !is_settled && is_concurrent {
+        // Nor does a concurrent write conflict with the read of another name.
+        if is_concurrent && (!is_settled || files.has_hard_links) {
             mark(UNSETTLED);
             continue;
         }

@@ -100,6 +100,8 @@ pub(crate) struct Deployment {
     awake: Vec<(SimTime, SimTime)>,
     /// The nodes that have reported a complete standby replica, with their zone's last claim then.
     standbys: SortedMap<usize, Option<Claim>>,
+    /// The zone and the epoch of each takeover that was logged.
+    announced: SortedSet<(usize, u64)>,
     last_row: u32,
     promotions: SortedMap<u64, PendingPromotion>,
     last_promotion: u64,
@@ -142,6 +144,7 @@ impl Deployment {
             clients: BTreeMap::new(),
             booted: SortedMap::new(),
             standbys: SortedMap::new(),
+            announced: SortedSet::new(),
             last_row: 0,
             promotions: SortedMap::new(),
             last_promotion: 0,
@@ -423,6 +426,15 @@ impl Deployment {
                 return Err("a file that nobody has changed must not be reported as damaged".into());
             }
             NodeEvent::ReplicaFailed(..) => cx.mark("replica failed"),
+            NodeEvent::Notice(Notice::FailedOver(epoch) | Notice::SwitchedOver(epoch)) => {
+                let is_first = self.announced.insert((self.sites.zone_of(node), epoch));
+                quorate_sim::ensure(
+                    is_first,
+                    "a zone logs each takeover once",
+                    "one line",
+                    "a second one",
+                )?;
+            }
             NodeEvent::Notice(Notice::ZoneLeaseEnding) => cx.mark("zone lease ended"),
             NodeEvent::Notice(Notice::Failed(why)) if why.contains("make no progress") => {
                 cx.mark("stalled primary yielded");

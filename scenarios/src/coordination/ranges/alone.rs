@@ -7,7 +7,9 @@
 use bytes::Bytes;
 use quorate_app_scenarios::fuzz::{Case, Functions, Mark, repeated};
 use quorate_core::registry::kv::{self, CHOSEN_LEASES, Keys, Rank, Select};
-use quorate_core::registry::{Act, Command, Level, Origin, Proposal, Refusal, Registry};
+use quorate_core::registry::{
+    Act, Command, Level, MAX_HISTORY_BYTES, Origin, Proposal, Refusal, Registry,
+};
 use quorate_sim::{Plan, Rng, ensure, require, violated};
 
 use super::model::{Model, Part, Verdict};
@@ -21,6 +23,9 @@ pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "cluster", Functions;
 };
 
 const SEQUENTIAL: &str = "a request's result is that of a sequential store";
+
+/// An upper bound on what one generated request adds to the history.
+const MAX_ENTRY_BYTES: u64 = 256 << 10;
 
 struct Store {
     registry: Registry,
@@ -103,22 +108,41 @@ impl Store {
         require("only a change takes a revision", &self.model.revision, &self.registry.revision())
     }
 
-    fn check_history(&mut self, mark: Mark<'_>) -> Result<(), String> {
+    /// `before` is the size of the history before the last entry.
+    fn check_history(&mut self, before: u64, mark: Mark<'_>) -> Result<(), String> {
         let dropped = self.registry.oldest().saturating_sub(1);
         if dropped < self.model.compacted || dropped <= self.model.trimmed {
             return Ok(());
         }
         mark("history trimmed");
         self.model.trimmed = dropped;
-        let age_ms = self.now_ms - self.times_ms[dropped as usize];
+        if self.registry.quota().history_bytes < 1 << 30 {
+            return Ok(());
+        }
         // A revision that has expired stays so when the quota is raised.
-        let has_reason = self.registry.quota().history_bytes < 1 << 30 || age_ms > 3_000;
+        let age_ms = self.now_ms - self.times_ms[dropped as usize];
         ensure(
-            has_reason,
+            age_ms > 3_000,
             "the history is kept for its time, if it fits",
             "3 s or more",
             format_args!("{age_ms} ms"),
+        )?;
+        let kept = MAX_HISTORY_BYTES::get();
+        ensure(
+            before + MAX_ENTRY_BYTES > kept,
+            "the newest part of the history is kept at any age",
+            kept,
+            before,
         )
+    }
+
+    fn check_history_size(&mut self) -> Result<(), String> {
+        for _ in 0..self.model.revision {
+            apply(&mut self.registry, self.now_ms, Act::Beat { renewals: Vec::new() });
+        }
+        let quota = self.registry.quota().history_bytes;
+        let bytes = self.registry.history_bytes();
+        ensure(bytes <= quota, "the history shrinks to its quota", quota, bytes)
     }
 
     fn check_reads(&mut self, rng: &mut Rng) -> Result<(), String> {
@@ -168,9 +192,9 @@ impl Store {
         )?;
         let at = rng.below(bytes.len() as u64) as usize;
         if rng.one_in(2) {
-            bytes.truncate(at)
+            bytes.truncate(at);
         } else {
-            bytes[at] ^= 1 << rng.below(8)
+            bytes[at] ^= 1 << rng.below(8);
         }
         let is_safe = Registry::decode(&bytes).ok().is_none_or(|it| it == copy);
         ensure(is_safe, "a damaged snapshot is refused", "an error", "another registry")
@@ -195,8 +219,9 @@ fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let mut store = Store { registry, model, client, now_ms: 0, times_ms: Vec::new() };
     let mut watchers = Watchers::new(&store.registry);
     for _ in 0..200 {
+        let history_bytes = store.registry.history_bytes();
         store.change(rng)?;
-        store.check_history(mark)?;
+        store.check_history(history_bytes, mark)?;
         store.check_reads(rng)?;
         watchers.act(&store.registry, &mut store.client, rng)?;
         watchers.read(&store.model, rng, mark)?;
@@ -204,7 +229,7 @@ fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
             store.check_snapshot(rng)?;
         }
     }
-    Ok(())
+    store.check_history_size()
 }
 
 fn ranges_alone(seed: u64) -> (Functions, Plan<Case>) {

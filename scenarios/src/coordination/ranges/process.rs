@@ -62,7 +62,8 @@ impl SnapshotDisk for Disk {
     }
 
     fn sync(&mut self, name: FileName) -> Option<()> {
-        self.files.get_mut(&name).map(|(_, is_durable)| *is_durable = true)
+        let file = self.files.get_mut(&name).filter(|_| !self.is_full);
+        file.map(|(_, is_durable)| *is_durable = true)
     }
 
     fn read(&mut self, name: FileName, offset: u64, length: usize) -> Option<Vec<u8>> {

@@ -123,9 +123,9 @@ pub(super) fn check_grants(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
     let promise = "an owner is admitted only while some mirror has grounds of its own";
     require(promise, &None, &neighbour.neighbour().quota())?;
     if may_expire && rng.one_in(2) {
-        neighbour.advance(4 * LEASE_MS)
+        neighbour.advance(4 * LEASE_MS);
     } else {
-        pair.command(1, dismiss)
+        pair.command(1, dismiss);
     }
     neighbour.share(&pair);
     neighbour.advance(LEASE_MS + 1);

@@ -101,10 +101,7 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
         bar.set_message(text);
         bar.tick();
     })?;
-    let jobs = match args.jobs {
-        0 => thread::available_parallelism().map_or(1, usize::from),
-        jobs => usize::from(jobs),
-    };
+    let jobs = job_count(args.jobs);
     let effort = Effort { baseline_seeds: args.listen, runs: args.seeds, time: args.time, jobs };
     bar.set_message("running the scenarios without mutants");
     bar.tick();
@@ -162,6 +159,13 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
         print_exclusions((built.refused, failed), &stale, &built.tests.failed)?;
     }
     args.html.iter().try_for_each(|file| crate::write(file, &report.page()))
+}
+
+fn job_count(requested: u16) -> usize {
+    match requested {
+        0 => thread::available_parallelism().map_or(1, usize::from),
+        jobs => usize::from(jobs),
+    }
 }
 
 /// Checks that the directory of the HTML page exists, so that a bad path fails before the long run.

@@ -68,8 +68,9 @@ impl Drills<'_> {
             self.expect(12, self.primary, Expectation::Running);
         }
         self.primary = 1 - self.primary;
-        self.op(0, self.primary, Op::Promote { is_confirmed: true, lossless: true });
-        self.expect(15, self.primary, Expectation::Running);
+        let lossless = self.script.rng.one_in(2);
+        self.op(0, self.primary, Op::Promote { is_confirmed: true, lossless });
+        self.expect(15, self.primary, Expectation::HandedOver);
     }
 
     fn lose_another_zone(&mut self) {
@@ -120,7 +121,18 @@ impl Drills<'_> {
                 }
                 self.expect(10, standby, Expectation::EveryCommit);
             }
-            _ => {}
+            _ if self.has_witness() && self.script.sites.zones.is_none() => {
+                self.op(0, WITNESS, Op::Remove);
+                self.expect(4, self.primary, Expectation::Running);
+                self.lose(WITNESS, secs(10));
+                self.lose(standby, secs(10));
+                self.expect(9, self.primary, Expectation::Running);
+            }
+            _ => {
+                self.op(0, standby, Op::Remove);
+                self.expect(12, self.primary, Expectation::Running);
+                self.expect(0, standby, Expectation::Released);
+            }
         }
     }
 }

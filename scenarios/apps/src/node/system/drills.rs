@@ -1,12 +1,16 @@
 //! The outcomes that the manual promises for one incident on a healthy network.
 
+use quorate_core::apps::record::Key;
 use quorate_core::apps::service::SERVICES;
+use quorate_core::cluster::Request;
+use quorate_core::registry::Command;
 use quorate_sim::{HostCx, View, ensure, require};
 use serde::{Deserialize, Serialize};
 
 use super::{Deployment, rows};
 use crate::node::disk::FileFault;
 use crate::node::host::NodeCommand;
+use crate::node::ledger::Origin;
 
 /// What holds in a zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -16,6 +20,10 @@ pub(crate) enum Expectation {
     /// It lists no instance of the shared service.
     Unlisted,
     EveryCommit,
+    /// It runs the program, and has become the primary by a switchover.
+    HandedOver,
+    /// None of its files is marked as a standby replica.
+    Released,
 }
 
 impl Deployment {
@@ -43,12 +51,35 @@ impl Deployment {
                 let listed = keys.find(|key| key.starts_with(SERVICES.as_bytes()));
                 require("the instances of an unreachable zone are withdrawn", &None, &listed)
             }
+            Expectation::HandedOver => {
+                self.check_expectation(zone, Expectation::Running, view)?;
+                let origin = self.zones[zone].claim.map(|claim| self.ledger.epochs[&claim].origin);
+                require(
+                    "a promotion beside a healthy primary is a switchover",
+                    &Some(Origin::Handover),
+                    &origin,
+                )
+            }
+            Expectation::Released => {
+                let marked = members.flat_map(|it| &it.databases).filter(|it| it.is_standby());
+                require("a removed application leaves no standby replicas", &0, &marked.count())
+            }
             Expectation::EveryCommit => {
                 let claim = self.zones[1 - zone].claim.ok_or("the other zone is the primary")?;
                 let checked = self.ledger.check_rows(claim, &members.flat_map(rows).collect());
                 checked.map_err(|why| format!("after a clean shutdown, the standby zone's {why}"))
             }
         }
+    }
+
+    pub(super) fn remove(&mut self, cx: &mut HostCx<'_, Self>) {
+        self.void = Some("void: a zone has removed the application");
+        let key = Key::App(self.sites.singleton.clone()).text().into();
+        cx.command(NodeCommand::Ask(Request::Change(Command::Delete {
+            key,
+            previous: None,
+            fence: None,
+        })));
     }
 
     /// Deletes the only replica of a database in its zone, or else hangs its disk.

@@ -66,6 +66,8 @@ pub(crate) enum Op {
     FailDisk(Option<usize>),
     /// Checks the node's zone.
     Expect(Expectation),
+    /// Removes the singleton from the node's zone.
+    Remove,
 }
 
 /// A promotion that may still take effect.
@@ -147,6 +149,7 @@ impl Deployment {
             Op::PutMain => self.put(MAIN, cx),
             Op::PutSecondary => self.put(SECONDARY, cx),
             Op::Release(release) => drop(self.release(release, cx)),
+            Op::Remove => self.remove(cx),
             Op::FailDisk(deleted) => self.fail_disk(deleted, cx),
             Op::Expect(expected) => {
                 let checked =
@@ -230,6 +233,9 @@ impl Deployment {
             let records = &self.zones[zone].records;
             let pool = self.sites.pool_definition().filter(|it| records.app(&it.name).is_none());
             return pool.map(|pool| create(pool, None, cx)).is_none();
+        }
+        if self.void.is_some() {
+            return true;
         }
         let mut record = Zone::new(ZoneId(cluster.0), "secret".to_owned());
         if zone > 0 {
