@@ -7,10 +7,13 @@ use quorate_core::machine::{Cx, Events, Input, Machine};
 use quorate_core::registry::{
     Act, Command, Item, NameView, Origin, Proposal, Query, Refusal, Registry, Reply,
 };
-use quorate_sim::{HostCx, ensure, mismatch, ms, require, violated};
+use quorate_sim::{HostCx, SimTime, ensure, mismatch, ms, require, violated};
 
 use super::workload::{LEASED, NAMES};
 use super::{ACTIVE, Asked, Etcd, RECOVERY_US, user_item};
+
+/// By then, a node that started before etcd has connected again.
+const CONNECTED: SimTime = SimTime(2_000_000);
 
 type Answer = Result<Reply, Refusal>;
 
@@ -26,7 +29,10 @@ impl Etcd {
         let earlier = asked.answer.replace((result.clone(), next_ticket));
         require("a request is answered once", &None, &earlier)?;
         let Asked { request, mut floor, at, .. } = asked.clone();
-        if let Err(error @ (Error::Refused(_) | Error::Unavailable(_))) = result {
+        // A lease may campaign again and win before its withdrawal is answered, and must learn that.
+        if let Err(error @ (Error::Refused(_) | Error::Unavailable(_))) = result
+            && !matches!(error, Error::Refused(Refusal::Holds { .. }))
+        {
             let effect = self.effect_of(ticket, &cx.view());
             let actual = format_args!("{request:?} got `{error}`, but made revision {effect:?}");
             ensure(
@@ -44,7 +50,9 @@ impl Etcd {
                 } else {
                     "failed"
                 });
-                let is_early = !self.is_healthy && at < ACTIVE.after_us(RECOVERY_US);
+                let healthy_at =
+                    if self.is_healthy { CONNECTED } else { ACTIVE.after_us(RECOVERY_US) };
+                let is_early = at < healthy_at;
                 return ensure(
                     is_early,
                     "requests succeed once etcd is healthy",
@@ -302,11 +310,7 @@ fn check_rollback(revision: u64, host: &HostCx<'_, Etcd>) -> Result<(), String> 
     Ok(())
 }
 
-fn check_visible(
-    revision: u64,
-    asked_at: quorate_sim::SimTime,
-    cx: &HostCx<'_, Etcd>,
-) -> Result<(), String> {
+fn check_visible(revision: u64, asked_at: SimTime, cx: &HostCx<'_, Etcd>) -> Result<(), String> {
     let process = cx.view().machine(cx.node()).and_then(|it| it.node.as_ref());
     let local = process.map_or(0, |it| it.backend.revision());
     // The node's clock may be 5 % fast.
