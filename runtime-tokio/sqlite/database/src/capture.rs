@@ -432,7 +432,8 @@ impl Capture {
         batch: &mut Batch,
         state: WalIndexState,
     ) -> io::Result<()> {
-        if state.frames < RESTART_THRESHOLD_FRAMES || self.before == Some(state) {
+        // Simulated time stands still while a thread spins.
+        if cfg!(madsim) || state.frames < RESTART_THRESHOLD_FRAMES || self.before == Some(state) {
             return Ok(());
         }
         let started_at = Instant::now();
