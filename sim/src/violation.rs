@@ -69,7 +69,7 @@ pub fn require<T: PartialEq + Debug + ?Sized>(
     if expected == actual { Ok(()) } else { Err(mismatch(property, expected, actual)) }
 }
 
-/// Checks a property that `holds` or not. `actual` says what happened if it does not.
+/// Checks that `holds` is true. `actual` describes the violation otherwise.
 ///
 /// # Errors
 /// The report of the [`violated`] property.

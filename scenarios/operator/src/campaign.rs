@@ -17,7 +17,7 @@ pub const PLAN_FILE: &str = "plan.json";
 pub const BUG_VARIABLE: &str = "QUORATE_OPERATOR_BUG";
 pub const LOG_VARIABLE: &str = "QUORATE_OPERATOR_LOG";
 
-/// Simulated time stands still in a busy loop, so only the real clock can end one.
+/// The wall-clock limit of a run. Simulated timeouts never fire during a busy loop.
 const RUN_TIME_MAX: &str = "5m";
 
 #[derive(clap::Args)]

@@ -271,7 +271,8 @@ impl Plan {
             snapshots: shop && dice.percent(30),
             etcd: dice.percent(40),
         };
-        // Without users, the listener cannot tell a client from the confined program, and refuses it.
+        // Simulated processes share one Unix user, so the etcd listener would treat every client
+        // as the confined program, and refuse it.
         features.etcd &= !features.confined;
         let has_witness = shop && remote && dice.percent(25);
         let drill =

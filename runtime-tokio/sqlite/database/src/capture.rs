@@ -432,7 +432,7 @@ impl Capture {
         batch: &mut Batch,
         state: WalIndexState,
     ) -> io::Result<()> {
-        // Simulated time stands still while a thread spins.
+        // The simulated clock does not advance in a busy loop, so this one would never end.
         if cfg!(madsim) || state.frames < RESTART_THRESHOLD_FRAMES || self.before == Some(state) {
             return Ok(());
         }

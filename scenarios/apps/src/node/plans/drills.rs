@@ -1,5 +1,5 @@
 //! Zones on a healthy network meet one incident at a time. Under random faults almost any outage is
-//! excusable. Here the manual says where the program runs next, and by when.
+//! excusable. Here the program must fail over to the documented zone in the documented time.
 
 use quorate_core::apps::zone::witness::Terms;
 use quorate_sim::{Fault, Plan, Rng, SimTime, ms, secs};
