@@ -239,6 +239,9 @@ def debs(release: Release, scratch: Path) -> list[Path]:
             "usr/share/doc/quorate/changelog.gz": (packed(history.encode()), 0o644),
             "usr/share/lintian/overrides/quorate": ((HERE / "debian/lintian-overrides").read_bytes(), 0o644),
         }
+        # Every cluster edits this file, and most releases add comments to it. As a conffile, it would stop each
+        # upgrade with a question, so `postinst` copies it instead.
+        files["usr/share/quorate/quorate.toml"] = files.pop("etc/quorate/quorate.toml")
         control = render(
             "debian/control",
             version=release.package_version,

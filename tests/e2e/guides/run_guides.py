@@ -328,7 +328,7 @@ def check_page(binary: Path, verbose: bool, page: Path) -> bool:
     steps = page_steps(text)
     used = {word for step in steps for word in step.command.split()}
     if missing := [tool for tool in OPTIONAL_TOOLS if tool in used and not shutil.which(tool, path=SEARCH_PATH)]:
-        print(f"not run: {os.path.relpath(page)} needs {', '.join(missing)}", flush=True)
+        print(f"NOT RUN: {os.path.relpath(page)} needs {', '.join(missing)}", flush=True)
         steps = []
     problem, transcript = run_steps(binary, page, steps) if steps else (None, [])
     if problem:

@@ -27,6 +27,14 @@ release() {
     quietly nice "$packaging/make.py" --quick --out "$site" --url $url --sign release --version "$1" --binary "${@:2}"
 }
 
+# old_package COMMIT OPTION...: packages the previous binary as that commit did, in $work/old/out.
+old_package() {
+    git clone --quiet --shared --no-checkout "$root" "$work/old"
+    git -C "$work/old" checkout --quiet "$1"
+    CARGO_HOME=${CARGO_HOME:-~root/.cargo} RUSTUP_HOME=${RUSTUP_HOME:-~root/.rustup} CARGO_NET_OFFLINE=true \
+        quietly nice "$work/old/runtime-tokio/packaging/make.py" --quick --binary "$previous" --out "$work/old/out" "${@:2}"
+}
+
 serve() {
     python3 -m http.server --bind 10.77.0.254 --directory "$site" 8000 >/dev/null 2>&1 &
     eventually curl --fail $url/SHA256SUMS
@@ -63,6 +71,8 @@ boot() {
     tr -d ' ' <"/proc/$!/task/$!/children" >"$machine.pid"
     eventually on "$1" systemctl is-active quorate-test
     on "$1" sh -c "hostname h$1; rm -rf /etc/apt/sources.list /etc/apt/sources.list.d/* /var/lib/apt/lists/*"
+    # A build image may answer dpkg's questions, which a user's machine does not.
+    on "$1" sh -c 'rm -f /etc/dpkg/dpkg.cfg.d/*'
 }
 
 # on N COMMAND...: runs a command on a booted host.

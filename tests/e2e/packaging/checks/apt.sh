@@ -3,16 +3,13 @@
 
 # The commit whose make.py built the first published package, which had no environment file and no template.
 first_packaging=edd1d6cb
-git clone --quiet --shared --no-checkout "$root" "$work/first"
-git -C "$work/first" checkout --quiet $first_packaging
-CARGO_HOME=${CARGO_HOME:-~root/.cargo} RUSTUP_HOME=${RUSTUP_HOME:-~root/.rustup} CARGO_NET_OFFLINE=true \
-    quietly nice "$work/first/runtime-tokio/packaging/make.py" --quick --binary "$previous" --out "$work/first/out"
+old_package $first_packaging
 release 100.0.0 "$binary" --only deb apt
 serve
 boot 1
 
 step "the first package installs"
-on 1 sh -c 'cat >/tmp/first.deb' <"$work"/first/out/*.deb
+on 1 sh -c 'cat >/tmp/first.deb' <"$work"/old/out/*.deb
 quietly on 1 apt-get install --yes /tmp/first.deb
 quietly node 1 put colour green
 on 1 sh -c 'echo "prune = \"30d\"" >>/etc/quorate/quorate.toml'

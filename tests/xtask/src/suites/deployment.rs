@@ -42,7 +42,8 @@ pub(crate) fn operators(cx: &Context) -> Result {
 
 /// Every way of installing. See "How this is tested" in `docs/guides/install.md`.
 pub(crate) fn packaging(cx: &Context) -> Result {
-    const CHECKS: [&str; 7] = ["lint", "release", "apt", "rpm", "ansible", "helm", "compose"];
+    const CHECKS: [&str; 9] =
+        ["lint", "release", "apt", "rpm", "tutorial", "upgrade", "ansible", "helm", "compose"];
     const DEBIAN: &str = "aardvark-dns apt-utils buildah ca-certificates createrepo-c crun curl dbus dnf \
         gnupg gpgv iproute2 iptables jq netavark podman python3-apt rpm ruby shellcheck systemd";
     const CONDA: &str =
@@ -54,7 +55,13 @@ pub(crate) fn packaging(cx: &Context) -> Result {
     let args = cx.args_or(&[]);
     let (previous, checks) = match args.as_slice() {
         ["--previous", old, checks @ ..] => (existing(old)?, checks),
-        checks => (Default::default(), checks),
+        checks => match sh.var("QUORATE_PREVIOUS") {
+            Ok(old) => (existing(&old)?, checks),
+            Err(_) => {
+                not_run("upgrades from a release, whose binary must be in QUORATE_PREVIOUS");
+                (Default::default(), checks)
+            }
+        },
     };
     if let Some(unknown) = checks.iter().find(|check| !CHECKS.contains(check)) {
         return Err(Error::Usage(format!("there is no check `{unknown}`: use {CHECKS:?}")));

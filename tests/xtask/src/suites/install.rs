@@ -73,5 +73,7 @@ pub(crate) fn and_run(cx: &Context) -> Result {
     let value = quorate().args(["get", "colour"]).read()?;
     ensure(value == "green", format!("wrote `green`, and read `{value}`"))?;
     ensure(node.try_wait()?.is_none(), "the node exited")?;
+    let tutorial = repository.join("docs/guides/web-tutorial.md");
+    cmd!(cx.sh, "python3 {repository}/tests/e2e/guides/run_guides.py {binary} {tutorial}").run()?;
     Ok(cmd!(cx.sh, "{binary} sim run --seeds 1").run()?)
 }
