@@ -77,7 +77,7 @@ impl Job {
 
     /// Returns whether the job starts again if a lease ends between two of its calls.
     pub(crate) fn rereads_leases(&self) -> bool {
-        matches!(self, Job::Lock(_) | Job::Lease(LeaseJob::Grant(..) | LeaseJob::Revoke(_)))
+        matches!(self, Job::Lock(_) | Job::Lease(LeaseJob::Grant { .. } | LeaseJob::Revoke(_)))
     }
 
     /// Returns the keys that the job may write, if repeating it could write them twice.

@@ -19,7 +19,12 @@ const IDS: Range<u64> = 1 << 52..1 << 53;
 
 #[derive(Clone, Debug)]
 pub(crate) enum LeaseJob {
-    Grant(u64, Lease),
+    /// `is_unanswered` is set while etcd may still receive a grant of `lease`.
+    Grant {
+        lease: u64,
+        record: Lease,
+        is_unanswered: bool,
+    },
     /// `term` is the Raft term in which etcd renewed the lease.
     Renew {
         lease: u64,
@@ -38,7 +43,7 @@ impl LeaseJob {
             return Err(Refusal::BadTtl);
         }
         let lease = IDS.start + cx.random("lease id").next_u64() % (IDS.end - IDS.start);
-        Ok(LeaseJob::Grant(lease, Lease { node: cx.me, ttl_ms }))
+        Ok(LeaseJob::Grant { lease, record: Lease { node: cx.me, ttl_ms }, is_unanswered: false })
     }
 
     pub(super) fn renew(lease: u64) -> Result<LeaseJob, Refusal> {
@@ -55,15 +60,22 @@ impl LeaseJob {
         });
         let read = |ops| Step::Read(Call::Txn(Txn::of(ops)));
         match (&mut *self, response) {
-            (&mut LeaseJob::Grant(lease, record), Some(Response::Lease(_))) => {
-                let (key, value) = (records::lease_key(lease), record.encode());
-                Step::Write(Txn::of(vec![Op::Put { key, value, lease: Some(lease) }]))
+            (LeaseJob::Grant { lease, record, is_unanswered }, Some(Response::Lease(_))) => {
+                *is_unanswered = false;
+                let key = records::lease_key(*lease);
+                let value = record.encode();
+                Step::Write(Txn::of(vec![Op::Put { key, value, lease: Some(*lease) }]))
             }
-            (&mut LeaseJob::Grant(lease, Lease { ttl_ms, .. }), Some(_)) => {
-                Step::answer(Ok(Reply::Granted { lease, ttl_ms }))
+            (&mut LeaseJob::Grant { lease, record, .. }, Some(_)) => {
+                Step::answer(Ok(Reply::Granted { lease, ttl_ms: record.ttl_ms }))
             }
-            (&mut LeaseJob::Grant(lease, record), None) => {
-                Step::Read(Call::Grant { lease, ttl_s: record.ttl_ms.div_ceil(1_000) })
+            (LeaseJob::Grant { lease, record, is_unanswered }, None) => {
+                bug!(grants_repeat_their_id => *is_unanswered = false);
+                // The earlier grant could arrive after a revocation, and bring the lease back.
+                if core::mem::replace(is_unanswered, true) {
+                    *lease = if IDS.contains(&(*lease + 1)) { *lease + 1 } else { IDS.start };
+                }
+                Step::Read(Call::Grant { lease: *lease, ttl_s: record.ttl_ms.div_ceil(1_000) })
             }
 
             (LeaseJob::Renew { lease, term }, Some(Response::Lease(header))) => {

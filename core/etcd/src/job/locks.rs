@@ -198,11 +198,7 @@ impl LockJob {
         Step::Write(self.txn(read, unchanged, ops))
     }
 
-    fn txn(&self, read: &Keyspace, mut unchanged: Vec<Bytes>, mut then: Vec<Op>) -> Txn {
-        if let Action::Campaign { lease, .. } = self.action {
-            // A delayed grant can recreate a revoked lease in etcd, but not its record.
-            unchanged.push(records::lease_key(lease));
-        }
+    fn txn(&self, read: &Keyspace, unchanged: Vec<Bytes>, mut then: Vec<Op>) -> Txn {
         then.extend(self.reads());
         let compare = |key: Bytes| Compare::unchanged(key.clone(), read.modified(&key));
         Txn { compare: unchanged.into_iter().map(compare).collect(), then, otherwise: self.reads() }

@@ -63,6 +63,10 @@ impl Etcd {
             Ok(reply) => Ok(reply),
         };
         let store = &self.server.store;
+        for lease in &store.revoked {
+            let is_gone = !store.leases.contains_key(lease);
+            ensure(is_gone, "a revoked lease never returns", "no such lease", lease)?;
+        }
         match (&request, &answer) {
             (_, Ok(Reply::Granted { lease, ttl_ms }))
             | (Request::KeepAlive { lease }, Ok(Reply::Renewed { ttl_ms, .. })) => {

@@ -26,6 +26,8 @@ pub(super) struct Store {
     pub(super) events: Vec<KeyEvent>,
     /// The TTL and the deadline of each lease.
     pub(super) leases: SortedMap<u64, (u64, SimTime)>,
+    /// The leases that a call has revoked.
+    pub(super) revoked: Vec<u64>,
     /// The node and the time of each call that took a revision.
     pub(super) writers: SortedMap<u64, (NodeId, SimTime)>,
     pub(super) full_until: SimTime,
@@ -75,6 +77,7 @@ impl Store {
             states,
             events,
             leases,
+            revoked: Vec::new(),
             writers,
             full_until: SimTime(0),
         }
@@ -190,6 +193,7 @@ impl Store {
             }
             Call::Revoke(lease) if self.leases.contains_key(lease) => {
                 self.revoke(*lease);
+                self.revoked.push(*lease);
                 self.writers.extend((self.revision == revision).then_some((revision, (node, now))));
             }
             Call::Revoke(_) | Call::Watch(_) => return Err(unknown),
