@@ -89,7 +89,8 @@ impl Releases {
             return false;
         }
         // A repeated attempt keeps the time from before the first, which may have changed data.
-        if self.releases.last().is_none_or(|last| last.version != version) {
+        // After a restore, that time belongs to the data that the restore has replaced.
+        if self.releases.last().is_none_or(|last| last.version != version || last.is_undone) {
             self.releases.retain(|it| it.version != version);
             self.releases.drain(..self.releases.len().saturating_sub(MAX_RELEASES - 1));
             self.releases.push(Release {
@@ -104,7 +105,6 @@ impl Releases {
         }
         if let Some(last) = self.releases.last_mut() {
             last.failed_build = None;
-            last.is_undone = false;
         }
         true
     }
@@ -253,6 +253,21 @@ mod tests {
         let asked = [(103, NODE), (103, other), (99, other), (120, other)];
         let found = asked.map(|(at_ms, node)| releases.restore_just_before(at_ms, node, 15));
         assert_eq!(found, [None, Some(100), None, None]);
+    }
+
+    #[test]
+    fn a_release_that_a_restore_repeats_gets_a_new_restore_point() {
+        let other = NodeId([2; 32]);
+        let mut releases = Releases::default();
+        releases.begin("1", NODE, 10);
+        releases.finish("1");
+        releases.undo_since(0, 7);
+        for now_ms in [500, 600] {
+            assert!(releases.begin("1", other, now_ms));
+            releases.fail("1", 8, 1);
+            assert_eq!(releases.latest_ms(), Some(500));
+            assert_eq!(releases.undoing_node(), Some(other));
+        }
     }
 
     #[test]

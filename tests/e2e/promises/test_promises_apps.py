@@ -84,6 +84,10 @@ class Releases(Case):
         node.run("backup", "create", backup)
         node.run("backup", "restore", backup, "--app", "shop", "--yes")
         self.assertEqual(self.await_event("start", 4)[5:], ["release", "start"])
+        self.await_ready(node)
+        node.run("app", "restore", "shop", "--before-release", "--yes")
+        self.await_event("start", 5)
+        self.assertEqual(query(node, ".tables"), ["migrated", "seed"])
 
     def test_a_restore_of_a_whole_backup_repeats_the_release(self) -> None:
         (node,) = self.cluster("a", "--apps")
