@@ -217,6 +217,6 @@ pub fn instances<'a>(
         State::Stopping => Some(Availability::Draining),
         _ => None,
     };
-    let reports: Vec<_> = view.reports(name).collect();
+    let reports = view.live_reports(name);
     reports.into_iter().filter_map(move |(node, it)| Some((node, availability(it)?, it.since_ms)))
 }

@@ -2,14 +2,17 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use quorate_machine::NodeId;
 
 use super::deployment::Deployments;
 use super::ring::Members;
 use super::update::Update;
-use super::{App, Card, CopyReport, FEATURES_SUFFIX, Key, NODES, Report, Synced, Table, put};
-use crate::words::{Id, Name};
+use super::{
+    App, Card, CopyReport, FEATURES_SUFFIX, Key, NODES, Report, State, Synced, Table, put,
+};
+use crate::words::{Id, Mode, Name};
 use crate::zone::Followed;
 
 /// A node's possibly stale copy of the application data in the registry.
@@ -149,6 +152,21 @@ impl View {
     /// Returns the status reports of an application's instances.
     pub fn reports(&self, name: &Name) -> impl Iterator<Item = (NodeId, &Report)> {
         self.reports.get(name).into_iter().flatten().map(|(node, report)| (*node, report))
+    }
+
+    /// Like [`reports`](Self::reports), without a singleton's instance that another has replaced:
+    /// the report of a machine that has just died outlasts its lock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn live_reports(&self, name: &Name) -> Vec<(NodeId, &Report)> {
+        let is_singleton = self.app(name).is_some_and(|app| app.definition.mode == Mode::Singleton);
+        let latest = self.reports(name).filter_map(|(_, report)| report.token).max();
+        let is_replaced = |report: &Report| {
+            is_singleton
+                && report.state == State::Ready
+                && report.token.is_some_and(|token| Some(token) < latest)
+        };
+        self.reports(name).filter(|(_, report)| !is_replaced(report)).collect()
     }
 
     /// Returns the status report of an application's instance on `node`.

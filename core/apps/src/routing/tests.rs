@@ -86,3 +86,23 @@ fn only_a_name_that_was_served_without_https_stays_so_until_its_certificate() {
     view.take(key.as_bytes(), Some(br#"{"validity_ms":[1,2]}"#));
     assert!(plain_hosts(&view, &next.name).is_empty());
 }
+
+#[test]
+fn a_dead_primary_gets_no_request_once_another_node_has_its_lock() {
+    let definition = read("a", r#""http":{"port":81,"host":"a.example"}"#).unwrap();
+    let name = definition.name.clone();
+    let app = App { definition, build: 1, stopped: false, moved: None, zone: None };
+    let mut view = View::default();
+    view.take(Key::App(name.clone()).text().as_bytes(), Some(&encode(&app)));
+    let [old, new] = [1, 2].map(|byte| NodeId([byte; 32]));
+    for (node, report, expected) in [
+        (old, r#"{"state":"ready","build":1,"token":5}"#, &[old][..]),
+        (new, r#"{"state":"starting","build":1,"token":9}"#, &[]),
+        (new, r#"{"state":"ready","build":1,"token":9}"#, &[new]),
+    ] {
+        let reports = view.reports.entry(name.clone()).or_default();
+        reports.insert(node, serde_json::from_str(report).unwrap());
+        let nodes: Vec<_> = instances(&view, &name).map(|(node, ..)| node).collect();
+        assert_eq!(nodes, expected, "after {report}");
+    }
+}

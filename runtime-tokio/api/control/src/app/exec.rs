@@ -20,7 +20,8 @@ impl Apps<'_> {
         requested: Option<NodeId>,
     ) -> Result<(), Failure> {
         let is_starting = |view: &View| {
-            let has = |state| view.reports(name).any(|(_, report)| report.state == state);
+            let has =
+                |state| view.live_reports(name).iter().any(|(_, report)| report.state == state);
             let runs = view.has_running_nodes() && view.app(name).is_some_and(App::runs);
             runs && ![State::Ready, State::Pausing, State::Failed].into_iter().any(has)
         };
@@ -33,7 +34,7 @@ impl Apps<'_> {
             let message = format!("`{name}` is stopped: run `quorate app start {name}` first");
             return Err(Failure::refused(message));
         }
-        let ready = view.reports(name).filter(|(node, it)| {
+        let ready = view.live_reports(name).into_iter().filter(|(node, it)| {
             it.state == State::Ready && requested.is_none_or(|it| it == *node)
         });
         let Some(node) =

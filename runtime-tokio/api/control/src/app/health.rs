@@ -124,7 +124,14 @@ pub(super) fn assess(
     if let Some(ring) = doc.ring.as_ref().filter(|ring| ring.unowned > 0) {
         warnings.push(format!("{} of {} partitions have no owner", ring.unowned, ring.partitions));
     }
-    warnings.extend(replica_warnings(names, &doc));
+    // Until a new application's databases are created, `why` says that they are missing.
+    let is_uncreated = |database| {
+        view.synced(name, database).is_none()
+            && view.copies(name, database).all(|(_, it)| it.absent)
+    };
+    if doc.why.is_none() || !app.definition.database.keys().all(is_uncreated) {
+        warnings.extend(replica_warnings(names, &doc));
+    }
     warnings.extend(down.iter().map(|node| format!("node {} is unreachable", names.node(*node))));
     if let Some(request) = app.moved.filter(|request| down.contains(&request.to.0)) {
         let target = names.node(request.to.0);

@@ -134,7 +134,11 @@ impl Diagnosis<'_> {
             ),
             false => "fix the problem on that node; it retries every second".to_owned(),
         };
-        Some((self.unusable(node, report), help))
+        let why = match report.absent {
+            true => format!("it has no database yet: on {}, {}", (self.called)(node), report.why),
+            false => self.unusable(node, report),
+        };
+        Some((why, help))
     }
 
     fn changed_by_hand(&self) -> Option<(String, String)> {

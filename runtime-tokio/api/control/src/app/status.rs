@@ -31,15 +31,7 @@ impl NodeNames {
 
 /// Returns the status of an application.
 pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App) -> AppDoc {
-    // The report of a machine that has just died outlasts its lock.
-    let latest = view.reports(name).filter_map(|(_, report)| report.token).max();
-    let is_superseded = |report: &Report| {
-        app.definition.mode == Mode::Singleton
-            && report.state == State::Ready
-            && report.token.is_some_and(|token| Some(token) < latest)
-    };
-    let reports: Vec<(NodeId, &Report)> =
-        view.reports(name).filter(|(_, report)| !is_superseded(report)).collect();
+    let reports = view.live_reports(name);
     let count = |state: State| reports.iter().filter(|(_, report)| report.state == state).count();
     let wanted = match app.definition.mode {
         _ if !app.runs() => 0,

@@ -22,7 +22,8 @@ impl Apps<'_> {
             return Err(Failure::refused(message));
         }
         let mut all = JoinSet::new();
-        for (node, _) in view.reports(name).filter(|(_, report)| report.state == State::Ready) {
+        let reports = view.live_reports(name).into_iter();
+        for (node, _) in reports.filter(|(_, report)| report.state == State::Ready) {
             let instances = self.instances()?.clone();
             let name = name.clone();
             all.spawn(task::boxed(async move { (node, instances.usage(node, &name).await) }));
