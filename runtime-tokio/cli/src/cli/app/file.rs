@@ -162,7 +162,7 @@ mod tests {
     fn definitions_in_the_guides_parse() {
         let guides = [
             include_str!("../../../../../docs/guides/applications.md"),
-            include_str!("../../../../../docs/guides/compose.md"),
+            include_str!("../../../../../docs/reference/compose.md"),
             include_str!("../../../../../docs/guides/discovery.md"),
             include_str!("../../../../../docs/guides/rings.md"),
         ];
