@@ -301,3 +301,16 @@ class Images(Case):
         self.await_event("d:digest")
         self.host("c")
         self.await_event("c:digest")
+
+
+class FirstStart(Case):
+    def test_the_status_says_once_why_no_database_is_created(self) -> None:
+        (node,) = self.cluster("a", "--apps")
+        node.run("node", "cordon", node.id)
+        self.apply(node, self.program(), DATABASE)
+        node.run("zone", "invite", "shop")
+        node.run("node", "uncordon", node.id)
+        until("the status names the zone", lambda: "zone part shop" in (status(node).get("help") or ""))
+        self.assertFalse(status(node).get("warnings"))
+        node.run("zone", "part", "shop")
+        self.await_ready(node)

@@ -302,13 +302,21 @@ impl Session {
     }
 
     /// If the in-process node has stopped with an error, returns that error in place of `failure`.
+    /// Also explains the refusal of a node that was not restarted after an upgrade.
     async fn cause(&mut self, failure: Failure) -> Failure {
+        const UNKNOWN_REQUEST: &str =
+            "the running node does not understand the request: unknown variant";
         match self {
             Session::Local(local) if local.hosted.node.has_stopped() => {
                 match local.running.stopped().await {
                     Err(error) => Failure::new(host_code(&error), error.to_string()).unanswered(),
                     Ok(()) => failure,
                 }
+            }
+            Session::Remote(_) if failure.message.starts_with(UNKNOWN_REQUEST) => {
+                let message = "the running node has an older version, which lacks this command: \
+                               restart it with this version";
+                Failure { message: message.to_owned(), ..failure }
             }
             _ => failure,
         }

@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use quorate_control::access::{Authenticator, Permission, log_refusal};
 use quorate_control::date::now_ms;
+use quorate_core::registry::Level;
 use quorate_etcd_admin::users::{Change, Error, Mode, Role, User, Users};
 use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::cluster::Read;
@@ -23,7 +24,7 @@ use crate::proto::{
     RevokePermissionRequest, RevokeRoleRequest, RoleRequest, RoleResponse, RolesResponse,
     UserAddRequest, UsersResponse,
 };
-use crate::{errors, members, records};
+use crate::{errors, records};
 
 /// The lifetime of a login token. Clients log in again when it has expired.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
@@ -183,12 +184,11 @@ pub(crate) async fn status(
 }
 
 pub(crate) async fn enable(backend: &Arc<Backend>, access: &Access, _: Empty) -> Done {
-    backend.read(Read::Linearizable).await?;
-    if let Some(node) = members::outdated(backend).await? {
-        return Err(Status::failed_precondition(format!(
-            "quorate: {} runs a version that would ignore the users: upgrade it first",
-            node.short()
-        )));
+    if backend.read(Read::Linearizable).await?.registry().level() < Level::V4 {
+        return Err(Status::failed_precondition(
+            "quorate: authentication needs feature level 4, because an older version would ignore \
+             the users: run `quorate cluster upgrade`",
+        ));
     }
     change(backend, access, "enable etcd authentication", String::new(), Change::Enable).await
 }

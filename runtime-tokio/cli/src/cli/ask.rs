@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::consent::consent;
 use super::health;
-use super::output::{Output, stdout_closed};
+use super::output::{Output, note, stdout_closed};
 use super::text::{has_id, show_names};
 use quorate_control::protocol::cluster::Ask;
 use quorate_control::protocol::event::EventAsk;
@@ -22,6 +22,17 @@ pub(super) const REPLY_GRACE: Duration = Duration::from_secs(1);
 pub(super) async fn ask(data: &Path, request: Request, output: &mut Output) -> Result<(), Failure> {
     let is_doctor = matches!(request, Request::Doctor { .. });
     let is_status = matches!(request, Request::Status { .. }) && !output.is_json();
+    let is_upgrade =
+        matches!(&request, Request::Cluster { ask, .. } if matches!(**ask, Ask::Upgrade));
+    if (is_doctor || is_status || is_upgrade && !output.is_json())
+        && let Ok(Some(mismatch)) = timeout(REPLY_GRACE, version_mismatch(data)).await
+    {
+        if is_doctor {
+            output.reply(&Reply::Check(CheckDoc::warn("version", mismatch)))?;
+        } else {
+            note(&mismatch);
+        }
+    }
     let result = exchange(data, request, output).await;
     // A node that hangs cannot give its own verdict.
     match result.as_ref().err().filter(|failure| failure.is_unanswered()) {
@@ -32,6 +43,20 @@ pub(super) async fn ask(data: &Path, request: Request, output: &mut Output) -> R
         _ => {}
     }
     result
+}
+
+/// Returns a warning if the running node has another version than this command. If the node cannot
+/// answer, the command's own request reports that.
+async fn version_mismatch(data: &Path) -> Option<String> {
+    let own = env!("CARGO_PKG_VERSION");
+    let mut session = Session::open(data, true).await.ok()?;
+    match session.last_reply(Request::Status { quick: true }).await.ok()?? {
+        Reply::Status(status) if status.version != own => Some(format!(
+            "the node runs version {}, but this command is {own}: after an upgrade, restart the node",
+            status.version
+        )),
+        _ => None,
+    }
 }
 
 async fn exchange(data: &Path, mut request: Request, output: &mut Output) -> Result<(), Failure> {

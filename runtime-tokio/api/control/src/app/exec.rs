@@ -2,14 +2,23 @@
 
 use std::io;
 
+use quorate_app_host::instances::Refusal;
 use quorate_app_host::instances::exec::{Output, PIECE_BYTES};
-use quorate_core::apps::record::{App, State, View};
+use quorate_core::apps::record::{App, DEPLOYS, State, View};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 
 use super::{Apps, missing, node_names};
 use crate::protocol::app::AppAnswer;
 use crate::protocol::{Blob, Failure};
+
+/// Returns why `node` has refused a request. An older version only closes the connection.
+pub(super) fn explain(view: &View, node: NodeId, refusal: &Refusal) -> String {
+    match view.lacking(DEPLOYS).any(|outdated| outdated == node) {
+        true => "that node runs an older version: upgrade it".to_owned(),
+        false => refusal.to_string(),
+    }
+}
 
 impl Apps<'_> {
     /// Runs a command beside a ready instance: the one on `requested`, or else preferably this node's.
@@ -51,6 +60,7 @@ impl Apps<'_> {
         }
         let node_name = node_names(self.hosted).await?.node(node);
         let mut execution = self.instances()?.exec(node, name, run).await.map_err(|why| {
+            let why = explain(&view, node, &why);
             Failure::refused(format!("cannot run a command beside `{name}` on {node_name}: {why}"))
         })?;
         self.send(AppAnswer::Executing { id: execution.id, node: node.to_string() }).await?;

@@ -124,7 +124,14 @@ impl Diagnosis<'_> {
         }
         // Prefer reporting an unusable file on one node over a missing file on another.
         let (node, report) = reports().min_by_key(|(_, report)| report.absent)?;
+        let has_zones = self.view.app(self.name).is_some_and(|app| app.zone.is_some());
         let help = match report.absent {
+            true if has_zones => format!(
+                "no empty database is created while another zone could have one. For a new \
+                 application, run `quorate zone part {}`, and invite the zone again once the \
+                 program has started. Otherwise load a database with {}",
+                self.name, self.restore
+            ),
             true => format!(
                 "a new application gets an empty database within seconds. If this persists, \
                  create the database at that path on one of these nodes (`sqlite3 PATH 'PRAGMA \

@@ -6,6 +6,7 @@ use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 
+use super::exec::explain;
 use super::{Apps, missing};
 use crate::protocol::Failure;
 use crate::protocol::app::AppAnswer;
@@ -36,7 +37,7 @@ impl Apps<'_> {
                 millicores,
                 memory_bytes,
             };
-            let problem = answer.as_ref().err().map(ToString::to_string);
+            let problem = answer.as_ref().err().map(|why| explain(&view, node, why));
             let (samples, commits) = answer.unwrap_or_default();
             let samples = samples.into_iter().map(document).collect();
             self.send(AppAnswer::Usage { node: node.to_string(), samples, commits, problem })

@@ -1,0 +1,82 @@
+"""Nodes of the last release, whose binary is in QUORATE_PREVIOUS, beside this version."""
+
+import os
+import unittest
+
+from promise_case import BINARY, Case
+from quorate_harness import Node, form_cluster, free_address, run, until
+from quorate_harness.process import attempt
+
+PREVIOUS = os.environ.get("QUORATE_PREVIOUS", "")
+DATABASE = 'database.main = { path = "main.db", copies = 1 }'
+NEW_KEY = 'release = ["true"]'
+
+if not PREVIOUS:
+    print("NOT RUN: mixed versions, which need the last release's binary in QUORATE_PREVIOUS", flush=True)
+
+
+@unittest.skipUnless(PREVIOUS, "QUORATE_PREVIOUS is not set")
+class MixedVersions(Case):
+    def old(self, *flags: object) -> Node:
+        return self.enterContext(Node(PREVIOUS, self.directory / "old", *flags, listen=free_address()).start())
+
+    def assert_refused(self, node: Node, *arguments: object) -> None:
+        done = node.attempt(*arguments)
+        self.assertNotEqual(done.returncode, 0)
+        self.assertIn(b"an older version", done.stderr)
+
+    def test_commands_notice_a_node_that_was_not_restarted(self) -> None:
+        node = self.old()
+        node.run("cluster", "init")
+        node.retry("doctor", "--strict")
+        node.binary = BINARY
+        self.assertIn("restart the node", node.run("doctor"))
+        self.assertFalse(node.succeeds("doctor", "--strict"))
+        for command in (["status"], ["cluster", "upgrade"]):
+            self.assertIn(b"restart the node", node.attempt(*command).stderr)
+        self.assert_refused(node, "scrub")
+        node.restart()
+        node.retry("doctor", "--strict")
+
+    def test_authentication_waits_until_no_downgrade_can_turn_it_off(self) -> None:
+        address = free_address()
+        etcdctl = ["etcdctl", "--endpoints", address]
+        node = self.old("--etcd", address)
+        node.run("cluster", "init")
+        node.retry("cluster", "upgrade")
+        node.binary = BINARY
+        node.restart()
+        node.retry("reg", "put", "key", "private")
+        run(*etcdctl, "user", "add", "root:secret")
+        run(*etcdctl, "user", "grant-role", "root", "root")
+        self.assertIn(b"quorate cluster upgrade", attempt(*etcdctl, "auth", "enable").stderr)
+        node.run("cluster", "upgrade")
+        run(*etcdctl, "auth", "enable")
+        self.assertNotEqual(attempt(*etcdctl, "get", "key").returncode, 0)
+
+    def test_an_old_member_that_cannot_read_a_definition_is_named(self) -> None:
+        (node,) = self.cluster("a", "--apps")
+        self.apply(node, self.program(), DATABASE, NEW_KEY)
+        self.await_ready(node)
+        backup = self.directory / "backup"
+        node.run("backup", "create", backup)
+        old = self.old("--apps")
+        old.join(node)
+        node.run("cluster", "add", old.id)
+        node.run("app", "apply", "-", input='name = "sleeper"\nrun = ["sleep", "infinity"]')
+        until("the status warns", lambda: b"an older version" in node.attempt("app", "status", "shop").stdout)
+        self.assertFalse(node.succeeds("doctor", "--strict"))
+        self.assert_refused(node, "backup", "restore", backup, "--app", "shop", "--yes")
+
+    def test_an_old_member_is_not_called_unreachable_and_gets_no_new_definition_from_a_zone(self) -> None:
+        node = self.node("a", "--apps")
+        old = self.old("--apps")
+        form_cluster([node, old])
+        node.run("app", "apply", "-", input=f'name = "sleeper"\n{self.program()}\nplace.nodes = ["{old.id}"]')
+        self.await_ready(node)
+        self.assert_refused(node, "app", "exec", "sleeper", "--", "true")
+        self.assertIn("an older version", node.json("app", "usage", "sleeper")["problem"])
+        (far,) = self.cluster("f", "--apps")
+        self.apply(far, self.program(), DATABASE, NEW_KEY)
+        self.await_ready(far)
+        self.assert_refused(node, "zone", "follow", far.text("zone", "invite", "shop"))
