@@ -10,7 +10,12 @@ use crate::record::{App, View};
 use crate::words::Wrong;
 
 pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
-    paths(definition).try_for_each(|path| check_literal(path))?;
+    // An earlier version may have accepted a path, and the data is there now.
+    let is_in_use = |path: &String| {
+        view.app(&definition.name)
+            .is_some_and(|app| all_paths(&app.definition).any(|it| it == path))
+    };
+    all_paths(definition).filter(|it| !is_in_use(it)).try_for_each(|path| check_literal(path))?;
     let snapshots = definition.snapshots.as_ref().map(|it| &it.to);
     if snapshots.is_some_and(|to| replicates(definition, to)) {
         return Err(Wrong(
@@ -39,12 +44,18 @@ fn paths(definition: &Definition) -> impl Iterator<Item = &String> {
     definition.files.iter().chain(definition.database.values().map(|it| &it.path))
 }
 
+fn all_paths(definition: &Definition) -> impl Iterator<Item = &String> {
+    paths(definition).chain(definition.partition_data.iter().map(|it| &it.path))
+}
+
 /// Refuses what only a shell would expand. The program would then use another path.
 fn check_literal(path: &str) -> Result<(), Wrong> {
     let remedy = if path.contains('*') {
         "`*` is not expanded: put the directory in `files`, which also replicates the databases in it"
     } else if path.contains("${") || path.split('/').any(|name| name.starts_with('$')) {
         "variables are not expanded: write the path in full"
+    } else if path.starts_with("~/") {
+        "`~` is not expanded: write the path in full"
     } else {
         return Ok(());
     };
@@ -84,6 +95,25 @@ mod tests {
 
     fn read(name: &str, settings: &str) -> Definition {
         serde_json::from_str(&format!(r#"{{"name":"{name}","run":["/a"],{settings}}}"#)).unwrap()
+    }
+
+    #[test]
+    fn a_path_that_an_earlier_version_has_accepted_stays_valid_for_its_application() {
+        for settings in [
+            r#""files":["~/uploads"]"#,
+            r#""files":["$HOME/uploads"]"#,
+            r#""database":{"main":{"path":"~/main.db"}}"#,
+            r#""mode":"ring","count":2,"ready":"tcp:80","partition_data":{"path":"~/data"}"#,
+        ] {
+            let definition = read("shop", settings);
+            let name = definition.name.clone();
+            let mut view = View::default();
+            assert!(check(&view, &definition).unwrap_err().0.contains("not expanded"));
+            let app = App { definition, build: 1, stopped: false, moved: None, zone: None };
+            view.take(Key::App(name.clone()).text().as_bytes(), Some(&encode(&app)));
+            assert_eq!(view.app(&name), Some(&app), "{settings}");
+            assert_eq!(check(&view, &app.definition), Ok(()));
+        }
     }
 
     #[test]

@@ -513,7 +513,8 @@ impl Definition {
         self.artifact.is_some() || self.program_secrets().next().is_some()
     }
 
-    /// Validates the definition.
+    /// Validates the definition. Stored ones must pass too, so a stricter rule for a released key
+    /// belongs in [`change::check`](crate::change::check).
     ///
     /// # Errors
     ///
@@ -682,10 +683,7 @@ fn wrong(why: impl Into<String>) -> Result<(), Wrong> {
 pub(crate) fn is_path(path: &str) -> bool {
     let is_name = |part: &str| !part.is_empty() && part != "." && part != "..";
     let below = path.strip_prefix('/').unwrap_or(path);
-    below.split('/').all(is_name)
-        && path.len() <= MAX_PATH_BYTES
-        && !path.contains('\0')
-        && !path.starts_with("~/")
+    below.split('/').all(is_name) && path.len() <= MAX_PATH_BYTES && !path.contains('\0')
 }
 
 /// The former name of [`Constraints`].

@@ -102,6 +102,11 @@ impl Definition {
 
     /// Returns the key of a setting that needs the feature [`DEPLOYS`], if one is used.
     pub(crate) fn deploy_setting(&self) -> Option<&'static str> {
+        self.deploy_key().or(self.has_variables().then_some("${QUORATE_…}"))
+    }
+
+    /// The same, for the settings that a version without that feature cannot even read.
+    fn deploy_key(&self) -> Option<&'static str> {
         let used = [
             ("artifact", self.artifact.is_some()),
             ("release", !self.release.is_empty()),
@@ -112,18 +117,30 @@ impl Definition {
             ("entrypoint", self.entrypoint.is_some()),
             ("devices", !self.devices.is_empty()),
             ("mounts", self.has_container_options()),
-            ("${QUORATE_…}", self.has_variables()),
+            ("user", self.user.as_ref().is_some_and(|it| it.contains(['@', '\\', '$']))),
         ];
         used.into_iter().find(|(_, is_used)| *is_used).map(|(key, _)| key)
     }
 
-    /// Checks that all nodes can decode this definition. `unreachable` are the members of the
+    /// Checks that all nodes can run this definition. `unreachable` are the members of the
     /// cluster that do not respond, and whose version is unknown.
     ///
     /// # Errors
     ///
     /// Names the setting, and the nodes that may not support it.
     pub fn check_supported(&self, view: &View, unreachable: &[NodeId]) -> Result<(), Wrong> {
+        self.check_readable(view, unreachable)?;
+        self.check_feature(view, unreachable, DEPLOYS, Definition::deploy_setting)
+    }
+
+    /// Like [`check_supported`](Self::check_supported), but accepts whatever an earlier version may have
+    /// stored.
+    ///
+    /// # Errors
+    ///
+    /// Names the setting, and the nodes that may not be able to read it.
+    #[doc(hidden)]
+    pub fn check_readable(&self, view: &View, unreachable: &[NodeId]) -> Result<(), Wrong> {
         let excludes = |it: &Definition| (!it.exclude.is_empty()).then_some("exclude");
         let checks_services = |it: &Definition| {
             it.health
@@ -132,7 +149,7 @@ impl Definition {
                 .then_some("health.*.services")
         };
         self.check_feature(view, unreachable, SETTINGS, Definition::new_setting)?;
-        self.check_feature(view, unreachable, DEPLOYS, Definition::deploy_setting)?;
+        self.check_feature(view, unreachable, DEPLOYS, Definition::deploy_key)?;
         self.check_feature(view, unreachable, SERVICE_CHECKS, checks_services)?;
         self.check_feature(view, unreachable, EXCLUSIONS, excludes)
     }
@@ -218,6 +235,21 @@ mod tests {
             assert!(definition.check_supported(&view, &[]).is_err());
             view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, EXCLUSIONS])));
             assert_eq!(definition.check_supported(&view, &[]), Ok(()));
+        }
+    }
+
+    #[test]
+    fn an_earlier_version_reads_a_variable_but_no_domain_account() {
+        let node = NodeId([1; 32]);
+        let mut view = View::default();
+        view.take(Key::Up(node).text().as_bytes(), Some(b"{}"));
+        view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS])));
+        for (settings, is_readable) in
+            [(r#""env":{"A":"${QUORATE_FILES_1}"}"#, true), (r#""user":"shop@corp""#, false)]
+        {
+            let definition = read(PROCESS, settings).unwrap();
+            assert!(definition.check_supported(&view, &[]).is_err());
+            assert_eq!(definition.check_readable(&view, &[]).is_ok(), is_readable);
         }
     }
 

@@ -292,6 +292,11 @@ pub(super) fn output_of(dir: &Path, id: ProposalId) -> PathBuf {
     dir.join(OUTPUT).join(format!("{id}.txt"))
 }
 
+/// Returns whether an action was ever started in `dir`.
+pub(super) fn has_begun_an_action(dir: &Path) -> bool {
+    dir.join(CERTIFICATES).exists()
+}
+
 /// Writes a file in `folder`, and deletes the files there that belong to other proposals.
 fn write_and_prune(folder: &Path, name: &str, bytes: &[u8]) -> Result<PathBuf, ArtifactError> {
     let at = |path: &Path, error| ArtifactError::Io { path: path.to_owned(), error };

@@ -443,8 +443,36 @@ fn open(dir: &Path) -> Result<Storage, RolloutError> {
     let failed = |error| RolloutError::Storage { dir: dir.to_owned(), error };
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     made.map_err(|error| failed(StorageError::Io(error)))?;
-    Storage::open_with_spare(dir).map_err(|error| match error {
+    let storage = Storage::open_with_spare(dir).map_err(|error| match error {
         StorageError::Corrupted(report) => RolloutError::Damaged { dir: dir.to_owned(), report },
         other => failed(other),
-    })
+    })?;
+    // A log that was deleted with its spare opens as a new one.
+    if storage.next_position() == 0 && executor::has_begun_an_action(dir) {
+        let lost = "the log and its spare are lost, so no action can run: move the directory away to \
+                    start over, but note that earlier actions may then run again";
+        return Err(failed(StorageError::Io(std::io::Error::other(lost))));
+    }
+    Ok(storage)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::open;
+
+    #[test]
+    fn an_empty_log_is_refused_once_an_action_has_run() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(open(dir.path()).unwrap());
+        drop(open(dir.path()).unwrap());
+        fs::create_dir(dir.path().join("certificates")).unwrap();
+        fs::remove_file(dir.path().join("log.redb")).unwrap();
+        fs::remove_dir_all(dir.path().join("spare")).unwrap();
+        // The first attempt creates a log, which the second must not trust.
+        for _ in 0..2 {
+            assert!(open(dir.path()).unwrap_err().to_string().contains("are lost"));
+        }
+    }
 }

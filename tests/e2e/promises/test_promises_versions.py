@@ -80,3 +80,16 @@ class MixedVersions(Case):
         self.apply(far, self.program(), DATABASE, NEW_KEY)
         self.await_ready(far)
         self.assert_refused(node, "zone", "follow", far.text("zone", "invite", "shop"))
+
+    def test_a_path_that_only_the_last_release_accepts_keeps_working(self) -> None:
+        node = self.old("--apps")
+        node.run("cluster", "init")
+        self.apply(node, self.program(), DATABASE.replace("main.db", "~/main.db"))
+        self.await_ready(node)
+        backup = self.directory / "backup"
+        node.run("backup", "create", backup)
+        node.binary = BINARY
+        node.restart()
+        self.await_event("start", 2)
+        self.node("restored", "--apps").run("backup", "restore", backup)
+        self.await_event("start", 3)

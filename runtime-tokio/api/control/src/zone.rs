@@ -227,7 +227,7 @@ impl Zones<'_> {
             );
             return Err(Failure::refused(message));
         }
-        let supported = definition.check_supported(&self.view(&name).await?, &[]);
+        let supported = definition.check_readable(&self.view(&name).await?, &[]);
         supported.map_err(|wrong| Failure::refused(wrong.to_string()))?;
         let mut zone = Zone::new(own, pass.secret);
         (zone.claim, zone.began) = (met.said.claim, met.said.began);

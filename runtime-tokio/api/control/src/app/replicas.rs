@@ -54,6 +54,20 @@ pub(super) fn database(
     }
 }
 
+/// Returns whether the application is new, and nothing keeps its nodes from creating its databases.
+pub(super) fn are_being_created(view: &View, app: &App) -> bool {
+    let name = &app.definition.name;
+    // A node that will not create the file appends its reason.
+    let is_unhindered = |it: &CopyReport| it.absent && it.why.ends_with(" does not exist");
+    let is_new = |database| {
+        view.synced(name, database).is_none()
+            && view.copies(name, database).all(|(_, report)| is_unhindered(report))
+    };
+    app.zone.is_none()
+        && view.table(name).iter().all(|node| view.is_up(node.0))
+        && app.definition.database.keys().all(is_new)
+}
+
 /// Returns the cause and a suggested fix if a database prevents the program from starting. `node_name`
 /// returns a node's display name.
 pub(super) fn obstacle(

@@ -206,6 +206,9 @@ impl StatusContext<'_> {
         let is_steady = first(State::Starting).is_none() && first(State::Stopping).is_none();
         let obstacle = replicas::obstacle(self.view, self.app, &|node| self.called.node(node));
         if let Some((why, help)) = obstacle.filter(|_| is_steady) {
+            if replicas::are_being_created(self.view, self.app) {
+                return ("starting", Some("its database is about to be created".to_owned()), None);
+            }
             return verdict("waiting", why, help);
         }
         if let Some((_, report)) = first(State::Waiting) {

@@ -123,7 +123,8 @@ fn print_database(app: &str, database: &DatabaseDoc, out: &mut Output) -> io::Re
     for CopyDoc { node, state, lacks, why, aside: quarantined } in copies {
         let state = match (&state[..], lacks) {
             ("writes", _) => "primary".to_owned(),
-            (_, Some(1..)) => format!("{} changes behind", lacks.unwrap_or(0)),
+            (_, Some(1)) => "1 change behind".to_owned(),
+            (_, Some(count @ 2..)) => format!("{count} changes behind"),
             ("in_sync", _) => "in sync, has every commit".to_owned(),
             _ => "not in sync".to_owned(),
         };
