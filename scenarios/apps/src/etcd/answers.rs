@@ -63,10 +63,7 @@ impl Etcd {
             Ok(reply) => Ok(reply),
         };
         let store = &self.server.store;
-        for lease in &store.revoked {
-            let is_gone = !store.leases.contains_key(lease);
-            ensure(is_gone, "a revoked lease never returns", "no such lease", lease)?;
-        }
+        check_revocations(store)?;
         match (&request, &answer) {
             (_, Ok(Reply::Granted { lease, ttl_ms }))
             | (Request::KeepAlive { lease }, Ok(Reply::Renewed { ttl_ms, .. })) => {
@@ -321,4 +318,12 @@ fn check_visible(revision: u64, asked_at: SimTime, cx: &HostCx<'_, Etcd>) -> Res
     let is_visible = local >= revision || cx.now() > asked_at.after_us(ms(237));
     let promise = "a write is answered once a local read sees it, or after 250 ms";
     ensure(is_visible, promise, revision, local)
+}
+
+fn check_revocations(store: &super::store::Store) -> Result<(), String> {
+    for lease in &store.revoked {
+        let is_gone = !store.leases.contains_key(lease);
+        ensure(is_gone, "a revoked lease never returns", "no such lease", lease)?;
+    }
+    Ok(())
 }
