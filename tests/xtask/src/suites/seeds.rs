@@ -63,7 +63,7 @@ pub(crate) fn campaign(cx: &Context) -> Result {
     let git = cmd!(sh, "git rev-parse --path-format=absolute --git-common-dir").read()?;
     let folder = Path::new(&git).join("quorate-seeds");
 
-    let mut all = scenarios(&cmd!(sh, "{sim} list").read()?, &options.scenarios)?;
+    let mut all = scenarios(&cmd!(sh, "{sim} --json list").read()?, &options.scenarios)?;
     let turn = LONGEST_TURN.min(options.time / (4 * all.len() as u32));
     let started = Instant::now();
     println!("running {} scenarios for {:?}", all.len(), options.time);
@@ -116,10 +116,12 @@ fn parse(args: &[String]) -> Result<Options> {
     Ok(options)
 }
 
-/// Selects from the output of `quorate-sim list`. The system `small` has no seeds.
+/// Selects from the output of `quorate-sim --json list`. The system `small` has no seeds.
 fn scenarios(list: &str, chosen: &[String]) -> Result<Vec<Progress>> {
-    let lines = list.lines().filter(|line| !line.starts_with("small "));
-    let mut names: Vec<&str> = lines.filter_map(|line| line.split_whitespace().nth(1)).collect();
+    let lines = list.lines().filter(|line| !line.contains(r#""system":"small""#));
+    // Names need no escapes, which spares this package a JSON parser.
+    let values = lines.filter_map(|line| line.split(r#""scenario":""#).nth(1));
+    let mut names: Vec<&str> = values.filter_map(|value| value.split('"').next()).collect();
     if let Some(unknown) = chosen.iter().find(|name| !names.contains(&name.as_str())) {
         return Err(Error::Usage(format!(
             "there is no scenario `{unknown}`: see `quorate sim list`"
@@ -153,8 +155,11 @@ mod tests {
 
     #[test]
     fn fast_and_slow_scenarios_get_the_same_time() {
-        let mut all = scenarios("mesh fast a\nmesh slow b\nsmall tiny c", &[]).unwrap();
-        assert_eq!(all.len(), 2);
+        let list = r#"{"system":"mesh","scenario":"fast"}
+            {"system":"whole nodes","scenario":"slow"}
+            {"system":"small","scenario":"tiny"}"#;
+        let mut all = scenarios(list, &[]).unwrap();
+        assert_eq!(all.iter().map(|one| &one.scenario).collect::<Vec<_>>(), ["fast", "slow"]);
         for _ in 0..100 {
             let one = next(&mut all).unwrap();
             let count = one.batch(LONGEST_TURN);
