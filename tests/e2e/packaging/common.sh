@@ -31,7 +31,10 @@ release() {
 old_package() {
     git clone --quiet --shared --no-checkout "$root" "$work/old"
     git -C "$work/old" checkout --quiet "$1"
-    CARGO_HOME=${CARGO_HOME:-~root/.cargo} RUSTUP_HOME=${RUSTUP_HOME:-~root/.rustup} CARGO_NET_OFFLINE=true \
+    # The script needs cargo only for the bill of materials, which no check reads, and this namespace has no registry.
+    mkdir "$work/old/bin"
+    ln -s /bin/true "$work/old/bin/cargo"
+    PATH=$work/old/bin:$PATH \
         quietly nice "$work/old/runtime-tokio/packaging/make.py" --quick --binary "$previous" --out "$work/old/out" "${@:2}"
 }
 
