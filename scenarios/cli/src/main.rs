@@ -19,6 +19,10 @@ use quorate_scenarios::small::CONFIGURATIONS;
 use quorate_scenarios::{catalogue, origin};
 use quorate_sim_cli::{Code, Command, Failure, Program, print};
 
+// A run spends much of its time on small allocations.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Run meshes, clusters and rollouts in the simulator, under partitions, crashes and malicious
 /// peers.
 #[derive(Clone, Debug, Parser)]
