@@ -310,7 +310,7 @@ impl Denial {
             }
             Denial::Anonymous => "a token is required: create one with `quorate token create`",
             Denial::OwnerOnly => {
-                "only the user who owns the node can do this, on the node's machine or with a token from `quorate token create --admin`"
+                "only the user who owns the node can do this, on the node's machine or with a token from `quorate token create NAME --admin`"
             }
             Denial::OutsideRanges => "no role of the user has a permission for these keys",
             Denial::ReadOnly => "the token is read-only",

@@ -1,7 +1,7 @@
 //! Decides how an application is restored from a backup into a new cluster.
 //!
-//! The application starts automatically only if that is known to be safe: it has its databases, and
-//! no other zone may be running it.
+//! The application starts automatically only if that is known to be safe: it has its databases, its
+//! snapshots have no newer ones, and no other zone may be running it.
 
 pub mod consent;
 
@@ -49,6 +49,18 @@ pub struct Plan {
     pub seeds_databases: bool,
     /// Why the application is restored as stopped, even if it was running.
     pub hold: Option<Hold>,
+}
+
+impl Plan {
+    /// Leaves the application stopped if its snapshots, which reach `shipped_ms`, may be newer than
+    /// the backup: restoring them later would discard its writes. `None` means that they cannot be
+    /// read. Returns whether they may be newer.
+    #[doc(hidden)]
+    pub fn hold_for_snapshots(&mut self, backup_ms: u64, shipped_ms: Option<u64>) -> bool {
+        let may_be_newer = shipped_ms.is_none_or(|shipped_ms| shipped_ms > backup_ms);
+        self.app.stopped |= may_be_newer;
+        may_be_newer
+    }
 }
 
 /// Plans the restore of `app`, or returns `None` if another zone is its primary. `has_databases` is

@@ -266,6 +266,16 @@ impl Node {
         self.write(vec![Change::Remove { node }]).await
     }
 
+    /// Returns whether this node can remove `node`, by its own authority or through the cluster.
+    #[doc(hidden)]
+    pub async fn can_remove(&self, node: NodeId) -> Result<bool, NodeError> {
+        let me = self.id();
+        let outranks = self.handle.query(move |machine, _| {
+            machine.store().is_some_and(|store| store.membership().may_remove(&me, &node))
+        });
+        Ok(outranks.await? || self.plan_expulsion(node).await?.is_some())
+    }
+
     /// If no connected member can remove `node`, returns its keys, each with the end of its chain.
     #[doc(hidden)]
     pub async fn plan_expulsion(

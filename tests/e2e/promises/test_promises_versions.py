@@ -93,3 +93,19 @@ class MixedVersions(Case):
         self.await_event("start", 2)
         self.node("restored", "--apps").run("backup", "restore", backup)
         self.await_event("start", 3)
+
+    def test_revisions_grow_from_a_restore_of_an_old_backup_to_that_of_a_new_one(self) -> None:
+        node = self.old()
+        node.run("cluster", "init")
+        backups = self.directory / "backups"
+        node.retry("backup", "create", backups)
+        node.binary = BINARY
+        node.restart()
+        node.retry("reg", "put", "key", "value")
+        node.run("backup", "create", backups)
+        revisions = []
+        for number in ("1", "2"):
+            restored = self.node(number)
+            restored.run("backup", "restore", backups, "--id", number)
+            revisions.append(restored.retry("reg", "put", "key", "value")["revision"])
+        self.assertLess(*revisions)

@@ -223,7 +223,10 @@ async fn report(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Statu
     let outdated = if users.is_enabled { members::outdated(backend).await? } else { None };
     let unstarted = sample_unstarted(backend, &*backend.members.get(state)?);
     let problem = if condition.is_loading() {
-        Some("etcd clients are refused until the founder has loaded its snapshot".to_owned())
+        // After a restart, this may be an early state of a cluster that has long finished loading.
+        let until =
+            "the founder has loaded its snapshot, and this member has caught up with a quorum";
+        Some(format!("etcd clients are refused until {until}"))
     } else if !condition.alarms().is_empty() {
         Some("an alarm refuses etcd clients' writes: see `etcdctl alarm list` and `disarm`".into())
     } else {

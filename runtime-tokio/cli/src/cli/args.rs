@@ -483,9 +483,7 @@ pub(super) async fn run(
         Command::Scrub => return scrub::run(data, out).await.map(success),
         Command::Demo => return demo::run(global.json).await.map(success),
         Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "quorate", &mut script);
-            return out.raw(&script).map(success);
+            return out.raw(&super::completions::script(shell, Cli::command())).map(success);
         }
         Command::Proof(it) => return proof::run(data, it, out).await.map(success),
         Command::Rollout(it) => return rollout::run(data, it, out).await.map(success),

@@ -336,7 +336,7 @@ async fn verify(
     }
     let message = format!(
         "{damaged} of {} backups are damaged. Make a new one with `quorate backup create --full` or \
-         `quorate app snapshot create`, then remove each damaged one with `quorate backup delete --id ID`",
+         `quorate app snapshot create`, then remove each damaged one with `quorate backup delete LOCATION --id ID`",
         ids.len()
     );
     Err(Failure::storage(message))

@@ -16,7 +16,7 @@ use quorate_control::protocol::Failure;
 use quorate_control::protocol::dev::DevAsk;
 
 use super::output::Output;
-use supervisor::NAMES;
+pub(super) use supervisor::NAMES;
 
 #[derive(Args, Clone, Debug)]
 #[command(after_long_help = "`quorate dev NODE COMMAND` runs any quorate command on n1, n2 or n3.")]

@@ -27,7 +27,7 @@ pub(super) use import::run as import;
 pub(super) use registry::connect;
 pub(super) use url::EtcdUrl;
 #[cfg(feature = "etcd")]
-pub(super) use {quorate_etcd::Options, server::read};
+pub(super) use {quorate_etcd::Options, server::USED as FLAGS, server::read};
 
 /// The settings of a registry in etcd.
 #[derive(Clone, Debug)]
@@ -183,6 +183,9 @@ impl Running {
 
 #[cfg(not(feature = "etcd"))]
 pub(super) type Options = Listener;
+
+#[cfg(not(feature = "etcd"))]
+pub(super) const FLAGS: &str = "";
 
 #[cfg(not(feature = "etcd"))]
 pub(super) fn read(_: &[std::ffi::OsString], _: Option<&Path>) -> Result<Invocation, Failure> {

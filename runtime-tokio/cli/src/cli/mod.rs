@@ -19,6 +19,7 @@ mod batch;
 mod blobs;
 mod bucket;
 mod cluster;
+mod completions;
 mod consent;
 mod debug;
 mod deletion;

@@ -321,7 +321,11 @@ async fn an_application_does_not_start_after_an_interrupted_restore() {
         .any(|file| file.file_name().to_string_lossy().starts_with("d.aside-"));
     if !is_complete {
         node.until_shop("the status warns", is_marked).await;
-        assert!(node.run(&["app", "start", "shop"]).refused(4).contains("backup restore --app"));
+        assert!(
+            node.run(&["app", "start", "shop"])
+                .refused(4)
+                .contains("backup restore LOCATION --app")
+        );
     }
     // The interrupted restore holds the application's lock until its lease expires.
     node.until("the restore succeeds", |_| node.run(&args).code == 0).await;

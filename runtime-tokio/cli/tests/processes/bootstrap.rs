@@ -208,6 +208,9 @@ async fn the_cluster_removes_a_lost_founder_and_those_that_it_invited() {
     second
         .until("it prunes without the founder", |_| second.run(&["store", "prune"]).code == 0)
         .await;
+    // A member without a name can be removed too.
+    second.run(&["name", &third.id, "third"]).ok();
+    second.run(&["name", &third.id, "--remove"]).ok();
     second.run(&["key", "revoke", &third.id]).ok();
     second.kill();
     hosts.start(&mut second, 1);

@@ -380,9 +380,18 @@ fn the_demo_ends_with_equal_digests() {
 }
 
 #[test]
-fn completions_are_printed() {
-    let script = TestNode::new().run(&["completions", "bash"]).ok();
-    assert!(script.contains("counter"));
+fn bash_completes_commands_and_flags() {
+    let script = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&script, TestNode::new().run(&["completions", "bash"]).ok()).unwrap();
+    let complete = r#". "$0"; COMP_WORDS=(quorate "$@"); COMP_CWORD=$#
+        _quorate quorate "${COMP_WORDS[$#]}" "${COMP_WORDS[$# - 1]}"; printf %s "${COMPREPLY[*]}""#;
+    for (typed, expected) in
+        [("coun", "counter"), ("dev n2 app appl", "apply"), ("etcd --data-d", "--data-dir")]
+    {
+        let mut bash = std::process::Command::new("bash");
+        bash.args(["-c", complete]).arg(script.path()).args(typed.split(' '));
+        assert_eq!(String::from_utf8(bash.output().unwrap().stdout).unwrap(), expected);
+    }
 }
 
 #[test]

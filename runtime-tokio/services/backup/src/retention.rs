@@ -143,7 +143,7 @@ impl Repository {
             collected.is_blocked = true;
             return Ok(Some(format!(
                 "the manifest of backup {id} is damaged, so no space is freed until you run \
-                 `quorate backup delete --id {id}`"
+                 `quorate backup delete LOCATION --id {id}`"
             )));
         }
         let parts = listing.backups.iter().flat_map(|backup| &backup.parts);

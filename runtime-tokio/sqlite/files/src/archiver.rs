@@ -289,7 +289,7 @@ impl Archiver {
     pub fn warning(&self) -> String {
         if let Some(root) = self.local.roots.iter().find(|root| !root.path.exists()) {
             return format!(
-                "{} no longer exists. If it was deleted by mistake, go back with `quorate app restore --at`",
+                "{} no longer exists. If it was deleted by mistake, go back with `quorate app restore NAME --at TIME`",
                 root.path.display()
             );
         }
@@ -308,7 +308,7 @@ impl Archiver {
         let more = if *count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
         format!(
             "{}{more} disappeared while the application was stopped, and is now deleted on all nodes: \
-             if that was not intended, go back with `quorate app restore --at`",
+             if that was not intended, go back with `quorate app restore NAME --at TIME`",
             self.local.real(path).display()
         )
     }

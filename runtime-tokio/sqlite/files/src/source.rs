@@ -41,7 +41,7 @@ pub(crate) const NO_OWNER: &str = "belongs to a user or group that this machine 
 pub(crate) const WRITE_THROUGH: &str = "is written with O_SYNC, O_DSYNC or RWF_DSYNC, which does not wait \
     for the replicas: configure the program to use fsync or fdatasync";
 const SUSPECT: &str = "was moved, and has other contents but the same modification time: unless the \
-    program has changed it, it is damaged, and `quorate app restore --at` has the earlier version";
+    program has changed it, it is damaged, and `quorate app restore NAME --at TIME` has the earlier version";
 const SQLITE_MAGIC: [u8; 16] = *b"SQLite format 3\0";
 
 /// The replicated directories on this node.

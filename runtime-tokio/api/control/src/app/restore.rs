@@ -386,7 +386,7 @@ async fn document(
         RestoreError::Earlier(Some(earliest)) if *at_ms < earliest => {
             let message = format!(
                 "this node has no history of `{database}` for that time: its history starts at \
-                 {}{elsewhere}. For an earlier state, use `quorate backup restore --app {name}`",
+                 {}{elsewhere}. For an earlier state, use `quorate backup restore LOCATION --app {name}`",
                 utc(earliest)
             );
             Failure::not_found(message)

@@ -25,7 +25,7 @@ pub(crate) async fn is_marked(cluster: &Cluster, name: &Name) -> Result<bool, Cl
 pub(crate) fn explanation(name: &str) -> String {
     format!(
         "a restore is unfinished, so its databases may be from different times. If it was \
-         interrupted, run `quorate backup restore --app {name}` again"
+         interrupted, run `quorate backup restore LOCATION --app {name}` again"
     )
 }
 

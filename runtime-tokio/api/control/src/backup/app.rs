@@ -6,12 +6,14 @@ use std::sync::Arc;
 
 use quorate_app_host::apply_ownership;
 use quorate_app_host::registry::Registry;
+use quorate_app_host::secrets::key as secret_key;
 use quorate_backup::{Contents, FileOwner, Part};
 use quorate_core::apps::artifact::key_prefix;
 use quorate_core::apps::record::{self, App, View};
 use quorate_core::apps::restore::consent::{Afterwards, Refusal, admit_app};
 use quorate_core::apps::words::Name;
 use quorate_platform::fs::{self, Entry};
+use quorate_runtime_tokio::node::cluster::Read;
 use tokio::sync::mpsc;
 
 use super::registry::SavedRegistry;
@@ -158,6 +160,7 @@ pub(super) async fn restore(
     saved.definition.check_readable(&view, &[]).map_err(|why| refused(why.to_string()))?;
     let is_serving = before.as_ref().is_some_and(App::runs) && !options.stopped;
     todo.extend(check_artifact(hosted, &saved, is_serving).await?);
+    todo.extend(missing_secrets(hosted, &saved).await?);
     todo.extend(unpin(hosted, &mut saved, before.as_ref()).await?);
     let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&hosted.data);
     let directory = directory.map_err(at(&hosted.data))?;
@@ -237,6 +240,20 @@ async fn check_artifact(
         ))),
         false => Ok(Some(format!("{why}: `quorate app apply` its file"))),
     }
+}
+
+/// Returns advice for each secret that `saved` needs and the cluster lacks.
+async fn missing_secrets(hosted: &Hosted, saved: &App) -> Result<Vec<String>, Failure> {
+    let mut todo = Vec::new();
+    for name in saved.definition.all_secrets().collect::<Vec<_>>() {
+        let found = hosted.node.cluster().get(secret_key(name.as_str()), Read::Linearizable).await;
+        if found.map_err(|error| cluster_failure(hosted, &error))?.1.is_none() {
+            todo.push(format!(
+                "the cluster lacks the secret {name}: run `quorate secret set {name}`"
+            ));
+        }
+    }
+    Ok(todo)
 }
 
 /// Replaces placement on nodes that this mesh does not have by the `current` placement. Returns advice if there is none.

@@ -1,6 +1,6 @@
 //! The registry of a backup, split into users' keys and Quorate's own records.
 
-use quorate_backup::Contents;
+use quorate_backup::{Contents, Error, Part, Repository};
 use quorate_core::apps::record::{APPS, NODES, View};
 use quorate_core::registry::kv::Quota;
 use quorate_runtime_tokio::node::cluster::Item;
@@ -12,6 +12,18 @@ use crate::protocol::Failure;
 /// The key under which a backup has the cluster's feature level, as one byte, and then its limits as
 /// JSON. Earlier versions did not record them.
 pub(super) const LEVEL_KEY: &str = ".quorate/backup/level";
+
+/// Returns whether a registry part has [`LEVEL_KEY`]. That record is the last, and shorter than a chunk.
+pub(super) async fn has_level(repository: &Repository, part: &Part) -> Result<bool, Error> {
+    let mut tail = part.clone();
+    tail.chunks.drain(..part.chunks.len().saturating_sub(2));
+    let mut reader = repository.read(&tail);
+    let mut bytes = Vec::new();
+    for _ in &tail.chunks {
+        bytes.extend(reader.next().await?.unwrap_or_default());
+    }
+    Ok(bytes.windows(LEVEL_KEY.len()).rev().any(|it| it == LEVEL_KEY.as_bytes()))
+}
 
 pub(super) struct SavedRegistry {
     pub(super) level: Option<u8>,

@@ -1,6 +1,7 @@
 //! Snapshots: backups of one application.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use quorate_app_host::Pages;
 use quorate_app_host::registry::Registry;
@@ -21,6 +22,9 @@ use crate::failures::node_failure;
 use crate::hosted::{Hosted, Replies, blocking};
 use crate::protocol::backup::{BackupAnswer, BackupDoc, CreatedDoc};
 use crate::protocol::{Code, Failure};
+
+/// The longest time for which a restore waits to list an application's snapshots.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The page checksums of each database, in the order in which they are copied.
 pub(super) type Checksums = Vec<(Name, Pages)>;
@@ -50,7 +54,7 @@ impl Destination {
                 settings.to
             )));
         }
-        let location = format!("{}/{name}/", settings.to.trim_end_matches('/'));
+        let location = location(&settings, name);
         let read = |file: &Path| {
             let text = std::fs::read(file).map_err(|error| error.to_string());
             let passphrase =
@@ -97,6 +101,27 @@ impl Destination {
         }
         Ok(())
     }
+}
+
+pub(super) fn location(settings: &Snapshots, name: &Name) -> String {
+    format!("{}/{name}/", settings.to.trim_end_matches('/'))
+}
+
+/// Returns the time up to which an application's snapshots have its commits, or 0 if it has none.
+pub(super) async fn shipped_ms(settings: Snapshots, name: Name) -> Result<u64, Failure> {
+    let lookup = async {
+        let destination = off_runtime(move || Destination::at(settings, &name)).await?;
+        let repository = match destination.open().await {
+            Err(why) if why.code == Code::NotFound => return Ok(0),
+            opened => opened?,
+        };
+        let listing = repository.list().await.map_err(failure)?;
+        let all = increments::describe(&repository, &listing).await?;
+        let times = all.iter().map(|it| it.increments.map_or(it.created_ms, |it| it.until_ms));
+        Ok(times.max().unwrap_or(0))
+    };
+    let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
+    found.map_err(|_| Failure::new(Code::Storage, "their location does not answer"))?
 }
 
 /// Runs `work` on another thread, because a network folder may hang.

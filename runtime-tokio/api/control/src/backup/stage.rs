@@ -4,13 +4,14 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_backup::{Contents, Listing, Manifest, Part, Repository, Writer};
-use quorate_core::cluster::short_first_revision;
+use quorate_backup::{Contents, Error, Listing, Manifest, Part, Repository, Writer};
+use quorate_core::cluster::{first_revision_after_restore, short_first_revision};
 use quorate_core::machine::WallTime;
 use tempfile::NamedTempFile;
 
 use super::databases::next_piece;
 use super::increments::RolledForward;
+use super::registry::has_level;
 use super::support::{at, failure, refused};
 use crate::backup_state::TEMPORARY;
 use crate::date::{now_ms, utc};
@@ -60,6 +61,28 @@ pub fn min_revision(listing: &Listing) -> u64 {
         })
     });
     floors.max().unwrap_or(0)
+}
+
+/// Like [`min_revision`], but also higher than the longer revisions of a cluster that was restored
+/// from an earlier version's backup at this location.
+#[doc(hidden)]
+pub async fn first_revision(repository: &Repository, listing: &Listing) -> Result<u64, Failure> {
+    let mut first = min_revision(listing);
+    for backup in &listing.backups {
+        for part in &backup.parts {
+            let Contents::Registry { revision } = part.contents else { continue };
+            match has_level(repository, part).await {
+                // The damage may be why another backup was chosen, so it must not fail the restore.
+                Ok(true) | Err(Error::Damaged(_)) => continue,
+                Ok(false) => {}
+                Err(error) => return Err(failure(error)),
+            }
+            let taken = WallTime(backup.origin.created_ms);
+            let long = first_revision_after_restore(revision, taken, WallTime(now_ms()));
+            first = first.max(long.unwrap_or(0));
+        }
+    }
+    Ok(first)
 }
 
 /// Fails if the backup is incomplete, unless the caller allows that.

@@ -21,7 +21,7 @@ use tracing::{debug, info, warn};
 use crate::failures::{node_failure, write_failure};
 use crate::hosted::Hosted;
 use crate::names::NAMES;
-use crate::protocol::Failure;
+use crate::protocol::{Code, Failure};
 use crate::refusals;
 
 const PREFIX: &str = ".quorate/expelled/";
@@ -65,7 +65,11 @@ pub(crate) async fn expel(hosted: &Hosted, node: NodeId, ends: Ends) -> Result<(
     apply(hosted, &item.value).await?;
     // No entry of the store records the removal, so a backup would keep the name.
     let freed = hosted.node.delete(format!("{NAMES}{node}").as_bytes()).await;
-    freed.map(drop).map_err(|error| write_failure(hosted, error))
+    match freed.map_err(|error| write_failure(hosted, error)) {
+        // The node had no name, or another host was first.
+        Err(why) if why.code == Code::NotFound => Ok(()),
+        freed => freed.map(drop),
+    }
 }
 
 async fn apply(hosted: &Hosted, record: &[u8]) -> Result<(), Failure> {

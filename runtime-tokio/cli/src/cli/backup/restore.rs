@@ -72,6 +72,18 @@ async fn most_recent(
     Ok(found.map_or((last.to_owned(), None), |it| (it.id.clone(), it.increments)))
 }
 
+/// Only a full restore creates a cluster, and so needs a first revision.
+async fn min_revision(
+    repository: &Repository,
+    listing: &Listing,
+    scope: &RestoreScope,
+) -> Result<u64, Failure> {
+    match scope {
+        RestoreScope::All => stage::first_revision(repository, listing).await,
+        _ => Ok(0),
+    }
+}
+
 fn scope(store: Option<String>, args: &Restore) -> Result<RestoreScope, Failure> {
     Ok(match (store, args.app.clone(), args.into.clone()) {
         (None, None, None) => RestoreScope::All,
@@ -146,11 +158,11 @@ pub(super) async fn run(
         manifest.missing.extend(defect.iter().map(lost));
     }
     let mut options = RestoreOptions {
+        min_revision: min_revision(&repository, &listing, &scope).await?,
         scope,
         overwrite: args.yes,
         stopped: args.stopped,
         allow_incomplete: args.allow_incomplete,
-        min_revision: stage::min_revision(&listing),
     };
     stage::check_complete(&manifest, &options)?;
     let mut session = confirm(data, &manifest, &mut options).await?;

@@ -26,7 +26,7 @@ use super::sample;
 use crate::cli::output::Output;
 use crate::cli::signals::{listen, listen_unless_ignored, next};
 
-pub(super) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+pub(in crate::cli) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// Time limit for a node to start and join, and to stop.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for a client to send its request.

@@ -18,7 +18,8 @@ use super::{Invocation, Member};
 mod flags;
 mod volume;
 
-use flags::{Flags, USED};
+use flags::Flags;
+pub(in crate::cli) use flags::USED;
 
 const CLIENT_URL: &str = "http://localhost:2379";
 const PEER_URL: &str = "http://localhost:2380";

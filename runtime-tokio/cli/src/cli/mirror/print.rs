@@ -158,7 +158,7 @@ pub(super) fn print_mirror(out: &mut impl Write, side: &SideDoc) -> io::Result<(
         row(
             out,
             "",
-            &format!("not mirrored there: {names}; see `quorate mirror use --all-stores`"),
+            &format!("not mirrored there: {names}; see `quorate mirror use MIRROR --all-stores`"),
         )?;
     }
     Ok(())

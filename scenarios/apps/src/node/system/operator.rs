@@ -230,6 +230,10 @@ impl Deployment {
             return !cx.command(NodeCommand::Ask(add));
         }
         if self.app(zone).is_some() {
+            if zone == 0 && self.is_placed_without_its_files() {
+                let to = Id(self.sites.id(0));
+                edit(&self.sites.singleton, cx, |app, at| app.moved = Some(Moved { to, at }));
+            }
             let records = &self.zones[zone].records;
             let pool = self.sites.pool_definition().filter(|it| records.app(&it.name).is_none());
             return pool.map(|pool| create(pool, None, cx)).is_none();
@@ -247,6 +251,17 @@ impl Deployment {
         let record = if zone == WITNESS { record.witnessing(self.sites.terms) } else { record };
         create(self.sites.singleton_definition(zone), (self.zones.len() > 1).then_some(record), cx);
         false
+    }
+
+    /// Returns whether the first start was placed on every node but the one with the databases,
+    /// which needs an `app move`.
+    fn is_placed_without_its_files(&self) -> bool {
+        let records = &self.zones[0].records;
+        let table = records.table(&self.sites.singleton);
+        let is_new = |database| records.synced(&self.sites.singleton, database).is_none();
+        table.len() >= 3
+            && !table.contains(&Id(self.sites.id(0)))
+            && self.sites.databases.iter().all(is_new)
     }
 
     /// Returns a database that no longer exists on any node, if it is to be restored on `node`. That

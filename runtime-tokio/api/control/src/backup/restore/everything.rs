@@ -25,8 +25,8 @@ use crate::backup::records::RowReader;
 use crate::backup::registry::SavedRegistry;
 use crate::backup::replacement::{FORMER, Inheritance};
 use crate::backup::support::{Source, cluster_failure, malformed, refused};
-use crate::backup::{app, store};
-use crate::date::now_ms;
+use crate::backup::{app, snapshots, store};
+use crate::date::{now_ms, utc};
 use crate::failures::node_failure;
 use crate::hosted::Hosted;
 use crate::names::{self, NAMES};
@@ -69,7 +69,7 @@ pub(super) async fn restore(
             return Ok(vec!["the restore had already finished: see `quorate app status`".into()]);
         }
         Some(saved) => {
-            Some(ClusterPlan::plan(hosted, source, saved, &mut nodes, options, &mut todo)?)
+            Some(ClusterPlan::plan(hosted, source, saved, &mut nodes, options, &mut todo).await?)
         }
         None => None,
     };
@@ -233,7 +233,7 @@ impl Nodes {
 }
 
 impl ClusterPlan {
-    fn plan(
+    async fn plan(
         hosted: &Hosted,
         source: &Source<'_>,
         SavedRegistry { level, revision, mut items, secrets, view, .. }: SavedRegistry,
@@ -286,7 +286,9 @@ impl ClusterPlan {
         let (runs_apps, replacements) = (hosted.apps.is_some(), nodes.replacements.clone());
         let target = Target { node: me, labels, runs_apps, replacements, revision };
         let mut apps = plan_apps(source, &view, &target, nodes, todo);
-        for Plan { app, .. } in &mut apps {
+        for plan in &mut apps {
+            todo.extend(check_snapshots(plan, taken).await);
+            let app = &mut plan.app;
             app.stopped |= options.stopped;
             items.push(item(Key::App(app.definition.name.clone()), encode(&*app)));
         }
@@ -294,6 +296,25 @@ impl ClusterPlan {
             .map_err(|error| refused(error.to_string()))?;
         Ok(ClusterPlan { revision, items, apps })
     }
+}
+
+/// Stops an application whose snapshots may be newer than the backup, and returns what to do.
+async fn check_snapshots(plan: &mut Plan, taken: WallTime) -> Option<String> {
+    let settings = plan.app.definition.snapshots.clone()?;
+    let name = plan.app.definition.name.clone();
+    let location = snapshots::location(&settings, &name);
+    let shipped_ms = snapshots::shipped_ms(settings, name.clone()).await;
+    if !plan.hold_for_snapshots(taken.0, shipped_ms.as_ref().ok().copied()) {
+        return None;
+    }
+    let why = match shipped_ms {
+        Ok(shipped_ms) => format!("have newer data, up to {}", utc(shipped_ms)),
+        Err(why) => format!("may have newer data, but cannot be read ({why})"),
+    };
+    Some(format!(
+        "`{name}` is stopped because its snapshots {why}. Restore them with `quorate backup restore \
+         {location} --app {name}`, or accept the backup's data with `quorate app start {name}`"
+    ))
 }
 
 fn plan_apps(

@@ -13,7 +13,7 @@ use crate::cli::input;
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The flags that have an effect. Here and below, `?` marks one that needs no value.
-pub(super) const USED: &str = "name data-dir config-file version? help? h? \
+pub(in crate::cli) const USED: &str = "name data-dir config-file version? help? h? \
     listen-client-urls listen-client-http-urls advertise-client-urls listen-metrics-urls \
     listen-peer-urls initial-advertise-peer-urls initial-cluster initial-cluster-state initial-snapshot \
     cert-file key-file trusted-ca-file client-cert-auth? client-crl-file cipher-suites \
