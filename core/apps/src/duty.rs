@@ -171,7 +171,13 @@ fn ring_is_missing_a_node(view: &View, name: &Name, table: &[Id], build: u64) ->
 /// Whether some node reports a failure of this build.
 #[must_use]
 pub fn has_failed(view: &View, name: &Name, build: u64) -> bool {
-    view.reports(name).any(|(_, it)| it.build == build && it.failures > 0 && !it.is_stable())
+    failed_on(view, name, build).is_some()
+}
+
+/// Returns a node that reports a failure of this build.
+pub(crate) fn failed_on(view: &View, name: &Name, build: u64) -> Option<NodeId> {
+    let is_failure = |it: &Report| it.build == build && it.failures > 0 && !it.is_stable();
+    view.reports(name).find(|(_, it)| is_failure(it)).map(|(node, _)| node)
 }
 
 /// Whether this build is stable on some node.

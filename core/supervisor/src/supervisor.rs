@@ -27,8 +27,9 @@ pub const PRESENCE_TTL_MS: u64 = 5_000;
 /// Maximum wait for [`Command::AwaitPublished`], in milliseconds. Without a quorum nothing is
 /// published, and a program must still start, or stop in time.
 const PUBLISH_TIMEOUT_MS: u64 = 300;
-/// Maximum wait at shutdown for the followers in other zones, in milliseconds.
-const HANDOVER_TIMEOUT_MS: u64 = 2_000;
+/// Maximum wait at shutdown for the followers in other zones, in milliseconds. It allows for one
+/// failed transfer, and ends before the ten seconds after which Docker kills a container.
+const HANDOVER_TIMEOUT_MS: u64 = 8_000;
 /// Maximum wait at shutdown for leases to be revoked, in milliseconds.
 const REVOKE_TIMEOUT_MS: u64 = 1_000;
 /// Maximum number of requests from other zones that are served concurrently.

@@ -10,13 +10,13 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use quorate_machine::{Cx, Events, Input, Machine, Time, earliest};
+use quorate_machine::{Cx, Events, Input, Machine, NodeId, Time, earliest};
 
 use super::{Event, Office};
 use crate::activation::{self, Activation, Step};
 use crate::checks::Monitor;
 use crate::definition::{Database, Definition};
-use crate::duty::{Duty, Now, duty, has_failed, is_proven, waits_for};
+use crate::duty::{Duty, Now, duty, failed_on, is_proven, waits_for};
 use crate::health::{Health, STEADY_MS};
 use crate::hooks::{HookRunner, Observation};
 use crate::placement::explain;
@@ -63,8 +63,8 @@ pub(crate) struct Instance {
     check_error: Option<String>,
     /// When the ready program will count as stable.
     probation: Option<Time>,
-    /// The newest build that was seen to fail on any node.
-    suspect: Option<u64>,
+    /// The newest build that was seen to fail, and the node on which it did.
+    suspect: Option<(u64, NodeId)>,
     /// The rejected build after which this node last waited for the placer.
     surplus_build: Option<u64>,
     report: Option<Report>,
@@ -183,9 +183,14 @@ impl Instance {
                 .any(|(_, it)| it.token.is_some() && Some(it.build) == latest);
             *until <= now || is_retaken || here.stopping
         });
-        if latest.is_some_and(|build| has_failed(here.view, here.name, build)) {
-            self.suspect = latest;
-        }
+        let failure = latest.and_then(|it| Some((it, failed_on(here.view, here.name, it)?)));
+        // A node that restarts from an old copy of the registry goes back to an earlier build. Another
+        // attempt must then be allowed, or no node would ever prove the latest one.
+        self.suspect = failure.or(self.suspect).filter(|(build, node)| {
+            here.view
+                .report(here.name, *node)
+                .is_none_or(|it| it.build >= *build || !it.is_stable())
+        });
         if self.activation.deadline().is_some_and(|deadline| deadline <= now) {
             self.drive(Input::Tick, here);
         }
@@ -290,7 +295,7 @@ impl Instance {
     /// Whether a ready program keeps running because the new build has failed somewhere and is stable nowhere.
     fn distrusts(&self, build: u64, here: &InstanceContext<'_>) -> bool {
         bug!(updates_forget_failures => return false);
-        let is_suspect = self.suspect == Some(build);
+        let is_suspect = self.suspect.is_some_and(|(suspect, _)| suspect == build);
         is_suspect && self.activation.is_up() && !is_proven(here.view, here.name, build)
     }
 

@@ -108,6 +108,13 @@ impl Server {
         vigil: &mut Vigil,
     ) {
         for (id, from, mut served) in core::mem::take(&mut self.requests) {
+            // A follower does not poll during a transfer.
+            if let Served::New(request) = &served
+                && matches!(request.what, RequestKind::Meet | RequestKind::Pages(_))
+                && let Some((seen, _)) = self.followers.get_mut(&from)
+            {
+                *seen = io.now();
+            }
             let answer = match &mut served {
                 Served::New(request) => match self.begin(io, shared, databases, from, request) {
                     Ok(next) => {

@@ -54,7 +54,7 @@ struct OpenReplica {
     is_fetching: bool,
 }
 
-/// One poll in this many is followed by a scrub.
+/// One poll in this many is followed by a scrub, and no gap is four times as long.
 const SCRUB_EVERY: u64 = 30;
 /// A power failure can interrupt a sequence of at least this many writes.
 const INTERRUPTED_WRITES: usize = 3;
@@ -79,6 +79,7 @@ enum Output {
 pub(crate) struct SimulatedDatabase {
     disk: SimulatedDisk,
     scrubs: bool,
+    polls_since_scrub: u64,
     /// The context and the outputs of the current step.
     cx: Cx,
     outputs: Vec<Output>,
@@ -109,6 +110,7 @@ impl SimulatedDatabase {
     pub(crate) fn new(scrubs: bool) -> SimulatedDatabase {
         SimulatedDatabase {
             scrubs,
+            polls_since_scrub: 0,
             disk: SimulatedDisk::new(),
             cx: Cx { me: NodeId([0; 32]), now: Time::ZERO, wall: WallTime::ZERO, entropy: 0 },
             outputs: Vec::new(),
@@ -176,7 +178,10 @@ impl SimulatedDatabase {
     }
 
     fn is_scrub_due(&mut self) -> bool {
-        self.scrubs && self.disk.rng.below(SCRUB_EVERY) == 0
+        let is_overdue = self.polls_since_scrub >= 4 * SCRUB_EVERY;
+        let is_due = self.scrubs && (self.disk.rng.below(SCRUB_EVERY) == 0 || is_overdue);
+        self.polls_since_scrub = if is_due { 0 } else { self.polls_since_scrub + 1 };
+        is_due
     }
 
     fn probe(&mut self, ticket: u64) {

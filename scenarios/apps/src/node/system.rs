@@ -292,6 +292,10 @@ impl Deployment {
     /// Checks that a node whose zone was replaced while it was down or paused does not start the
     /// program, unless its query to the other zone has timed out.
     fn check_return(&self, node: usize, claim: Claim, view: &View<'_, Self>) -> Result<(), String> {
+        // The ledger of a void run may lack epochs.
+        if self.void.is_some() {
+            return Ok(());
+        }
         let booted = self.booted[&node].max(self.awake[node].1);
         // This zone was promoted after the node had returned, by an operator who accepted the risk.
         let own = &self.ledger.epochs[&claim];
