@@ -65,6 +65,16 @@ impl<'a> Replicas<'a> {
         })
     }
 
+    /// Returns the node that has an offline migration, or would have it. The replicas of a stopped
+    /// application report nothing, but the last primary is where the manual has it made.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_be_migrated_on(&self) -> Option<NodeId> {
+        let is_edited = |node: &NodeId| self.report(*node).is_some_and(|it| it.edited && !it.lost);
+        let is_stopped = self.view.app(self.app).is_some_and(|app| app.stopped);
+        self.in_sync().find(is_edited).or(self.primary().filter(|_| is_stopped))
+    }
+
     /// Returns whether an in-sync node other than `me` reports that it has the database, so that a
     /// lost replica could copy it from there.
     #[must_use]
@@ -128,6 +138,15 @@ pub fn are_complete_where_placed(view: &View, app: &Name) -> bool {
             table.len() > database.copies as usize
                 && table.iter().all(|node| replicas.is_complete_on(node.0))
         })
+}
+
+/// Returns a database of `app` that should have several replicas, but is in sync only on `node`.
+#[doc(hidden)]
+#[must_use]
+pub fn only_on<'a>(view: &'a View, app: &Name, node: NodeId) -> Option<&'a Name> {
+    let mut wanted = view.app(app)?.definition.database.iter().filter(|(_, it)| it.copies > 1);
+    let found = wanted.find(|(name, _)| Replicas::of(view, app, name).in_sync().eq([node]));
+    found.map(|(name, _)| name)
 }
 
 /// Returns the eligible node that has the most of `databases`.

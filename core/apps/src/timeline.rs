@@ -204,7 +204,7 @@ impl Timeline {
             Mode::Singleton => app.definition.ttl.0,
             Mode::Pool | Mode::Ring => self.report_ttl_ms,
         };
-        // A new leader lets every lease run for its whole TTL again.
+        // Leases do not age without a leader.
         let is_recent =
             |it: &&Range<u64>| now.0.saturating_sub(it.end) <= ttl_ms + self.report_ttl_ms;
         let stops = app.definition.mode != Mode::Pool;

@@ -1,4 +1,8 @@
-"""A full restore beside an application's snapshots."""
+"""Restores, backups and drains beside data that is newer than they know."""
+
+import re
+import sqlite3
+from contextlib import closing
 
 from promise_case import Case, status
 from quorate_harness import until
@@ -20,7 +24,7 @@ class Restores(Case):
         node.stop()
 
         older = self.node("older", "--apps")
-        self.assertIn("its snapshots have newer data", older.run("backup", "restore", backups, "--id", 1))
+        self.assertRegex(older.run("backup", "restore", backups, "--id", 1), "have newer data.*--id .* --increments")
         self.assertEqual(status(older)["state"], "stopped")
         self.assertIn("secret set KEY", older.run("backup", "restore", snapshots / "shop", "--app", "shop", "--yes"))
 
@@ -31,6 +35,41 @@ class Restores(Case):
 
         (self.directory / "away").rename(snapshots)
         newer = self.node("newer", "--apps")
-        self.assertNotIn("snapshots", newer.run("backup", "restore", backups))
+        self.assertIn("both would write to", newer.run("backup", "restore", backups))
         newer.run("secret", "set", "KEY", input="value")
         self.await_ready(newer)
+
+    def test_a_restore_names_the_settings_that_it_reverts_and_spares_another_cluster(self) -> None:
+        (node,) = self.cluster("a", "--apps")
+        database = f'database.main = {{ path = "{self.directory}/main.db", copies = 1 }}'
+        self.apply(node, self.program(), database)
+        self.await_ready(node)
+        backups = self.directory / "backups"
+        node.run("backup", "create", backups)
+        restore = ["backup", "restore", backups, "--app", "shop", "--yes"]
+        (other,) = self.cluster("b", "--apps")
+        self.assertIn(b"never overwrites a database", other.attempt(*restore).stderr)
+        self.apply(node, self.program(), database, f'snapshots.to = "{self.directory}"')
+        self.assertIn("reset or removed `snapshots` in", node.run(*restore))
+
+    def test_backups_and_drains_heed_changes_to_a_stopped_application(self) -> None:
+        first, second, _ = self.cluster("abc", "--apps")
+        self.apply(first, self.program(), 'database.main.path = "main.db"')
+        self.await_ready(first)
+        first.retry("app", "move", "shop", first.id)
+        ready = f"{first.id[:10]}.* ready since"
+        until("it has moved", lambda: re.search(ready, first.attempt("app", "status", "shop").stdout.decode()))
+        first.run("app", "stop", "shop")
+        until("it has stopped", lambda: status(first)["state"] == "stopped")
+        with closing(sqlite3.connect(self.directory / "a/apps/shop/files/main.db")) as database:
+            database.execute("CREATE TABLE migrated (id)")
+        copy = self.directory / "copy.db"
+        second.run("app", "snapshot", "export", "shop", copy)
+        self.assertIn(b"migrated", copy.read_bytes())
+        self.assertIn("no other node has the change", second.json("node", "drain", first.id)["note"])
+
+        first.run("node", "uncordon", first.id)
+        first.run("app", "restore", "shop", "--from", copy, "--yes")
+        self.assertIn(b"the only current copy", second.attempt("node", "drain", first.id).stderr)
+        first.run("app", "start", "shop")
+        until("the status advises", lambda: b"node uncordon" in first.attempt("app", "status", "shop").stdout)

@@ -126,13 +126,17 @@ async fn checks(out: &mut Exposition, state: &Front) -> Result<(), Problem> {
     for verdict in Verdict::ALL {
         out.sample(&[("state", verdict.as_str())], u8::from(verdict == current));
     }
+    // A check may have several findings, but a series must not repeat.
+    let names: std::collections::BTreeSet<_> = checks.clone().map(|it| &it.check).collect();
     out.gauge("quorate_check_failed", "Whether a `quorate doctor` check is failing");
-    for check in checks.clone() {
-        out.sample(&[("reason", &check.check)], u8::from(!check.ok));
+    for name in &names {
+        let has_failed = checks.clone().any(|it| it.check == **name && !it.ok);
+        out.sample(&[("reason", name)], u8::from(has_failed));
     }
     out.gauge("quorate_check_warning", "Whether a `quorate doctor` check has a warning");
-    for check in checks {
-        out.sample(&[("reason", &check.check)], u8::from(check.warning));
+    for name in &names {
+        let warns = checks.clone().any(|it| it.check == **name && it.warning);
+        out.sample(&[("reason", name)], u8::from(warns));
     }
     Ok(())
 }

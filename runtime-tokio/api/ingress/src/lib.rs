@@ -83,7 +83,9 @@ pub enum StartError {
 
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::PermissionDenied => ". A port below 1024 needs root or CAP_NET_BIND_SERVICE",
+        io::ErrorKind::PermissionDenied => {
+            ". A port below 1024 needs root or CAP_NET_BIND_SERVICE, and under systemd PrivateUsers=no"
+        }
         io::ErrorKind::AddrInUse => ". Stop the other server, or choose another address",
         _ => "",
     }

@@ -30,7 +30,7 @@ pub(super) enum TokenCommand {
         #[arg(long, conflicts_with = "read_only")]
         write_only: bool,
         /// Allow everything that the node's owner can do, including running programs; only this node
-        /// accepts the token
+        /// accepts the token, and not for secondary stores
         #[arg(long, conflicts_with_all = ["read_only", "write_only", "prefix"])]
         admin: bool,
         /// The token expires after this time, such as 30d

@@ -119,7 +119,7 @@ fn place_together(drafts: &mut [&mut Draft<'_>], notes: &mut Notes) {
         } else {
             let message = format!(
                 "service names resolve only within one node, so `place.beside` keeps the others \
-                 with `{leader}`, which alone can have `files`"
+                 with `{leader}`, which alone gets `files`"
             );
             notes.add(NoteKind::Changed, message);
         }

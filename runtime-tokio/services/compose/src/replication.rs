@@ -151,10 +151,7 @@ impl Step<'_, '_> {
             return Err("only a single instance can have `files`".to_owned());
         }
         if let Some(leader) = self.leader {
-            return Err(format!(
-                "an application with `place.beside` has no standbys; to use `files`, remove that \
-                 and reach `{leader}` through a published port"
-            ));
+            return Err(format!("only `{leader}` gets `files`; add `files` to replicate this too"));
         }
         self.draft.try_extend("files", vec![entry.to_owned()])?;
         self.files.push(entry.to_owned());

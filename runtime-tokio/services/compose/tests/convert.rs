@@ -186,7 +186,7 @@ services:
     };
     assert_eq!(project.settings(web), expected);
     assert!(project.settings(db).contains_key("files") && !db.text.contains("\nplace"));
-    assert_notes(&cache.notes, NoteKind::NotReplicated, &["has no standbys"]);
+    assert_notes(&cache.notes, NoteKind::NotReplicated, &["add `files`"]);
     assert_notes(&web.notes, NoteKind::LeftOut, &["the dependency on `seed`"]);
     assert_notes(
         &conversion.notes,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_core::apps::placement::{Allowance, plan};
 use quorate_core::apps::record::{App, Card, Report, View};
+use quorate_core::apps::replicas::{Replicas, only_on};
 use quorate_core::apps::words::{Id, Label, Name};
 use quorate_core::machine::NodeId;
 use tokio::time::{Instant, sleep};
@@ -53,7 +54,8 @@ impl Apps<'_> {
         }
         let view = self.view().await?;
         let is_unreachable = health::unreachable(self.hosted).await.contains(&node);
-        self.send(AppAnswer::Node(document(&view, node, is_unreachable))).await
+        let note = migration_note(&view, node).filter(|_| drains);
+        self.send(AppAnswer::Node(NodeDoc { note, ..document(&view, node, is_unreachable) })).await
     }
 
     /// Waits for as long as the drain makes progress. `drain && reboot` must not reboot a node that still serves.
@@ -162,7 +164,30 @@ fn present_on(view: &View, node: NodeId) -> BTreeSet<&Name> {
     view.running_on(node).chain(storing.map(|(name, _)| name)).collect()
 }
 
+/// Warns that a drain does not move the changes that were made to a stopped application's files.
+fn migration_note(view: &View, node: NodeId) -> Option<String> {
+    let applications = view.apps().filter(|(name, app)| {
+        let mut databases = app.definition.database.keys();
+        databases.any(|it| Replicas::of(view, name, it).may_be_migrated_on() == Some(node))
+    });
+    let names =
+        applications.map(|(name, _)| format!("`{name}`")).reduce(|all, it| all + ", " + &it)?;
+    Some(format!(
+        "warning: if the data of {names} was changed on this node after `app stop`, no other node has \
+         the change. To keep it, uncordon the node, start the application, and drain again"
+    ))
+}
+
 fn check_no_stopped_data(view: &View, node: NodeId) -> Result<(), Failure> {
+    for (name, _) in view.apps().filter(|(_, app)| app.stopped) {
+        if let Some(database) = only_on(view, name, node) {
+            let node = node.short();
+            return Err(Failure::refused(format!(
+                "{node} has the only current copy of database `{database}` of the stopped `{name}`: run \
+                 `quorate node uncordon {node}` and `quorate app start {name}`, then drain again"
+            )));
+        }
+    }
     let stopped = view.apps().find(|(name, app)| !app.runs() && stored_on(view, name, node) > 0);
     stopped.map_or(Ok(()), |(name, _)| {
         let message = format!(
@@ -214,6 +239,7 @@ fn document(view: &View, node: NodeId, is_unreachable: bool) -> NodeDoc {
         node: node.to_string(),
         up: view.is_up(node),
         down: is_unreachable && !view.is_up(node),
+        note: None,
         idle: view.apps().next().is_none(),
         cordoned,
         draining,

@@ -258,6 +258,9 @@ impl Diagnosis<'_> {
             self.database,
             self.names(nodes)
         );
+        if self.view.card(*node).is_some_and(|card| card.cordoned || card.draining) {
+            return Some((why, format!("`quorate node uncordon {}`", (self.called)(*node))));
+        }
         let help = format!(
             "`quorate app move {name} {}`; `quorate app explain {name}` shows why a node is not eligible",
             (self.called)(*node)

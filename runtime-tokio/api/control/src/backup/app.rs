@@ -1,5 +1,6 @@
 //! Restores application databases: as files for a new cluster, or through `app restore` for a running one.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -162,12 +163,21 @@ pub(super) async fn restore(
     todo.extend(check_artifact(hosted, &saved, is_serving).await?);
     todo.extend(missing_secrets(hosted, &saved).await?);
     todo.extend(unpin(hosted, &mut saved, before.as_ref()).await?);
+    todo.extend(match &before {
+        Some(before) => reverted_keys(before, &saved),
+        None => shared_snapshots_advice(&saved),
+    });
     let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&hosted.data);
     let directory = directory.map_err(at(&hosted.data))?;
     let mut files = Vec::new();
     for database in &all {
         let (file, path) =
             (directory.path().join(database.name.as_str()), database.path(hosted, &saved)?);
+        // The file may belong to another cluster on this machine.
+        let is_absolute = saved.definition.database[&database.name].path.starts_with('/');
+        if is_absolute && before.is_none() && view.synced(name, &database.name).is_none() {
+            check_vacant(&path)?;
+        }
         database.write(source, &file).await?;
         let created = path.ancestors().take_while(|above| !above.exists()).count();
         files.push((file, path, created));
@@ -240,6 +250,32 @@ async fn check_artifact(
         ))),
         false => Ok(Some(format!("{why}: `quorate app apply` its file"))),
     }
+}
+
+/// Names the keys of the definition that the restore takes back, such as `snapshots` that were added since.
+fn reverted_keys(before: &App, saved: &App) -> Option<String> {
+    let [current, restored] = [before, saved]
+        .map(|app| serde_json::to_value(&app.definition).expect("a definition is valid JSON"));
+    let keys = current.as_object()?.keys().chain(restored.as_object()?.keys());
+    let changed: BTreeSet<&str> =
+        keys.map(String::as_str).filter(|key| current[key] != restored[key]).collect();
+    (!changed.is_empty()).then(|| {
+        format!(
+            "the restore has reset or removed `{}` in the definition of `{}`: to keep the later \
+             settings, `quorate app apply` your current file",
+            Vec::from_iter(changed).join("`, `"),
+            saved.definition.name
+        )
+    })
+}
+
+/// Warns that a restored copy, as in a rehearsal, takes its snapshots where the original does.
+pub(super) fn shared_snapshots_advice(app: &App) -> Option<String> {
+    let name = &app.definition.name;
+    let location = &app.definition.snapshots.as_ref()?.to;
+    Some(format!(
+        "if the original `{name}` still runs, change `snapshots.to` of this copy: both would write to {location}"
+    ))
 }
 
 /// Returns advice for each secret that `saved` needs and the cluster lacks.

@@ -119,7 +119,8 @@ pub(super) async fn from_any_replica(
         Some(synced) => synced.members.iter().map(|id| id.0).collect(),
         None => view.table(app).iter().map(|id| id.0).collect(),
     };
-    nodes.sort_by_key(|node| (*node != me, !view.is_up(*node)));
+    let migrated = Replicas::of(view, app, name).may_be_migrated_on().filter(|it| view.is_up(*it));
+    nodes.sort_by_key(|node| (Some(*node) != migrated, *node != me, !view.is_up(*node)));
     let mut reasons = Vec::new();
     for round in 0..if synced.is_some() { ROUNDS.0 } else { 1 } {
         if round > 0 {

@@ -107,18 +107,22 @@ pub(super) fn location(settings: &Snapshots, name: &Name) -> String {
     format!("{}/{name}/", settings.to.trim_end_matches('/'))
 }
 
-/// Returns the time up to which an application's snapshots have its commits, or 0 if it has none.
-pub(super) async fn shipped_ms(settings: Snapshots, name: Name) -> Result<u64, Failure> {
+/// Returns the time up to which a snapshot and its increments have the commits.
+pub(super) fn shipped_ms(snapshot: &BackupDoc) -> u64 {
+    snapshot.increments.map_or(snapshot.created_ms, |it| it.until_ms)
+}
+
+/// Returns the snapshot of an application that has the newest data.
+pub(super) async fn newest(settings: Snapshots, name: Name) -> Result<Option<BackupDoc>, Failure> {
     let lookup = async {
         let destination = off_runtime(move || Destination::at(settings, &name)).await?;
         let repository = match destination.open().await {
-            Err(why) if why.code == Code::NotFound => return Ok(0),
+            Err(why) if why.code == Code::NotFound => return Ok(None),
             opened => opened?,
         };
         let listing = repository.list().await.map_err(failure)?;
         let all = increments::describe(&repository, &listing).await?;
-        let times = all.iter().map(|it| it.increments.map_or(it.created_ms, |it| it.until_ms));
-        Ok(times.max().unwrap_or(0))
+        Ok(all.into_iter().max_by_key(shipped_ms))
     };
     let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
     found.map_err(|_| Failure::new(Code::Storage, "their location does not answer"))?

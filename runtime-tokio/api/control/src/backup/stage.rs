@@ -37,8 +37,9 @@ pub fn latest(listing: &Listing) -> Result<&Manifest, Failure> {
             Code::Usage,
             format!(
                 "this location has backups of several meshes: {} from {} is the last of an earlier one, and \
-                 {} from {} is the latest. If the later mesh was restored from an old backup, the earlier \
-                 has newer data. Choose one with --id, and for a snapshot add --increments",
+                 {} from {} is the latest. If the later mesh was restored from an old backup, as in a \
+                 rehearsal, the earlier has the data that you want. `quorate backup list LOCATION` shows \
+                 their nodes and increments. Choose one with --id, and for a snapshot add --increments",
                 other.id,
                 utc(other.origin.created_ms),
                 newest.id,

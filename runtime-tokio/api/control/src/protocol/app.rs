@@ -525,6 +525,9 @@ pub struct NodeDoc {
     pub labels: Vec<Label>,
     /// The applications that run on the node.
     pub apps: Vec<String>,
+    /// A warning about the change that was just made to the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
 }
 
 impl NodeDoc {

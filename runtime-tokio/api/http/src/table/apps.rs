@@ -1,7 +1,7 @@
 //! The routes of applications and of the nodes that run them.
 //!
-//! No token may change anything here, or read a definition or a log: a definition runs commands on
-//! the nodes, and both may contain secrets. Tokens are handed out for data, and must not grant that.
+//! Only an admin token may change anything here, or read a definition or a log: a definition runs commands on
+//! the nodes, and both may contain secrets. Others are handed out for data, and must not grant that.
 
 use quorate_control::protocol::Request;
 use quorate_control::protocol::app::{AppAnswer, AppAsk, AppDoc, NodeChange, NodeDoc, OwnerDoc};

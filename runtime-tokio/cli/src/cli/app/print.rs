@@ -281,6 +281,7 @@ impl Show for NodeDoc {
             write!(out, "  {label}")?;
         }
         writeln!(out)?;
+        self.note.iter().try_for_each(|note| out.print_note(note))?;
         match &self.apps[..] {
             [] => Ok(()),
             apps => writeln!(out, "  runs {}", apps.join(", ")),

@@ -118,7 +118,7 @@ pub(super) enum MirrorCommand {
 pub(super) enum GcCommand {
     /// Show which stores this mirror would evict, why, and how much space that frees
     Plan(Until),
-    /// Evict those stores now
+    /// Evict those stores now; they are deleted after the grace period
     Run(Until),
     /// Show past evictions, their reasons, and whether the owners were notified
     History,

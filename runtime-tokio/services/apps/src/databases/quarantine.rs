@@ -2,6 +2,7 @@
 //! `main.db.aside-…`.
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_platform::fs::{self, DirEntry};
@@ -84,7 +85,9 @@ pub(crate) fn all(path: &Path) -> Vec<PathBuf> {
     };
     let above = path.parent().unwrap_or(Path::new("/"));
     let files = fs::read_dir(above).into_iter().flatten().flatten().filter(is_one);
-    let when = |file: DirEntry| Some((file.metadata().ok()?.modified().ok()?, file.path()));
+    // Unlike the modification time, the change time is set when a file is renamed or linked.
+    let changed = |it: std::fs::Metadata| (it.ctime(), it.ctime_nsec());
+    let when = |file: DirEntry| Some((changed(file.metadata().ok()?), file.path()));
     let mut all: Vec<_> = files.filter_map(when).collect();
     all.sort();
     all.into_iter().map(|(_, path)| path).collect()
@@ -97,5 +100,24 @@ pub(crate) fn prune(path: &Path) {
         for end in ["", "-wal", "-shm"] {
             let _ = fs::remove_file(with_suffix(oldest, end));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_that_was_quarantined_last_is_kept_however_old_it_is() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("main.db");
+        for number in 0..MAX_QUARANTINED as u64 {
+            std::fs::write(name(&path, number), "earlier").unwrap();
+        }
+        std::fs::write(&path, "copied with its times").unwrap();
+        std::fs::File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+        let last = quarantine_existing(&path).unwrap().unwrap();
+        prune(&path);
+        assert!(last.exists() && !name(&path, 0).exists());
     }
 }

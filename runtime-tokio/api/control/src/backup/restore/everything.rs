@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_app_host::secrets::key as secret_key;
-use quorate_backup::Contents;
+use quorate_backup::{Contents, Origin};
 use quorate_core::apps::record::{Card, Key, View, encode};
 use quorate_core::apps::restore::{Hold, Plan, Target, plan, replacements};
 use quorate_core::apps::words::Id;
@@ -287,7 +287,8 @@ impl ClusterPlan {
         let target = Target { node: me, labels, runs_apps, replacements, revision };
         let mut apps = plan_apps(source, &view, &target, nodes, todo);
         for plan in &mut apps {
-            todo.extend(check_snapshots(plan, taken).await);
+            todo.extend(check_snapshots(plan, &source.manifest.origin).await);
+            todo.extend(app::shared_snapshots_advice(&plan.app));
             let app = &mut plan.app;
             app.stopped |= options.stopped;
             items.push(item(Key::App(app.definition.name.clone()), encode(&*app)));
@@ -299,21 +300,25 @@ impl ClusterPlan {
 }
 
 /// Stops an application whose snapshots may be newer than the backup, and returns what to do.
-async fn check_snapshots(plan: &mut Plan, taken: WallTime) -> Option<String> {
+async fn check_snapshots(plan: &mut Plan, backup: &Origin) -> Option<String> {
     let settings = plan.app.definition.snapshots.clone()?;
     let name = plan.app.definition.name.clone();
     let location = snapshots::location(&settings, &name);
-    let shipped_ms = snapshots::shipped_ms(settings, name.clone()).await;
-    if !plan.hold_for_snapshots(taken.0, shipped_ms.as_ref().ok().copied()) {
+    let newest = snapshots::newest(settings, name.clone()).await;
+    let shipped_ms = newest.as_ref().map(|it| it.as_ref().map_or(0, snapshots::shipped_ms));
+    if !plan.hold_for_snapshots(backup.created_ms, shipped_ms.ok()) {
         return None;
     }
     let why = match shipped_ms {
         Ok(shipped_ms) => format!("have newer data, up to {}", utc(shipped_ms)),
         Err(why) => format!("may have newer data, but cannot be read ({why})"),
     };
+    // Another mesh's snapshot may be from a rehearsal, so the operator must choose.
+    let own = newest.ok().flatten().filter(|it| it.mesh == backup.mesh);
+    let id = own.map(|it| format!(" --id {} --increments", it.id)).unwrap_or_default();
     Some(format!(
         "`{name}` is stopped because its snapshots {why}. Restore them with `quorate backup restore \
-         {location} --app {name}`, or accept the backup's data with `quorate app start {name}`"
+         {location} --app {name}{id}`, or accept the backup's data with `quorate app start {name}`"
     ))
 }
 
