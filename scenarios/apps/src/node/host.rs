@@ -127,7 +127,10 @@ impl Node {
         let Some(supervisor) = &self.supervisor else { return Vec::new() };
         let apps = supervisor.view().apps().map(|(name, it)| (name, it.build, it.stopped));
         let mut report = crate::server::durable_report(self.cluster());
-        report.push(("the applications", format!("{:?}", apps.collect::<Vec<_>>())));
+        // The operator starts a stopped application, and may do so during the restart.
+        if supervisor.view().apps().all(|(_, it)| !it.stopped) {
+            report.push(("the applications", format!("{:?}", apps.collect::<Vec<_>>())));
+        }
         report
     }
 

@@ -266,7 +266,8 @@ impl Deployment {
         cx: &mut HostCx<'_, Self>,
     ) -> Result<(), String> {
         let (zone, view) = (self.sites.zone_of(node), cx.view());
-        let claim = self.zones[zone].claim.ok_or("only a primary zone must run the program")?;
+        let claim = self.zones[zone].claim.filter(|it| self.ledger.epochs.contains_key(it));
+        let claim = claim.ok_or("only a primary zone must run the program")?;
         for (other, client) in self.running(&view) {
             if self.sites.zone_of(other) == zone || self.ledger.excludes(client.claim, claim) {
                 return Err(format!(
