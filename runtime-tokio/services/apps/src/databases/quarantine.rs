@@ -86,8 +86,10 @@ pub(crate) fn all(path: &Path) -> Vec<PathBuf> {
     let above = path.parent().unwrap_or(Path::new("/"));
     let files = fs::read_dir(above).into_iter().flatten().flatten().filter(is_one);
     // Unlike the modification time, the change time is set when a file is renamed or linked.
-    let changed = |it: std::fs::Metadata| (it.ctime(), it.ctime_nsec());
-    let when = |file: DirEntry| Some((changed(file.metadata().ok()?), file.path()));
+    let when = |file: DirEntry| {
+        let metadata = file.metadata().ok()?;
+        Some(((metadata.ctime(), metadata.ctime_nsec()), file.path()))
+    };
     let mut all: Vec<_> = files.filter_map(when).collect();
     all.sort();
     all.into_iter().map(|(_, path)| path).collect()
