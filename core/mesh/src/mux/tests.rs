@@ -1,8 +1,10 @@
+use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 
 use quorate_machine::sorted::SortedMap;
 
+use super::frame::ECHO;
 use super::*;
 
 /// Both ends of a connection, and the bytes in flight between them.
