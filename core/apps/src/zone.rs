@@ -42,6 +42,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use core::fmt;
 use core::str::FromStr;
 
@@ -434,7 +435,8 @@ impl Inquiry {
     }
 }
 
-/// The status of a standby node's replicas of the primary zone's databases.
+/// The status of a standby node's replicas of the primary zone's databases. It may gain fields, so
+/// start from [`Followed::default`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Followed {
@@ -471,6 +473,10 @@ pub struct Followed {
     /// Whether the last node replicated from runs an earlier version and gives no proof.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub unconfirmed: bool,
+    /// The fencing token of the primary whose commits were replicated, or of an earlier primary.
+    /// `None` if either node runs an earlier version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<u64>,
 }
 
 impl Followed {
@@ -479,6 +485,15 @@ impl Followed {
     #[must_use]
     pub fn reach(&self) -> (Option<Claim>, u64) {
         (self.claim, self.stands.values().map(|(changes, _)| changes).sum())
+    }
+
+    /// Orders this replica and one with `claim` and `token` by their primaries, if that is known.
+    /// This outranks [`reach`](Self::reach), because a restore numbers the transactions anew.
+    pub(crate) fn compare_primaries(&self, claim: Option<Claim>, token: Option<u64>) -> Ordering {
+        match (self.token, token) {
+            (Some(own), Some(other)) if self.claim == claim => own.cmp(&other),
+            _ => Ordering::Equal,
+        }
     }
 
     /// Returns the checksum of each database.

@@ -14,7 +14,7 @@ use quorate_apps::zone::proof::Positions;
 use quorate_apps::zone::witness::{Witness, WitnessRequest};
 use quorate_apps::zone::{SwitchoverRequest, ZoneAnnouncement, ZoneId};
 use quorate_machine::Time;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The refusal that a zone receives from a zone that has unlinked from it. It is sent on the wire
 /// and compared, so its text must not change.
@@ -145,6 +145,15 @@ pub struct Trailer {
     pub is_handing_over: bool,
     /// [`Ownership`] as JSON.
     pub ownership: Vec<u8>,
+    /// See [`Statement::token`](quorate_apps::zone::standby::Statement::token).
+    #[serde(deserialize_with = "if_present")]
+    pub token: Option<u64>,
+}
+
+/// Reads a last field, before which the frames of earlier versions end.
+#[expect(clippy::unnecessary_wraps, reason = "serde needs this signature")]
+fn if_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    Ok(Option::deserialize(deserializer).unwrap_or(None))
 }
 
 /// The reason why a program is not running in its primary zone.

@@ -205,9 +205,13 @@ impl View {
         let databases = self.app(name)?.definition.database.len();
         let is_whole =
             |followed: &Followed| followed.claim.is_some() && followed.stands.len() == databases;
-        let all = self.followed(name).filter(|(_, followed)| is_whole(followed));
-        bug!(any_whole_copy_is_the_furthest => return all.max_by_key(|(node, _)| *node));
-        all.max_by_key(|(node, followed)| (followed.reach(), *node))
+        let all = || self.followed(name).filter(|(_, followed)| is_whole(followed));
+        bug!(any_whole_copy_is_the_furthest => return all().max_by_key(|(node, _)| *node));
+        let is_superseded = |followed: &Followed| {
+            all().any(|(_, other)| followed.compare_primaries(other.claim, other.token).is_lt())
+        };
+        let latest = all().filter(|(_, followed)| !is_superseded(followed));
+        latest.max_by_key(|(node, followed)| (followed.reach(), *node))
     }
 
     /// Returns a ring's members and partition owners, or `None` if it has neither.

@@ -25,9 +25,20 @@ pub struct Evidence {
     /// The [position](Followed::reach) of the best replica with which this zone campaigned for
     /// election.
     stood_with: (Option<Claim>, u64),
+    /// The [token](Followed::token) of that replica.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stood_with_token: Option<u64>,
     /// A counter that increases while any node of this zone renews the primary zone's lease: see
     /// [`Vigil::share`](super::witness::Vigil::share).
     pub(super) renewals: u64,
+}
+
+impl Evidence {
+    /// Returns whether `copy` is at least as new as the best replica with which the zone campaigned.
+    fn is_reached_by(&self, copy: &Followed) -> bool {
+        let primaries = copy.compare_primaries(self.stood_with.0, self.stood_with_token);
+        primaries.then(copy.reach().cmp(&self.stood_with)).is_ge()
+    }
 }
 
 impl Evidence {
@@ -206,7 +217,10 @@ impl Zone {
     /// Records that this zone campaigns for election with the replica `copy`, whose lag is within
     /// the witness's limit.
     pub fn stand_with(&mut self, copy: &Followed) {
-        self.evidence.stood_with = self.evidence.stood_with.max(copy.reach());
+        if self.evidence.is_reached_by(copy) {
+            self.evidence.stood_with = copy.reach();
+            self.evidence.stood_with_token = copy.token;
+        }
     }
 
     /// Returns whether an elected zone may continue from the replica `copy`. The node that
@@ -214,6 +228,59 @@ impl Zone {
     #[must_use]
     pub fn may_accede_with(&self, copy: &Followed) -> bool {
         bug!(the_elected_use_any_copy => return true);
-        self.is_fail_safe() || copy.reach() >= self.evidence.stood_with
+        self.is_fail_safe() || self.evidence.is_reached_by(copy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_machine::NodeId;
+
+    use super::*;
+    use crate::record::{Key, View, encode};
+    use crate::words::Name;
+    use crate::zone::ZoneId;
+
+    fn replica(token: Option<u64>, transactions: u64) -> Followed {
+        Followed {
+            claim: Some(Claim { epoch: 1, zone: ZoneId([1; 16]) }),
+            stands: [("main".parse().unwrap(), (transactions, 0))].into(),
+            token,
+            ..Followed::default()
+        }
+    }
+
+    /// Returns the index of the replica from which a promoted zone continues.
+    fn chosen(replicas: &[Followed]) -> u8 {
+        let name: Name = "shop".parse().unwrap();
+        let app = br#"{"build":1,"definition":{"name":"shop","run":["x"],"database":{"main":{"path":"a"}}}}"#;
+        let mut view = View::default();
+        view.take(Key::App(name.clone()).text().as_bytes(), Some(app));
+        for (index, replica) in (0..).zip(replicas) {
+            let key = Key::Followed(name.clone(), NodeId([index; 32]));
+            view.take(key.text().as_bytes(), Some(&encode(replica)));
+        }
+        view.furthest(&name).unwrap().0.0[0]
+    }
+
+    #[test]
+    fn a_replica_from_before_a_restore_is_older_despite_its_higher_number() {
+        let before = replica(Some(34), 80);
+        let after = replica(Some(272), 17);
+        assert_eq!(chosen(&[after.clone(), before.clone()]), 0);
+        assert_eq!(chosen(&[before.clone(), after.clone()]), 1);
+
+        for campaigns in [[&before, &after], [&after, &before]] {
+            let mut zone = Zone::new(ZoneId([2; 16]), "secret".into());
+            campaigns.into_iter().for_each(|replica| zone.stand_with(replica));
+            assert!(zone.may_accede_with(&after));
+            assert!(!zone.may_accede_with(&before));
+        }
+    }
+
+    #[test]
+    fn a_replica_of_an_earlier_version_is_compared_by_its_number() {
+        assert_eq!(chosen(&[replica(None, 80), replica(Some(34), 17)]), 0);
+        assert_eq!(chosen(&[replica(None, 17), replica(Some(34), 80)]), 1);
     }
 }

@@ -55,6 +55,8 @@ pub struct Statement {
     pub basis: Basis,
     /// When the request was sent, in milliseconds since 1970.
     pub asked_ms: u64,
+    /// The fencing token of the latest primary with which the responding node is in sync, if it says.
+    pub token: Option<u64>,
 }
 
 /// The state of one node that replicates another zone's databases.
@@ -139,6 +141,10 @@ impl Standby {
     /// whether the files now have every commit that was acknowledged before the request was sent.
     pub fn copied(&mut self, statement: &Statement, files: &Files) -> bool {
         let (report, stated) = (&mut self.report, &statement.positions);
+        // A departing node may have no quorum, and so know only an earlier token.
+        let keeps_token =
+            statement.basis == Basis::Shutdown && report.claim == Some(statement.said.claim);
+        report.token = report.token.filter(|_| keeps_token).max(statement.token);
         report.stands = positions(files, stated);
         report.claim = (report.stands.len() == files.len()).then_some(statement.said.claim);
         let mut names = stated.keys().chain(files.keys());
@@ -188,6 +194,7 @@ impl Standby {
         if let Some(positions) = files.iter().map(usable).collect() {
             (report.stands, report.at_ms) = (positions, 0);
             report.claim = Some(Claim { epoch: 0, zone: zone.claim.zone });
+            report.token = None;
         }
     }
 }

@@ -173,7 +173,7 @@ impl StatusQuery {
                 ZoneResponse::Status { announcement, positions: Some(positions), given, .. },
                 Some(basis),
             ) => {
-                let Trailer { in_sync, is_handing_over, ownership, .. } =
+                let Trailer { in_sync, is_handing_over, ownership, token, .. } =
                     trailer.unwrap_or_default();
                 let statement = Statement {
                     node: self.gate.node,
@@ -184,6 +184,7 @@ impl StatusQuery {
                     is_handing_over: is_handing_over || given.is_some(),
                     basis,
                     asked_ms: self.asked_ms,
+                    token,
                 };
                 let ownership = serde_json::from_slice(&ownership).unwrap_or_default();
                 Ok(Answer::Offer(Box::new(statement), ownership))

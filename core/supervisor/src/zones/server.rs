@@ -382,7 +382,8 @@ impl LongPoll {
             Phase::Sampling(sample) => {
                 let local = sample.poll(io)?.filter(|_| self.zone.owns());
                 if is_leaving {
-                    return Some(self.unconfirmed(local, Some(IdleReason::ShuttingDown)));
+                    let idle = Some(IdleReason::ShuttingDown);
+                    return Some(self.unconfirmed(local, idle, latest_token(io, view)));
                 }
                 self.on_sample(io, local.as_ref())
             }
@@ -444,17 +445,32 @@ impl LongPoll {
     fn fail(&self, why: String) -> ZoneReply {
         // A higher claim is valid even without a quorum's confirmation.
         if self.zone.claim > self.announcement.claim {
-            self.unconfirmed(None, None)
+            self.unconfirmed(None, None, None)
         } else {
             refuse(why)
         }
     }
 
-    fn unconfirmed(&self, positions: Option<Positions>, idle: Option<IdleReason>) -> ZoneReply {
+    fn unconfirmed(
+        &self,
+        positions: Option<Positions>,
+        idle: Option<IdleReason>,
+        token: Option<u64>,
+    ) -> ZoneReply {
         let announcement = Box::new(self.zone.says(Vec::new()));
         let response = ZoneResponse::Status { announcement, positions, given: None, idle };
-        ZoneReply::Send(Box::new(response), Some(Trailer::default()))
+        ZoneReply::Send(Box::new(response), Some(Trailer { token, ..Trailer::default() }))
     }
+}
+
+/// Returns the fencing token of the application's latest primary or restore, if this node's
+/// replicas are in sync with it.
+fn latest_token(io: &Io<'_>, view: &View) -> Option<u64> {
+    let databases = view.app(io.app)?.definition.database.keys();
+    let mut sets = databases.filter_map(|database| view.synced(io.app, database));
+    sets.try_fold(0, |latest, set| {
+        set.members.contains(&Id(io.me())).then(|| latest.max(set.token))
+    })
 }
 
 fn read_app(io: &mut Io<'_>, unlocked: Option<SwitchoverRequest>) -> Phase {
@@ -494,8 +510,13 @@ fn attest(
         Some((database.clone(), owners.find(|owners| !owners.is_empty())?.clone()))
     };
     let ownership: Ownership = app.definition.database.keys().filter_map(reported).collect();
-    let trailer =
-        Trailer { is_confirmed: true, in_sync, is_handing_over, ownership: encode(&ownership) };
+    let trailer = Trailer {
+        is_confirmed: true,
+        in_sync,
+        is_handing_over,
+        ownership: encode(&ownership),
+        token: latest_token(io, view),
+    };
     let announcement = Box::new(read.zone.says(Vec::new()));
     Some((ZoneResponse::Status { announcement, positions, given, idle }, trailer))
 }

@@ -365,6 +365,7 @@ impl<'a> World<'a> {
                 is_handing_over,
                 basis,
                 asked_ms,
+                token: None,
             }))
         };
         match &poll.stage {

@@ -212,6 +212,20 @@ mod tests {
     }
 
     #[test]
+    fn a_trailer_is_read_with_and_without_its_token() {
+        type Earlier = (bool, Vec<u8>, bool, Vec<u8>);
+        let fields: Earlier = (true, Vec::new(), false, b"{}".to_vec());
+        let earlier = postcard::to_allocvec(&(ZoneResponse::Pages, &fields)).unwrap();
+        let trailer = decode::<ZoneResponse, Trailer>(&earlier).unwrap().1.unwrap();
+        assert_eq!((trailer.is_confirmed, trailer.token), (true, None));
+
+        let trailer = Trailer { token: Some(300), ..trailer };
+        let new = postcard::to_allocvec(&(ZoneResponse::Pages, &trailer)).unwrap();
+        assert_eq!(decode::<ZoneResponse, Trailer>(&new).unwrap().1, Some(trailer));
+        assert_eq!(decode::<ZoneResponse, Earlier>(&new).unwrap().1, Some(fields));
+    }
+
+    #[test]
     fn earlier_versions_ignore_the_trailer_and_are_recognised_by_its_absence() {
         let announcement = Box::new(Zone::new(ZoneId([1; 16]), String::new()).says(Vec::new()));
         let answer =
