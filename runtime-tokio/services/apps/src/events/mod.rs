@@ -70,8 +70,8 @@ pub struct Events {
     /// Number of other nodes that follow this one.
     followers: watch::Sender<usize>,
     /// The latest version of `interest` that this node has sent, or tried to send, to every node
-    /// that it follows.
-    live: watch::Receiver<u64>,
+    /// that it follows, or for which a subscriber has stopped waiting.
+    live: watch::Sender<u64>,
     /// Why no events are being received from these zones.
     zone_errors: watch::Sender<SortedMap<ZoneId, String>>,
     /// `None` in the task's own handle.
@@ -157,7 +157,7 @@ pub struct Listener {
 /// The condition that a subscriber waits for before it is sent the `Live` marker.
 #[derive(Debug)]
 struct Live {
-    tried: watch::Receiver<u64>,
+    tried: watch::Sender<u64>,
     version: u64,
     by: Instant,
     /// Whether all events since the subscriber disconnected are still available. If not, it is sent
@@ -173,7 +173,7 @@ impl Events {
         let life = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let recent = watch::Sender::new(Recent::new(life as u64));
         let (ears, followers) = (watch::Sender::new(0), watch::Sender::new(0));
-        let (sender, live) = watch::channel(0);
+        let live = watch::Sender::new(0);
         let (interest, clock) = (watch::Sender::default(), Clock(Instant::now()));
         let saying = watch::Sender::default();
         let links = Links {
@@ -185,7 +185,7 @@ impl Events {
             interest: interest.clone(),
             clock,
             followers: followers.clone(),
-            live: sender,
+            live: live.clone(),
         };
         let spread_at = watch::Sender::new(Instant::now());
         let events = Events {
@@ -365,6 +365,7 @@ impl Listener {
                 self.recent.changed().await.ok()?;
                 continue;
             };
+            let mut changes = tried.subscribe();
             let is_live = tokio::select! {
                 biased;
                 changed = self.recent.changed(), if *is_known => {
@@ -372,9 +373,11 @@ impl Listener {
                     false
                 }
                 // Nodes that are not reached by the deadline are followed later.
-                _ = timeout_at(*by, tried.wait_for(|tried| tried >= version)) => true,
+                _ = timeout_at(*by, changes.wait_for(|tried| tried >= version)) => true,
             };
             if is_live {
+                // A node that is reached from now on has published events that this subscriber missed.
+                tried.send_modify(|tried| *tried = (*tried).max(*version));
                 if !*is_known {
                     // The subscriber missed the events since it disconnected, but misses none from
                     // here on.
