@@ -170,6 +170,15 @@ pub fn better_node_for_restore<'a>(
     database: &Name,
     me: NodeId,
 ) -> Option<(&'a Name, NodeId)> {
+    if started(view, app).next().is_none() {
+        // A full restore has written all files to one node, and no in-sync set says so yet.
+        let record = view.app(app)?;
+        let seeded = record.moved.map(|it| it.to.0).filter(|node| *node != me)?;
+        let is_eligible =
+            explain(view, app).iter().any(|it| it.node == seeded && it.score.is_some());
+        let other = record.definition.database.keys().find(|it| *it != database)?;
+        return is_eligible.then_some((other, seeded));
+    }
     let others: Vec<_> = started(view, app).filter(|it| it.database != database).collect();
     let best = best_node(view, app, &others)?;
     // A node that has just started may not have announced itself yet.
@@ -203,12 +212,29 @@ impl<'a> Split<'a> {
             it.in_sync().find(|node| it.is_current_on(*node) && has_file(*node))
         };
         let is_complete = |node| count_current(&all, node) == all.len();
-        if all.first()?.in_sync().any(is_complete) || all.iter().any(|it| holder(it).is_none()) {
+        let complete: Vec<_> = all.first()?.in_sync().filter(|node| is_complete(*node)).collect();
+        if !complete.is_empty() {
+            return Split::of_unused(view, app, &complete);
+        }
+        if all.iter().any(|it| holder(it).is_none()) {
             return None;
         }
         let to = best_node(view, app, &all)?;
         let missing = all.iter().find(|it| !it.is_current_on(to))?;
         Some(Split { database: missing.database, from: holder(missing)?, to })
+    }
+
+    /// Looks for a database that the program has never used, and that is on none of the nodes that
+    /// have all of its `others`.
+    fn of_unused(view: &'a View, app: &'a Name, others: &[NodeId]) -> Option<Split<'a>> {
+        let names = view.app(app)?.definition.database.keys();
+        names.filter(|name| view.synced(app, name).is_none()).find_map(|database| {
+            let replicas = Replicas::of(view, app, database);
+            let is_absent = |node: &NodeId| replicas.report(*node).is_some_and(|it| it.absent);
+            let is_usable = |it: &CopyReport| !it.absent && !it.reading && it.why.is_empty();
+            let (from, _) = view.copies(app, database).find(|(_, report)| is_usable(report))?;
+            others.iter().all(is_absent).then_some(Split { database, from, to: others[0] })
+        })
     }
 }
 
@@ -216,7 +242,7 @@ impl<'a> Split<'a> {
 mod tests {
     use super::*;
     use crate::definition::{Database, Definition};
-    use crate::record::{App, Key, Table, encode};
+    use crate::record::{App, Key, Moved, Table, encode};
     use crate::words::Span;
 
     const NODES: [NodeId; 3] = [NodeId([1; 32]), NodeId([2; 32]), NodeId([3; 32])];
@@ -261,6 +287,36 @@ mod tests {
             assert!(shared == 0 || shared & bit(node) != 0, "{sets:?}");
             assert!(shared & bit(me) == 0 || node == me, "{sets:?}");
         }
+    }
+
+    #[test]
+    fn databases_from_a_full_restore_stay_together_before_their_first_use() {
+        let (app, databases) = names();
+        let [first, second, _] = NODES;
+        let mut view = view_of([1; 3]);
+        let put = |view: &mut View, key: Key, value: &[u8]| {
+            view.take(key.text().as_bytes(), Some(value));
+        };
+        let set_key = |database: &Name| Key::Database(app.clone(), database.clone());
+        for database in &databases {
+            view.take(set_key(database).text().as_bytes(), None);
+        }
+        let moved = Some(Moved { to: Id(first), at: 1 });
+        let record = App { moved, ..view.app(&app).unwrap().clone() };
+        put(&mut view, Key::App(app.clone()), &encode(&record));
+        let [a, b, _] = &databases;
+        assert_eq!(better_node_for_restore(&view, &app, a, second), Some((b, first)));
+        assert_eq!(better_node_for_restore(&view, &app, a, first), None);
+
+        // While that node is down, the restore is accepted, and the status then names the remedy.
+        view.take(Key::Up(first).text().as_bytes(), None);
+        assert_eq!(better_node_for_restore(&view, &app, a, second), None);
+        let synced = Synced { token: 1, primary: Id(second), members: [Id(second)].into() };
+        put(&mut view, set_key(a), &encode(&synced));
+        put(&mut view, Key::Up(first), b"{}");
+        put(&mut view, Key::Copy(app.clone(), b.clone(), first), b"{}");
+        put(&mut view, Key::Copy(app.clone(), b.clone(), second), br#"{"absent":true}"#);
+        assert_eq!(Split::of(&view, &app), Some(Split { database: b, from: first, to: second }));
     }
 
     #[test]

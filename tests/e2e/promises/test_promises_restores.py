@@ -39,6 +39,12 @@ class Restores(Case):
         newer.run("secret", "set", "KEY", input="value")
         self.await_ready(newer)
 
+        newer.stop()
+        max((snapshots / "shop/backups").iterdir()).write_bytes(b"damaged")
+        damaged = self.node("damaged", "--apps")
+        self.assertRegex(damaged.run("backup", "restore", backups), "may have newer data.*is damaged")
+        self.assertEqual(status(damaged)["state"], "stopped")
+
     def test_a_restore_names_the_settings_that_it_reverts_and_spares_another_cluster(self) -> None:
         (node,) = self.cluster("a", "--apps")
         database = f'database.main = {{ path = "{self.directory}/main.db", copies = 1 }}'

@@ -30,6 +30,16 @@ pub struct Listing {
     pub damaged: Vec<String>,
 }
 
+impl Listing {
+    /// Returns the id of the latest backup, if its manifest is damaged.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn damaged_latest(&self) -> Option<&String> {
+        let readable = self.backups.last();
+        self.damaged.last().filter(|id| readable.is_none_or(|readable| readable.id < **id))
+    }
+}
+
 impl Repository {
     /// Opens a repository for reading.
     ///

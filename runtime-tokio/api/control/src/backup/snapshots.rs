@@ -112,7 +112,7 @@ pub(super) fn shipped_ms(snapshot: &BackupDoc) -> u64 {
     snapshot.increments.map_or(snapshot.created_ms, |it| it.until_ms)
 }
 
-/// Returns the snapshot of an application that has the newest data.
+/// Returns the snapshot of an application that has the newest data. Fails if that may be a damaged one.
 pub(super) async fn newest(settings: Snapshots, name: Name) -> Result<Option<BackupDoc>, Failure> {
     let lookup = async {
         let destination = off_runtime(move || Destination::at(settings, &name)).await?;
@@ -121,6 +121,9 @@ pub(super) async fn newest(settings: Snapshots, name: Name) -> Result<Option<Bac
             opened => opened?,
         };
         let listing = repository.list().await.map_err(failure)?;
+        if let Some(id) = listing.damaged_latest() {
+            return Err(Failure::storage(format!("the latest, {id}, is damaged")));
+        }
         let all = increments::describe(&repository, &listing).await?;
         Ok(all.into_iter().max_by_key(shipped_ms))
     };

@@ -22,9 +22,7 @@ use crate::protocol::{Code, Failure};
 /// the location has backups of several meshes.
 pub fn latest(listing: &Listing) -> Result<&Manifest, Failure> {
     let newest = listing.backups.last();
-    if let Some(id) =
-        listing.damaged.last().filter(|id| newest.is_none_or(|newest| newest.id < **id))
-    {
+    if let Some(id) = listing.damaged_latest() {
         let message =
             format!("the latest backup, {id}, is damaged: choose an earlier one with --id");
         return Err(Failure::new(Code::Storage, message));
