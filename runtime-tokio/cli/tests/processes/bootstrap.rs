@@ -178,6 +178,15 @@ async fn a_join_token_is_reusable_until_it_expires_or_is_revoked() {
         ["up", "--listen", "127.0.0.1:0", "--join", &seed, "--secret-file", file.to_str().unwrap()];
     let new = TestNode::new().run(&args);
     assert!(new.code == 2 && new.err.contains("does not exist"), "{new:?}");
+
+    // A node with data is refused before the mesh admits it.
+    let secret = hosts.file(&create(&[]));
+    let used = TestNode::new();
+    used.run(&["put", "colour", "green"]).ok();
+    let refusal = used.run(&[&args[..6], &[secret.to_str().unwrap()]].concat()).refused(4);
+    assert!(refusal.contains("already has a store with data"), "{refusal}");
+    assert_eq!(nodes[0].status()["members"].as_array().unwrap().len(), 5);
+
     later[0].start_with(&["--join", &seed, "--secret-file", file.to_str().unwrap()]);
     assert!(later[0].status()["joining"].is_null());
     roles(&nodes[0], [3, 1]).await;

@@ -129,11 +129,12 @@ async fn join(hosted: &Hosted, ticket: &str) -> Result<(), Failure> {
         }
         // A founder that was restored from its key counts as alone until it has synced the members.
         Err(NodeError::Join(JoinError::AlreadyJoined)) => Ok(()),
-        Err(NodeError::Join(JoinError::HasEntries { .. })) => Err(Failure::refused(format!(
-            "cannot join: {} already has a store with data. Start with an empty data \
-                 directory, or without --join",
-            hosted.data.display()
-        ))),
+        Err(NodeError::Join(JoinError::HasEntries { .. })) => {
+            let me = hosted.node.id().short().to_string();
+            let more =
+                format!(". The mesh has admitted this node: run `quorate remove {me}` there");
+            Err(state::has_data(&hosted.data, &more))
+        }
         Err(error) => Err(node_failure(error)),
     }
 }

@@ -29,7 +29,20 @@ pub async fn open(
     if let Some(why) = config.missing_secret.as_ref().filter(|_| stage != Stage::Done) {
         return Err(Failure::usage(format!("cannot join: {why}")));
     }
+    // A seed admits a node before that sees its ticket, and would then wait for it forever.
+    if stage == Stage::Alone && !config.bootstrap && node.quick_status().await?.node.held > 0 {
+        return Err(has_data(data, ""));
+    }
     Ok(Joining::new(node.id(), config, stage, streams))
+}
+
+/// Returns the refusal to join with a store that has entries. `more` is appended to its advice.
+pub(super) fn has_data(data: &Path, more: &str) -> Failure {
+    Failure::refused(format!(
+        "cannot join: {} already has a store with data. Start with an empty data directory, or \
+         without --join{more}",
+        data.display()
+    ))
 }
 
 pub(super) async fn read(node: &Node, data: &Path) -> Result<Stage, Failure> {
