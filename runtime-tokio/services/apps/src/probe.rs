@@ -168,15 +168,15 @@ impl Probe {
             "GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: quorate\r\nConnection: close\r\n\r\n"
         );
         let mut status = None;
-        let mut is_delimited = false;
+        let mut is_unfinished = false;
         let exchange = async {
             let mut stream = self.connect(loopback, port).await?;
             stream.write_all(request.as_bytes()).await?;
-            read_response(stream, &mut status, &mut is_delimited).await
+            read_response(stream, &mut status, &mut is_unfinished).await
         };
         let ended = timeout_at(deadline, exchange).await;
         match (status, ended) {
-            (Some(200..400), Err(_)) if is_delimited => {
+            (Some(200..400), Err(_)) if is_unfinished => {
                 Err("did not finish its answer in time".to_owned())
             }
             (Some(200..400), _) => Ok(()),
@@ -189,13 +189,14 @@ impl Probe {
 }
 
 /// Reads a response to its end, so that the server does not see a broken connection. Sets `status`
-/// as soon as it is known, and `is_delimited` if the response says where its body ends.
+/// as soon as it is known, and `is_unfinished` while a body that it has promised is outstanding. A
+/// chunked body may be an endless stream, so its first chunk is enough.
 ///
 /// hyper would fail checks that are served by a script, which may print only a status line.
 async fn read_response(
     stream: TcpStream,
     status: &mut Option<u16>,
-    is_delimited: &mut bool,
+    is_unfinished: &mut bool,
 ) -> io::Result<()> {
     let mut response = BufReader::new(stream.take(MAX_RESPONSE_BYTES));
     let (mut line, mut length) = (Vec::new(), MAX_RESPONSE_BYTES);
@@ -220,7 +221,7 @@ async fn read_response(
             }
             if let Some(value) = header.strip_prefix("content-length:") {
                 length = value.trim().parse().unwrap_or(length);
-                *is_delimited = true;
+                *is_unfinished = true;
             }
             is_chunked |= header.starts_with("transfer-encoding:") && header.ends_with("chunked");
         }
@@ -231,7 +232,7 @@ async fn read_response(
     if !is_chunked {
         return copy(&mut response.take(length), &mut sink()).await.map(drop);
     }
-    *is_delimited = true;
+    *is_unfinished = true;
     loop {
         line.clear();
         response.read_until(b'\n', &mut line).await?;
@@ -240,6 +241,7 @@ async fn read_response(
             u64::from_str_radix(size.split(';').next().unwrap_or("").trim(), 16).unwrap_or(0);
         // A line break follows each chunk, also the last one, which is empty.
         copy(&mut (&mut response).take(size.saturating_add(2)), &mut sink()).await?;
+        *is_unfinished = false;
         if size == 0 {
             return Ok(());
         }
@@ -345,6 +347,31 @@ mod tests {
         let mut probe = http(port);
         let both = timeout(LONG, async { tokio::join!(probe.check(2 * LONG), serve) });
         assert_eq!(both.await.unwrap().0, Ok(()));
+    }
+
+    /// The clock is paused once the response is sent, and then advances to the check's deadline.
+    #[tokio::test]
+    async fn a_stream_passes_but_a_hung_body_does_not() {
+        let (listener, port) = listen("127.0.0.1").await;
+        for (rest, passes) in [
+            ("Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n", true),
+            ("\r\nok", true),
+            ("Transfer-Encoding: chunked\r\n\r\n", false),
+            ("Content-Length: 80\r\n\r\nok", false),
+        ] {
+            let serve = async {
+                let mut stream = accept_request(&listener).await;
+                stream.write_all(format!("HTTP/1.1 200 OK\r\n{rest}").as_bytes()).await.unwrap();
+                tokio::time::pause();
+                // Without an earlier timer, the clock could reach the deadline before the read.
+                tokio::time::sleep(LONG / 2).await;
+                stream
+            };
+            let mut probe = http(port);
+            let (result, _open) = tokio::join!(probe.check(LONG), serve);
+            tokio::time::resume();
+            assert_eq!(result.is_ok(), passes, "{rest:?}: {result:?}");
+        }
     }
 
     /// Only Linux has several loopback addresses by default.
