@@ -78,15 +78,18 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
     let runs_here = |shop: &Shop| shop.running.keys().any(|other| is_same_zone(host, *other));
     let (was_running, starts) = (runs_here(&world.shop.borrow()), world.shop.borrow().starts);
     let is_restore = matches!(action, A::RestoreFile | A::RestoreTime | A::RestoreBackup);
-    let is_mistake = matches!(
-        action,
-        A::Drain(_)
-            | A::Cordon(_)
-            | A::Remove
-            | A::Part
-            | A::Rollback
-            | A::Apply(Definition::WrongPath | Definition::WrongProgram | Definition::WrongOnTrial)
-    );
+    let was_cordoned = world.notes.borrow().cordoned.clone();
+    let is_mistake = match action {
+        // Two nodes are enough for the program and its replica.
+        A::Drain(node) | A::Cordon(node) => {
+            let cordoned = &mut world.notes.borrow_mut().cordoned;
+            cordoned.insert(node);
+            cordoned.len() > 1
+        }
+        A::Remove | A::Part | A::Rollback => true,
+        A::Apply(version) => !matches!(version, Definition::Correct | Definition::Changed),
+        _ => false,
+    };
     let was_healthy = was_running && {
         let notes = world.notes.borrow();
         !notes.has_mistake && !notes.has_lost_redundancy
@@ -117,6 +120,13 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
     if output.is_refused() && change.is_alone() {
         world.shop.borrow_mut().is_excused = was_excused;
         world.notes.borrow_mut().has_mistake = had_mistake;
+        world.notes.borrow_mut().cordoned = was_cordoned;
+    }
+    if let A::Uncordon(node) = action
+        && output.is_ok()
+        && change.is_alone()
+    {
+        world.notes.borrow_mut().cordoned.remove(&node);
     }
     // A complete restore leaves no row without its file.
     if (output.is_refused() || (output.is_ok() && is_restore)) && change.is_alone() {
@@ -140,7 +150,9 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
     };
     let has_effect = |shop: &Shop| match action {
         A::Stop | A::Remove => !runs_here(shop) || world.notes.borrow().has_lost_redundancy,
-        A::Drain(node) => !shop.running.contains_key(&node),
+        A::Drain(node) => {
+            !shop.running.contains_key(&node) && (!was_running || !can_run() || runs_here(shop))
+        }
         A::Rollback => is_changed,
         A::Apply(Definition::WrongOnTrial) if was_healthy && !was_excused => {
             runs_here(shop) && shop.starts > starts

@@ -102,6 +102,18 @@ async fn transfer_leader(world: &World, host: Host, node: Host) {
     }
 }
 
+/// Types `cluster init`. On a host that was removed, that founds a cluster with a registry of its own.
+pub async fn init(world: &World, host: Host, line: &str) {
+    let is_first = world.notes.borrow_mut().own_clusters.insert(host);
+    if world.run(host, line).await.is_refused() && is_first {
+        world.notes.borrow_mut().own_clusters.remove(&host);
+    }
+}
+
+fn has_own_cluster(world: &World, host: Host) -> bool {
+    world.notes.borrow().own_clusters.contains(&host)
+}
+
 async fn put(world: &World, host: Host) {
     let key = format!("{PREFIX}{}", world.unique());
     let is_written = if etcd::is_next(world) {
@@ -110,7 +122,7 @@ async fn put(world: &World, host: Host) {
     } else {
         world.run(host, &format!("reg put {key} v")).await.is_ok()
     };
-    if is_written {
+    if is_written && !has_own_cluster(world, host) {
         world.registry.borrow_mut().acknowledge(&key, Some("\"v\"".to_owned()));
     }
 }
@@ -124,7 +136,7 @@ async fn get(world: &World, host: Host, choice: usize) {
     };
     require!(
         Durability,
-        !is_missing || !world.registry.borrow().expects(&key),
+        !is_missing || has_own_cluster(world, host) || !world.registry.borrow().expects(&key),
         "{} does not find `{key}`",
         HOSTS[host]
     );
@@ -138,7 +150,7 @@ async fn delete(world: &World, host: Host, choice: usize) {
     } else {
         world.run(host, &format!("reg delete {key}")).await.is_ok()
     };
-    if is_deleted {
+    if is_deleted && !has_own_cluster(world, host) {
         world.registry.borrow_mut().acknowledge(&key, None);
     }
 }

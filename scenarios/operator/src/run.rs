@@ -74,6 +74,9 @@ async fn join(tasks: &mut Vec<JoinHandle<()>>) {
 
 async fn perform(world: Rc<World>, host: Host, action: Action) {
     match action {
+        Action::Type(line) if line.starts_with("cluster init") => {
+            cluster::init(&world, host, &line).await;
+        }
         Action::Type(line) => drop(world.run_with(host, &line, Vec::new(), GLANCE).await),
         Action::Store(action) => stores::perform(&world, host, action).await,
         Action::Cluster(action) => cluster::perform(&world, host, action).await,

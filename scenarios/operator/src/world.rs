@@ -91,8 +91,12 @@ pub struct Notes {
     pub is_busy: u64,
     /// Whether a command on members or on `shop` had an unknown outcome, and may still take effect.
     pub is_uncertain: bool,
-    /// Whether `shop` may be unable to run because of a mistake, such as a wrong path or a drained node.
+    /// Whether `shop` may be unable to run because of a mistake, such as a wrong path or two drained nodes.
     pub has_mistake: bool,
+    /// The nodes that may be cordoned or drained.
+    pub cordoned: BTreeSet<Host>,
+    /// The hosts that may have founded another cluster, which the recovery dissolves.
+    pub own_clusters: BTreeSet<Host>,
     /// The ids of nodes that will never return.
     pub lost_nodes: BTreeSet<String>,
     /// The last restore from a backup, in case it has to be repeated.
@@ -237,6 +241,7 @@ impl World {
         let (code, state) = (process.wait().await, process.state.take());
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         let output = Output { code, stdout: text(&state.stdout), stderr: text(&state.stderr) };
+        tracing::debug!(host = HOSTS[host], line, code, output.stdout, "a command ends");
         let is_silent = output.stdout.is_empty() && output.stderr.is_empty();
         require!(
             Effect,
