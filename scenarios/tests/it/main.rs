@@ -9,6 +9,10 @@ mod mirror_limits;
 mod seeds;
 mod thousands;
 
+/// Simulations allocate often, and this allocator is faster than the system's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The library's private modules that have unit tests. Only these are compiled a second time.
 #[path = "../../src/mesh"]
 #[allow(dead_code, reason = "the library uses the rest")]

@@ -1,6 +1,6 @@
 //! Checks a mesh of 1,000 sparsely linked nodes against the figures in `docs/measurements.md`.
 //! `QUORATE_NODES=10000 cargo test --release -p quorate-scenarios --test it thousands --
-//! --nocapture` uses another number of nodes and prints the figures. `QUORATE_SEED` overrides the
+//! --ignored --nocapture` uses another number of nodes and prints the figures. `QUORATE_SEED` overrides the
 //! seed, which is 1 by default.
 
 use quorate_core::overlay::LINKS;
@@ -8,6 +8,7 @@ use quorate_scenarios::{Phase, thousands};
 use quorate_sim::{Ratio, Sim};
 
 #[test]
+#[ignore = "takes most of a minute: the suite `large-mesh` runs it"]
 fn thousands_get_every_entry_once_and_soon() {
     let (nodes, seed) = (number("QUORATE_NODES", 1_000), number("QUORATE_SEED", 1));
     let (crowd, plan) = thousands(nodes as usize, seed);

@@ -138,6 +138,7 @@ pub(crate) fn conditions(cx: &Context) -> Result {
 }
 
 pub(crate) fn large_mesh(cx: &Context) -> Result {
+    test(cx, "-p quorate-scenarios --test it", &["--ignored", "thousands::"])?;
     test(cx, "--test processes", &["--ignored", "large::"])
 }
 
