@@ -392,11 +392,10 @@ impl System for Mirrors {
             .and_then(|party| party.mirror.books())
             .map_or_else(SortedSet::new, |books| books.stores().map(|(store, _)| *store).collect());
         // A shelved store that is no longer in the accounts was about to be removed.
-        self.disks
-            .retain(|(at, store), shelf| *at != node || !shelf.aside || known.contains(store));
+        self.disks.retain(|(at, store), copy| *at != node || !copy.aside || known.contains(store));
         let existing = self.disks.iter().filter(|((at, _), _)| *at == node);
         let existing: Vec<(Hash, u64)> =
-            existing.map(|((_, store), shelf)| (*store, shelf.bytes)).collect();
+            existing.map(|((_, store), copy)| (*store, copy.bytes)).collect();
         for (store, bytes) in existing {
             let founding = self.foundings().find(|founding| founding.store() == store);
             let founding = founding.expect("a store on disk should have a known genesis record");
@@ -496,21 +495,21 @@ impl System for Mirrors {
                 // The accounts may lag behind the disk, which accepts only what fits.
                 let room = self.terms.quota_bytes.saturating_sub(self.disk_bytes(node));
                 let new = StoredCopy { bytes: NEW_STORE_BYTES.min(room), ..StoredCopy::default() };
-                let shelf = self.disks.entry((node, founding.store())).or_insert(new);
-                if shelf.aside {
+                let copy = self.disks.entry((node, founding.store())).or_insert(new);
+                if copy.aside {
                     cx.mark("spared");
                 }
-                (shelf.aside, shelf.limit_bytes) = (false, limit_bytes);
+                (copy.aside, copy.limit_bytes) = (false, limit_bytes);
             }
             Event::Limit { store, limit_bytes } => {
-                if let Some(shelf) = self.disks.get_mut(&(node, store)) {
-                    shelf.limit_bytes = limit_bytes;
+                if let Some(copy) = self.disks.get_mut(&(node, store)) {
+                    copy.limit_bytes = limit_bytes;
                 }
             }
             Event::Shelve(store) => {
                 // The store may be missing if the mirror crashed just after creating it.
-                let shelf = self.disks.get_mut(&(node, store));
-                shelf.into_iter().for_each(|shelf| shelf.aside = true);
+                let copy = self.disks.get_mut(&(node, store));
+                copy.into_iter().for_each(|copy| copy.aside = true);
             }
             Event::Remove(store) => self.remove(node, store, cx),
             Event::Describe { ticket, store, .. } => self.survey(node, ticket, &store, cx),

@@ -522,8 +522,10 @@ where
                 self.outbox.closings.unlinked(&target.addr, reason);
                 self.outbox.on_dial_failed(&target, &error);
                 let expected = target.expected;
-                let in_vain = expected.filter(|peer| self.outbox.dials.is_unreachable(*peer));
-                if let Some(command) = in_vain.and_then(|peer| self.outbox.edge.unreachable(peer)) {
+                let unreachable = expected.filter(|peer| self.outbox.dials.is_unreachable(*peer));
+                if let Some(command) =
+                    unreachable.and_then(|peer| self.outbox.edge.unreachable(peer))
+                {
                     self.step(Input::Command(command));
                 }
             }

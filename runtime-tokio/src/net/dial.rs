@@ -282,9 +282,9 @@ impl Dials {
     pub(crate) fn is_unreachable(&self, peer: NodeId) -> bool {
         let mut entries =
             self.entries.values().filter(|entry| entry.known == Some(peer)).peekable();
-        let in_vain =
+        let has_failed =
             |entry: &DialEntry| entry.failures > 0 && entry.state != DialState::Linked(peer);
-        entries.peek().is_some() && entries.all(in_vain)
+        entries.peek().is_some() && entries.all(has_failed)
     }
 
     /// Schedules redials after the link to `peer`, which was up from `since`, has been lost.

@@ -7,7 +7,7 @@
 //! - [`settings`]: the file that defines the network, the maintainers and the action to run.
 //! - [`host`]: persists the machine's records and dispatches its events.
 //! - [`store`] and [`relay`]: the transports. The node's own store holds votes and reports, and
-//!   Nostr relays deliver and accept them. `hearing` tracks whether the transports have delivered
+//!   Nostr relays deliver and accept them. `backlog` tracks whether the transports have delivered
 //!   their backlog.
 //! - [`keys`]: the maintainers' keys, and the keys that nodes use with Nostr relays.
 //! - `executor`: fetches, runs and rolls back releases, using [`artifact`], `http` and [`command`].
@@ -318,7 +318,7 @@ impl TransportSetup<'_> {
         let by =
             [(settings.store, Transport::Store), (!settings.relays.is_empty(), Transport::Relays)];
         let by = by.into_iter().filter_map(|(carries, by)| carries.then_some(by));
-        let hearing = BacklogTracker::of(handle.clone(), by);
+        let backlog = BacklogTracker::of(handle.clone(), by);
         if !settings.relays.is_empty() {
             let (sender, incoming) = mpsc::channel(MAX_INCOMING);
             let follow = followed(handle).await?;
@@ -332,7 +332,7 @@ impl TransportSetup<'_> {
                 reports: reports.clone(),
                 ask_again: ask_again.clone(),
                 handle: handle.clone(),
-                hearing: hearing.clone(),
+                backlog: backlog.clone(),
                 stop: stop.clone(),
             };
             tasks.spawn(task::boxed(relays.serve()));
@@ -343,7 +343,7 @@ impl TransportSetup<'_> {
                 node,
                 network: settings.network.clone(),
                 handle: handle.clone(),
-                hearing,
+                backlog,
                 catch_up: CatchUp::begin(),
                 check_every: settings.check_every,
                 ask_again,

@@ -33,18 +33,18 @@ pub(super) struct Relays {
     /// changed.
     pub(super) ask_again: watch::Receiver<u64>,
     pub(super) handle: Handle<RolloutEdge>,
-    pub(super) hearing: BacklogTracker,
+    pub(super) backlog: BacklogTracker,
     pub(super) stop: CancellationToken,
 }
 
 impl Relays {
     /// Runs the transport until a stop is requested, then closes the connections.
     pub(super) async fn serve(self) {
-        let Relays { pool, incoming, key, mut reports, mut ask_again, handle, hearing, stop } =
+        let Relays { pool, incoming, key, mut reports, mut ask_again, handle, backlog, stop } =
             self;
         let bring = async {
             // This fails only when the state machine has stopped.
-            let _ = forward_events(&pool, incoming, &handle, &hearing).await;
+            let _ = forward_events(&pool, incoming, &handle, &backlog).await;
         };
         let publish = async {
             while let Some(publication) = next(&mut reports).await {
@@ -75,7 +75,7 @@ async fn forward_events(
     pool: &Pool,
     mut incoming: mpsc::Receiver<Incoming>,
     handle: &Handle<RolloutEdge>,
-    hearing: &BacklogTracker,
+    backlog: &BacklogTracker,
 ) -> Result<(), Stopped> {
     let mut unheard = pool.pending_backlogs();
     // The relays may have delivered their backlog already.
@@ -85,7 +85,7 @@ async fn forward_events(
             biased;
             changed = unheard.changed() => {
                 changed.map_err(|_| Stopped)?;
-                hearing.more(Transport::Relays).await?;
+                backlog.more(Transport::Relays).await?;
                 let all = unheard.borrow_and_update().is_empty();
                 // A relay leaves the set only after queuing its last event, so drain the queue
                 // first.
@@ -93,7 +93,7 @@ async fn forward_events(
                     handle.command(Command::Carried(event)).await?;
                 }
                 if all {
-                    hearing.caught_up(Transport::Relays).await?;
+                    backlog.caught_up(Transport::Relays).await?;
                 }
             }
             event = incoming.recv() => {

@@ -95,7 +95,7 @@ pub(super) struct StoreTransport {
     pub(super) node: Node,
     pub(super) network: String,
     pub(super) handle: Handle<RolloutEdge>,
-    pub(super) hearing: BacklogTracker,
+    pub(super) backlog: BacklogTracker,
     /// The progress of catching up with the store. The transport starts with a backlog.
     pub(super) catch_up: CatchUp,
     /// Interval at which votes are rescanned. A vote whose timestamp was in the future, or whose
@@ -196,7 +196,7 @@ impl StoreTransport {
     async fn on_vote_arriving(&mut self) -> Result<(), Broken> {
         let met = self.catch_up.alone && self.node.incoming().await?.members.1 > 0;
         if self.catch_up.since.is_none() || met {
-            self.hearing.more(Transport::Store).await?;
+            self.backlog.more(Transport::Store).await?;
             let now = Instant::now();
             self.catch_up.since = Some((now, now + BATCH_WINDOW));
             self.catch_up.alone = false;
@@ -219,7 +219,7 @@ impl StoreTransport {
         self.catch_up.alone = is_alone;
         if more || is_alone || others {
             if std::mem::replace(&mut self.catch_up.held, held) != held {
-                self.hearing.more(Transport::Store).await?;
+                self.backlog.more(Transport::Store).await?;
             }
             self.catch_up.since = Some((since, now + POLL_INTERVAL));
             return Ok(());
@@ -227,7 +227,7 @@ impl StoreTransport {
         self.rescan("maintainers").await?;
         self.rescan("signal").await?;
         self.catch_up = CatchUp { since: None, store, held, alone: false };
-        Ok(self.hearing.caught_up(Transport::Store).await?)
+        Ok(self.backlog.caught_up(Transport::Store).await?)
     }
 
     /// Passes all values of one kind to the state machine again.

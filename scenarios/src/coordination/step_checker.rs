@@ -71,7 +71,7 @@ pub(super) struct ClusterChecker {
     asking: RequestTracker,
     belonging: MembershipTracker,
     governing: LeaderTracker,
-    keeping: CompactionTracker,
+    compaction: CompactionTracker,
     watches: Watches,
     /// The membership before this step, and the index at which it took effect.
     members: (u64, Members),
@@ -88,7 +88,7 @@ pub(super) struct ClusterChecker {
 impl ClusterChecker {
     pub(super) fn new(config: Config) -> ClusterChecker {
         let (election_us, compaction) = (config.timing.election_us, CompactionTracker::new(config));
-        ClusterChecker { election_us, keeping: compaction, ..ClusterChecker::default() }
+        ClusterChecker { election_us, compaction, ..ClusterChecker::default() }
     }
 
     pub(super) fn verdict(&self, node: usize) -> Result<(), String> {
@@ -175,9 +175,9 @@ impl ClusterChecker {
     pub(super) fn has(&mut self, record: &Record) {
         self.belonging.has(record);
         match record {
-            Record::Log(log::Record::Entries { entries, .. }) => self.keeping.has(entries),
+            Record::Log(log::Record::Entries { entries, .. }) => self.compaction.has(entries),
             Record::Log(log::Record::Snapshot(checkpoint)) => {
-                checkpoint.tail.iter().for_each(|entries| self.keeping.has(entries));
+                checkpoint.tail.iter().for_each(|entries| self.compaction.has(entries));
             }
             _ => {}
         }
@@ -388,7 +388,7 @@ impl ClusterChecker {
         self.check_membership(step, cluster)?;
         self.check_requests(step, cluster)?;
         self.check_leader(step, cluster)?;
-        self.keeping.judge(step, cluster)?;
+        self.compaction.judge(step, cluster)?;
         self.watches(step, cluster)
     }
 
@@ -478,7 +478,7 @@ impl ClusterChecker {
             && (status.health, status.stands_aside)
                 == (self.health.unwrap_or(Health::Outside), cluster.stands_aside())
             && (status.oldest_revision, status.clock_ms) == (registry.oldest(), registry.clock_ms())
-            && counters.compactions == self.keeping.made
+            && counters.compactions == self.compaction.made
             && (status.keys, status.bytes) == registry.size()
             && (status.leases, status.names) == (registry.leases(), registry.names())
             && (status.watches, counters.forwarded) == (self.watches.len(), self.asking.forwarded)

@@ -12,7 +12,7 @@ use super::{ENTRY_BYTES, LATEST, LOOK_US, LossBehaviour, Mirrors, ProcessCommand
 impl Mirrors {
     /// Returns the total size of the stores on a mirror's disk.
     pub(super) fn disk_bytes(&self, mirror: usize) -> u64 {
-        self.disks.iter().filter(|((at, _), _)| *at == mirror).map(|(_, shelf)| shelf.bytes).sum()
+        self.disks.iter().filter(|((at, _), _)| *at == mirror).map(|(_, copy)| copy.bytes).sum()
     }
 
     /// Copies newly available entries to a mirror's disk, and reports each store's size.
@@ -29,20 +29,20 @@ impl Mirrors {
             });
             let room = self.terms.quota_bytes.saturating_sub(self.disk_bytes(mirror));
             let promised_entries = Self::entries_for(mirror, &store, &cx.view());
-            let Some(shelf) = self.disks.get_mut(&(mirror, store)) else { continue };
-            if shelf.aside {
+            let Some(copy) = self.disks.get_mut(&(mirror, store)) else { continue };
+            if copy.aside {
                 continue;
             }
-            if linked && shelf.limit_bytes.min(shelf.bytes + room) >= NEW_STORE_BYTES {
-                let most = shelf.limit_bytes.min(shelf.bytes + room);
+            if linked && copy.limit_bytes.min(copy.bytes + room) >= NEW_STORE_BYTES {
+                let most = copy.limit_bytes.min(copy.bytes + room);
                 let fits = most.saturating_sub(NEW_STORE_BYTES) / ENTRY_BYTES;
-                shelf.entries = length.min(shelf.entries + 8).min(fits).max(shelf.entries);
-                shelf.bytes = NEW_STORE_BYTES + shelf.entries * ENTRY_BYTES;
+                copy.entries = length.min(copy.entries + 8).min(fits).max(copy.entries);
+                copy.bytes = NEW_STORE_BYTES + copy.entries * ENTRY_BYTES;
             }
             // A liar may have spent its quota on invented stores.
             let honest = owner.is_some_and(|owner| !self.excused.contains(&owner));
-            let lacks = linked && honest && shelf.entries < length.min(promised_entries);
-            let (bytes, active) = (shelf.bytes, linked);
+            let lacks = linked && honest && copy.entries < length.min(promised_entries);
+            let (bytes, active) = (copy.bytes, linked);
             let promised = self
                 .promises
                 .iter()
@@ -78,7 +78,7 @@ impl Mirrors {
         cx: &mut HostCx<'_, Self>,
     ) {
         let chain = self.owner_of(store).map_or(&[][..], |owner| self.chain(owner));
-        let stored = self.disks.get(&(mirror, *store)).map_or(0, |shelf| shelf.entries);
+        let stored = self.disks.get(&(mirror, *store)).map_or(0, |copy| copy.entries);
         let lost =
             |position: &EntryPosition| position.seq > stored || self.is_lost(mirror, position.seq);
         if positions.iter().any(lost) && self.manner == LossBehaviour::Silent {
@@ -106,7 +106,7 @@ impl Mirrors {
         store: &Hash,
         cx: &mut HostCx<'_, Self>,
     ) {
-        let entries = self.disks.get(&(mirror, *store)).map_or(0, |shelf| shelf.entries);
+        let entries = self.disks.get(&(mirror, *store)).map_or(0, |copy| copy.entries);
         let chain = self.owner_of(store).map_or(&[][..], |owner| self.chain(owner));
         let tip = (entries as usize).checked_sub(1).and_then(|last| chain.get(last));
         let tips: Vec<Link> = tip.map(Entry::link).into_iter().collect();

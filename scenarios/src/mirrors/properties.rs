@@ -40,7 +40,7 @@ impl Mirrors {
             .collect();
         let on_disk = self.disks.iter().filter(|((at, _), _)| *at == mirror);
         let on_disk: SortedMap<Hash, (u64, bool)> =
-            on_disk.map(|((_, store), shelf)| (*store, (shelf.bytes, shelf.aside))).collect();
+            on_disk.map(|((_, store), copy)| (*store, (copy.bytes, copy.aside))).collect();
         if written == on_disk {
             return Ok(());
         }
@@ -80,8 +80,8 @@ impl Mirrors {
             let entries = entries.min(Self::entries_for(mirror, &store, view));
             let receipted =
                 side.and_then(|side| side.receipt.as_ref()).map(|receipt| receipt.entries);
-            let replica = self.disks.get(&(mirror, store)).filter(|shelf| !shelf.aside);
-            let stored = replica.map(|shelf| shelf.entries);
+            let replica = self.disks.get(&(mirror, store)).filter(|copy| !copy.aside);
+            let stored = replica.map(|copy| copy.entries);
             // A mirror keeps entries that it accepted under a larger quota.
             if stored < Some(entries) || receipted != stored || !leased {
                 return Err(format!(

@@ -28,15 +28,15 @@ fn held(mirrors: &Mirrors, node: usize, view: &View<'_, Mirrors>) -> Vec<(&'stat
         let owner = mirrors.owner_of(store);
         owner.map_or_else(|| format!("{store:?}"), |owner| format!("of {owner}"))
     };
-    let shelves = mirrors.disks.iter().filter(|((at, _), _)| *at == node);
-    let shelves = shelves.map(|((_, store), shelf)| {
-        let suffix = if shelf.aside { ", shelved" } else { "" };
-        format!("{}: {} entries{suffix}", owner(store), shelf.entries)
+    let copies = mirrors.disks.iter().filter(|((at, _), _)| *at == node);
+    let copies = copies.map(|((_, store), copy)| {
+        let suffix = if copy.aside { ", shelved" } else { "" };
+        format!("{}: {} entries{suffix}", owner(store), copy.entries)
     });
     let disk =
         format!("{} of {} MiB", mib(mirrors.disk_bytes(node)), mib(mirrors.terms.quota_bytes));
     let mut lines = vec![("disk", disk)];
-    lines.extend(some("stores", shelves.collect()));
+    lines.extend(some("stores", copies.collect()));
     let Some(books) = view.machine(node).and_then(|party| party.mirror.books()) else {
         return lines;
     };

@@ -169,8 +169,8 @@ async fn status(hosted: &Hosted, quick: bool) -> Result<crate::protocol::StatusD
 
 async fn peers(node: &Node, replies: &Replies) -> Result<(), Failure> {
     let (peers, metrics) = node.peers().await?;
-    let let_go = node.let_go().await?.into_iter().collect();
-    for peer in report::peers(peers, &let_go, &metrics) {
+    let disconnects = node.let_go().await?.into_iter().collect();
+    for peer in report::peers(peers, &disconnects, &metrics) {
         send(replies, Reply::Peer(Box::new(peer))).await?;
     }
     Ok(())

@@ -39,8 +39,8 @@ pub(crate) async fn assess(hosted: &Hosted, status: &StatusDoc) -> Result<Health
     problems.retain(|check| !check.ok || check.warning);
     problems.sort_by_key(|check| check.ok);
     let (peers, metrics) = hosted.node.peers().await.map_err(node_failure)?;
-    let let_go = hosted.node.let_go().await.map_err(node_failure)?.into_iter().collect();
-    let mut peers = report::peers(peers, &let_go, &metrics);
+    let disconnects = hosted.node.let_go().await.map_err(node_failure)?.into_iter().collect();
+    let mut peers = report::peers(peers, &disconnects, &metrics);
     // Why an earlier connection ended says nothing about a node that is up.
     peers.iter_mut().filter(|peer| peer.state == "open").for_each(|peer| peer.error = None);
     let cluster = hosted.node.cluster();

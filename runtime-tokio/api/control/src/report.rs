@@ -174,7 +174,7 @@ fn state(state: State) -> &'static str {
 /// every configured address that leads to no known node.
 pub(super) fn peers(
     peers: Vec<PeerStatus>,
-    let_go: &BTreeMap<NodeId, Disconnect>,
+    disconnects: &BTreeMap<NodeId, Disconnect>,
     metrics: &Metrics,
 ) -> Vec<PeerDoc> {
     let mut known: BTreeSet<NodeId> = peers.iter().map(|peer| peer.node).collect();
@@ -190,13 +190,13 @@ pub(super) fn peers(
                 | Disconnect::Refusals(_)
         )
     };
-    let refused = let_go.iter().filter(|(_, why)| is_refusal(why)).map(|(node, _)| *node);
+    let refused = disconnects.iter().filter(|(_, why)| is_refusal(why)).map(|(node, _)| *node);
     let offenders = metrics.connections.iter().filter(|(_, it)| it.offences != [0; 3]);
     let others: BTreeSet<NodeId> = refused.chain(offenders.map(|(node, _)| *node)).collect();
     let others =
-        others.difference(&known).map(|node| former_peer(*node, let_go.get(node), metrics));
+        others.difference(&known).map(|node| former_peer(*node, disconnects.get(node), metrics));
     let peers = peers.into_iter().map(|one| {
-        let why = let_go.get(&one.node);
+        let why = disconnects.get(&one.node);
         peer(one, why, metrics)
     });
     peers.chain(others).chain(nobody.into_iter().map(unreached)).collect()
@@ -248,7 +248,7 @@ pub(crate) async fn cluster_members(
     cluster.members
 }
 
-fn peer(peer: PeerStatus, let_go: Option<&Disconnect>, metrics: &Metrics) -> PeerDoc {
+fn peer(peer: PeerStatus, disconnect: Option<&Disconnect>, metrics: &Metrics) -> PeerDoc {
     let state = match (peer.open, peer.health) {
         (true, Some(detector::Status::Suspect)) => "silent",
         (true, _) => "open",
@@ -281,7 +281,7 @@ fn peer(peer: PeerStatus, let_go: Option<&Disconnect>, metrics: &Metrics) -> Pee
         bytes_in: traffic.bytes_in,
         bytes_out: traffic.bytes_out,
         carried: carried(&connection),
-        error: failed.or(let_go.map(ToString::to_string)),
+        error: failed.or(disconnect.map(ToString::to_string)),
         trees_in: peer.news.parent_of as u64,
         trees_out: peer.news.child_of as u64,
         offences: offences(&connection, peer.news.unkept),

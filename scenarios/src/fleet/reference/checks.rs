@@ -429,9 +429,9 @@ impl RolloutChecker {
             return;
         };
         let id = proposal.id();
-        let (over, hindrance) = (self.is_over(id), self.blocker(id, self.now));
+        let (over, blocker) = (self.is_over(id), self.blocker(id, self.now));
         let ends = self.is_to_blame(proposal.artifact) || self.is_too_late(&proposal);
-        let may = !over && hindrance.is_none() && (ends || self.is_its_turn(id));
+        let may = !over && blocker.is_none() && (ends || self.is_its_turn(id));
         // Another release may still be running on other nodes.
         let others = HEARD_US + 2 * self.config.timeout_us;
         let others = if self.releases.len() > 1 { others } else { 0 };
@@ -444,10 +444,10 @@ impl RolloutChecker {
         self.late(COUNTS, wrong, 0);
         let stale = quorum.stands_still_at(id).is_some() && !self.is_stalled(id);
         self.late(FALSE_STALL, stale, 0);
-        let vain = !over && hindrance.is_none() && self.is_stalled(id);
+        let is_stuck = !over && blocker.is_none() && self.is_stalled(id);
         self.late(
             STALL_UNREPORTED,
-            vain && (quorum.stands_still_at(id).is_none() || self.told.2 != Some(id)),
+            is_stuck && (quorum.stands_still_at(id).is_none() || self.told.2 != Some(id)),
             0,
         );
     }

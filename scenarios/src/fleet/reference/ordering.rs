@@ -69,7 +69,7 @@ impl RolloutChecker {
             return 0;
         }
         let waves = self.waves(before);
-        let let_go = |node: &&NodeId| passed_us < HEARD_US || waves[0].contains(node);
-        nodes.iter().filter(let_go).filter(|node| self.report(before, node).is_none()).count()
+        let is_released = |node: &&NodeId| passed_us < HEARD_US || waves[0].contains(node);
+        nodes.iter().filter(is_released).filter(|node| self.report(before, node).is_none()).count()
     }
 }

@@ -208,12 +208,12 @@ impl ConnectionModel {
             self.should.insert(ConnectionEvent::Refusal(peer, reason));
         }
         let VolatileState {
-            greeted, disconnect_counts: counts, recent_disconnects: let_go, ..
+            greeted, disconnect_counts: counts, recent_disconnects: recent, ..
         } = &mut self.life;
         greeted.remove(&peer);
         *counts.entry(reason).or_default() += 1;
-        let_go.retain(|(other, ..)| *other != peer);
-        let_go.push((peer, reason, env.wall()));
-        let_go.drain(..let_go.len().saturating_sub(RECENT_DISCONNECTS));
+        recent.retain(|(other, ..)| *other != peer);
+        recent.push((peer, reason, env.wall()));
+        recent.drain(..recent.len().saturating_sub(RECENT_DISCONNECTS));
     }
 }

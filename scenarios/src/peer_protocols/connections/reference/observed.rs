@@ -110,7 +110,7 @@ impl ConnectionModel {
         let VolatileState {
             open,
             disconnect_counts: disconnects,
-            recent_disconnects: let_go,
+            recent_disconnects: recent,
             say_removed,
             ..
         } = &self.life;
@@ -120,11 +120,11 @@ impl ConnectionModel {
             *disconnects,
             "the disconnect counts by reason must match the model"
         );
-        for since in [WallTime::ZERO].into_iter().chain(let_go.last().map(|it| it.2)) {
-            let should = let_go.iter().filter(|it| it.2 >= since).map(|it| (it.0, it.1));
+        for since in [WallTime::ZERO].into_iter().chain(recent.last().map(|it| it.2)) {
+            let should = recent.iter().filter(|it| it.2 >= since).map(|it| (it.0, it.1));
             assert!(
                 node.let_go(since).eq(should),
-                "the recent disconnects must match the model: expected {let_go:?}"
+                "the recent disconnects must match the model: expected {recent:?}"
             );
         }
         let counts = |peer: &NodeId| !self.members.contains_key(peer) || self.may_hold(*peer);
