@@ -238,15 +238,22 @@ impl FromStr for Ready {
         };
         ready.ok_or_else(|| {
             // A URL can have a password before its host, and a token in its query.
-            let text =
+            let shown =
                 text.rsplit('@').next().and_then(|it| it.split('?').next()).unwrap_or_default();
-            Wrong(format!(
-                "`{}` is not a valid readiness check: use `started`, `notify`, `tcp:8080` or \
-                 `http://127.0.0.1:8080/health`, on the program's own machine and without a login",
-                text.escape_debug()
-            ))
+            let advice = if text.starts_with("http://") && !is_plain(text) {
+                "percent-encode spaces, `#` and characters outside ASCII, also in its query"
+            } else {
+                "use `started`, `notify`, `tcp:8080` or `http://127.0.0.1:8080/health`, on the \
+                 program's own machine and without a login"
+            };
+            Wrong(format!("`{}` is not a valid readiness check: {advice}", shown.escape_debug()))
         })
     }
+}
+
+/// Returns whether `text` can be sent in a request line as it is.
+fn is_plain(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#')
 }
 
 fn http(rest: &str) -> Option<Ready> {
@@ -256,9 +263,8 @@ fn http(rest: &str) -> Option<Ready> {
         _ => (authority, 80),
     };
     let own = matches!(host, "localhost" | "127.0.0.1" | "[::1]");
-    let plain = path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
     let path = if path.is_empty() { "/" } else { path };
-    (own && plain && port > 0)
+    (own && is_plain(path) && port > 0)
         .then(|| Ready::Http { address: format!("{host}:{port}"), path: path.into() })
 }
 
@@ -356,7 +362,7 @@ mod tests {
         for bad in ["", "Shop", "-a", "a-", "a/b", "sh op", &"a".repeat(64)] {
             assert!(bad.parse::<Name>().unwrap_err().0.contains("not a valid name"), "{bad}");
         }
-        for bad in ["", "3", "3 s", "s", "99999999999999999999s", "-1s", "9999999999999999h"] {
+        for bad in ["", "3", "3 0s", "s", "99999999999999999999s", "-1s", "9999999999999999h"] {
             assert!(bad.parse::<Span>().unwrap_err().0.contains("not a valid duration"), "{bad}");
         }
         let elsewhere = [

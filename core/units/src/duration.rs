@@ -13,7 +13,8 @@ const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 const NANOS_PER_MS: u64 = 1_000_000;
 
-/// Parses a duration such as `500ms`, `1.5s` or `1h30m` into milliseconds.
+/// Parses a duration such as `500ms`, `1.5s` or `1h30m` into milliseconds. It also reads what
+/// [`format_millis`] writes.
 ///
 /// # Errors
 ///
@@ -62,7 +63,7 @@ fn sum_of_terms(mut text: &str) -> Result<Product, Cause> {
     loop {
         let (number, remainder) = Decimal::split(text)?;
         let unit_end = remainder.find(is_numeric).unwrap_or(remainder.len());
-        let term = number.times(unit_nanos(&remainder[..unit_end])?)?;
+        let term = number.times(unit_nanos(remainder[..unit_end].trim_matches(' '))?)?;
         sum.value = sum.value.checked_add(term.value).ok_or(Cause::TooLarge)?;
         sum.is_exact &= term.is_exact;
         text = &remainder[unit_end..];
@@ -79,9 +80,9 @@ fn unit_nanos(unit: &str) -> Result<u64, Cause> {
         "us" | "\u{b5}s" | "\u{3bc}s" => Ok(1_000),
         "ms" => Ok(NANOS_PER_MS),
         "s" => Ok(SECOND_MS * NANOS_PER_MS),
-        "m" => Ok(MINUTE_MS * NANOS_PER_MS),
+        "m" | "min" => Ok(MINUTE_MS * NANOS_PER_MS),
         "h" => Ok(HOUR_MS * NANOS_PER_MS),
-        "d" => Ok(DAY_MS * NANOS_PER_MS),
+        "d" | "day" | "days" => Ok(DAY_MS * NANOS_PER_MS),
         _ => Err(Cause::Syntax),
     }
 }

@@ -30,6 +30,8 @@ fn durations_are_parsed() {
         ("1.5000000000000000000000000000000000000000000d", 129_600_000),
         ("1h30m", 5_400_000),
         ("1d1h1m1s1ms", 90_061_001),
+        ("1 h 30 min", 5_400_000),
+        ("1 day", 86_400_000),
         ("2000us", 2),
         ("18446744073709551615ms", u64::MAX),
     ] {
@@ -42,7 +44,7 @@ fn durations_are_parsed() {
 #[test]
 fn invalid_durations_are_refused() {
     for (cause, texts) in [
-        (MALFORMED, &["", "s", ".s", "-1s", "+1s", "3 s", "1m30", "1..5s", "1.2.3s"][..]),
+        (MALFORMED, &["", "s", ".s", "-1s", "+1s", "3 0s", "1m30", "1..5s", "1.2.3s"][..]),
         (MALFORMED, &["NaN", "NaNs", "infs", "1e3s", "1M", "1S", "1w", "10 minutes", "٣s"]),
         (TOO_LARGE, &["99999999999999999999s", "9999999999999999h", "18446744073709551615ms1ms"]),
         (FRACTION, &["0.5ms", "1.0001s", "1us", "1.00000000000000000000001s"]),
@@ -91,6 +93,7 @@ fn durations_are_formatted() {
         assert_eq!(format_millis_exact(ms), exact);
         assert_eq!(parse_millis(exact), Ok(ms));
         assert_eq!(format_millis(ms), readable);
+        assert_eq!(parse_millis(readable).map(format_millis).as_deref(), Ok(readable));
     }
 }
 

@@ -3,6 +3,7 @@
 //! A limited number of redirects are followed, but never from `https` to `http`. This module does
 //! not verify the body; the caller hashes it.
 
+use std::error::Error;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -15,6 +16,7 @@ use hyper::header::{ACCEPT_ENCODING, HOST, HeaderValue, LOCATION, USER_AGENT};
 use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use iri_string::types::{UriAbsoluteString, UriReferenceStr};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -28,14 +30,25 @@ use crate::task;
 
 /// Maximum number of consecutive redirects.
 const MAX_REDIRECTS: usize = 5;
+/// The ASCII characters that a URL cannot contain.
+const NOT_IN_URL: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'"')
+    .add(b'<')
+    .add(b'>')
+    .add(b'^')
+    .add(b'`')
+    .add(b'{')
+    .add(b'|')
+    .add(b'}');
 /// Time without data from the server after which a request fails.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why a download failed or was incomplete.
+/// Why a download failed or was incomplete. Its URLs have neither a login nor a query.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// The URL is invalid or unsupported.
-    #[error("`{0}` is no URL of http:// or https:// with a host")]
+    #[error("`{0}` is not a supported URL: it needs http:// or https:// and a host, and no login")]
     Url(String),
     /// A redirect from `https` to `http`.
     #[error("redirected from https to `{0}`, which anybody on the way could change")]
@@ -60,7 +73,7 @@ pub enum HttpError {
         error: io::Error,
     },
     /// The connection failed.
-    #[error("{url}: {error}")]
+    #[error("{url}: {}", cause(error))]
     Broken {
         /// The requested URL.
         url: String,
@@ -75,6 +88,23 @@ pub enum HttpError {
     Roots(#[from] roots::RootsError),
 }
 
+/// hyper's own message says only which step has failed.
+fn cause(error: &hyper::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), |source| format!("{error}: {source}"))
+}
+
+/// Returns a URL for messages, without its login and its query, which often hold secrets.
+fn shown(url: &(impl ToString + ?Sized)) -> String {
+    let url = url.to_string();
+    let url = url.split(['?', '#']).next().unwrap_or_default();
+    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + 3));
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    match authority.rsplit_once('@') {
+        Some((_, host)) => format!("{scheme}…@{host}{path}"),
+        None => url.to_owned(),
+    }
+}
+
 /// Sends a GET request for `url` and passes the body to `on_chunk` in chunks, until it ends or `on_chunk`
 /// fails.
 pub(super) async fn get<E: From<HttpError>>(
@@ -83,7 +113,7 @@ pub(super) async fn get<E: From<HttpError>>(
 ) -> Result<(), E> {
     let mut uri = parse(url)?;
     for _ in 0..=MAX_REDIRECTS {
-        let timed_out = |_| HttpError::Silent(uri.to_string());
+        let timed_out = |_| HttpError::Silent(shown(&uri));
         let (response, _connection) =
             timeout(IDLE_TIMEOUT, send_get(&uri)).await.map_err(timed_out)??;
         if let Some(next) = redirect(&uri, &response)? {
@@ -91,9 +121,7 @@ pub(super) async fn get<E: From<HttpError>>(
             continue;
         }
         if response.status() != StatusCode::OK {
-            return Err(
-                HttpError::Status { url: uri.to_string(), status: response.status() }.into()
-            );
+            return Err(HttpError::Status { url: shown(&uri), status: response.status() }.into());
         }
         let mut body = response.into_body();
         loop {
@@ -111,7 +139,7 @@ pub(super) async fn get<E: From<HttpError>>(
 
 /// Parses `url` and checks that it is supported.
 pub(super) fn parse(url: &str) -> Result<Uri, HttpError> {
-    let invalid = || HttpError::Url(url.to_owned());
+    let invalid = || HttpError::Url(shown(url));
     let uri: Uri = url.parse().map_err(|_| invalid())?;
     let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
     let plain = uri.authority().is_some_and(|authority| !authority.as_str().contains('@'));
@@ -123,10 +151,12 @@ fn redirect<B>(from: &Uri, response: &Response<B>) -> Result<Option<Uri>, HttpEr
     if !matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308) {
         return Ok(None);
     }
-    let to = response.headers().get(LOCATION).and_then(|to| to.to_str().ok()).unwrap_or_default();
-    let to = parse(&resolve(from, to).ok_or_else(|| HttpError::Url(to.to_owned()))?)?;
+    let Some(location) = response.headers().get(LOCATION) else { return Ok(None) };
+    // Servers send file names with spaces and in UTF-8, and browsers and curl follow them.
+    let to = percent_encode(location.as_bytes(), NOT_IN_URL).to_string();
+    let to = parse(&resolve(from, &to).ok_or_else(|| HttpError::Url(shown(&to)))?)?;
     if from.scheme_str() == Some("https") && to.scheme_str() != Some("https") {
-        return Err(HttpError::Downgrade(to.to_string()));
+        return Err(HttpError::Downgrade(shown(&to)));
     }
     Ok(Some(to))
 }
@@ -152,9 +182,9 @@ async fn send_get(
     }));
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let mut request = Request::new(String::new());
-    *request.uri_mut() = path.parse().map_err(|_| HttpError::Url(uri.to_string()))?;
+    *request.uri_mut() = path.parse().map_err(|_| HttpError::Url(shown(uri)))?;
     let host = uri.authority().map_or("", |authority| authority.as_str());
-    let host = HeaderValue::from_str(host).map_err(|_| HttpError::Url(uri.to_string()))?;
+    let host = HeaderValue::from_str(host).map_err(|_| HttpError::Url(shown(uri)))?;
     request.headers_mut().insert(HOST, host);
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("quorate"));
     // The signed hash covers the file's own bytes, so request no content encoding.
@@ -164,7 +194,7 @@ async fn send_get(
 }
 
 fn broken(uri: &Uri, error: hyper::Error) -> HttpError {
-    HttpError::Broken { url: uri.to_string(), error }
+    HttpError::Broken { url: shown(uri), error }
 }
 
 async fn connect(uri: &Uri) -> Result<Box<dyn HttpStream>, HttpError> {
@@ -232,7 +262,9 @@ mod tests {
             assert_eq!(download(&format!("http://{addr}/app")).await.unwrap(), b"hello");
         }
         let addr = server(vec!["HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhello".into()]).await;
-        assert!(matches!(download(&format!("http://{addr}")).await, Err(HttpError::Broken { .. })));
+        let truncated = download(&format!("http://{addr}")).await.unwrap_err();
+        assert!(matches!(truncated, HttpError::Broken { .. }));
+        assert!(truncated.to_string().contains("end of file"), "{truncated}");
     }
 
     /// Time is paused, and advances only to the next timer.
@@ -256,8 +288,10 @@ mod tests {
     #[tokio::test]
     async fn redirects_are_followed_a_few_times() {
         let to = |location: &str| format!("HTTP/1.1 302 Found\r\nLocation: {location}\r\n\r\n");
-        let addr = server(vec![to("/b?c=d"), HELLO.to_owned()]).await;
-        assert_eq!(download(&format!("http://{addr}/a")).await.unwrap(), b"hello");
+        for location in ["/b?c=d", "/My App.tar", "/größe"] {
+            let addr = server(vec![to(location), HELLO.to_owned()]).await;
+            assert_eq!(download(&format!("http://{addr}/a")).await.unwrap(), b"hello");
+        }
         let addr = server(vec![to("/a"); MAX_REDIRECTS + 1]).await;
         assert!(matches!(download(&format!("http://{addr}/a")).await, Err(HttpError::Redirects)));
         let from: Uri = "https://a.example/v1/app/x?y".parse().unwrap();
@@ -282,8 +316,10 @@ mod tests {
     #[tokio::test]
     async fn other_responses_give_descriptive_errors() {
         let addr = server(vec!["HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n".into()]).await;
-        let missing = download(&format!("http://{addr}/app")).await.unwrap_err().to_string();
-        assert_eq!(missing, format!("http://{addr}/app answered 404 Not Found"));
+        let missing = download(&format!("http://{addr}/app?sig=s3cret")).await.unwrap_err();
+        assert_eq!(missing.to_string(), format!("http://{addr}/app answered 404 Not Found"));
+        let login = parse("http://user:s3cret@a.example/app@1").unwrap_err().to_string();
+        assert!(login.starts_with("`http://…@a.example/app@1` is not"), "{login}");
         let addr = server(vec!["what?\r\n\r\n".into()]).await;
         assert!(matches!(download(&format!("http://{addr}")).await, Err(HttpError::Broken { .. })));
         for url in ["ftp://a.example", "http://", "http://user:pass@a.example/", "app"] {

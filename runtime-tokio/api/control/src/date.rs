@@ -1,6 +1,7 @@
 //! Wall-clock time: reading the clock, and formatting and parsing timestamps.
 
-use chrono::{DateTime, NaiveDate, NaiveTime, Timelike, Utc};
+use chrono::format::{self, ParseError, ParseErrorKind, Parsed, StrftimeItems};
+use chrono::{DateTime, FixedOffset, NaiveDate, NaiveTime, Offset, Timelike, Utc};
 use quorate_units::parse_millis;
 
 /// Returns the current time in milliseconds since the Unix epoch.
@@ -20,38 +21,82 @@ fn date_time(ms: u64) -> DateTime<Utc> {
     time.unwrap_or(DateTime::<Utc>::MAX_UTC)
 }
 
-/// Parses a time into milliseconds since the Unix epoch. Accepts a UTC date and time (`2026-12-21
-/// 14:30`, seconds optional), one with an offset (RFC 3339), a time of day (`14:30`, meaning its most recent occurrence), or a
-/// duration (`10m`, meaning that long ago).
+/// Why a text is not a time.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TimeError {
+    #[error(
+        "expected a time such as \"2026-12-21 14:30\" or 14:30:05, in UTC or with a date and an \
+         offset such as +02:00, or an age such as 10m"
+    )]
+    Syntax,
+    #[error("the calendar has no such date or time of day")]
+    OutOfRange,
+    #[error("it is before 1970")]
+    TooEarly,
+}
+
+impl From<ParseError> for TimeError {
+    fn from(error: ParseError) -> TimeError {
+        match error.kind() {
+            ParseErrorKind::OutOfRange | ParseErrorKind::Impossible => TimeError::OutOfRange,
+            _ => TimeError::Syntax,
+        }
+    }
+}
+
+/// Parses a time into milliseconds since the Unix epoch. Accepts a date with an optional time and
+/// offset (`2026-12-21 14:30`, UTC by default), a time of day (`14:30`, meaning its most recent
+/// occurrence), or a duration (`10m`, meaning that long ago).
 pub fn read(text: &str, now_ms: u64) -> Option<u64> {
-    if let Ok(at) = DateTime::parse_from_rfc3339(text.trim()) {
-        return at.timestamp_millis().try_into().ok();
-    }
-    let text = text.trim().trim_end_matches('Z').trim_end_matches("UTC").trim_end();
+    parse(text, now_ms).ok()
+}
+
+/// Like [`read`], with the cause of a failure.
+#[doc(hidden)]
+pub fn parse(text: &str, now_ms: u64) -> Result<u64, TimeError> {
+    let text = text.trim().trim_end_matches(['Z', 'z']).trim_end_matches("UTC").trim_end();
     if let Ok(ago_ms) = parse_millis(text) {
-        return now_ms.checked_sub(ago_ms);
+        return now_ms.checked_sub(ago_ms).ok_or(TimeError::TooEarly);
     }
-    let at = match text.split_once([' ', 'T']) {
-        Some((date, time)) => calendar_date(date)?.and_time(time_of_day(time)?),
+    let at = match text.split_once([' ', 'T', 't']) {
+        Some((date, time)) => {
+            let (time, offset) = time.split_at(time.find(['+', '-']).unwrap_or(time.len()));
+            let local = calendar_date(date)?.and_time(time_of_day(time.trim_end())?);
+            local.checked_sub_offset(utc_offset(offset)?).ok_or(TimeError::OutOfRange)?
+        }
+        None if text.contains('-') => calendar_date(text)?.and_time(NaiveTime::MIN),
         None => {
             let now = date_time(now_ms).naive_utc();
             let time = time_of_day(text)?;
-            let date = if time <= now.time() { now.date() } else { now.date().pred_opt()? };
-            date.and_time(time)
+            let date = if time <= now.time() { Some(now.date()) } else { now.date().pred_opt() };
+            date.ok_or(TimeError::TooEarly)?.and_time(time)
         }
     };
-    at.and_utc().timestamp_millis().try_into().ok()
+    at.and_utc().timestamp_millis().try_into().map_err(|_| TimeError::TooEarly)
+}
+
+/// Reads `+02:00`, `+0200` or `+02`. An empty text is UTC.
+fn utc_offset(text: &str) -> Result<FixedOffset, TimeError> {
+    if text.is_empty() {
+        return Ok(Utc.fix());
+    }
+    let mut parsed = Parsed::new();
+    format::parse(&mut parsed, text, StrftimeItems::new("%#z"))?;
+    Ok(parsed.to_fixed_offset()?)
 }
 
 /// Accepts only the zero-padded form, which is also the name of a day's audit file.
-fn calendar_date(text: &str) -> Option<NaiveDate> {
-    text.parse().ok().filter(|date: &NaiveDate| date.to_string() == text)
+fn calendar_date(text: &str) -> Result<NaiveDate, TimeError> {
+    let date: NaiveDate = text.parse()?;
+    if date.to_string() == text { Ok(date) } else { Err(TimeError::Syntax) }
 }
 
-fn time_of_day(text: &str) -> Option<NaiveTime> {
-    let time: NaiveTime = text.strip_suffix('.').unwrap_or(text).parse().ok()?;
+fn time_of_day(text: &str) -> Result<NaiveTime, TimeError> {
+    let time: NaiveTime = text.strip_suffix('.').unwrap_or(text).parse()?;
     // Unix time has no leap seconds.
-    (time.nanosecond() < 1_000_000_000).then_some(time)
+    if time.nanosecond() < 1_000_000_000 { Ok(time) } else { Err(TimeError::OutOfRange) }
 }
 
 #[cfg(test)]
@@ -70,10 +115,23 @@ mod tests {
         assert_eq!((same("23:59"), read("00:01", 30_000)), (Some(now - 59_999), None));
         assert_eq!(read("00:01", 86_400_000 + 30_000), Some(60_000));
         assert_eq!(same("10m"), Some(now - 600_000));
-        for wrong in
-            ["", "2001-02-29 00:00", "2026-13-01 00:00", "2026-01-01", "24:00", "1:2:3:4", "x"]
-        {
-            assert_eq!(same(wrong), None, "{wrong}");
+        assert_eq!(same("2000-02-29"), Some(951_782_400_000));
+        for offset in ["T02:00:00+0200", " 02:00:00 +02:00", " 02:00+02", " 05:30:00.000+05:30"] {
+            assert_eq!(same(&format!("2000-02-29{offset}")), Some(951_782_400_000), "{offset}");
+        }
+        assert_eq!(same("2000-02-28 19:00 -05"), Some(951_782_400_000));
+    }
+
+    #[test]
+    fn a_refused_time_has_its_cause() {
+        for (cause, texts) in [
+            (TimeError::Syntax, &["", "x", "1:2:3:4", "14:30+02", "2026-01-01 00:00 CET"][..]),
+            (TimeError::OutOfRange, &["2001-02-29 00:00", "2026-13-01", "24:00"]),
+            (TimeError::TooEarly, &["99999d", "1969-12-31", "1970-01-01 00:00+01"]),
+        ] {
+            for text in texts {
+                assert_eq!(parse(text, 1_767_225_599_999), Err(cause), "{text}");
+            }
         }
     }
 

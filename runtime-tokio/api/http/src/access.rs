@@ -436,8 +436,8 @@ fn token_required(method: &Method) -> Problem {
     let what = if method.is_safe() { "read" } else { "write" };
     let message = format!(
         "a token is required to {what} here: create one with `quorate token create`. Only the \
-         user who owns the node needs no token, and only on the node's machine without a proxy or \
-         tunnel"
+         user who owns the node may need none: on the node's machine, without a proxy or tunnel, and \
+         unless the node runs with `--http-auth token`"
     );
     Problem::new(StatusCode::UNAUTHORIZED, Code::Refused, message)
         .with(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))

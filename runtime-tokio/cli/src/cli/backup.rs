@@ -94,11 +94,12 @@ pub(super) struct Source {
 
 /// Parses a number of backups, or an age.
 pub(super) fn retention(text: &str) -> Result<Retention, String> {
-    let wrong =
-        || "expected a number of backups (at least 1) such as 14, or an age such as 30d".to_owned();
+    let expected = "expected a number of backups (at least 1) such as 14, or an age such as 30d";
     match text.parse::<usize>() {
-        Ok(count) => NonZeroUsize::new(count).map(Retention::Count).ok_or_else(wrong),
-        Err(_) => parse_duration(text).map(Retention::Age).map_err(|_| wrong()),
+        Ok(count) => NonZeroUsize::new(count).map(Retention::Count).ok_or_else(|| expected.into()),
+        Err(_) => {
+            parse_duration(text).map(Retention::Age).map_err(|why| format!("{expected}, but {why}"))
+        }
     }
 }
 

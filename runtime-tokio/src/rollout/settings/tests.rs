@@ -125,7 +125,7 @@ fn each_invalid_setting_gives_one_error_with_its_line() {
         (1, "network = 7", "invalid type: integer `7`, expected a string"),
         (1, "", "missing field `network`"),
         (2, "node = \"12\"", "`12` is not a node ID"),
-        (14, "source = \"https://\"", "is no URL"),
+        (14, "source = \"https://\"", "is not a supported URL"),
         (15, "place = \"\"", "must be the path of a file"),
         (15, "place = \"/opt/app/\"", "must be the path of a file"),
         (2, "nodes = 3", "unknown field `nodes`"),

@@ -84,10 +84,8 @@ pub(super) enum SnapshotCommand {
     },
 }
 
-pub(super) fn parse_point_in_time(text: &str) -> Result<u64, String> {
-    let wrong =
-        "invalid time: expected \"2026-12-21 14:30\" or \"14:30:05\" (UTC), or an age such as 10m";
-    date::read(text, date::now_ms()).ok_or_else(|| wrong.to_owned())
+pub(super) fn parse_point_in_time(text: &str) -> Result<u64, date::TimeError> {
+    date::parse(text, date::now_ms())
 }
 
 pub(super) fn wrap_request(request: AppAsk) -> Request {

@@ -11,6 +11,7 @@ use quorate_control::protocol::Failure;
 use quorate_core::bootstrap::MAX_SEEDS;
 use quorate_etcd::{Endpoint, Options, Peer, Retention, TlsFiles, TlsPolicy, Url, VERSION};
 use quorate_runtime_tokio::node::data_dir::node_id;
+use quorate_units::{parse_go_duration, parse_millis, parse_size};
 use tracing::level_filters::LevelFilter;
 
 use super::{Invocation, Member};
@@ -75,7 +76,7 @@ pub(in crate::cli) fn read(args: &[OsString], data: Option<&Path>) -> Result<Inv
 /// etcd's leader keeps its role however slow the disks are. Here an election waits for several fsyncs,
 /// so the timeout must be able to grow well beyond etcd's. It stays short while the disks are fast.
 fn max_election_timeout(flags: &Flags) -> Result<Duration, Failure> {
-    let ms = flags.number("election-timeout")?.unwrap_or(1_000).clamp(1_000, 6_000);
+    let ms = flags.quantity("election-timeout", parse_millis)?.unwrap_or(1_000).clamp(1_000, 6_000);
     Ok(Duration::from_millis(10 * ms.cast_unsigned()))
 }
 
@@ -217,21 +218,26 @@ fn tls_policy(flags: &Flags) -> Result<TlsPolicy, Failure> {
 
 fn set_limits(flags: &mut Flags, options: &mut Options) -> Result<(), Failure> {
     let limits = [
-        ("max-request-bytes", &mut options.max_request_bytes),
-        ("max-txn-ops", &mut options.max_txn_ops),
+        (
+            "max-request-bytes",
+            flags.quantity("max-request-bytes", parse_size)?,
+            &mut options.max_request_bytes,
+        ),
+        ("max-txn-ops", flags.number("max-txn-ops")?, &mut options.max_txn_ops),
     ];
-    for (name, limit) in limits {
-        match flags.number(name)?.and_then(|it| usize::try_from(it).ok()).filter(|it| *it > 0) {
+    for (name, value, limit) in limits {
+        match value.and_then(|it| usize::try_from(it).ok()).filter(|it| *it > 0) {
             Some(lower) if lower <= *limit => *limit = lower,
             Some(_) => flags.notes.push(format!("--{name} cannot be raised, and stays at {limit}")),
             None => {}
         }
     }
     // 0 stands for the default, and a negative number for no quota.
-    options.quota_bytes = flags.number("quota-backend-bytes")?.map(|bytes| match bytes {
-        0 => quorate_runtime_tokio::node::cluster::kv::Quota::default().bytes,
-        _ => u64::try_from(bytes).unwrap_or(1 << 53),
-    });
+    options.quota_bytes =
+        flags.quantity("quota-backend-bytes", parse_size)?.map(|bytes| match bytes {
+            0 => quorate_runtime_tokio::node::cluster::kv::Quota::default().bytes,
+            _ => u64::try_from(bytes).unwrap_or(1 << 53),
+        });
     if let Some(cost) = flags.number("bcrypt-cost")? {
         let valid = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost));
         options.bcrypt_cost =
@@ -242,7 +248,7 @@ fn set_limits(flags: &mut Flags, options: &mut Options) -> Result<(), Failure> {
         // etcd's YAML file has it in nanoseconds.
         let parse = |text: &str| match text.parse() {
             Ok(nanos) => Ok(Duration::from_nanos(nanos)),
-            Err(_) => quorate_units::parse_go_duration(text),
+            Err(_) => parse_go_duration(text),
         };
         match flags.text(name).map(parse) {
             None | Some(Ok(Duration::ZERO)) => {}
@@ -271,7 +277,7 @@ fn retention(flags: &Flags) -> Result<Option<Retention>, Failure> {
             Retention::Period(Duration::from_hours(hours.into()))
         }
         (None | Some("periodic"), Err(_)) => {
-            let period = quorate_units::parse_go_duration(text);
+            let period = parse_go_duration(text);
             match period.map_err(|_| invalid("hours, or a time such as 30m"))? {
                 Duration::ZERO => default,
                 period => Retention::Period(period),

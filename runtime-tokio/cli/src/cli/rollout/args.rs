@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quorate_control::date;
 use quorate_core::quorum::nostr::PublicKey;
 use quorate_core::quorum::signal::{Artifact, Version};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
@@ -83,8 +84,9 @@ pub(in crate::cli) enum SignCommand {
         /// The URL of the genesis
         #[arg(long, value_name = "URL")]
         genesis_url: String,
-        /// The deadline after which no node starts the reboot: Unix time in seconds, or a duration
-        /// from now such as 36h, which is rounded up so that other maintainers get the same value
+        /// The deadline after which no node starts the reboot: "2026-12-21 14:30" (UTC), Unix time in
+        /// seconds, or a duration from now such as 36h, which is rounded up so that other maintainers
+        /// get the same value
         #[arg(long, value_name = "TIME", value_parser = moment)]
         required_by: Deadline,
         #[command(flatten)]
@@ -201,7 +203,14 @@ fn relay_url(text: &str) -> Result<String, String> {
 
 fn moment(text: &str) -> Result<Deadline, String> {
     match text.parse() {
+        Ok(1_000_000_000_000..10_000_000_000_000) => {
+            Err("this is a Unix time in milliseconds: drop the last three digits".to_owned())
+        }
         Ok(seconds) => Ok(Deadline::At(seconds)),
+        Err(_) if text.contains('-') => {
+            let at_ms = date::parse(text, date::now_ms()).map_err(|error| error.to_string())?;
+            Ok(Deadline::At(at_ms / 1_000))
+        }
         Err(_) => parse_duration(text).map(Deadline::In),
     }
 }

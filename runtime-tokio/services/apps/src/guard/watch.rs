@@ -46,7 +46,8 @@ const NOT_INHERITED: [&str; 6] =
     ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "LISTEN_FDS", "LISTEN_PID", "INVOCATION_ID"];
 /// The node's lock on a database makes SQLite refuse the modes in which commits cannot be captured.
 const LOCKED_HINT: &str = "A replicated database stays in WAL mode with normal locking: if the program sets \
-     `PRAGMA journal_mode` to another mode, or `locking_mode=EXCLUSIVE`, configure it not to";
+     `PRAGMA journal_mode` to another mode, or `locking_mode=EXCLUSIVE`, configure it not to. \
+     Otherwise raise its busy timeout, because a commit holds the lock until it is replicated";
 
 type CommandLines = Lines<BufReader<OwnedReadHalf>>;
 

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use quorate_control::protocol::Failure;
+use quorate_units::ParseError;
 use yaml_rust2::{Yaml, YamlLoader};
 
 use crate::cli::input;
@@ -239,13 +240,30 @@ impl Flags {
 
     pub(super) fn number(&self, name: &str) -> Result<Option<i64>, Failure> {
         let parse = |text: &str| {
-            // Go and its YAML library accept `8_589_934_592`.
-            let number = text.replace('_', "").parse();
-            number
-                .map_err(|_| Failure::usage(format!("--{name} `{text}`: expected a whole number")))
+            let wrong = || Failure::usage(format!("--{name} `{text}`: expected a whole number"));
+            whole_number(text).ok_or_else(wrong)
         };
         self.text(name).map(parse).transpose()
     }
+
+    /// Like [`number`](Self::number), but also accepts a unit, which `parse` converts.
+    pub(super) fn quantity(
+        &self,
+        name: &str,
+        parse: fn(&str) -> Result<u64, ParseError>,
+    ) -> Result<Option<i64>, Failure> {
+        let Some(text) = self.text(name) else { return Ok(None) };
+        if let Some(number) = whole_number(text) {
+            return Ok(Some(number));
+        }
+        let amount = parse(text).map_err(|error| Failure::usage(format!("--{name}: {error}")))?;
+        Ok(Some(i64::try_from(amount).unwrap_or(i64::MAX)))
+    }
+}
+
+/// Go and its YAML library accept `8_589_934_592`.
+fn whole_number(text: &str) -> Option<i64> {
+    text.replace('_', "").parse().ok()
 }
 
 /// Returns a value of the file in the form that a flag would have.
