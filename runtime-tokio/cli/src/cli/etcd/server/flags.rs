@@ -279,3 +279,24 @@ fn text_of(value: &Yaml) -> Option<String> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_units::{parse_millis, parse_size};
+
+    use super::*;
+
+    #[test]
+    fn a_quantity_is_a_number_or_has_a_unit() {
+        let read = |name: &str, text: &str, parse| {
+            let values = [(name.to_owned(), text.to_owned())].into();
+            Flags { values, notes: Vec::new() }.quantity(name, parse)
+        };
+        let quota = |text| read("quota-backend-bytes", text, parse_size);
+        assert_eq!(quota("8GiB").unwrap(), Some(8 << 30));
+        assert_eq!(quota("8_000").unwrap(), Some(8_000));
+        assert_eq!(quota("-1").unwrap(), Some(-1));
+        assert!(quota("8 gigs").unwrap_err().message.contains("not a valid size"));
+        assert_eq!(read("election-timeout", "5s", parse_millis).unwrap(), Some(5_000));
+    }
+}
