@@ -183,8 +183,8 @@ async fn a_join_token_is_reusable_until_it_expires_or_is_revoked() {
     let secret = hosts.file(&create(&[]));
     let used = TestNode::new();
     used.run(&["put", "colour", "green"]).ok();
-    let refusal = used.run(&[&args[..6], &[secret.to_str().unwrap()]].concat()).refused(4);
-    assert!(refusal.contains("already has a store with data"), "{refusal}");
+    let refusal = used.run(&[&args[..6], &[secret.to_str().unwrap()]].concat());
+    assert!(refusal.code == 4 && refusal.err.contains("a store with data"), "{refusal:?}");
     assert_eq!(nodes[0].status()["members"].as_array().unwrap().len(), 5);
 
     later[0].start_with(&["--join", &seed, "--secret-file", file.to_str().unwrap()]);

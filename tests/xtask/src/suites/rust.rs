@@ -20,14 +20,19 @@ pub(crate) const RUNTIME: &str = "-p quorate-runtime-tokio -p quorate-platform -
     --features quorate-backup/s3";
 const PROCESSES: &str = "-p quorate -p quorate-database -p quorate-gate
     --test processes --test live --test commits --test signals --test differential";
-/// The longest process tests, for which a shorter one covers the same feature. Only the suite
-/// `conditions` runs them, unless they are named.
-const SLOW: [&str; 14] = [
+/// The longest process tests, for which a shorter one or a scenario covers the same feature. Only
+/// the suite `conditions` runs them, unless they are named.
+const SLOW: [&str; 21] = [
+    "a_blue_green_version_is_discoverable",
     "a_clean_shutdown_replicates_every_commit_to_the_standby_zone",
+    "a_corrupt_replica_is_repaired_before_it_takes_over",
     "a_fail_safe_primary_stops_without_its_standby",
     "a_full_mirror_retains_leased_stores",
+    "a_hook_that_hangs_refuses_a_move",
     "a_mistyped_path_and_lost_files_have_a_way_out",
+    "a_node_whose_directory_was_emptied",
     "a_program_stays_on_its_node_when_files_and_databases",
+    "a_restore_needs_no_running_program",
     "a_returning_zone_becomes_a_standby",
     "a_witness_fails_over_automatically",
     "doctor_reports_a_host_that_is_in_another_mesh",
@@ -36,6 +41,8 @@ const SLOW: [&str; 14] = [
     "files_return_from_the_history_and_from_a_snapshot",
     "javascript_verifies_what_an_untrusted_node_serves",
     "no_acknowledged_commit_is_lost_under_repeated_kills",
+    "rebuilt_machines_wait_for_the_survivor",
+    "shipped_increments_restore_the_last_upload",
     "with_max_lag_a_primary_that_is_cut_off",
 ];
 /// The modules of process tests for features that share little code with the rest. They run
