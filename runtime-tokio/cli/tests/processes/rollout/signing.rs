@@ -32,7 +32,8 @@ async fn later_signers_reuse_a_relative_deadline() {
     assert_ne!(again["event"], event(&stdout)["event"]);
     let dated = event(&sign(&keys[0], "2096-10-02 09:06:40 +02:00", &["--print"]).ok());
     assert_eq!(tag(&dated, "required_by").as_deref(), Some("4000000000"));
-    assert!(sign(&keys[0], "4000000000000", &["--print"]).refused(2).contains("milliseconds"));
+    let in_millis = sign(&keys[0], "4000000000000", &["--print"]);
+    assert!(in_millis.code == 2 && in_millis.err.contains("milliseconds"), "{in_millis:?}");
     let late = sign(&keys[0], "1700000000", &["--print"]);
     assert!(late.err.contains("the deadline has passed"), "{late:?}");
     site.place.run(&["name", &site.npubs[0], "ada"]).ok();
