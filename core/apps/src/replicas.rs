@@ -171,7 +171,7 @@ pub fn better_node_for_restore<'a>(
     me: NodeId,
 ) -> Option<(&'a Name, NodeId)> {
     if started(view, app).next().is_none() {
-        // A full restore has written all files to one node, and no in-sync set says so yet.
+        // A full restore has written all files to one node, but no in-sync set records that yet.
         let record = view.app(app)?;
         let seeded = record.moved.map(|it| it.to.0).filter(|node| *node != me)?;
         let is_eligible =

@@ -488,7 +488,7 @@ impl Followed {
     }
 
     /// Orders this replica and one with `claim` and `token` by their primaries, if that is known.
-    /// This outranks [`reach`](Self::reach), because a restore numbers the transactions anew.
+    /// This takes precedence over [`reach`](Self::reach), as a restore resets transaction numbers.
     pub(crate) fn compare_primaries(&self, claim: Option<Claim>, token: Option<u64>) -> Ordering {
         match (self.token, token) {
             (Some(own), Some(other)) if self.claim == claim => own.cmp(&other),

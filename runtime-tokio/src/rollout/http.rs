@@ -88,7 +88,7 @@ pub enum HttpError {
     Roots(#[from] roots::RootsError),
 }
 
-/// hyper's own message says only which step has failed.
+/// Appends the underlying error, because hyper's message names only the step that failed.
 fn cause(error: &hyper::Error) -> String {
     error.source().map_or_else(|| error.to_string(), |source| format!("{error}: {source}"))
 }

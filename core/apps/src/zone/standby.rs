@@ -55,7 +55,8 @@ pub struct Statement {
     pub basis: Basis,
     /// When the request was sent, in milliseconds since 1970.
     pub asked_ms: u64,
-    /// The fencing token of the latest primary with which the responding node is in sync, if it says.
+    /// The fencing token of the latest primary with which the responding node is in sync.
+    /// `None` if that node runs an earlier version, or does not know that it is in sync.
     pub token: Option<u64>,
 }
 

@@ -29,7 +29,7 @@ pub async fn open(
     if let Some(why) = config.missing_secret.as_ref().filter(|_| stage != Stage::Done) {
         return Err(Failure::usage(format!("cannot join: {why}")));
     }
-    // A seed admits a node before that sees its ticket, and would then wait for it forever.
+    // Refuse before contacting a seed, which would add a member that can never connect.
     if stage == Stage::Alone && !config.bootstrap && node.quick_status().await?.node.held > 0 {
         return Err(has_data(data, ""));
     }

@@ -376,7 +376,7 @@ impl Listener {
                 _ = timeout_at(*by, changes.wait_for(|tried| tried >= version)) => true,
             };
             if is_live {
-                // A node that is reached from now on has published events that this subscriber missed.
+                // Marks this node as live, so that a publisher reached later is reported as a gap.
                 tried.send_modify(|tried| *tried = (*tried).max(*version));
                 if !*is_known {
                     // The subscriber missed the events since it disconnected, but misses none from
