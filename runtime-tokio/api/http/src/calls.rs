@@ -17,7 +17,7 @@ use axum::http::{
 };
 use bytes::Bytes;
 use futures_util::stream;
-use hyper::client::conn::http1::handshake;
+use hyper::client::conn::http1::Builder;
 use hyper_util::rt::TokioIo;
 use quorate_app_host::registry::Registry;
 use quorate_app_host::services::prometheus::host_and_port;
@@ -57,6 +57,12 @@ const HOP_BY_HOP: [HeaderName; 9] = [
 ];
 /// Request headers that are addressed to this node.
 const FOR_THE_NODE: [HeaderName; 3] = [header::EXPECT, header::HOST, header::AUTHORIZATION];
+
+/// Maximum number of headers in a response, as in the ingress.
+const MAX_HEADERS: usize = 1_000;
+
+/// What an instance has sent: a response, or bytes that are not one.
+type Answer = Result<Response<Body>, hyper::Error>;
 
 /// A request to be proxied to a service.
 #[derive(Clone, Debug)]
@@ -238,7 +244,7 @@ impl Calls {
                 Ok(answer) => (Some(answer), AttemptOutcome::Answer),
                 Err(came) => (None, came),
             };
-            *delivered |= matches!(came, AttemptOutcome::Broken(_));
+            *delivered |= !matches!(came, AttemptOutcome::Unreached(_));
             if let AttemptOutcome::Unreached(why) | AttemptOutcome::Broken(why) = &came {
                 debug!(%service, instance = target.id, why, "a call failed");
             }
@@ -246,7 +252,14 @@ impl Calls {
             let now = if Instant::now() < until { self.clock.now() } else { ends };
             let then = self.caller().heard(now, &mut open, &target.id, came);
             match (answer, then) {
-                (Some(answer), _) => return Ok(answer),
+                (Some(answer), _) => {
+                    return answer.map_err(|error| {
+                        CallError::Broken(
+                            service,
+                            format!("its response is not valid HTTP: {error}"),
+                        )
+                    });
+                }
                 (None, Then::Late(why)) => return Err(CallError::Late(service, why)),
                 (None, Then::Broken(why)) => return Err(CallError::Broken(service, why)),
                 (None, Then::GoOn | Then::Answered) => {}
@@ -261,7 +274,7 @@ impl Calls {
         target: &Target,
         request: &Request<Bytes>,
         until: Instant,
-    ) -> Result<Response<Body>, AttemptOutcome> {
+    ) -> Result<Answer, AttemptOutcome> {
         let Some(span) = trace::child("call") else {
             return self.attempt(service, target, request, until).await;
         };
@@ -274,7 +287,8 @@ impl Calls {
         traces::propagate(&span, request.headers_mut());
         let result = Box::pin(self.attempt(service, target, &request, until)).await;
         match &result {
-            Ok(response) => traces::end(span, response.status()),
+            Ok(Ok(response)) => traces::end(span, response.status()),
+            Ok(Err(_)) => span.error(Some("invalid response")).end(),
             Err(AttemptOutcome::Unreached(_)) => span.error(Some("unreachable")).end(),
             Err(_) => span.error(Some("no response")).end(),
         }
@@ -288,7 +302,7 @@ impl Calls {
         target: &Target,
         request: &Request<Bytes>,
         until: Instant,
-    ) -> Result<Response<Body>, AttemptOutcome> {
+    ) -> Result<Answer, AttemptOutcome> {
         let address = host_and_port(&target.address, target.port);
         let instance =
             self.known.borrow().as_ref().and_then(|it| it.get(service, &target.id).cloned());
@@ -383,10 +397,15 @@ async fn send(
     stream: Box<dyn Connection>,
     address: &str,
     request: &Request<Bytes>,
-) -> Result<Response<Body>, AttemptOutcome> {
+) -> Result<Answer, AttemptOutcome> {
     let unreached = |why: &dyn fmt::Display| AttemptOutcome::Unreached(format!("{address}: {why}"));
+    let mut builder = Builder::new();
+    builder
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .allow_spaces_after_header_name_in_responses(true)
+        .max_headers(MAX_HEADERS);
     let (mut connection, driven) =
-        handshake(TokioIo::new(stream)).await.map_err(|error| unreached(&error))?;
+        builder.handshake(TokioIo::new(stream)).await.map_err(|error| unreached(&error))?;
     // The task ends when the response body has been read or dropped.
     drop(task::spawn(async move {
         if let Err(error) = driven.await {
@@ -394,9 +413,12 @@ async fn send(
         }
     }));
     let forwarded = forwarded_request(address, request).map_err(|error| unreached(&error))?;
-    let broken = |why| AttemptOutcome::Broken(format!("{address}: {why}"));
-    let answer = connection.send_request(forwarded).await.map_err(broken)?;
-    let mut answer = answer.map(Body::new);
+    let mut answer = match connection.send_request(forwarded).await {
+        Ok(answer) => answer.map(Body::new),
+        // A retry would get the same, and open the breaker of an instance that serves other paths.
+        Err(error) if error.is_parse() => return Ok(Err(error)),
+        Err(error) => return Err(AttemptOutcome::Broken(format!("{address}: {error}"))),
+    };
     remove_hop_by_hop(answer.headers_mut());
     // The program takes the instance's address for its own name.
     let location = answer.headers().get(header::LOCATION).and_then(|it| it.to_str().ok());
@@ -409,7 +431,7 @@ async fn send(
         // A body of unknown size, or the server would add `Content-Length: 0` where the program sent no length.
         *answer.body_mut() = Body::from_stream(stream::empty::<std::io::Result<Bytes>>());
     }
-    Ok(answer)
+    Ok(Ok(answer))
 }
 
 /// Explains why a call for a specific instance found no target.
@@ -477,7 +499,27 @@ fn is_idempotent(method: &Method) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     use super::*;
+
+    #[tokio::test]
+    async fn an_unusual_response_is_passed_on_and_an_invalid_one_is_not_retried() {
+        let many = "a: b\r\n".repeat(200);
+        for (headers, is_valid) in
+            [(&many[..], true), ("a: b\r\n c\r\n", true), ("a b: c\r\n", false)]
+        {
+            let (near, mut far) = tokio::io::duplex(1 << 16);
+            let request = Request::default();
+            let respond = async {
+                far.read_u8().await.unwrap();
+                let response = format!("HTTP/1.1 204 No Content\r\n{headers}\r\n");
+                far.write_all(response.as_bytes()).await.unwrap();
+            };
+            let (sent, ()) = tokio::join!(send(Box::new(near), "a:1", &request), respond);
+            assert_eq!(sent.expect("the instance has answered").is_ok(), is_valid, "{headers}");
+        }
+    }
 
     #[test]
     fn hop_by_hop_headers_are_not_forwarded() {
