@@ -30,12 +30,15 @@ use crate::task;
 
 /// Maximum number of consecutive redirects.
 const MAX_REDIRECTS: usize = 5;
-/// The ASCII characters that a URL cannot contain.
+/// The ASCII characters that a URL cannot contain after its host.
 const NOT_IN_URL: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
     .add(b'<')
     .add(b'>')
+    .add(b'[')
+    .add(b'\\')
+    .add(b']')
     .add(b'^')
     .add(b'`')
     .add(b'{')
@@ -152,8 +155,7 @@ fn redirect<B>(from: &Uri, response: &Response<B>) -> Result<Option<Uri>, HttpEr
         return Ok(None);
     }
     let Some(location) = response.headers().get(LOCATION) else { return Ok(None) };
-    // Servers send file names with spaces and in UTF-8, and browsers and curl follow them.
-    let to = percent_encode(location.as_bytes(), NOT_IN_URL).to_string();
+    let to = escape(location.as_bytes());
     let to = parse(&resolve(from, &to).ok_or_else(|| HttpError::Url(shown(&to)))?)?;
     if from.scheme_str() == Some("https") && to.scheme_str() != Some("https") {
         return Err(HttpError::Downgrade(shown(&to)));
@@ -161,9 +163,20 @@ fn redirect<B>(from: &Uri, response: &Response<B>) -> Result<Option<Uri>, HttpEr
     Ok(Some(to))
 }
 
+/// Servers send paths and queries with spaces, brackets and UTF-8, and browsers and curl follow them.
+fn escape(url: &[u8]) -> String {
+    let is_delimiter = |byte: &u8| b"/?#".contains(byte);
+    // Brackets in the host enclose an IPv6 address.
+    let host_at = url.iter().position(is_delimiter).filter(|at| url[*at..].starts_with(b"//"));
+    let path_at = host_at
+        .map_or(0, |at| at + 2 + url[at + 2..].iter().take_while(|it| !is_delimiter(it)).count());
+    let (origin, rest) = url.split_at(path_at);
+    format!("{}{}", percent_encode(origin, CONTROLS), percent_encode(rest, NOT_IN_URL))
+}
+
 /// Resolves the reference `to` against the URL `from` (RFC 9110, 10.2.2).
 fn resolve(from: &Uri, to: &str) -> Option<String> {
-    let from = UriAbsoluteString::try_from(from.to_string()).ok()?;
+    let from = UriAbsoluteString::try_from(escape(from.to_string().as_bytes())).ok()?;
     let to = UriReferenceStr::new(to).ok().filter(|to| !to.as_str().is_empty())?;
     Some(to.resolve_against(&from).to_string())
 }
@@ -288,10 +301,11 @@ mod tests {
     #[tokio::test]
     async fn redirects_are_followed_a_few_times() {
         let to = |location: &str| format!("HTTP/1.1 302 Found\r\nLocation: {location}\r\n\r\n");
-        for location in ["/b?c=d", "/My App.tar", "/größe"] {
+        for location in ["/b?c=d", "/My App.tar", "/größe", "/a[1]?b[]=2"] {
             let addr = server(vec![to(location), HELLO.to_owned()]).await;
-            assert_eq!(download(&format!("http://{addr}/a")).await.unwrap(), b"hello");
+            assert_eq!(download(&format!("http://{addr}/a?b[]={{}}")).await.unwrap(), b"hello");
         }
+        assert_eq!(escape(b"http://[::1]:80/a[1]"), "http://[::1]:80/a%5B1%5D");
         let addr = server(vec![to("/a"); MAX_REDIRECTS + 1]).await;
         assert!(matches!(download(&format!("http://{addr}/a")).await, Err(HttpError::Redirects)));
         let from: Uri = "https://a.example/v1/app/x?y".parse().unwrap();

@@ -38,6 +38,9 @@ pub fn client_config() -> Result<Arc<ClientConfig>, RootsError> {
         let why = found.errors.first().map(|error| format!(" ({error})"));
         return Err(RootsError::None(why.unwrap_or_default()));
     }
+    if let Some(error) = found.errors.first() {
+        tracing::warn!(%error, "cannot read some certificate authorities: check SSL_CERT_FILE and SSL_CERT_DIR");
+    }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
     Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
