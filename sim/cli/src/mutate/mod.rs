@@ -73,6 +73,10 @@ pub struct MutateArgs {
     /// With --unreached: continue until N seeds have run in total, giving each scenario equal time
     #[arg(long, value_name = "N", requires = "unreached")]
     runs: Option<u64>,
+    /// With --unreached: also run the seeds in this file, such as a corpus (repeatable). Each line
+    /// has a scenario and its seeds
+    #[arg(long, value_name = "FILE", requires = "unreached")]
+    saved: Vec<PathBuf>,
     /// Also run the tests of the mutated packages
     #[arg(long)]
     tests: bool,
@@ -91,6 +95,7 @@ pub struct MutateArgs {
 pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result<(), Failure> {
     let scenarios = scenario_indices(program, &args.scenarios)?;
     args.html.as_deref().map_or(Ok(()), check_parent_exists)?;
+    let saved = saved_seeds(program, &args.saved)?;
     let workspace = Workspace::find()?;
     let mut sources = workspace.sources(&args.paths)?;
     sources.iter_mut().for_each(|source| source.has_probes = args.unreached);
@@ -101,13 +106,12 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
         bar.set_message(text);
         bar.tick();
     })?;
-    let jobs = job_count(args.jobs);
-    let effort = Effort { baseline_seeds: args.listen, runs: args.seeds, time: args.time, jobs };
+    let effort = effort(args);
     bar.set_message("running the scenarios without mutants");
     bar.tick();
     let lost = |error| Failure::new(Code::Failed, format!("a worker process failed: {error}"));
     if args.unreached {
-        let survey = Survey::of(&scenarios, effort, args.runs.unwrap_or(0));
+        let survey = Survey::of(&scenarios, effort, args.runs.unwrap_or(0)).with_saved(saved);
         let survey = survey.run(&built.program, &stop, &bar).map_err(lost)?;
         bar.finish_and_clear();
         return survey.print_report(program, &built.sources, as_json);
@@ -144,8 +148,8 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
         });
         File { path: source.path, text: source.text, tried: tried.collect() }
     });
-    let files = files.collect();
-    let report = Report { files, names: program.scenarios().iter().map(|it| it.name).collect() };
+    let names = program.scenarios().iter().map(|it| it.name).collect();
+    let report = Report { files: files.collect(), names };
     if as_json {
         report.lines().iter().try_for_each(|line| print(line))?;
     } else {
@@ -161,11 +165,12 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
     args.html.iter().try_for_each(|file| crate::write(file, &report.page()))
 }
 
-fn job_count(requested: u16) -> usize {
-    match requested {
+fn effort(args: &MutateArgs) -> Effort {
+    let jobs = match args.jobs {
         0 => thread::available_parallelism().map_or(1, usize::from),
         jobs => usize::from(jobs),
-    }
+    };
+    Effort { baseline_seeds: args.listen, runs: args.seeds, time: args.time, jobs }
 }
 
 /// Checks that the directory of the HTML page exists, so that a bad path fails before the long run.
@@ -216,6 +221,28 @@ fn scenario_indices(program: &Program, names: &[String]) -> Result<Vec<usize>, F
         Ok(at.unwrap_or_default())
     };
     names.iter().map(index_of).collect()
+}
+
+/// Reads the scenarios and seeds of `--saved`.
+fn saved_seeds(program: &Program, files: &[PathBuf]) -> Result<Vec<(usize, u64)>, Failure> {
+    let mut saved = Vec::new();
+    for file in files {
+        let failure = |code, why: String| Failure::new(code, format!("{}: {why}", file.display()));
+        let text = std::fs::read_to_string(file)
+            .map_err(|error| failure(Code::NotFound, error.to_string()))?;
+        for line in text.trim_start_matches('\u{feff}').lines() {
+            let mut words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
+            let Some(name) = words.next() else { continue };
+            let scenario = scenario_indices(program, &[name.to_owned()])?[0];
+            for word in words {
+                let seed = word
+                    .parse()
+                    .map_err(|_| failure(Code::Usage, format!("`{word}` is not a seed")))?;
+                saved.push((scenario, seed));
+            }
+        }
+    }
+    Ok(saved)
 }
 
 /// Returns the mutants to test, after applying `--again` and `--sample`.

@@ -26,6 +26,8 @@ pub(super) struct Survey {
     begun: u64,
     /// For each scenario, the number of seeds started and the time that they took in microseconds.
     spent: BTreeMap<usize, (u64, u64)>,
+    /// The scenarios and seeds that run last, beyond the total.
+    saved: Vec<(usize, u64)>,
     reached: BTreeSet<u32>,
     /// The failure message of each failing scenario and seed.
     failed: BTreeMap<(usize, u64), String>,
@@ -35,7 +37,12 @@ impl Survey {
     pub(super) fn of(scenarios: &[usize], effort: Effort, wanted: u64) -> Survey {
         let spent = scenarios.iter().map(|scenario| (*scenario, (0, 0))).collect();
         let (reached, failed) = Default::default();
-        Survey { effort, wanted, begun: 0, spent, reached, failed }
+        Survey { effort, wanted, begun: 0, spent, saved: Vec::new(), reached, failed }
+    }
+
+    pub(super) fn with_saved(self, mut saved: Vec<(usize, u64)>) -> Survey {
+        saved.retain(|(scenario, _)| self.spent.contains_key(scenario));
+        Survey { saved, ..self }
     }
 
     /// Runs the seeds, until all are done or `stop` is set.
@@ -111,9 +118,15 @@ impl Survey {
         ))
     }
 
+    fn next(&mut self) -> Option<RunRequest> {
+        let (scenario, seed) = self.next_in_order().or_else(|| self.saved.pop())?;
+        self.begun += 1;
+        Some(RunRequest { scenario, seed, mutant: None, tell: Detail::NewlyReached })
+    }
+
     /// Returns the next seed to run: from a scenario that has baseline seeds left, or else from the
     /// one that has used the least time.
-    fn next(&mut self) -> Option<RunRequest> {
+    fn next_in_order(&mut self) -> Option<(usize, u64)> {
         let Effort { baseline_seeds: listened, runs, .. } = self.effort;
         // The fastest scenario would get nearly all seeds. Cap each scenario at `--seeds`, unless a
         // higher cap is needed to reach the total.
@@ -122,13 +135,8 @@ impl Survey {
         let open = self.spent.iter_mut().filter(|(_, (seeds, _))| *seeds < most);
         let (scenario, (seeds, _)) =
             open.min_by_key(|(_, (seeds, us))| (listened.min(*seeds), *us))?;
-        (*seeds, self.begun) = (*seeds + 1, self.begun + 1);
-        Some(RunRequest {
-            scenario: *scenario,
-            seed: *seeds - 1,
-            mutant: None,
-            tell: Detail::NewlyReached,
-        })
+        *seeds += 1;
+        Some((*scenario, *seeds - 1))
     }
 
     fn record(&mut self, RunRequest { scenario, seed, .. }: RunRequest, answer: RunResponse) {
@@ -173,6 +181,14 @@ mod tests {
         assert_eq!(seeds(112, 1_000), [100, 10, 2]);
         assert_eq!(seeds(112, 50), [50, 50, 12]);
         assert_eq!(seeds(1_000, 5), [334, 334, 332]);
+    }
+
+    #[test]
+    fn saved_seeds_run_for_the_chosen_scenarios() {
+        let effort = Effort { baseline_seeds: 1, runs: 1, time: Duration::ZERO, jobs: 1 };
+        let mut survey = Survey::of(&[0], effort, 0).with_saved(vec![(0, 77), (1, 88)]);
+        let seeds = std::iter::from_fn(|| survey.next()).map(|order| order.seed);
+        assert_eq!(seeds.collect::<Vec<_>>(), [0, 77]);
     }
 
     #[test]
