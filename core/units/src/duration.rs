@@ -83,6 +83,7 @@ fn unit_nanos(unit: &str) -> Result<u64, Cause> {
         "m" | "min" => Ok(MINUTE_MS * NANOS_PER_MS),
         "h" => Ok(HOUR_MS * NANOS_PER_MS),
         "d" | "day" | "days" => Ok(DAY_MS * NANOS_PER_MS),
+        "w" => Ok(7 * DAY_MS * NANOS_PER_MS),
         _ => Err(Cause::Syntax),
     }
 }

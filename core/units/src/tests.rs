@@ -24,6 +24,7 @@ fn durations_are_parsed() {
         ("2m", 120_000),
         ("1h", 3_600_000),
         ("7d", 604_800_000),
+        ("1w", 604_800_000),
         ("1.5s", 1_500),
         (".25m", 15_000),
         ("0.001s", 1),
@@ -45,7 +46,7 @@ fn durations_are_parsed() {
 fn invalid_durations_are_refused() {
     for (cause, texts) in [
         (MALFORMED, &["", "s", ".s", "-1s", "+1s", "3 0s", "1m30", "1..5s", "1.2.3s"][..]),
-        (MALFORMED, &["NaN", "NaNs", "infs", "1e3s", "1M", "1S", "1w", "10 minutes", "٣s"]),
+        (MALFORMED, &["NaN", "NaNs", "infs", "1e3s", "1M", "1S", "1y", "10 minutes", "٣s"]),
         (TOO_LARGE, &["99999999999999999999s", "9999999999999999h", "18446744073709551615ms1ms"]),
         (FRACTION, &["0.5ms", "1.0001s", "1us", "1.00000000000000000000001s"]),
     ] {

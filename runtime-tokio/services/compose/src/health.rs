@@ -44,7 +44,15 @@ pub(crate) fn convert(service: &mut Node, draft: &mut Draft<'_>) -> Result<(), L
     if draft.has(KEY) {
         // Docker allows this long before it calls a new container unhealthy.
         let attempts = interval.saturating_add(timeout).saturating_mul(retries.into());
-        let allowed = start_period.saturating_add(attempts).min(START_WITHIN_MS.1);
+        let wanted = start_period.saturating_add(attempts);
+        let allowed = wanted.min(START_WITHIN_MS.1);
+        if start_period > allowed {
+            let longest = duration(allowed);
+            draft.note(
+                NoteKind::Changed,
+                format!("`start_period` is shortened to {longest}, the longest `start_within`"),
+            );
+        }
         if allowed > START_WITHIN_MS.0 {
             draft.set("start_within", duration(allowed), &check);
         }

@@ -2,26 +2,8 @@
 
 /// Parses a duration such as `1m30s` into milliseconds, rounded up.
 pub(crate) fn millis(text: &str) -> Option<u64> {
-    let mut total = 0.0;
-    let mut rest = if text == "0" { "0s" } else { text };
-    loop {
-        let (number, after) = split_number(rest)?;
-        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        total += number
-            * match unit {
-                "ns" => 1e-6,
-                "us" | "µs" => 1e-3,
-                "ms" => 1.0,
-                "s" => 1e3,
-                "m" => 60e3,
-                "h" => 3600e3,
-                _ => return None,
-            };
-        if after.is_empty() {
-            return Some(total.ceil() as u64);
-        }
-        rest = after;
-    }
+    let duration = quorate_units::parse_go_duration(text).ok()?;
+    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).ok()
 }
 
 /// Formats milliseconds as a definition's duration.

@@ -287,3 +287,14 @@ fn errors_name_the_file_and_the_line() {
         assert!(message.contains(expected), "{text}: {message}");
     }
 }
+
+#[test]
+fn a_start_period_of_days_or_weeks_is_shortened_with_a_note() {
+    for period in ["2h", "1d", "1w"] {
+        let check = format!("{{test: is-up, start_period: {period}}}");
+        let project =
+            Project::new(&format!("services: {{web: {{image: a, healthcheck: {check}}}}}"));
+        let notes = &project.convert()[0].notes;
+        assert!(notes.iter().any(|it| it.message.contains("shortened to 60m")), "{notes:?}");
+    }
+}
