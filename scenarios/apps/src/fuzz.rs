@@ -7,6 +7,7 @@ mod claims;
 mod definitions;
 mod delivery;
 mod directories;
+mod etcd_admin;
 mod extraction;
 mod formats;
 mod generators;
@@ -16,6 +17,7 @@ mod mirrored;
 mod placer;
 mod records;
 mod retention;
+mod secrets;
 mod subjects;
 mod switchover;
 mod virtual_ip;
@@ -25,7 +27,7 @@ use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
-pub(crate) static OF_APPS: [Named; 9] = scenarios! { "apps", Functions;
+pub(crate) static OF_APPS: [Named; 11] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at and beyond its limits, are accepted or rejected as documented" ["read", "refused"];
     app_grammar "definitions that are generated from their type are checked, stored and kept from older nodes" ["new setting"];
     mirror_deletions "members that lag list blobs at mirrors that share a bucket, and logs are rolled back and uploaded" ["blob unlisted", "upload skipped"];
@@ -35,6 +37,8 @@ pub(crate) static OF_APPS: [Named; 9] = scenarios! { "apps", Functions;
     app_hooks "one agent's singleton moves, crashes, stops and is misplaced, while its hooks take time and fail" *hooks::MARKS;
     app_records "registry keys of every kind are written, deleted, made unreadable and looked up" *records::MARKS;
     snapshot_retention "snapshots are shipped, pruned and restored over months, with failovers, wrong clocks, corruption and a second mesh" *retention::MARKS;
+    app_secrets "nodes pass a secret on, while they rotate their keys and are removed" [];
+    etcd_administration "etcd's users, roles, members and alarms are changed at random" ["authentication enabled"];
 };
 
 pub(crate) static OF_DIRECTORIES: [Named; 2] = scenarios! { "directories", Functions;
@@ -146,6 +150,14 @@ pub fn repeated(seed: u64, check: Check, count: u64) -> (Functions, Plan<Case>) 
 
 fn app_hooks(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, hooks::check, 4)
+}
+
+fn app_secrets(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, secrets::check, 2)
+}
+
+fn etcd_administration(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, etcd_admin::check, 4)
 }
 
 fn directory_captures(seed: u64) -> (Functions, Plan<Case>) {

@@ -1,0 +1,258 @@
+//! An operator changes etcd's users, members and alarms at random. Each change is stored and read back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_access::{Permission, Principal, Resource, authorize};
+use quorate_core::machine::NodeId;
+use quorate_etcd_admin::Record;
+use quorate_etcd_admin::condition::{Alarm, Condition, Effect, Expected, Start};
+use quorate_etcd_admin::members::{Member, Members, Stage};
+use quorate_etcd_admin::users::{Change, Keys, Mode, ROOT, User, Users};
+use quorate_sim::Rng;
+
+use super::{Mark, check_equal};
+
+const KEYS: [&[u8]; 6] = [b"", b"\0", b"a", b"aa", b"b", b"c"];
+const NAMES: [&str; 5] = [ROOT, ROOT, "app", "ä", ""];
+
+pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+    users(rng, mark)?;
+    members(rng)?;
+    alarms(rng)?;
+    snapshot(rng)
+}
+
+fn stored<R: Record>(record: &R) -> Result<R, String> {
+    R::decode(&record.encode()).ok_or_else(|| format!("{} must be readable", R::KEY))
+}
+
+fn draw_change(rng: &mut Rng, step: u8) -> Change {
+    let [name, role] = [(); 2].map(|()| rng.any(&NAMES).to_owned());
+    let user = User::new(Some(step.to_string()), [step; 32]);
+    let keys = (rng.any(&KEYS).to_vec(), rng.any(&KEYS).to_vec());
+    match rng.below(20) {
+        0 => Change::Disable,
+        1 => Change::ChangePassword(name, user),
+        2 => Change::DeleteUser(name),
+        3 => Change::DeleteRole(role),
+        4 => Change::RevokeRole(name, role),
+        5..7 => Change::Enable,
+        7..9 => Change::AddUser(name, user),
+        9..11 => Change::AddRole(role),
+        11..14 => Change::GrantRole(name, role),
+        14..17 => Change::RevokePermission(role, keys),
+        _ => Change::GrantPermission(
+            role,
+            keys,
+            rng.any(&[Mode::Read, Mode::Write, Mode::ReadWrite]),
+        ),
+    }
+}
+
+/// Returns whether `user` may use `key`, from the accepted changes: each grant counts until it is undone.
+fn is_granted(accepted: &[Change], user: &str, key: &[u8], excluded: Mode) -> bool {
+    let has_role = |role: &str| {
+        let latest = accepted.iter().rev().find_map(|change| match change {
+            Change::GrantRole(name, it) if name == user && it == role => Some(true),
+            Change::RevokeRole(name, it) if name == user && it == role => Some(false),
+            Change::DeleteUser(name) if name == user => Some(false),
+            Change::DeleteRole(it) if it == role => Some(false),
+            _ => None,
+        });
+        latest == Some(true)
+    };
+    let covers = |(start, end): &Keys| match end[..] {
+        [] => key == &start[..],
+        _ => &start[..] <= key && (end[..] == [0] || key < &end[..]),
+    };
+    let mut permissions = BTreeMap::new();
+    for change in accepted {
+        match change {
+            Change::GrantPermission(role, keys, mode) => {
+                permissions.extend([((role, keys), *mode)]);
+            }
+            Change::RevokePermission(role, keys) => permissions.retain(|it, _| *it != (role, keys)),
+            Change::DeleteRole(role) => permissions.retain(|(it, _), _| *it != role),
+            _ => {}
+        }
+    }
+    let mut usable = permissions.into_iter().filter(|(_, mode)| *mode != excluded);
+    has_role(ROOT) || usable.any(|((role, keys), _)| covers(keys) && has_role(role))
+}
+
+fn users(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+    let mut users = Users::default();
+    let mut accepted = Vec::new();
+    let mut logins: Vec<(String, &str, u64)> = Vec::new();
+    for step in 0..200 {
+        let change = draw_change(rng, step);
+        let before = users.clone();
+        if users.apply(change.clone()).is_err() {
+            check_equal("a refused change has no effect", &users, &before)?;
+            continue;
+        }
+        users = stored(&users)?;
+        let is_enabled = matches!(change, Change::Enable)
+            || before.is_enabled && !matches!(change, Change::Disable);
+        check_equal(
+            "authentication is on from `auth enable` to `auth disable`",
+            users.is_enabled,
+            is_enabled,
+        )?;
+        if is_enabled {
+            mark("authentication enabled");
+            users.rights(ROOT).filter(|it| it.is_root).ok_or("root must never be locked out")?;
+        }
+        if let Change::ChangePassword(name, _) | Change::DeleteUser(name) = &change {
+            logins.iter_mut().filter(|it| it.1 == name.as_str()).for_each(|it| it.2 = 0);
+        }
+        accepted.push(change);
+        let now_ms = u64::from(step);
+        if let Some((token, name, ends_ms)) = rng.pick(&logins) {
+            let promise = "a login ends with its time, its password and its user, and not before";
+            check_equal(
+                promise,
+                users.bearer(token, now_ms),
+                (now_ms < *ends_ms).then_some(*name),
+            )?;
+        }
+        let name = rng.any(&NAMES);
+        let Some((user, rights)) = users.users.get(name).zip(users.rights(name)) else { continue };
+        let ends_ms = now_ms + rng.below(80);
+        logins.push((user.token(name, ends_ms), name, ends_ms));
+        let key = rng.any(&KEYS[1..]);
+        let (permission, excluded) =
+            rng.any(&[(Permission::Read, Mode::Write), (Permission::Write, Mode::Read)]);
+        let is_allowed =
+            authorize(Principal::User(&rights), permission, &[Resource::Name(key)]).is_ok();
+        if is_allowed != is_granted(&accepted, name, key, excluded) {
+            let outcome = if is_allowed { "allowed" } else { "denied" };
+            return Err(format!(
+                "a user may use exactly the keys of its roles: {permission:?} of {key:?} is {outcome} for `{name}`"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn members(rng: &mut Rng) -> Result<(), String> {
+    let mut members = Members::default();
+    // The host of each member that the operator has added, and its node once it has started.
+    let mut added: BTreeMap<u64, (u64, Option<NodeId>)> = BTreeMap::new();
+    for step in 0..60 {
+        let seated: Vec<NodeId> = added.values().filter_map(|(_, node)| *node).collect();
+        let host = rng.below(4);
+        let scheme = rng.any(&["http://h", "https://H"]);
+        let urls = vec![format!("{scheme}{host}:2380{}", rng.any(&["", "/"]))];
+        let holder = added.iter().find(|(_, it)| it.0 == host).map(|(id, _)| *id);
+        let id = step - rng.below(step.min(12) + 1);
+        let new = Member::new(step, urls.clone(), Stage::Added);
+        match rng.below(4) {
+            0 => {
+                let result = members.add(new, &seated).ok().map(|()| step);
+                check_equal(
+                    "a member is added exactly if its address is free",
+                    result,
+                    holder.is_none().then_some(step),
+                )?;
+                added.extend(result.map(|id| (id, (host, None))));
+            }
+            1 => {
+                let node = NodeId([step as u8; 32]);
+                let place = members.claim(node, &urls, &seated).ok().map(|it| it.id);
+                let promise =
+                    "an empty node becomes the member at its address, unless that has started";
+                check_equal(promise, place, holder.filter(|id| added[id].1.is_none()))?;
+                if let Some(id) = place {
+                    check_equal(
+                        "an admitted node starts",
+                        members.start(node, &new, &seated),
+                        Ok(()),
+                    )?;
+                    added.insert(id, (host, Some(node)));
+                }
+            }
+            2 => {
+                let movable = added.get_mut(&id).filter(|_| holder.is_none_or(|it| it == id));
+                let moved = members.update(id, &urls, &seated).ok().map(|()| id);
+                check_equal(
+                    "a member moves exactly to a free address",
+                    moved,
+                    movable.as_ref().map(|_| id),
+                )?;
+                movable.into_iter().for_each(|it| it.0 = host);
+            }
+            _ => {
+                let leaving = members.remove(id, &seated).ok();
+                check_equal(
+                    "a removal names the member's node",
+                    leaving,
+                    added.get(&id).map(|it| it.1),
+                )?;
+                match leaving.flatten().filter(|_| rng.one_in(3)) {
+                    Some(node) => members.stay(node),
+                    None => added.retain(|it, _| *it != id),
+                }
+            }
+        }
+        members = stored(&members)?;
+        let seated: Vec<NodeId> = added.values().filter_map(|(_, node)| *node).collect();
+        let listed = Vec::from_iter(members.list(&seated).map(|it| (it.id, it.stage)));
+        let expected =
+            added.iter().map(|(id, it)| (*id, it.1.map_or(Stage::Added, |_| Stage::Started)));
+        check_equal(
+            "`member list` has those that were added and not removed",
+            listed,
+            expected.collect(),
+        )?;
+    }
+    Ok(())
+}
+
+fn alarms(rng: &mut Rng) -> Result<(), String> {
+    const ALARMS: [Alarm; 2] = [Alarm::Corrupt, Alarm::NoSpace];
+    let mut condition = Condition::default();
+    let mut raised = BTreeSet::new();
+    for _ in 0..20 {
+        let kind = rng.below(2) as usize;
+        let member = rng.below(2);
+        let is_confirmed = if rng.one_in(3) {
+            raised.insert((kind, member));
+            condition.raise(member, ALARMS[kind])
+        } else {
+            condition.disarm(member, ALARMS[kind]) == raised.remove(&(kind, member))
+        };
+        is_confirmed.then_some(()).ok_or("`alarm` must report whether it had an effect")?;
+        condition = stored(&condition)?;
+        check_equal("each raised alarm is listed once", condition.alarms().len(), raised.len())?;
+        let worst = raised.first().map(|(kind, _)| ALARMS[*kind]);
+        let refusals = [Effect::NeedsSpace, Effect::NeedsNoSpace].map(|it| condition.refuses(it));
+        let promise = "any alarm refuses puts, and only CORRUPT refuses deletions";
+        check_equal(promise, refusals, [worst, worst.filter(|it| *it == Alarm::Corrupt)])?;
+    }
+    Ok(())
+}
+
+fn snapshot(rng: &mut Rng) -> Result<(), String> {
+    let nodes = [1, 2].map(|n| NodeId([n; 32]));
+    let [own, other] = [1, 2].map(|n| Expected::Hash([n; 32]));
+    let named = rng.any(&[own, other, Expected::Deleted, Expected::Nothing]);
+    let doing = |condition: &Condition, step| {
+        nodes.iter().filter(|it| condition.start(**it, named) == step).count()
+    };
+    let mut condition = stored(&Condition::loading([1; 32], nodes[0]))?;
+    check_equal("no member serves a part of a snapshot", doing(&condition, Start::Serve), 0)?;
+    check_equal(
+        "one member loads the snapshot, if it has the file",
+        doing(&condition, Start::Load),
+        usize::from(named == own),
+    )?;
+    condition.finish_loading();
+    let promise = "members serve exactly the data that their settings name";
+    check_equal(promise, doing(&condition, Start::Serve), 2 * usize::from(named != other))?;
+    check_equal(
+        promise,
+        doing(&Condition::default(), Start::Serve),
+        2 * usize::from(named == Expected::Nothing),
+    )
+}
