@@ -130,6 +130,8 @@ impl Machine for Actor {
                         | Message::Word(_)
                         | Message::Tree(_)
                         | Message::Seek { .. }
+                        | Message::Expel(_)
+                        | Message::Expelled(_)
                         | Message::Content(_)
                         | Message::Providers(_)
                 );

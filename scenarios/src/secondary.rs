@@ -6,6 +6,7 @@
 //! - In the end every member can write, and all have expelled a removed member at the same entry.
 //! - Every member ends up writing with its newest key, and the chains of its other keys are closed.
 //!   A revocation gives up the writes of the revoked keys.
+//! - A mirror ends up with the same valid entries, members and keys, whatever one member tells it.
 
 use quorate_app_scenarios::server::{
     APPROVES, Damage, ENDS_CHAIN, Event, MAIN, RECOVERS, Request, SECONDARY, Server, has,
@@ -14,7 +15,7 @@ use quorate_core::entry::Link;
 use quorate_core::identity::Identity;
 use quorate_core::machine::sorted::SortedSet;
 use quorate_core::machine::{NodeId, WallTime};
-use quorate_core::node::Contact;
+use quorate_core::node::{Contact, Message};
 use quorate_core::store::{Change, Founding, Store};
 use quorate_sim::{Fault, HostCx, Plan, Rng, SimTime, System, View, ms, secs};
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,10 @@ pub(crate) enum Op {
     Put,
     /// Removes this node from the mesh.
     Remove(usize),
+    /// Admits the mirror to this store.
+    AdmitMirror(usize),
+    /// Tells the mirror, falsely, that all other members were expelled.
+    Slander,
     /// Rotates the node's key.
     Rotate,
     /// Revokes this node's keys in the mesh.
@@ -55,6 +60,8 @@ pub(crate) enum Op {
 #[derive(Clone, Debug)]
 pub(crate) struct SecondaryStore {
     identities: Vec<Identity>,
+    /// If there is a mirror, the member that uses it. The mirror is the last node.
+    owner: Option<usize>,
     /// The time that a read from the secondary store's log takes.
     read_us: u64,
     /// The acknowledged writes that must survive.
@@ -70,6 +77,50 @@ fn store<'a>(view: &View<'a, SecondaryStore>, node: usize) -> Option<&'a Store> 
 }
 
 impl SecondaryStore {
+    /// Returns the number of nodes that were invited as members.
+    fn members(&self) -> usize {
+        self.identities.len() - usize::from(self.owner.is_some())
+    }
+
+    /// Adds a mirror, which `owner` admits at any time, to half of the runs.
+    fn add_mirror(&mut self, rng: &mut Rng, owner: usize, plan: Plan<Op>) -> Plan<Op> {
+        if rng.below(2) == 0 {
+            return plan;
+        }
+        let mirror = self.identities.len();
+        self.identities.push(remembered_identity([200; 32]));
+        self.owner = Some(owner);
+        let crash = Fault::crash(mirror).lasting(ms(1 + rng.below(6_000)));
+        plan.op(SimTime::ms(600), 0, Op::AdmitMirror(MAIN))
+            .op(
+                SimTime::ms([5_000, 5_000, 15_900][rng.below(3) as usize]),
+                owner,
+                Op::AdmitMirror(SECONDARY),
+            )
+            .fault(SimTime::ms(9_000 + rng.below(6_900)), crash)
+    }
+
+    /// Checks the mirror against a member's `store`, if that has admitted it.
+    fn check_mirror(&self, store: &Store, view: &View<'_, Self>) -> Result<(), String> {
+        let mirror = self.members();
+        if self.owner.is_none() || !store.membership().may_hold(&self.id(mirror)) {
+            return Ok(());
+        }
+        let mirrored = self::store(view, mirror).ok_or("the mirror must open the store")?;
+        for (key, _) in store.membership().authors() {
+            let [expected, found] = [store, mirrored].map(|it| match it.tip(key) {
+                tip if tip.closed => format!("is shut out after {} entries", tip.height),
+                tip => format!("has access and {} entries", tip.height),
+            });
+            if expected != found {
+                return Err(format!(
+                    "a mirror must exclude exactly the removed members and revoked keys: {key:?} {expected} on a member, but {found} on the mirror"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     fn rotate(&mut self, node: usize) -> Identity {
         let identity = &mut self.identities[node];
         let new = remembered_identity([(16 * identity.keys().count() + node) as u8; 32]);
@@ -86,7 +137,7 @@ impl SecondaryStore {
     /// Checks that `store` lets every remaining member write with its newest key, and with no other.
     fn check_keys(&self, store: &Store) -> Result<(), String> {
         let members = store.membership();
-        for node in (0..self.nodes()).filter(|node| Some(*node) != self.removed) {
+        for node in (0..self.members()).filter(|node| Some(*node) != self.removed) {
             let is_open = |key: &NodeId| members.author(key).is_some_and(|it| it.limit.is_none());
             let open: Vec<NodeId> = members.keys_of(&self.id(node)).filter(is_open).collect();
             let newest = self.identities[node].newest().id();
@@ -101,7 +152,7 @@ impl SecondaryStore {
 
     /// Gives up the writes of `author` that no other member has.
     fn give_up_unreplicated(&mut self, author: usize, view: &View<'_, Self>) {
-        let others = (0..view.nodes()).filter(|node| *node != author);
+        let others = (0..self.members()).filter(|node| *node != author);
         let others: Vec<&Store> = others.filter_map(|node| store(view, node)).collect();
         self.promised.retain(|write| {
             write.author != view.id(author) || others.iter().any(|store| has(store, write))
@@ -122,17 +173,21 @@ impl System for SecondaryStore {
     }
 
     fn boot(&self, node: usize) -> Server {
-        let others = (0..self.nodes()).filter(|other| *other != node).map(|other| self.id(other));
+        let others = (0..self.members()).filter(|other| *other != node).map(|other| self.id(other));
         let seeds = others.map(|node| Contact { node, address: format!("node-{node:?}") });
         let mesh = Founding { founder: self.id(0), nonce: [1; 16] };
-        Server::new(self.identities[node].clone(), remembered, mesh, seeds.collect())
+        let server = Server::new(self.identities[node].clone(), remembered, mesh, seeds.collect());
+        match self.owner {
+            Some(owner) if node == self.members() => server.mirroring_for(self.id(owner)),
+            _ => server,
+        }
     }
 
     fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
         let request = match op {
             Op::Invite => {
                 let invite = |guest| Change::Invite { node: self.id(guest) };
-                Request::Write(MAIN, (1..self.nodes()).map(invite).collect())
+                Request::Write(MAIN, (1..self.members()).map(invite).collect())
             }
             Op::Create => Request::Create,
             Op::Put => {
@@ -143,6 +198,14 @@ impl System for SecondaryStore {
                 self.removed = Some(member);
                 self.give_up_unreplicated(member, &cx.view());
                 Request::Write(MAIN, vec![Change::Remove { node: self.id(member) }])
+            }
+            Op::AdmitMirror(store) => {
+                Request::Write(store, vec![Change::Mirror { node: self.id(self.members()) }])
+            }
+            Op::Slander => {
+                let others = (0..self.members()).filter(|other| *other != node);
+                let ends = others.map(|other| (self.id(other), 0)).collect();
+                Request::Forge(self.id(self.members()), Message::Expel(ends))
             }
             Op::Rotate => Request::Keys(self.rotate(node)),
             Op::Revoke(member) | Op::Approve(member) => {
@@ -198,12 +261,13 @@ impl System for SecondaryStore {
 
     fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
         let mut ends = SortedSet::new();
-        for node in (0..self.nodes()).filter(|node| Some(*node) != self.removed) {
+        for node in (0..self.members()).filter(|node| Some(*node) != self.removed) {
             let store = view.machine(node).and_then(|server| server.writable(SECONDARY));
             let store = store.ok_or_else(|| {
                 format!("every member must be able to write to the store: node {node} cannot")
             })?;
             self.check_keys(store)?;
+            self.check_mirror(store, view)?;
             let mut promised = self.promised.iter().filter(|it| !self.revoked.contains(&it.author));
             if let Some(lost) = promised.find(|write| !has(store, write)) {
                 return Err(format!(
@@ -231,6 +295,7 @@ fn writing(
     let identities = (0..nodes).map(|node| remembered_identity([node as u8 + 1; 32])).collect();
     let system = SecondaryStore {
         identities,
+        owner: None,
         read_us: 0,
         promised: Vec::new(),
         removed: None,
@@ -276,6 +341,11 @@ fn secondary_removed(seed: u64) -> (SecondaryStore, Plan<Op>) {
         0,
         Op::Remove(victim as usize),
     );
+    let owner = rng.below(nodes as u64);
+    let mut plan = system.add_mirror(rng, owner as usize, plan);
+    if system.owner.is_some() && ![founder, owner].contains(&victim) {
+        plan = plan.op(SimTime::ms(6_000 + rng.below(7_000)), victim as usize, Op::Slander);
+    }
     (system, plan)
 }
 
@@ -300,5 +370,7 @@ fn secondary_keys(seed: u64) -> (SecondaryStore, Plan<Op>) {
             .op(SimTime::ms(rotated_ms), victim, Op::Rotate)
             .op(SimTime::ms(rotated_ms + 1 + rng.below(2_900)), 0, Op::Approve(victim));
     }
+    let owner = rng.below(nodes) as usize;
+    let plan = system.add_mirror(rng, owner, plan);
     (system, plan)
 }

@@ -72,6 +72,7 @@ pub use message::{
 pub use server::Entitled;
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 use core::fmt;
 
 use books::{Books, Reason, Terms};
@@ -171,6 +172,16 @@ impl Mirror {
     #[must_use]
     pub fn lets_in(&self, owner: &NodeId) -> Option<Entitled> {
         self.server.as_ref().and_then(|server| server.lets_in(owner))
+    }
+
+    /// Returns the owners of `store` that have a say in expulsions. The operator ends that of a lost
+    /// or stolen node by no longer admitting it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admitted_owners(&self, store: &Hash) -> Vec<NodeId> {
+        let mirrored = self.books().and_then(|books| books.get(store));
+        let owners = mirrored.into_iter().flat_map(|it| it.owners()).map(|(owner, _)| owner);
+        owners.filter(|owner| self.lets_in(owner).is_some()).collect()
     }
 
     /// Returns whether nothing has ever been recorded.
@@ -386,6 +397,7 @@ impl Command {
             | Command::Blobs { .. }
             | Command::TakeOver(_)
             | Command::Shared(_)
+            | Command::Excluded { .. }
             | Command::Keys(_) => false,
         }
     }

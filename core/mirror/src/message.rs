@@ -319,6 +319,14 @@ pub enum Command {
     /// Sets the admissions of the other mirrors of the bucket. They are not persisted, and a token's
     /// expiry is checked only now, so the host repeats this.
     Shared(Vec<(NodeId, Admissions)>),
+    /// Reports the owners that a store has removed, or whose key it has revoked. They can end their
+    /// lease, but not have the store deleted.
+    Excluded {
+        /// The store.
+        store: Hash,
+        /// Those owners.
+        owners: Vec<NodeId>,
+    },
 }
 
 /// A request or notification for the host.

@@ -95,6 +95,8 @@ pub(super) struct Server {
     limits: SortedMap<Hash, u64>,
     /// The size of each store's blobs, in bytes. It is part of the store's size in the accounting.
     blobs: SortedMap<Hash, u64>,
+    /// The owners of each store that are no longer its members.
+    excluded: SortedMap<Hash, Vec<NodeId>>,
     next_clock_record: Option<Time>,
 }
 
@@ -116,6 +118,7 @@ impl Server {
             receipts: SortedMap::new(),
             proofs: SortedMap::new(),
             limits: SortedMap::new(),
+            excluded: SortedMap::new(),
             blobs: SortedMap::new(),
             next_clock_record: None,
         }
@@ -147,6 +150,7 @@ impl Server {
             Body::Gone(store) => {
                 self.books.gone(store);
                 self.blobs.remove(store);
+                self.excluded.remove(store);
             }
             Body::Trusted { node, trust } => self.books.trust(*node, Some(*trust)),
             Body::Distrusted(node) => self.books.trust(*node, None),
@@ -366,7 +370,8 @@ impl Server {
             others.into_iter().for_each(|other| self.end_lease(step, other, store));
             self.mark_for_removal(step, store, Reason::Deleted);
         });
-        if mine && !wanted {
+        let is_excluded = self.excluded.get(&store).is_some_and(|all| all.contains(&owner));
+        if mine && !wanted && !is_excluded {
             self.mark_for_removal(step, store, Reason::Deleted);
         }
         step.send(owner, Message::Deleted(store));
@@ -464,6 +469,9 @@ impl Server {
             Command::Members(members) => {
                 self.members.clear();
                 self.members.extend(members);
+            }
+            Command::Excluded { store, owners } if self.books.get(&store).is_some() => {
+                self.excluded.insert(store, owners);
             }
             Command::Tokens(tokens) => self.tokens = tokens,
             Command::TakeOver(grants) if step.ledger.next() == 0 => {

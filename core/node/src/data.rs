@@ -402,6 +402,8 @@ impl Node {
         | sync::Event::Failed { peer, .. }) = event;
         self.ask_own_tip(step, peer);
         self.resend_checkpoint_state(step, peer);
+        self.report_expulsions(step, peer);
+        self.request_expelled_chains(step, peer);
         if !matches!(event, sync::Event::Failed { .. }) {
             self.on_accepted_as_member(&peer);
         }

@@ -9,7 +9,7 @@ use quorate_mesh::hunt::{self, Answer};
 use quorate_store::entry::{Entry, SignedHeader};
 use quorate_store::sigchain::{Fork, ForkProof, MAX_PROOF_RUN};
 
-use super::{Body, Disconnect, MAX_STORIES, Message, Node, Notice, ReadPurpose, Step};
+use super::{Disconnect, MAX_STORIES, Message, Node, Notice, ReadPurpose, Step};
 
 impl Node {
     /// Starts a search for the fork, because peer `with` has a different version of `author`'s
@@ -152,23 +152,6 @@ impl Node {
         if let (Err(_), Some(peer)) = (proven, from) {
             self.disconnect(step, peer, Disconnect::Malformed);
         }
-    }
-
-    /// Expels a node that was removed outside this store, closing its chain at `height`.
-    pub(super) fn expel(&mut self, step: &mut Step<'_>, node: NodeId, height: u64) {
-        let Some(store) = &self.store else { return };
-        let prevails = |expelled_at: u64| expelled_at <= height;
-        if store.membership().expelled_at(&node).is_some_and(prevails) {
-            return;
-        }
-        let position = self.next_position();
-        self.persist(step, position, Body::Expelled(node, height));
-        let mut outcomes = Vec::new();
-        if let Some(store) = &mut self.store {
-            store.expel(node, height, step.cx.wall, &mut outcomes);
-        }
-        let me = self.id();
-        self.apply_outcomes(step, outcomes, me);
     }
 
     /// Handles a newly proven fork: sends the proof to every peer except its source.

@@ -12,6 +12,7 @@
 //!   messages and events, in that order, so nothing is revealed before it is durable.
 //! - `news`: gossip of new entries.
 //! - `forks`: detecting and proving a fork in an author's chain.
+//! - `expulsions`: ending the chain of a member that was removed elsewhere, here and on mirrors.
 //! - `checkpoint`: signing a checkpoint of the entries that all members have. `base_checkpoint`: sending a
 //!   newer base checkpoint to peers with an older one.
 //! - `snapshot`: transferring a checkpoint's retained entries to a node that is behind. `retained_lists`:
@@ -53,6 +54,7 @@ mod checkpoint;
 mod children;
 mod counters;
 mod data;
+mod expulsions;
 mod forks;
 mod gossip;
 mod history;
@@ -403,6 +405,7 @@ impl Node {
             Command::Load { ticket, part } => self.load(step, ticket, part),
             Command::Keys(identity) => self.set_keys(&identity),
             Command::Prove(proof) => self.take_proof(step, None, proof),
+            Command::Owners(owners) => self.set_owners(owners),
         }
     }
 
@@ -462,6 +465,8 @@ impl Node {
             Message::Seek { node, by, hops } => self.on_seek(step, from, node, by, hops),
             Message::Content(message) => self.feed_content(step, Input::Message { from, message }),
             Message::Providers(message) => self.on_providers_message(step, from, message),
+            Message::Expel(ends) => self.on_expulsions_reported(step, from, ends),
+            Message::Expelled(ends) => self.on_expulsions_confirmed(step, from, ends),
         }
     }
 
@@ -531,6 +536,7 @@ impl Node {
             while let Some(event) = step.bus.pop_front() {
                 self.on_child_event(step, event);
             }
+            self.apply_reported_expulsions(step);
             self.rotate_if_due(step);
             self.advance_tips(step);
             self.send_due_gossip(step);

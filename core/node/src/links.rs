@@ -62,6 +62,12 @@ pub(super) struct Peers {
     pub(super) seeks_from: Time,
     /// Whether each admitted peer supported key rotation when it last connected.
     pub(super) supports_keys: CowMap<NodeId, bool>,
+    /// On a mirror, the nodes that have a lease on the store.
+    pub(super) owners: Vec<NodeId>,
+    /// On a mirror, the expulsions that each open peer has reported and that are not applied yet.
+    pub(super) reported_ends: SortedMap<NodeId, SortedMap<NodeId, u64>>,
+    /// Whether those reports, the owners or the members have changed in this step.
+    pub(super) are_reports_due: bool,
 }
 
 /// The state of an open peer.
@@ -84,6 +90,8 @@ pub(super) struct Peer {
     pub(super) full: bool,
     /// How often the fork proofs of members' keys were repeated since the membership last changed.
     pub(super) proofs_sent: u8,
+    /// The expulsions that the peer, a mirror, has confirmed since it connected.
+    pub(super) confirmed_ends: SortedMap<NodeId, u64>,
 }
 
 /// A count of a peer's offences, which expires after [`STRIKES_MS`].
@@ -291,6 +299,7 @@ impl Node {
         let entries = invitation.entries().to_vec();
         self.peers.open.insert(peer, Peer { invitation, ..Peer::default() });
         self.peers.recent_disconnects.retain(|(other, ..)| *other != peer);
+        self.report_expulsions(step, peer);
         self.open_gossip_peer(peer);
         self.exchange.transfer.open(peer);
         self.feed_detector(step, Input::Link { peer, up: true });
@@ -396,6 +405,7 @@ impl Node {
         if self.peers.open.remove(&peer).is_none() {
             return;
         }
+        self.peers.reported_ends.remove(&peer);
         self.exchange.spread.close(&peer);
         self.exchange.transfer.close(peer);
         self.feed_detector(step, Input::Link { peer, up: false });
@@ -443,6 +453,7 @@ impl Node {
         self.drop_ineligible_providers(step);
         self.update_mesh_size(step);
         self.dial_deferred(step);
+        self.peers.are_reports_due = true;
         step.notice(Notice::Members);
     }
 

@@ -71,6 +71,10 @@ pub enum Message {
         /// How many more times the message is relayed.
         hops: u8,
     },
+    /// Reports expelled keys, each with its last valid sequence number, to a mirror that supports it.
+    Expel(Vec<(NodeId, u64)>),
+    /// The items of a [`Message::Expel`] that the mirror has durably applied.
+    Expelled(Vec<(NodeId, u64)>),
 }
 
 impl Message {
@@ -329,6 +333,8 @@ pub enum Command {
     Keys(Identity),
     /// Applies a fork proof from the operator, who [revokes](ForkProof::revoking) a key with it.
     Prove(ForkProof),
+    /// Tells a mirror's node which owners have a lease on its store.
+    Owners(Vec<NodeId>),
 }
 
 /// A reply, request or notification from a node to its host.

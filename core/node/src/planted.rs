@@ -39,6 +39,8 @@ quorate_machine::bugs! {
     lost_store_is_founded_again in node: "a node that has lost a secondary store of its own creates it again, empty"
     restored_node_trusts_its_stores in node: "only the main store of a restored data directory is put behind the write fence"
     chains_end_before_the_sync in node: "a node that lags in a secondary store decides where a removed member's chain ends"
+    expulsions_are_not_reported in node: "a mirror is not told of an expulsion, and keeps serving the removed member"
+    mirrors_trust_any_expulsion in node: "any one member can make a mirror cut another member's chain"
     damaged_logs_get_images in log: "an index snapshot is taken of a damaged log, so the next startup misses the damage"
 }
 

@@ -77,6 +77,8 @@ impl Formatter {
                 format!("ihave: {}", list(heights.iter().map(one)))
             }
             Message::Tree(message) => format!("tree: {message:?}"),
+            Message::Expel(ends) => format!("expel {} keys", ends.len()),
+            Message::Expelled(ends) => format!("I have expelled {} keys", ends.len()),
             Message::Seek { hops, .. } => format!("the leader seeks a node, {hops} hops left"),
             Message::Overlay(message) => format!("overlay: {message:?}"),
             Message::Content(message) => format!("content: {message:?}"),

@@ -41,7 +41,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{error, info, warn};
+use tracing::{debug, error, info, warn};
 
 use super::blobs::MirroredBlobs;
 use super::bucket::Bucket;
@@ -308,7 +308,9 @@ impl MirrorReconciler {
         if let Some(served) = self.served.get_mut(&store) {
             served.plan.wall.set_limit(limit_bytes);
             served.plan.contacts.clone_from(&contacts);
-            served.node.connect_to(contacts).await?;
+            let node = served.node.clone();
+            self.update_owners(store, &node).await?;
+            node.connect_to(contacts).await?;
             self.enforce_quota(&store).await;
             return Ok(());
         }
@@ -441,6 +443,12 @@ impl MirrorReconciler {
         self.crawled = next.last().copied().filter(|_| next.len() == CRAWL_BATCH);
         self.measure(next.clone()).await?;
         for store in next {
+            // A lease or a membership may have ended.
+            if let Some(served) = self.served.get(&store)
+                && let Err(error) = self.update_owners(store, &served.node).await
+            {
+                debug!(%store, %error, "cannot update a store's owners; will retry");
+            }
             let is_idle =
                 self.served.get(&store).is_some_and(|it| it.busy_at.elapsed() >= IDLE_TIME);
             if is_idle

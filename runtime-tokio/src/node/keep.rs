@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_machine::NodeId;
+use quorate_mesh::handshake::feature;
 use quorate_mesh::ticket::Ticket;
 use quorate_mirror::audit::EntryPosition;
 use quorate_node::{Command, Config, Contact, Node as Machine};
@@ -186,6 +187,17 @@ impl Node {
             self.write(vec![Change::Mirror { node: mirror }]).await?;
         }
         Ok(())
+    }
+
+    /// Returns the connected mirrors that may still serve an expelled key, each with whether it runs
+    /// a version that cannot learn of expulsions.
+    #[doc(hidden)]
+    pub async fn mirrors_missing_expulsions(&self) -> Result<Vec<(NodeId, bool)>, NodeError> {
+        let read = |machine: &Machine| {
+            let mirrors = machine.mirrors_missing_expulsions();
+            mirrors.map(|it| (it, !machine.peer_supports(it, feature::EXPULSIONS))).collect()
+        };
+        Ok(self.query(read).await?)
     }
 
     /// Returns the durable tips of all chains and the number of stored entries. Returns nothing if

@@ -90,6 +90,8 @@ pub enum Frame {
 pub enum Request {
     Node(usize, Command),
     Write(usize, Vec<Change>),
+    /// Sends a peer a message of the secondary store that the node itself would not.
+    Forge(NodeId, node::Message),
     Create,
     /// Hands over the keys after a rotation.
     Keys(Identity),
@@ -114,6 +116,8 @@ pub struct Server {
     identity: Identity,
     verify: Verify,
     cluster: Option<cluster::Config>,
+    /// If this is a mirror of both stores, the node that has their leases.
+    owner: Option<NodeId>,
     mesh: Founding,
     seeds: Vec<Contact>,
     disk: Disk,
@@ -135,6 +139,7 @@ impl Server {
             identity,
             verify,
             cluster: None,
+            owner: None,
             mesh,
             seeds,
             disk: Disk::default(),
@@ -149,6 +154,12 @@ impl Server {
 
     pub(crate) fn with_cluster(self, config: cluster::Config) -> Server {
         Server { cluster: Some(config), ..self }
+    }
+
+    /// Makes this a mirror, which keeps both stores for `owner` and decides nothing from their contents.
+    #[must_use]
+    pub fn mirroring_for(self, owner: NodeId) -> Server {
+        Server { owner: Some(owner), ..self }
     }
 
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
@@ -278,6 +289,9 @@ impl Server {
             node.configure_cluster(config);
             self.disk.cluster.drain(..).for_each(|it| node.restore(node::Record::Cluster(it)));
         }
+        if self.owner.is_some() {
+            node.keep_only();
+        }
         for record in &self.disk.logs[store] {
             node.restore(node::Record::Store(record.clone()));
         }
@@ -338,6 +352,13 @@ impl Server {
             }
         }
         let Some(declared) = declared else { return };
+        if let Some(owner) = self.owner {
+            if self.nodes[SECONDARY].is_none() {
+                self.start(cx, (SECONDARY, false), (declared.founding, self.seeds.clone()), fx);
+                self.command(cx, SECONDARY, Command::Owners(vec![owner]), fx);
+            }
+            return;
+        }
         if !is_kept(mesh.own_state, declared.archived, declared.is_for(&cx.me)) {
             self.links.clone().into_iter().for_each(|peer| self.close(cx, SECONDARY, peer, fx));
             self.nodes[SECONDARY] = None;
@@ -413,6 +434,11 @@ impl Server {
             Request::Node(store, command) => self.command(cx, store, command, fx),
             Request::Write(store, changes) => {
                 self.command(cx, store, Command::Write { ticket: CLIENT, changes }, fx);
+            }
+            Request::Forge(peer, message) => {
+                if let Some((id, _)) = self.streams.get(&(SECONDARY, peer)) {
+                    fx.send(peer, (SECONDARY, *id, Frame::Data(message)));
+                }
             }
             Request::Create => {
                 let declared = Declared {

@@ -99,6 +99,7 @@ quorate_sim::marks! {
         ;
         Command::Keys(_) => "node key rotated",
         Command::Prove(_) => "fork proof given",
+        Command::Owners(_) => "owners set",
     }
 
     /// Returns the coverage mark for an event.

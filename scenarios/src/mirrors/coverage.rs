@@ -76,6 +76,7 @@ marks! {
         Command::Keys(_) => "asked: keys",
         Command::TakeOver(_) => "asked: take over",
         Command::Shared(_) => "asked: shared",
+        Command::Excluded { .. } => "asked: excluded",
     }
     /// Returns the coverage mark of a received message.
     heard(Message) in HEARD {

@@ -203,6 +203,8 @@ impl Traffic {
             | Message::Word(_)
             | Message::Tree(_)
             | Message::Seek { .. }
+            | Message::Expel(_)
+            | Message::Expelled(_)
             | Message::Content(_)
             | Message::Providers(_)
             | Message::Hunt(_)

@@ -44,6 +44,8 @@ pub mod feature {
     pub const CLUSTER_LEVEL_4: u64 = 1 << 13;
     /// In a large mesh, the node relays a leader's search for a node that is to join its cluster.
     pub const SEEKING: u64 = 1 << 14;
+    /// As a member, the node reports expulsions to mirrors. As a mirror, it applies them.
+    pub const EXPULSIONS: u64 = 1 << 15;
     /// All features that the state machines support.
     pub const ALL: u64 = SYNC_SKETCH
         | PUSH
@@ -57,7 +59,8 @@ pub mod feature {
         | MIRRORED_BLOBS
         | CLUSTER_LEVEL_3
         | CLUSTER_LEVEL_4
-        | SEEKING;
+        | SEEKING
+        | EXPULSIONS;
 }
 
 /// The parameters that a node sends about itself in a handshake.

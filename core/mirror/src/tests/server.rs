@@ -171,6 +171,17 @@ fn each_request_gets_a_lease_or_a_refusal() {
 }
 
 #[test]
+fn a_removed_member_ends_its_lease_but_cannot_delete_the_store() {
+    let mut mirror = MirrorFixture::new();
+    let store = founding(1).store();
+    mirror.request_lease(owner(1), 1, None);
+    mirror.command(Command::Excluded { store, owners: [owner(1)].into() });
+    mirror.receive(owner(1), Message::Delete(store));
+    assert!(!mirror.is_leased(1, 1));
+    assert!(!mirror.events.contains(&Event::Shelve(store)));
+}
+
+#[test]
 fn leases_expire_and_deleted_stores_can_be_reclaimed_in_the_grace_period() {
     let mut mirror = MirrorFixture::new();
     mirror.request_lease(owner(1), 1, None);

@@ -1,6 +1,7 @@
 //! `quorate doctor`, for both operators and monitoring. Every problem fails a check, and a check
 //! that is waiting for a node or maintainer names it.
 
+mod expulsions;
 pub(crate) mod peers;
 mod space;
 mod stores;
@@ -163,6 +164,7 @@ async fn store_checks(
             count => CheckDoc::fail("long values", missing_blobs(hosted, count).await?),
         });
     }
+    checks.extend(expulsions::examine(hosted).await?);
     checks.extend(super::mounts::examine(&hosted.data).await);
     Ok(checks)
 }

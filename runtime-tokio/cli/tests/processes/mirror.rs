@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::process::{TestNode, newer_packages, packages, quorate};
-use crate::stores::until;
+use crate::stores::{until, until_done};
 
 /// Default number of times that the mirror is killed. `QUORATE_KILLS` overrides it.
 const KILLS: usize = 4;
@@ -355,6 +355,73 @@ async fn the_only_member_gets_a_deleted_secondary_store_back_from_its_mirror() {
     owner.until("the key is back", is_back).await;
     let writes = |_: &_| owner.run(&["--store", "vault", "put", "key", "new"]).code == 0;
     owner.until("it accepts writes", writes).await;
+}
+
+#[tokio::test]
+async fn a_mirror_does_not_serve_a_secondary_store_to_its_removed_creator() {
+    let mut owner = TestNode::up();
+    let mut creator = TestNode::up();
+    let mut mirror = TestNode::new();
+    serve(&mut mirror, &[]);
+    owner.admit(&creator);
+    creator.until("it is a member", |status| status["standing"] == "active").await;
+    until(&creator, &["store", "create", "vault"], "").await;
+    use_mirror(&owner, &mirror);
+    let at = format!("{}@{}", mirror.id, mirror.listens());
+    owner.run(&["mirror", "use", &at, "--all-stores"]).ok();
+    let mirror_id = mirror.id.clone();
+    let sync = ["--store", "vault", "sync", &mirror_id];
+    until(&creator, &sync, "in sync").await;
+    // It misses its removal, and so keeps the store open.
+    assert_eq!(creator.terminate(), 0);
+
+    owner.run(&["remove", &creator.id]).ok();
+    until(&owner, &["--store", "vault", "peers"], "removed").await;
+    owner.run(&["--store", "vault", "put", "later", "secret"]).ok();
+    until(&owner, &sync, "in sync").await;
+    assert!(!owner.run(&["doctor"]).out.contains("may still serve"));
+    assert_eq!(owner.terminate(), 0);
+    mirror.kill();
+    serve(&mut mirror, &[]);
+
+    creator.start();
+    assert_ne!(creator.run(&sync).code, 0);
+    assert_ne!(creator.run(&["--store", "vault", "get", "later"]).out, "secret");
+}
+
+#[tokio::test]
+async fn a_mirror_that_awaits_lost_members_is_reported_and_still_returns_the_store() {
+    let [mut survivor, mut creator, mut third] = [(); 3].map(|()| TestNode::up());
+    let mut mirror = TestNode::new();
+    serve(&mut mirror, &[]);
+    survivor.admit(&creator);
+    survivor.admit(&third);
+    until(&creator, &["store", "create", "vault"], "").await;
+    let at = format!("{}@{}", mirror.id, mirror.listens());
+    for member in [&survivor, &creator, &third] {
+        until(member, &["--store", "vault", "put", "key", "value"], "").await;
+    }
+    for owner in [&survivor, &creator] {
+        use_mirror(owner, &mirror);
+        owner.run(&["mirror", "use", &at, "--all-stores"]).ok();
+        until(owner, &["sync"], "in sync").await;
+    }
+    creator.kill();
+    third.kill();
+    survivor.run(&["remove", &creator.id]).ok();
+    until_done(&survivor, &["doctor"], |done| done.out.contains("may still serve")).await;
+    assert_eq!(survivor.run(&["sync", "--wait", "2s"]).code, 5);
+
+    survivor.run(&["remove", &third.id]).ok();
+    assert_eq!(survivor.terminate(), 0);
+    std::fs::remove_file(survivor.data.join("stores/vault/log.redb")).unwrap();
+    survivor.start();
+    until(&survivor, &["--store", "vault", "get", "key"], "value").await;
+
+    mirror.run(&["mirror", "token", &creator.id, "--revoke"]).ok();
+    mirror.run(&["mirror", "trust", &creator.id, "--remove"]).ok();
+    until(&survivor, &["sync"], "in sync").await;
+    until(&survivor, &["--store", "vault", "put", "key", "new"], "").await;
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_machine::NodeId;
-use quorate_node::Node as Machine;
+use quorate_node::{Command, Node as Machine};
 use quorate_store::hash::Hash;
 use quorate_store::store::Founding;
 use tokio::net::TcpStream;
@@ -28,10 +28,10 @@ use crate::mirror::wall::has_log;
 use crate::net::TokioNet;
 use crate::net::link::Connected;
 use crate::net::streams::Stream;
-use crate::node::Node;
 use crate::node::content::shelf::{BlobStore, parse_hash};
 use crate::node::data_dir::rebuild::FETCHING;
 use crate::node::keep::{MirroredStoreSetup, endpoint_of};
+use crate::node::{Node, NodeError};
 use crate::task;
 
 /// Initial delay before retrying a store that failed to open. It doubles with each failure.
@@ -162,6 +162,7 @@ impl MirrorReconciler {
         wall.refresh(&self.store_dir(&store));
         let room = wall.room_bytes();
         node.set_full(room).await?;
+        self.update_owners(store, &node).await?;
         node.connect_to(plan.contacts.clone()).await?;
         let (reported_bytes, activity, busy_at) = (0, None, Instant::now());
         let served = ServedStore {
@@ -179,6 +180,21 @@ impl MirrorReconciler {
         };
         self.served.insert(store, served);
         Ok(())
+    }
+
+    /// Tells the node of a store who has a lease on it, and the accounting which of those were removed.
+    pub(super) async fn update_owners(&self, store: Hash, node: &Node) -> Result<(), NodeError> {
+        let read = self.books.query(move |mirror, _| {
+            let mirrored = mirror.books().and_then(|books| books.get(&store));
+            let all = mirrored.into_iter().flat_map(|it| it.leases.keys().copied());
+            (mirror.admitted_owners(&store), all.collect::<Vec<NodeId>>())
+        });
+        let (admitted, all) = read.await?;
+        node.command(Command::Owners(admitted)).await?;
+        let excluded =
+            move |it: &Machine| all.into_iter().filter(|owner| it.excludes(owner)).collect();
+        let owners = node.query(excluded).await?;
+        Ok(self.books.command(quorate_mirror::Command::Excluded { store, owners }).await?)
     }
 
     /// Restores a store's log and inventory from the bucket, if there is one and the log is missing.

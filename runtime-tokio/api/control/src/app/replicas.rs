@@ -215,7 +215,9 @@ impl Diagnosis<'_> {
             return self.unplaced(&silent);
         }
         let accept = format!(
-            "{restore} recovers from a backup or from another node's outdated replica, but loses newer commits{}",
+            "{restore} recovers from a database file, such as another node's outdated replica, and \
+             `quorate backup restore LOCATION --app {}` from a backup. Either loses newer commits{}",
+            self.name,
             self.backups()
         );
         if !silent.is_empty() {

@@ -32,7 +32,9 @@ pub(super) fn summary(stores: &[Visited<Vec<CheckDoc>>], untrusted: &[String]) -
         // Ignore `membership`: a node that is still joining a store is not a member yet, and the
         // `writes` check covers that.
         let others = checks.iter().filter(|check| check.check != "membership");
-        let mut ranked = writes.into_iter().chain(others);
+        // The member that `peers` reports as missing may be the cause of this worse problem.
+        let removals = checks.iter().find(|check| check.check == "removals");
+        let mut ranked = writes.into_iter().chain(removals).chain(others);
         if let Some(check) = ranked.clone().find(fails) {
             failures.push(describe(check));
         } else if let Some(check) = ranked.find(|check| check.warning || !check.ok) {

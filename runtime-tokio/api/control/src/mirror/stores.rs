@@ -1,9 +1,12 @@
 //! Chooses the secondary stores that a mirror keeps, and reports on them, on blobs and on the bucket.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::hash::Hash;
+use quorate_core::machine::NodeId;
+use quorate_core::membership::State;
 use quorate_core::mirror::{Mirror as Machine, Selection, Side};
+use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::mirror::{BlobStatus, Mirror};
 use quorate_runtime_tokio::node::stores::{FIRST, Stores};
 
@@ -51,6 +54,33 @@ pub(super) fn selected(hosted: &Hosted, selection: &Selection) -> Vec<Hash> {
     let kept = hosted.stores.as_ref().map(Stores::kept).unwrap_or_default();
     let open = kept.iter().filter(|store| store.opened.is_ok());
     open.map(|store| store.declared.founding.store()).filter(|it| selection.contains(it)).collect()
+}
+
+/// Returns the mirrors that should have the secondary store of `node`: those that are connected to it,
+/// and those that this node has chosen for it, unless they have refused or evicted it.
+pub(crate) async fn mirrors_of(hosted: &Hosted, node: &Node) -> Result<BTreeSet<NodeId>, Failure> {
+    let status = node.quick_status().await?;
+    let (peers, _) = node.peers().await?;
+    let is_open = |id: &NodeId| peers.iter().any(|peer| peer.node == *id && peer.open);
+    let admitted = status.members.iter().filter(|member| member.state == State::Mirror);
+    let mut mirrors: BTreeSet<NodeId> = admitted.map(|it| it.node).filter(is_open).collect();
+    let (Some(mirror), Some(founding)) = (&hosted.mirror, status.founding) else {
+        return Ok(mirrors);
+    };
+    let store = founding.store();
+    let chosen = move |machine: &Machine| {
+        let has_declined = |id: &NodeId| {
+            let mut sides = machine.secondary_sides().filter(|(of, _)| *of == store);
+            sides.any(|(_, it)| {
+                it.using.mirror == *id && (it.refusal.is_some() || it.lost.is_some())
+            })
+        };
+        let used = machine.sides().filter(|it| !it.using.leaving).map(|it| it.using.mirror);
+        used.filter(|id| machine.selection(id).contains(&store) && !has_declined(id))
+            .collect::<Vec<_>>()
+    };
+    mirrors.extend(mirror.look(chosen).await?);
+    Ok(mirrors)
 }
 
 /// Adds the blobs and the secondary stores to the document of a mirror in use.

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::{Store, visit_all, visit_secondary};
 use crate::failures::node_failure;
 use crate::hosted::Hosted;
+use crate::mirror::stores::mirrors_of;
 use crate::protocol::{Code, Failure};
 
 /// Delay before retrying the sync of a store whose connections are not up yet.
@@ -21,7 +22,7 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The outcome of syncing one store.
 #[derive(Debug, Default)]
 struct Outcome {
-    /// Connected members of the store that were not confirmed to be in sync.
+    /// Connected members and mirrors of the store that were not confirmed to be in sync.
     behind: BTreeSet<NodeId>,
     /// Whether the store has other members but none of them is connected.
     is_stranded: bool,
@@ -39,7 +40,7 @@ pub(crate) async fn sync_secondary(
     // Syncing the main store may just have delivered a new store declaration or member.
     stores.refresh().await;
     let connected: BTreeSet<NodeId> = synced.iter().map(|one| one.peer).collect();
-    let visit = |store| sync(store, &connected, only, limit);
+    let visit = |store| sync(hosted, store, &connected, only, limit);
     for (name, outcome) in visit_secondary(hosted, visit).await? {
         let Outcome { behind, is_stranded } =
             outcome.map_err(|why| not_synced(&name, why.code, &why.message))?;
@@ -93,17 +94,20 @@ fn not_synced(name: &str, code: Code, why: &str) -> Failure {
 }
 
 async fn sync(
+    hosted: &Hosted,
     store: Store,
     connected: &BTreeSet<NodeId>,
     only: Option<NodeId>,
     limit: Duration,
 ) -> Result<Outcome, Failure> {
     let (node, sharers) = (&store.hosted.node, store.other_members().await?);
-    if sharers.is_empty() {
+    let mirrors = &mirrors_of(hosted, node).await? & connected;
+    if sharers.is_empty() && mirrors.is_empty() {
         return Ok(Outcome::default());
     }
-    let mut behind: BTreeSet<NodeId> = sharers.intersection(connected).copied().collect();
-    let (started_at, mut reached) = (Instant::now(), !behind.is_empty());
+    let mut behind = &(&sharers & connected) | &mirrors;
+    let started_at = Instant::now();
+    let mut reached = !behind.is_empty();
     loop {
         // In a large mesh each store has its own neighbours, and syncing with those counts for all
         // members.
@@ -118,6 +122,8 @@ async fn sync(
         }
         let is_full = |peer: &NodeId| synced.iter().any(|one| one.peer == *peer && one.full);
         if behind.iter().all(is_full) || started_at.elapsed() >= limit {
+            // As in the main store, a full mirror fails `doctor` instead.
+            behind.retain(|peer| !(mirrors.contains(peer) && is_full(peer)));
             return Ok(Outcome { behind, is_stranded: !reached });
         }
         sleep(RETRY).await;

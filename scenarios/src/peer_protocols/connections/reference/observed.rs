@@ -39,6 +39,7 @@ impl ConnectionModel {
                 Message::Providers(_) => feature::PROVIDERS,
                 Message::Tree(_) => feature::TREES,
                 Message::Seek { .. } => feature::SEEKING,
+                Message::Expel(_) | Message::Expelled(_) => feature::EXPULSIONS,
                 _ => 0,
             };
             let knows = self.life.open.get(to).is_none_or(|it| it.features & needs == needs);
