@@ -357,6 +357,15 @@ async fn the_only_member_gets_a_deleted_secondary_store_back_from_its_mirror() {
     owner.until("it accepts writes", writes).await;
 }
 
+async fn until_expelled(member: &TestNode, removed: &TestNode) {
+    let is_gone = |it: &serde_json::Value| it["node"] == removed.id && it["state"] == "removed";
+    until_done(member, &["--store", "vault", "status", "--json"], |done| {
+        let status: serde_json::Value = serde_json::from_str(&done.out).unwrap_or_default();
+        status["members"].as_array().is_some_and(|members| members.iter().any(is_gone))
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_mirror_does_not_serve_a_secondary_store_to_its_removed_creator() {
     let mut owner = TestNode::up();
@@ -376,7 +385,7 @@ async fn a_mirror_does_not_serve_a_secondary_store_to_its_removed_creator() {
     assert_eq!(creator.terminate(), 0);
 
     owner.run(&["remove", &creator.id]).ok();
-    until(&owner, &["--store", "vault", "peers"], "removed").await;
+    until_expelled(&owner, &creator).await;
     owner.run(&["--store", "vault", "put", "later", "secret"]).ok();
     until(&owner, &sync, "in sync").await;
     assert!(!owner.run(&["doctor"]).out.contains("may still serve"));
@@ -413,6 +422,7 @@ async fn a_mirror_that_awaits_lost_members_is_reported_and_still_returns_the_sto
     assert_eq!(survivor.run(&["sync", "--wait", "2s"]).code, 5);
 
     survivor.run(&["remove", &third.id]).ok();
+    until_expelled(&survivor, &third).await;
     assert_eq!(survivor.terminate(), 0);
     std::fs::remove_file(survivor.data.join("stores/vault/log.redb")).unwrap();
     survivor.start();
