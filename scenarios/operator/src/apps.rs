@@ -135,6 +135,7 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
     if !output.is_ok() {
         return;
     }
+    world.shop.borrow_mut().is_just_restored |= is_restore;
     if is_restore && change.is_alone() && !was_excused {
         world.notes.borrow_mut().origin = line.1;
     }

@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::plan::Plan;
+use crate::plan::{Features, Plan};
 use crate::report::FAILED;
 
 /// The first argument of the process of one run, whose directory has the plan in [`PLAN_FILE`].
@@ -122,9 +122,14 @@ impl Runner {
         try_edit(&mut plan, &|plan| plan.features.uploads = false);
         try_edit(&mut plan, &|plan| plan.features.confined = false);
         try_edit(&mut plan, &|plan| plan.features.sharing = false);
-        try_edit(&mut plan, &|plan| (plan.shop, plan.features) = Default::default());
+        try_edit(&mut plan, &|plan| plan.features.mirror = None);
+        try_edit(&mut plan, &|plan| {
+            plan.shop = false;
+            plan.features = Features { mirror: plan.features.mirror, ..Features::default() };
+        });
         try_edit(&mut plan, &|plan| {
             plan.remote &= plan.features.sharing
+                || plan.features.mirror.is_some()
                 || plan.steps.iter().any(|step| step.host == crate::plan::REMOTE)
         });
         plan

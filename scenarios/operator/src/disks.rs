@@ -86,6 +86,9 @@ async fn remove(world: &World, host: Host) {
 
 async fn lose(world: &World, hosts: &[Host]) {
     hosts.iter().for_each(|host| world.inject(*host, Fault::PowerOff));
+    if world.shop.borrow().is_just_restored {
+        world.shop.borrow_mut().uploads.may_be_lost = true;
+    }
     keep_only(world, &Vec::from_iter(CLUSTER.into_iter().filter(|host| !hosts.contains(host))))
         .await;
 }

@@ -12,7 +12,7 @@ use crate::disks::{FOUNDER, copy_tree, restore_cluster, wipe};
 use crate::plan::{CLUSTER, Drill, Fault, HOSTS, Host, SPARE, StoreAction};
 use crate::report::{require, say};
 use crate::world::{PATIENCE, World, address, eventually, insist};
-use crate::{apps, audit, locks, ring, snapshots, stores};
+use crate::{apps, audit, locks, mirror, ring, snapshots, stores};
 
 /// Time for a node's background work after a change.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -106,6 +106,7 @@ async fn steal_key(world: &World, victim: Host) {
     expect_everywhere("good", "a revocation must discard the thief's writes in every store").await;
     let promise = "a revoked voter must not be reported as removed";
     expect(world, FOUNDER, "cluster status --json", r#""revoked":true"#, promise).await;
+    mirror::verify(world, FOUNDER).await;
 }
 
 async fn lose_founder(world: &World, host: Host) {
@@ -116,6 +117,7 @@ async fn lose_founder(world: &World, host: Host) {
     world.must(host, &format!("remove {lost}")).await;
     world.must(host, "put founder replaced").await;
     expect(world, FOUNDER, "get founder", "replaced", "a rebuilt founder must rejoin").await;
+    mirror::verify(world, host).await;
 }
 
 async fn restore_everything(world: &World, origin: Host, has_limits: bool) {

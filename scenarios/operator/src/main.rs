@@ -20,6 +20,7 @@ mod http;
 mod inspect;
 mod ledger;
 mod locks;
+mod mirror;
 mod plan;
 mod program;
 mod recovery;

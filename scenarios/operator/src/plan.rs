@@ -66,6 +66,8 @@ pub struct Features {
     pub snapshots: bool,
     /// Whether the cluster serves etcd clients.
     pub etcd: bool,
+    /// The host that keeps every store on the mirror from the start.
+    pub mirror: Option<Host>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -270,6 +272,7 @@ impl Plan {
             sharing: shop && remote && dice.percent(60),
             snapshots: shop && dice.percent(30),
             etcd: dice.percent(40),
+            mirror: None,
         };
         // Simulated processes share one Unix user, so the etcd listener would treat every client
         // as the confined program, and refuse it.
@@ -277,6 +280,7 @@ impl Plan {
         let has_witness = shop && remote && dice.percent(25);
         let drill =
             Some(if has_witness { Drill::Witness } else { draw_drill(&mut dice, features) });
+        features.mirror = (remote && dice.percent(60)).then(|| dice.pick(&CLUSTER));
         Plan { seed, shop, remote, features, drill, steps }
     }
 }

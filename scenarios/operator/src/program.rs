@@ -37,6 +37,8 @@ pub struct Shop {
     pub acknowledged: BTreeSet<i64>,
     /// Whether a command has announced a loss since the last recovery.
     pub is_excused: bool,
+    /// Whether there has been no commit since a restore, so that only one node may have its data.
+    pub is_just_restored: bool,
     pub uploads: Uploads,
     /// The credentials of the confined programs that have ended.
     pub former_credentials: Vec<Credentials>,
@@ -191,6 +193,7 @@ impl Program {
             shop.acknowledged.insert(order);
             shop.running.get_mut(&self.host).expect("it runs").orders.insert(order);
             (shop.last_writer, shop.commits) = (self.host, shop.commits + 1);
+            shop.is_just_restored = false;
         }
         let Some(directory) = self.directory.clone() else { return Ok(()) };
         // Not random, so that a saved plan meets the same changes after the product has changed.

@@ -12,7 +12,7 @@ use crate::disks::FOUNDER;
 use crate::plan::{CLUSTER, Definition, Fault, HOSTS, Host, REMOTE};
 use crate::report::{Property, fail, require, say};
 use crate::world::{Notes, World, eventually};
-use crate::{cluster, confinement, events, inspect, services, stores};
+use crate::{cluster, confinement, events, inspect, mirror, services, stores};
 
 const RECOVERY_TIME: Duration = Duration::from_secs(300);
 /// Time within which healthy nodes must agree on their stores.
@@ -25,6 +25,10 @@ pub async fn perform(world: &World) {
     world.inject(FOUNDER, Fault::Heal);
     heal(world).await;
     verify(world).await;
+    if let Some(owner) = world.features.mirror {
+        mirror::connect(world, owner).await;
+        mirror::verify(world, owner).await;
+    }
     world.notes.replace_with(|notes| Notes { commands: notes.commands, ..Notes::default() });
     world.machines.borrow_mut().iter_mut().for_each(|machine| machine.is_empty = false);
     say("# the system is healthy");
@@ -75,7 +79,7 @@ async fn consult_doctor(world: &World, host: Host, is_last_resort: bool) -> Vec<
         output.documents().iter().filter(|check| check["ok"] == false || check["warning"] == true)
     {
         let finding = check["finding"].as_str().unwrap_or_default();
-        if check["ok"] == false || check["check"] == "stores" {
+        if check["ok"] == false || check["check"] == "stores" || check["check"] == "removals" {
             problems.push(format!("`doctor` on {}: {}: {finding}", HOSTS[host], check["check"]));
         }
         follow_advice(world, host, finding, is_last_resort).await;
@@ -146,9 +150,12 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
     if host == REMOTE && finding.contains("web: there are fewer eligible nodes") {
         world.run(host, "app remove web").await;
     }
-    if finding.contains("quorate mirror trust") {
+    if finding.contains("quorate mirror trust`") {
         world.run(REMOTE, &format!("mirror trust @{}", HOSTS[host])).await;
         world.run(host, "mirror renew").await;
+    }
+    if finding.contains("more members report the removal") && is_last_resort {
+        mirror::dismiss_lost_owners(world, world.features.mirror.unwrap_or(FOUNDER)).await;
     }
     if finding.contains("If it is lost, write or delete") {
         delete_lost_blobs(world, host).await;

@@ -14,7 +14,8 @@ use crate::plan::{Action, Definition, Host, Plan, REMOTE};
 use crate::report::{require, say};
 use crate::world::{World, eventually};
 use crate::{
-    apps, audit, cluster, disks, drills, events, inspect, recovery, snapshots, stores, watchdog,
+    apps, audit, cluster, disks, drills, events, inspect, mirror, recovery, snapshots, stores,
+    watchdog,
 };
 
 const SETUP_TIME: Duration = Duration::from_secs(60);
@@ -130,6 +131,9 @@ async fn set_up(world: &World) {
         if world.has_remote() {
             require!(Recovery, follow(world, FOUNDER, REMOTE).await.is_ok(), "b1 cannot follow");
         }
+    }
+    if let Some(owner) = world.features.mirror {
+        mirror::connect(world, owner).await;
     }
     say("# the setup is complete");
 }
