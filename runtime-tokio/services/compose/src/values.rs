@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn quantities_are_converted() {
         assert_eq!(["1m30s", "1.5s", "0", "10us"].map(millis), [90_000, 1_500, 0, 1].map(Some));
-        assert_eq!(["", "30", "s", "1d"].map(millis), [None; 4]);
+        assert_eq!(["", "30", "s", "1y"].map(millis), [None; 4]);
         assert_eq!([120_000, 90_000, 1_500].map(duration), ["2m", "90s", "1500ms"]);
         let sizes = ["512m", "1.5GB", "2GiB", "1048577"];
         assert_eq!(sizes.map(mebibytes), [512, 1_536, 2_048, 2].map(Some));
