@@ -63,6 +63,43 @@ impl EventImport {
                 import.endpoints.extend(endpoints.iter().cloned());
             }
         }
-        all
+        merge_aliases(all)
+    }
+}
+
+/// A cluster that was linked again after `cluster recover` is listed under two IDs, and its nodes
+/// answer for both. It gets one stream, under the higher ID, which is the later one.
+fn merge_aliases(all: BTreeMap<ZoneId, EventImport>) -> BTreeMap<ZoneId, EventImport> {
+    let mut merged = BTreeMap::<ZoneId, EventImport>::new();
+    for (zone, import) in all.into_iter().rev() {
+        let is_listed = |gate: &Gate| import.endpoints.iter().any(|it| it.node == gate.node);
+        let later = merged.iter().find(|(_, it)| it.endpoints.iter().any(is_listed));
+        let zone = later.map_or(zone, |(id, _)| *id);
+        let stream = merged.entry(zone).or_default();
+        stream.request.secrets.extend(import.request.secrets);
+        stream.request.subjects.extend(import.request.subjects);
+        stream.endpoints.extend(import.endpoints);
+    }
+    merged
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_machine::NodeId;
+
+    use super::*;
+    use crate::words::Id;
+
+    #[test]
+    fn a_recovered_cluster_has_one_stream() {
+        let gate = |node| Gate { node: Id(NodeId([node; 32])), address: String::new() };
+        let all = [(1, [1, 2]), (2, [2, 3]), (3, [4, 5])].map(|(zone, nodes)| {
+            (
+                ZoneId([zone; 16]),
+                EventImport { endpoints: nodes.map(gate).into(), ..EventImport::default() },
+            )
+        });
+        let zones: Vec<u8> = merge_aliases(all.into()).keys().map(|zone| zone.0[0]).collect();
+        assert_eq!(zones, [2, 3]);
     }
 }
