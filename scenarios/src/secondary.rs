@@ -6,7 +6,8 @@
 //! - In the end every member can write, and all have expelled a removed member at the same entry.
 //! - Every member ends up writing with its newest key, and the chains of its other keys are closed.
 //!   A revocation gives up the writes of the revoked keys.
-//! - A mirror ends up with the same valid entries, members and keys, whatever one member tells it.
+//! - A mirror ends up with the same valid entries and keys, even if a member without authority reports
+//!   false expulsions.
 
 use quorate_app_scenarios::server::{
     APPROVES, Damage, ENDS_CHAIN, Event, MAIN, RECOVERS, Request, SECONDARY, Server, has,
