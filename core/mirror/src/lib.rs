@@ -174,8 +174,8 @@ impl Mirror {
         self.server.as_ref().and_then(|server| server.lets_in(owner))
     }
 
-    /// Returns the owners of `store` that have a say in expulsions. The operator ends that of a lost
-    /// or stolen node by no longer admitting it.
+    /// Returns the owners of `store` that the mirror still admits. Only they count as owners in an
+    /// expulsion, so the operator can exclude a lost or stolen node by revoking its admission.
     #[doc(hidden)]
     #[must_use]
     pub fn admitted_owners(&self, store: &Hash) -> Vec<NodeId> {

@@ -182,7 +182,7 @@ impl MirrorReconciler {
         Ok(())
     }
 
-    /// Tells the node of a store who has a lease on it, and the accounting which of those were removed.
+    /// Passes a store's lease holders to its node, and reports the removed ones to the accounting.
     pub(super) async fn update_owners(&self, store: Hash, node: &Node) -> Result<(), NodeError> {
         let read = self.books.query(move |mirror, _| {
             let mirrored = mirror.books().and_then(|books| books.get(&store));
