@@ -14,6 +14,7 @@ mod units;
 mod unreached;
 mod worker;
 mod workspace;
+mod wrapper;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,7 +39,7 @@ use unreached::Survey;
 use workspace::{Source, Workspace};
 
 pub(crate) use worker::serve;
-pub(crate) use workspace::wrap_compiler;
+pub(crate) use wrapper::wrap_compiler;
 
 /// Arguments of `mutate`: the source to mutate, and the budget for each mutant.
 #[derive(Args, Clone, Debug)]
@@ -77,6 +78,11 @@ pub struct MutateArgs {
     /// has a scenario and its seeds
     #[arg(long, value_name = "FILE", requires = "unreached")]
     saved: Vec<PathBuf>,
+    /// With --unreached: also count what this shell command reaches (repeatable). What it builds
+    /// with Cargo gets the same probes, and must append those that it has reached to the file in
+    /// `QUORATE_MUTATE_REACHED`
+    #[arg(long, value_name = "COMMAND", requires = "unreached")]
+    also: Vec<String>,
     /// Also run the tests of the mutated packages
     #[arg(long)]
     tests: bool,
@@ -96,9 +102,8 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
     let scenarios = scenario_indices(program, &args.scenarios)?;
     args.html.as_deref().map_or(Ok(()), check_parent_exists)?;
     let saved = saved_seeds(program, &args.saved)?;
-    let workspace = Workspace::find()?;
-    let mut sources = workspace.sources(&args.paths)?;
-    sources.iter_mut().for_each(|source| source.has_probes = args.unreached);
+    let workspace = Workspace::find(args.unreached)?;
+    let sources = workspace.sources(&args.paths)?;
     let reasons = args.reasons.clone().or_else(|| workspace.reasons());
     let reasons = reasons.as_deref().map(Reasons::read).transpose()?.unwrap_or_default();
     let (bar, stop) = (spinner(), interrupted());
@@ -112,8 +117,11 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
     let lost = |error| Failure::new(Code::Failed, format!("a worker process failed: {error}"));
     if args.unreached {
         let survey = Survey::of(&scenarios, effort, args.runs.unwrap_or(0)).with_saved(saved);
-        let survey = survey.run(&built.program, &stop, &bar).map_err(lost)?;
+        let mut survey = survey.run(&built.program, &stop, &bar).map_err(lost)?;
         bar.finish_and_clear();
+        for line in args.also.iter().take_while(|_| !stop.load(Ordering::Relaxed)) {
+            survey.add_command(&workspace, line)?;
+        }
         return survey.print_report(program, &built.sources, as_json);
     }
     let listened = hunt::run_baseline(&built.program, &scenarios, effort, &stop).map_err(lost)?;

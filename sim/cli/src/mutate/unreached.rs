@@ -13,9 +13,13 @@ use serde_json::json;
 use super::derive::probes::PUBLIC_FUNCTION;
 use super::hunt::{BASELINE_TIMEOUT, Effort, in_parallel};
 use super::worker::{Detail, RunRequest, RunResponse, Worker};
-use super::workspace::Source;
-use crate::failure::Failure;
+use super::workspace::{Source, Workspace};
+use crate::failure::{Code, Failure};
 use crate::{Program, print};
+
+/// Environment variable with the file to which other programs append the probes that they have
+/// reached: one line of numbers for each run.
+const REACHED: &str = "QUORATE_MUTATE_REACHED";
 
 /// A series of unmutated runs, and the mutants that they have reached.
 #[derive(Debug)]
@@ -67,6 +71,33 @@ impl Survey {
             Ok(())
         })?;
         Ok(shared.into_inner().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Runs a shell command, and counts the runs that it reports.
+    pub(super) fn add_command(&mut self, workspace: &Workspace, line: &str) -> Result<(), Failure> {
+        let failure = |why: String| Failure::new(Code::Failed, format!("`{line}`: {why}"));
+        let file = workspace.folder().join("reached");
+        crate::write(&file, "")?;
+        let status = workspace.shell(line).env(REACHED, &file).stdout(io::stderr()).status();
+        let status = status.map_err(|error| failure(error.to_string()))?;
+        let text = std::fs::read_to_string(&file).map_err(|error| failure(error.to_string()))?;
+        self.add_runs(&text).map_err(|why| failure(format!("{why} ({status})")))?;
+        if !status.success() {
+            let _ = writeln!(io::stderr(), "`{line}` failed ({status}), but its runs are counted");
+        }
+        Ok(())
+    }
+
+    fn add_runs(&mut self, text: &str) -> Result<(), String> {
+        if text.trim().is_empty() {
+            return Err(format!("no probes were written to the file in {REACHED}"));
+        }
+        for word in text.split_whitespace() {
+            let probe = word.parse().map_err(|_| format!("`{word}` is not a probe's number"))?;
+            self.reached.insert(probe);
+        }
+        self.begun += text.lines().count() as u64;
+        Ok(())
     }
 
     /// Prints the unreached lines of each file, the failing seeds, and the totals.
@@ -189,6 +220,15 @@ mod tests {
         let mut survey = Survey::of(&[0], effort, 0).with_saved(vec![(0, 77), (1, 88)]);
         let seeds = std::iter::from_fn(|| survey.next()).map(|order| order.seed);
         assert_eq!(seeds.collect::<Vec<_>>(), [0, 77]);
+    }
+
+    #[test]
+    fn runs_of_another_program_are_counted_and_an_empty_report_is_refused() {
+        let effort = Effort { baseline_seeds: 1, runs: 1, time: Duration::ZERO, jobs: 1 };
+        let mut survey = Survey::of(&[], effort, 0);
+        assert_eq!(survey.add_runs("1 2\n2 9\n"), Ok(()));
+        assert_eq!((survey.begun, &survey.reached), (2, &[1, 2, 9].into()));
+        assert!(survey.add_runs("\n").is_err() && survey.add_runs("x").is_err());
     }
 
     #[test]

@@ -3,14 +3,13 @@
 //!
 //! Cargo reads the original manifests, so the program's dependencies are not recompiled. This
 //! program acts as Cargo's compiler wrapper and substitutes the copy's files only for mutated
-//! packages; see [`wrap_compiler`].
+//! packages; see [`wrapper`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
 use std::hash::Hasher;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::{env, fs, io};
 
 use quorate_sim::trace::TraceHasher;
@@ -18,12 +17,11 @@ use serde_json::Value;
 
 use super::derive::{self, Instrumented, Mutant};
 use super::units::Tests;
+use super::wrapper::{self, PACKAGES};
 use crate::failure::{Code, Failure};
 
-/// Environment variable that passes the copy's directory to the compiler wrapper.
-const COPY: &str = "QUORATE_MUTATE_COPY";
-/// File that lists the directories of the mutated packages, one per line. It is next to the copy.
-const PACKAGES: &str = "packages";
+/// Directory of the instrumented copy.
+const SOURCE: &str = "source";
 /// File name of the copy of this program that serves as the compiler wrapper. [`CHANGED`] is the
 /// instrumented program.
 const OWN: &str = "own";
@@ -54,6 +52,8 @@ struct Package {
 pub(super) struct Workspace {
     root: PathBuf,
     target: PathBuf,
+    /// Whether the copy gets [probes](derive::probes) in place of mutants.
+    has_probes: bool,
     packages: Vec<Package>,
     /// Selects the program's build target: package name, `--bin` or `--example`, and target name.
     target_of: [String; 3],
@@ -68,8 +68,7 @@ pub(super) struct Source {
     pub(super) path: PathBuf,
     pub(super) text: String,
     pub(super) mutants: Vec<Mutant>,
-    /// Whether the file gets [probes](derive::probes) in place of mutants.
-    pub(super) has_probes: bool,
+    has_probes: bool,
     switch: String,
     /// ID of the file's first mutant.
     first: u32,
@@ -90,7 +89,7 @@ pub(super) struct Built {
 impl Source {
     /// Identifies the text and the numbering of its switches.
     fn hash(&self) -> u64 {
-        hashed(&self.text) ^ u64::from(self.has_probes)
+        hashed(&self.text)
     }
 
     /// Instruments the file with mutants numbered from `first`. Returns the next unused ID.
@@ -110,7 +109,7 @@ impl Source {
 
 impl Workspace {
     /// Finds the workspace that contains the current directory.
-    pub(super) fn find() -> Result<Workspace, Failure> {
+    pub(super) fn find(has_probes: bool) -> Result<Workspace, Failure> {
         let output = cargo().args(["metadata", "--format-version", "1", "--no-deps"]).output();
         let output = output.map_err(|error| failed(format!("cannot run cargo: {error}")))?;
         if !output.status.success() {
@@ -143,12 +142,24 @@ impl Workspace {
             Failure::new(Code::NotFound, text)
         })?;
         let (root, target) = (folder("workspace_root"), folder("target_directory"));
-        Ok(Workspace { root, target, packages, target_of, own })
+        Ok(Workspace { root, target, has_probes, packages, target_of, own })
     }
 
     /// Returns the directory for the files that `mutate` generates.
     pub(super) fn folder(&self) -> PathBuf {
-        self.target.join("mutate")
+        self.target.join(if self.has_probes { "probes" } else { "mutate" })
+    }
+
+    /// Prepares a shell command whose Cargo builds use the instrumented copy, in any workspace.
+    pub(super) fn shell(&self, line: &str) -> Command {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", line]);
+        shell.envs(wrapper::environment(&self.root, &self.folder().join(SOURCE)));
+        shell.env("RUSTC_WRAPPER", self.folder().join(OWN));
+        // Cargo would not tell these builds from ordinary ones, or from those of other packages.
+        let packages = fs::read_to_string(self.folder().join(PACKAGES)).unwrap_or_default();
+        shell.env("CARGO_TARGET_DIR", self.folder().join(format!("{:016x}", hashed(&packages))));
+        shell
     }
 
     /// Returns the path of the program's default reasons file, if it exists.
@@ -201,7 +212,7 @@ impl Workspace {
                 path,
                 text,
                 mutants,
-                has_probes: false,
+                has_probes: self.has_probes,
                 switch,
                 first: 1,
                 instrumented: woven,
@@ -222,7 +233,7 @@ impl Workspace {
         with_tests: bool,
         on_progress: &mut dyn FnMut(String),
     ) -> Result<Built, Failure> {
-        let copy = self.folder().join("source");
+        let copy = self.folder().join(SOURCE);
         let woken = if with_tests { self.instrumented_tests(&sources)? } else { BTreeMap::new() };
         let woven = sources.iter().map(|source| self.root.join(&source.path));
         let others: BTreeSet<PathBuf> = woven.chain(woken.keys().cloned()).collect();
@@ -371,7 +382,7 @@ impl Workspace {
             .args(["--message-format", "json"])
             .args((!quorate_machine::invariant::IS_CHECKED).then_some("--release"))
             .env("RUSTC_WORKSPACE_WRAPPER", self.folder().join(OWN))
-            .env(COPY, copy)
+            .envs(wrapper::environment(&self.root, copy))
             .current_dir(&self.root)
             .stdin(Stdio::null())
             .output()
@@ -591,42 +602,4 @@ fn hashed(text: &str) -> u64 {
 
 fn failed(text: String) -> Failure {
     Failure::new(Code::Failed, text)
-}
-
-/// If Cargo started this process as its compiler wrapper, runs the compiler and returns its exit
-/// code. Otherwise returns `None`.
-///
-/// The compiler gets Cargo's arguments. For a mutated package the crate root is replaced by the one
-/// in the copy, from which the compiler finds the other files.
-pub(crate) fn wrap_compiler() -> Option<ExitCode> {
-    let copy = PathBuf::from(env::var_os(COPY)?);
-    let mut args = env::args_os().skip(1);
-    let compiler = args.next()?;
-    let folder = env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default();
-    let changed = copy.parent().and_then(|parent| fs::read_to_string(parent.join(PACKAGES)).ok());
-    let is_changed = changed.unwrap_or_default().lines().any(|line| *line == *folder);
-    let here = env::current_dir().unwrap_or_default();
-    let args = args.map(|arg| match is_changed.then(|| in_copy(&arg, &here, &copy)).flatten() {
-        Some(file) => file.into_os_string(),
-        None => arg,
-    });
-    let mut command = Command::new(compiler);
-    command.args(args).env_remove(COPY);
-    if is_changed {
-        // Instrumentation can leave code unused, which must not fail the build.
-        command.args(["--cap-lints", "allow"]);
-    }
-    let status = command.status().ok()?;
-    Some(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
-}
-
-/// If `arg` is a source file, returns the corresponding file in the copy.
-fn in_copy(arg: &OsString, here: &Path, copy: &Path) -> Option<PathBuf> {
-    let named = Path::new(arg);
-    if named.extension()? != "rs" {
-        return None;
-    }
-    // Cargo runs the compiler in the workspace root.
-    let file = copy.join(named.strip_prefix(here).unwrap_or(named));
-    file.is_file().then_some(file)
 }
