@@ -385,7 +385,7 @@ fn etcd_backend(seed: u64) -> (Etcd, Plan<Op>) {
     for node in (1..NODES).filter(|_| seed.is_multiple_of(4)) {
         plan = plan.op(ACTIVE.after_us(RECOVERY_US), node, Op::Ask);
     }
-    let client = Client::new(&mut rng);
+    let client = Client::new(&mut rng, seed % 8 == 5);
     let (asked, watches, tokens) = Default::default();
     (
         Etcd {

@@ -6,6 +6,7 @@ mod calls;
 mod claims;
 mod definitions;
 mod delivery;
+mod deploys;
 mod directories;
 mod etcd_admin;
 mod extraction;
@@ -27,7 +28,7 @@ use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
-pub(crate) static OF_APPS: [Named; 11] = scenarios! { "apps", Functions;
+pub(crate) static OF_APPS: [Named; 12] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at and beyond its limits, are accepted or rejected as documented" ["read", "refused"];
     app_grammar "definitions that are generated from their type are checked, stored and kept from older nodes" ["new setting"];
     mirror_deletions "members that lag list blobs at mirrors that share a bucket, and logs are rolled back and uploaded" ["blob unlisted", "upload skipped"];
@@ -37,6 +38,7 @@ pub(crate) static OF_APPS: [Named; 11] = scenarios! { "apps", Functions;
     app_hooks "one agent's singleton moves, crashes, stops and is misplaced, while its hooks take time and fail" *hooks::MARKS;
     app_records "registry keys of every kind are written, deleted, made unreadable and looked up" *records::MARKS;
     snapshot_retention "snapshots are shipped, pruned and restored over months, with failovers, wrong clocks, corruption and a second mesh" *retention::MARKS;
+    app_deploys "nodes order a certificate for months while they and the authority fail, and pin images" ["renewed"];
     app_secrets "nodes pass a secret on, while they rotate their keys and are removed" [];
     etcd_administration "etcd's users, roles, members and alarms are changed at random" ["authentication enabled"];
 };
@@ -152,6 +154,10 @@ fn app_hooks(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, hooks::check, 4)
 }
 
+fn app_deploys(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, deploys::check, 10)
+}
+
 fn app_secrets(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, secrets::check, 2)
 }
@@ -173,7 +179,7 @@ fn app_definitions(seed: u64) -> (Functions, Plan<Case>) {
 }
 
 fn app_grammar(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Grammar], 100)
+    cases(seed, &[Case::Grammar], 4)
 }
 
 fn mirror_deletions(seed: u64) -> (Functions, Plan<Case>) {

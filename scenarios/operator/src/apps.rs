@@ -7,7 +7,7 @@ use crate::plan::{AppAction, CLUSTER, Definition, Features, HOSTS, Host, REMOTE}
 use crate::program::Shop;
 use crate::report::require;
 use crate::world::{Output, World, eventually};
-use crate::{confinement, services, snapshots};
+use crate::{confinement, deploys, ingress, services, snapshots};
 
 /// Time within which an undisturbed command must have had its effect.
 const EFFECT_TIME: Duration = Duration::from_secs(60);
@@ -26,9 +26,11 @@ pub fn write_definition(world: &World, host: Host, version: Definition) -> Strin
     let path = if version == Definition::WrongPath { "mian.db" } else { "main.db" };
     let copies = if host == REMOTE { 1 } else { 2 };
     let name = format!("shop-{}-{version:?}.toml", &HOSTS[host][..1]).to_lowercase();
-    let Features { uploads, confined, sharing, snapshots, .. } = world.features;
+    let Features { uploads, confined, sharing, snapshots, deploys, ingress, .. } = world.features;
     let features = [
         (uploads, "files = [\"uploads\"]\n"),
+        (deploys, &deploys::settings(world, version)),
+        (ingress, &ingress::settings()),
         (confined, confinement::SETTINGS),
         (snapshots, &snapshots::settings(host)),
         (sharing, &services::settings(host)),
@@ -111,7 +113,12 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
     };
     let before = definition().await.filter(|shown| !shown.is_empty());
     let backup_time = world.backup.borrow().as_ref().and_then(|backup| backup.finished);
-    let output = change.run(host, &line.0).await;
+    let is_seamless = matches!(action, A::Move(_) | A::Restart | A::Drain(_) | A::Apply(_));
+    let must_serve = is_seamless && was_healthy && !is_mistake && !was_excused;
+    let output = match world.features.ingress && must_serve {
+        true => ingress::under_load(world, &change, host, &line.0).await,
+        false => change.run(host, &line.0).await,
+    };
     world.shop.borrow_mut().uploads.restore(match action {
         A::RestoreTime => Instant::now().checked_sub(RESTORE_AGE),
         A::RestoreBackup => backup_time,
@@ -209,6 +216,7 @@ async fn command(world: &World, host: Host, action: AppAction) -> Option<(String
             let mut notes = world.notes.borrow_mut();
             // The backup may have a definition with a mistake.
             (notes.last_restore, notes.has_mistake) = (Some((host, line.clone())), true);
+            notes.may_lack_artifact = deploys::has_artifact(world);
             line
         }
         AppAction::Switchover => "zone promote shop --lossless".to_owned(),

@@ -50,6 +50,7 @@ impl Runner {
         child.arg(ARGUMENT).current_dir(&directory).env_clear();
         child.envs(self.bug.iter().map(|bug| (BUG_VARIABLE, bug)));
         child.envs(self.log.iter().map(|level| (LOG_VARIABLE, level.as_str())));
+        child.envs(std::env::vars_os().filter(|(name, _)| name == crate::coverage::VARIABLE));
         let output = child.output().expect("the binary starts");
         let text = |bytes| {
             String::from_utf8_lossy(bytes).replace(&format!("{}/", directory.path().display()), "")
@@ -122,6 +123,8 @@ impl Runner {
         try_edit(&mut plan, &|plan| plan.features.uploads = false);
         try_edit(&mut plan, &|plan| plan.features.confined = false);
         try_edit(&mut plan, &|plan| plan.features.sharing = false);
+        try_edit(&mut plan, &|plan| plan.features.deploys = false);
+        try_edit(&mut plan, &|plan| plan.features.ingress = false);
         try_edit(&mut plan, &|plan| plan.features.mirror = None);
         try_edit(&mut plan, &|plan| {
             plan.shop = false;

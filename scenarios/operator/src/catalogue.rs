@@ -127,6 +127,9 @@ const CASUAL: &[&str] = &[
     "reg lease revoke 999999",
     "reg range colour --limit 2 --sort modified",
     "reg range --revision 3",
+    "reg watch-range colour --from 999999",
+    "counter add colour 1",
+    "set add visits Dana",
     "reg delete-range colour --previous",
     "reg watch-range colour",
     "reg compact 2",
@@ -138,6 +141,8 @@ const CASUAL: &[&str] = &[
     "lock job --wait 1s -- true",
     "app apply web.toml",
     "app remove web",
+    "app rollback other",
+    "app restore other --at 1h --yes",
     "app list",
     "app status",
     "app show shop",
@@ -159,6 +164,7 @@ const CASUAL: &[&str] = &[
     "node window @host 02:00-04:00",
     "zone status",
     "zone promote shop",
+    "zone promote other",
     "zone witness not-a-ticket",
     "service list",
     "service find db",
@@ -192,6 +198,22 @@ const CASUAL: &[&str] = &[
     "rollout back @id",
 ];
 
+/// Settings of the application `other`, which may clash with `shop` or with each other, or fail to
+/// run. None may harm `shop`. The operator removes the application if `doctor` names it.
+pub const OTHER: &[&str] = &[
+    "mode = 'pool'\ncount = 2\nafter = ['shop']",
+    "mode = 'pool'\ncount = 2\nupdate.strategy = 'canary'\nenv.V = '2'",
+    "mode = 'pool'\nupdate.strategy = 'blue-green'\nenv.V = '3'",
+    "mode = 'ring'\npartitions = 2\npartition_data.path = 'carts'",
+    "database.own = { path = 'own.db', copies = 1 }\nmax_lag = '1s'",
+    "place.beside = ['shop']",
+    "place.apart_from = ['web']\nready = 'tcp:81'\nstart_within = '3s'",
+    "health.up = { probe = 'tcp:81', services = ['db'] }\nservice.db.port = 81",
+    "health.up = { probe = 'tcp:81', every = '1s' }\nhealth.peer.probe = 'tcp:4470'",
+    "tcp = [{ listen = 2222, port = 4480 }]",
+    "http = { port = 81, host = 'other.example.com' }",
+];
+
 /// Commands that the operator does not use. A prefix stands for its subcommands.
 const UNUSED: &[&str] = &[
     // They start real processes, or need a terminal.
@@ -221,7 +243,9 @@ const UNUSED: &[&str] = &[
 
 pub fn draw(dice: &mut Dice) -> String {
     let host = HOSTS[dice.pick(&CLUSTER)];
-    dice.pick(CASUAL).replace("@host", host).replace("@id", &format!("@{host}"))
+    let other = format!("other{}", dice.below(OTHER.len()));
+    let line = if dice.below(5) == 0 { "app apply @other.toml" } else { dice.pick(CASUAL) };
+    line.replace("@other", &other).replace("@host", host).replace("@id", &format!("@{host}"))
 }
 
 /// Splits a line into arguments. A no-break space stands for a space within an argument.

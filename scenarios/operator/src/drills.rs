@@ -12,7 +12,7 @@ use crate::disks::{FOUNDER, copy_tree, restore_cluster, wipe};
 use crate::plan::{CLUSTER, Drill, Fault, HOSTS, Host, SPARE, StoreAction};
 use crate::report::{require, say};
 use crate::world::{PATIENCE, World, address, eventually, insist};
-use crate::{apps, audit, locks, mirror, ring, snapshots, stores};
+use crate::{apps, audit, damage, deploys, locks, mirror, ring, snapshots, stores};
 
 /// Time for a node's background work after a change.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -35,10 +35,14 @@ pub async fn perform(world: &World, drill: Drill) {
         Drill::WrongClock => step_clock(world).await,
         Drill::LongAuditLog => extend_audit_log(world).await,
         Drill::Ipv6Seeds => join_ipv6_seed(world).await,
+        Drill::WrongSecret => join_with_wrong_secret(world).await,
+        Drill::SoleVoter(choice) => damage_sole_voter(world, choice).await,
         Drill::Lock(host, fault) => locks::drill(world, host, fault).await,
         Drill::Ring(host, fault) => ring::drill(world, host, fault).await,
         Drill::Witness if world.has_shop && world.has_remote() => lose_primary_zone(world).await,
-        Drill::Witness => {}
+        Drill::Migration if world.features.deploys => deploys::drill(world).await,
+        Drill::Witness | Drill::Migration => {}
+        Drill::Damage(host, choice) => damage::drill(world, host, choice).await,
     }
 }
 
@@ -229,14 +233,39 @@ async fn join_ipv6_seed(world: &World) {
         .await;
 }
 
+async fn join_with_wrong_secret(world: &World) {
+    let host = SPARE[0];
+    fs::copy("secret", "wrong")
+        .and_then(|_| fs::write("wrong", "fedcba9876543210fedcba9876543210"))
+        .expect("the run's directory is writable");
+    world.boot(host, &format!("up --join {} --secret-file wrong", address(FOUNDER))).await;
+    let has_given_up = eventually(12 * PAUSE, async || world.node(host).is_none()).await;
+    require!(Isolation, has_given_up, "a node with the wrong secret must give up");
+}
+
+async fn damage_sole_voter(world: &World, choice: usize) {
+    let host = start_alone(world, "up --flight-recorder 1MB").await;
+    for line in ["key rotate", "cluster init", "reg put colour green", "debug capture c.capsule"] {
+        world.must(host, line).await;
+    }
+    world.stop(host).await;
+    damage::strike(&format!("{}/journal", HOSTS[host]), choice);
+    world.boot(host, "up").await;
+    sleep(PAUSE).await;
+    if world.run(host, "doctor").await.is_ok() {
+        expect(world, host, "reg get colour", "green", "a loss must be reported").await;
+    }
+    world.run(host, "doctor --trust-disk").await;
+    world.run(host, "cluster init").await;
+    world.must(host, "reg put colour blue").await;
+}
+
 async fn lose_primary_zone(world: &World) {
     let witness = SPARE[0];
     world.learn_id(witness).await;
     world.boot(witness, "up").await;
     world.must(witness, "cluster init").await;
-    let running = || world.shop.borrow().running.keys().next().copied();
-    insist(async || running().map(drop).ok_or("shop must run".into())).await;
-    let primary = running().expect("shop runs");
+    let primary = world.primary().await;
     let invited = world.must(primary, "zone invite shop --json").await.document();
     world
         .must(witness, &format!("zone witness {}", invited["ticket"].as_str().unwrap_or_default()))

@@ -7,7 +7,7 @@ use tokio::os::Process;
 use tokio::time::timeout;
 
 use crate::plan::Host;
-use crate::world::{PATIENCE, address};
+use crate::world::{PATIENCE, World, address};
 
 pub const ADDRESS: &str = "127.0.0.1:4480";
 
@@ -36,11 +36,15 @@ impl Curl {
     pub fn start(host: Host, request: &str, headers: &[&str]) -> Curl {
         let mut words = request.splitn(3, ' ');
         let [method, path, body] = [(); 3].map(|()| words.next().unwrap_or_default());
-        let to = if path.starts_with("/v3/") { crate::etcd::ADDRESS } else { ADDRESS };
+        let (to, name) = match path.split('/').nth(1) {
+            Some("v3") => (crate::etcd::ADDRESS, crate::etcd::ADDRESS),
+            Some("shop") => (crate::ingress::ADDRESS, crate::ingress::NAME),
+            _ => (ADDRESS, ADDRESS),
+        };
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         // With HTTP/1.0, the body of the response is not chunked.
         let request = format!(
-            "{method} {path} HTTP/1.0\r\nhost: {to}\r\ncontent-length: {}\r\n{headers}\r\n{body}",
+            "{method} {path} HTTP/1.0\r\nhost: {name}\r\ncontent-length: {}\r\n{headers}\r\n{body}",
             body.len()
         );
         Curl(Process::start("curl", address(host), async move {
@@ -75,6 +79,12 @@ pub async fn request(host: Host, request: &str, headers: &[&str]) -> Response {
     let curl = Curl::start(host, request, headers);
     let _ = timeout(PATIENCE, curl.0.wait()).await;
     curl.response()
+}
+
+/// Creates an access token, and returns its header.
+pub async fn log_in(world: &World, host: Host) -> Result<String, String> {
+    let created = world.look(host, &format!("token create t{} --json", world.unique())).await;
+    Ok(bearer(created.document()["token"].as_str().ok_or(created.stderr)?))
 }
 
 pub fn bearer(token: &str) -> String {

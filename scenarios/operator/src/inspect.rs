@@ -1,12 +1,13 @@
 //! Compares what a node reports with what it does.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use crate::apps::is_same_zone;
 use crate::plan::{HOSTS, Host};
-use crate::report::{Property, fail, say};
+use crate::report::{Property, fail, require, say};
 use crate::world::World;
 use crate::{http, stores};
 
@@ -73,6 +74,18 @@ pub async fn check(world: &World, host: Host) {
     if contradiction(world, host).await.is_some() {
         sleep(TRANSIENT).await;
         contradiction(world, host).await.into_iter().for_each(|why| fail(Property::Truth, why));
+    }
+}
+
+/// Scrapes a healthy node. Prometheus discards a sample whose series occurs twice.
+pub async fn check_metrics(world: &World, host: Host) {
+    let Ok(token) = http::log_in(world, host).await else { return };
+    let response = http::request(host, "GET /metrics", &[&token]).await;
+    require!(Truth, response.is_ok(), "a healthy node must serve its metrics: {response:?}");
+    let samples = response.body.lines().filter(|line| !line.starts_with('#'));
+    let mut seen = BTreeSet::new();
+    for (series, _) in samples.filter_map(|line| line.rsplit_once(' ')) {
+        require!(Truth, seen.insert(series), "the metrics must have {series} only once");
     }
 }
 

@@ -21,8 +21,7 @@ async fn try_lock(world: &World, host: Host) -> Option<u64> {
             .parse()
             .ok();
     }
-    let created = world.look(host, &format!("token create t{} --json", world.unique())).await;
-    let bearer = http::bearer(created.document()["token"].as_str()?);
+    let bearer = http::log_in(world, host).await.ok()?;
     let grant = format!("POST /v1/registry/leases {}", json!({ "ttl_ms": TTL.as_millis() }));
     let lease = http::request(host, &grant, &[&bearer]).await.document();
     let campaign = format!("POST /v1/registry/names/drill {}", json!({ "lease": lease["lease"] }));

@@ -10,6 +10,9 @@ mod campaign;
 mod catalogue;
 mod cluster;
 mod confinement;
+mod coverage;
+mod damage;
+mod deploys;
 mod disks;
 mod drills;
 mod etcd;
@@ -17,6 +20,7 @@ mod events;
 mod files;
 mod helper;
 mod http;
+mod ingress;
 mod inspect;
 mod ledger;
 mod locks;
@@ -148,6 +152,7 @@ fn bugs() -> impl Iterator<Item = &'static planted::Bug> {
 
 /// The process of one run.
 fn simulate() {
+    quorate_core::machine::mutant::listen();
     let name = env::var(campaign::BUG_VARIABLE).unwrap_or_default();
     bugs().filter(|bug| bug.name == name).for_each(planted::plant_everywhere);
     if let Some(level) =

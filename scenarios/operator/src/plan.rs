@@ -45,12 +45,19 @@ pub enum Drill {
     WrongClock,
     LongAuditLog,
     Ipv6Seeds,
+    WrongSecret,
+    /// The number selects the damage to the journal of a cluster's only voter.
+    SoleVoter(usize),
     /// This fault strikes the host of a lock's holder.
     Lock(Host, Fault),
     /// This fault strikes a host that owns partitions.
     Ring(Host, Fault),
     /// The primary zone loses power beside a zone witness.
     Witness,
+    /// A release command fails halfway, and is undone.
+    Migration,
+    /// The number selects a file of this host, and what happens to it.
+    Damage(Host, usize),
 }
 
 /// The optional settings of `shop` and of the nodes.
@@ -64,6 +71,10 @@ pub struct Features {
     pub sharing: bool,
     /// Whether it ships snapshots and increments to a directory.
     pub snapshots: bool,
+    /// Whether it has a release command, a job, a secret and, if possible, an artifact.
+    pub deploys: bool,
+    /// Whether every host has an ingress for it.
+    pub ingress: bool,
     /// Whether the cluster serves etcd clients.
     pub etcd: bool,
     /// The host that keeps every store on the mirror from the start.
@@ -155,6 +166,8 @@ pub enum Definition {
     WrongProgram,
     /// A wrong program, with an `update` policy that rolls it back.
     WrongOnTrial,
+    /// Its release command fails after a commit.
+    BrokenRelease,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -271,6 +284,8 @@ impl Plan {
             confined: shop && dice.percent(30),
             sharing: shop && remote && dice.percent(60),
             snapshots: shop && dice.percent(30),
+            deploys: shop && dice.percent(40),
+            ingress: shop && dice.percent(40),
             etcd: dice.percent(40),
             mirror: None,
         };
@@ -291,6 +306,13 @@ fn draw_drill(dice: &mut Dice, features: Features) -> Drill {
     }
     let invitee = dice.pick(&CLUSTER[1..]);
     let victim = dice.pick(&CLUSTER);
+    if features.deploys && dice.percent(30) {
+        return Drill::Migration;
+    }
+    let damage = dice.below(1 << 30);
+    if dice.percent(20) {
+        return Drill::Damage(victim, damage);
+    }
     let fault =
         dice.pick(&[Fault::Kill, Fault::Terminate, Fault::PowerOff, Fault::Pause, Fault::Isolate]);
     dice.pick(&[
@@ -306,6 +328,8 @@ fn draw_drill(dice: &mut Dice, features: Features) -> Drill {
         Drill::WrongClock,
         Drill::LongAuditLog,
         Drill::Ipv6Seeds,
+        Drill::WrongSecret,
+        Drill::SoleVoter(damage),
     ])
 }
 

@@ -16,11 +16,11 @@ use crate::archiver::{Archiver, Request};
 use crate::confinement::{self, Credentials};
 use crate::plan::{HOSTS, Host, REMOTE};
 use crate::report::{require, say};
-use crate::services;
 use crate::sqlite::Connection;
 use crate::uploads::{self, Uploads};
-use crate::watchdog::{EXITED, Gate};
+use crate::watchdog::{EXITED, Gate, Order};
 use crate::world::World;
+use crate::{deploys, services};
 
 const COMMIT_INTERVAL: Duration = Duration::from_millis(700);
 
@@ -40,6 +40,13 @@ pub struct Shop {
     /// Whether there has been no commit since a restore, so that only one node may have its data.
     pub is_just_restored: bool,
     pub uploads: Uploads,
+    /// The number of release commands that have started, and whether a loss may have undone one.
+    pub migrations: u64,
+    pub may_lack_migration: bool,
+    /// For each zone, the minute up to which the job's occurrences have been used.
+    pub job_minutes: [u64; 2],
+    /// The visitors' requests that were processed or refused.
+    pub requests: BTreeSet<String>,
     /// The credentials of the confined programs that have ended.
     pub former_credentials: Vec<Credentials>,
 }
@@ -100,7 +107,8 @@ impl Program {
         let path = env["QUORATE_DATABASE_MAIN"].as_str().expect("shop has a database");
         let mut database = Connection::open(path);
         // A database that the node has created is empty.
-        let has_table = !database.query("SELECT 1 FROM sqlite_schema")?.is_empty();
+        let has_table =
+            !database.query("SELECT 1 FROM sqlite_schema WHERE name = 'orders'")?.is_empty();
         let orders = if has_table { database.query("SELECT id FROM orders")? } else { Vec::new() };
         let instance = Instance {
             crash: Rc::default(),
@@ -131,7 +139,8 @@ impl Program {
         }
         let client = instance.credentials.clone();
         let client = client.map(|it| spawn_local(confinement::on_start(Rc::clone(world), it)));
-        let server = world.features.sharing.then(|| spawn_local(services::serve(host)));
+        let has_server = world.features.sharing || world.features.ingress;
+        let server = has_server.then(|| spawn_local(services::serve(Rc::clone(world), host)));
         let directory = instance.directory.clone();
         shop.running.insert(host, instance);
         (shop.starts, shop.has_moved) = (shop.starts + 1, path.ends_with("mian.db"));
@@ -153,13 +162,19 @@ impl Program {
         archiver: &mut Option<Archiver>,
     ) -> Result<&'static str, String> {
         let crash = Rc::clone(&self.world.shop.borrow().running[&self.host].crash);
+        let first_minute = deploys::minute();
         let mut next_order = Instant::now();
         loop {
             let has_node = gate.has_node();
             tokio::select! {
                 biased;
                 () = crash.notified() => break,
-                () = gate.stopped() => {
+                order = gate.next() => {
+                    if let Order::Run(number) = order {
+                        deploys::on_job(&self.world, self.host, first_minute);
+                        gate.ran(number, true).await;
+                        continue;
+                    }
                     self.database.close();
                     return Ok(EXITED);
                 }

@@ -12,7 +12,7 @@ use crate::disks::FOUNDER;
 use crate::plan::{CLUSTER, Definition, Fault, HOSTS, Host, REMOTE};
 use crate::report::{Property, fail, require, say};
 use crate::world::{Notes, World, eventually};
-use crate::{cluster, confinement, events, inspect, mirror, services, stores};
+use crate::{cluster, confinement, deploys, events, ingress, inspect, mirror, services, stores};
 
 const RECOVERY_TIME: Duration = Duration::from_secs(300);
 /// Time within which healthy nodes must agree on their stores.
@@ -29,7 +29,11 @@ pub async fn perform(world: &World) {
         mirror::connect(world, owner).await;
         mirror::verify(world, owner).await;
     }
-    world.notes.replace_with(|notes| Notes { commands: notes.commands, ..Notes::default() });
+    world.notes.replace_with(|notes| Notes {
+        commands: notes.commands,
+        faults_before: world.faults(),
+        ..Notes::default()
+    });
     world.machines.borrow_mut().iter_mut().for_each(|machine| machine.is_empty = false);
     say("# the system is healthy");
 }
@@ -146,6 +150,9 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
     if let Some((_, invited)) = finding.split_once("unreachable: ").filter(|_| host == REMOTE) {
         world.run(host, &format!("remove {}", &invited[..10])).await;
     }
+    if finding.contains("other: ") {
+        world.run(host, "app remove other").await;
+    }
     // Takes back a pool of two that was applied to the zone of one host.
     if host == REMOTE && finding.contains("web: there are fewer eligible nodes") {
         world.run(host, "app remove web").await;
@@ -156,6 +163,9 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
     }
     if finding.contains("more members report the removal") && is_last_resort {
         mirror::dismiss_lost_owners(world, world.features.mirror.unwrap_or(FOUNDER)).await;
+    }
+    if finding.contains("quorate secret set") {
+        deploys::set_secret(world, host).await;
     }
     if finding.contains("If it is lost, write or delete") {
         delete_lost_blobs(world, host).await;
@@ -255,14 +265,15 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
     let output = world.look(primary, "app status shop --json").await;
     let (status, is_excused) = (output.document(), world.shop.borrow().is_excused);
     let advice = format!("{} {} {}", status["why"], status["help"], output.stderr.trim());
-    let is_wrong = has_wrong_definition(world, primary).await;
-    if output.code == 3 || is_wrong {
-        world
-            .run(
-                primary,
-                &format!("app apply {}", write_definition(world, primary, Definition::Correct)),
-            )
-            .await;
+    let is_wrong =
+        has_wrong_definition(world, primary).await || world.notes.borrow().may_lack_artifact;
+    if advice.contains("quorate secret set") || (output.code == 3 && world.features.deploys) {
+        deploys::set_secret(world, primary).await;
+    }
+    if output.code == 3 || is_wrong || advice.contains("apply the definition file again") {
+        let file = write_definition(world, primary, Definition::Correct);
+        let applied = world.run(primary, &format!("app apply {file}")).await;
+        world.notes.borrow_mut().may_lack_artifact &= !applied.is_ok();
     } else if status["state"] == "stopped" || status["state"] == "failed" {
         world.run(primary, "app start shop").await;
     } else if (advice.contains("put the file back") || advice.contains("from the previous path"))
@@ -424,6 +435,9 @@ async fn verify(world: &World) {
     }
     if world.features.confined {
         confinement::verify(world).await;
+    }
+    if world.features.ingress {
+        ingress::verify(world).await;
     }
     if world.features.sharing {
         services::verify(world).await;

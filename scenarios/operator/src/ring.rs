@@ -92,4 +92,7 @@ pub async fn drill(world: &World, victim: Host, fault: Fault) {
         .count();
     require!(Effect, kept == 0, "`node drain` must wait for the partitions: {kept} are left");
     expect_owners(world, Some(victim)).await;
+    world.must(victim, "app remove carts").await;
+    world.must(victim, "app apply carts.toml").await;
+    expect_owners(world, Some(victim)).await;
 }

@@ -14,8 +14,8 @@ use crate::plan::{Action, Definition, Host, Plan, REMOTE};
 use crate::report::{require, say};
 use crate::world::{World, eventually};
 use crate::{
-    apps, audit, cluster, disks, drills, events, inspect, mirror, recovery, snapshots, stores,
-    watchdog,
+    apps, audit, catalogue, cluster, deploys, disks, drills, events, ingress, inspect, mirror,
+    recovery, snapshots, stores, watchdog,
 };
 
 const SETUP_TIME: Duration = Duration::from_secs(60);
@@ -35,6 +35,9 @@ pub fn simulate(plan: Plan) {
         for host in world.hosts.iter().filter(|_| plan.features.sharing) {
             spawn_local(events::run(Rc::clone(&world), *host));
         }
+        for host in world.hosts.iter().filter(|_| plan.features.ingress) {
+            spawn_local(ingress::visit(Rc::clone(&world), *host));
+        }
         let mut pending: Vec<JoinHandle<()>> = Vec::new();
         for step in plan.steps {
             sleep(Duration::from_millis(step.after_ms)).await;
@@ -52,6 +55,9 @@ pub fn simulate(plan: Plan) {
         }
         join(&mut pending).await;
         recovery::perform(&world).await;
+        for host in &world.hosts {
+            inspect::check_metrics(&world, *host).await;
+        }
         audit::verify(&world).await;
         if plan.features.etcd {
             cluster::check_etcd(&world).await;
@@ -62,6 +68,7 @@ pub fn simulate(plan: Plan) {
         if let Some(drill) = plan.drill {
             drills::perform(&world, drill).await;
         }
+        crate::coverage::report();
         // The nodes are still running, and cannot be dropped outside the simulation.
         std::process::exit(0);
     });
@@ -97,6 +104,13 @@ async fn set_up(world: &World) {
             fs::write("web.toml", "name = \"web\"\nmode = \"pool\"\ncount = 2\nrun = [\"web\"]\n")
         })
         .expect("the run's directory is writable");
+    for (number, settings) in catalogue::OTHER.iter().enumerate() {
+        fs::write(
+            format!("other{number}.toml"),
+            format!("name = 'other'\nrun = ['web']\n{settings}"),
+        )
+        .expect("the run's directory is writable");
+    }
     snapshots::create_locations();
     for host in &world.hosts {
         world.learn_id(*host).await;
@@ -117,6 +131,9 @@ async fn set_up(world: &World) {
             "the cluster does not form: {:?}",
             world.look(*host, "doctor").await
         );
+    }
+    if world.features.deploys {
+        deploys::set_up(world).await;
     }
     if world.has_shop {
         world

@@ -1,15 +1,22 @@
 //! The services of `shop`, as the standby zone finds and calls them.
 
+use std::rc::Rc;
+use std::time::Duration;
+
+use madsim::task::spawn_local;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
+use tokio::time::sleep;
 
 use crate::apps::is_same_zone;
-use crate::http;
 use crate::plan::{HOSTS, Host, REMOTE};
 use crate::report::{require, say};
 use crate::world::{World, insist};
+use crate::{http, ingress};
 
-const PORT: u16 = 8080;
+pub const PORT: u16 = 8080;
+/// It is longer than the program takes to stop, so that only draining saves a request.
+const RESPONSE_TIME: Duration = Duration::from_millis(200);
 const SHARED: &str = "storefront";
 /// Each of these names is listed by one zone only, as a service and as a subject. Neither is shared.
 pub const UNSHARED: [&str; 2] = ["only-a", "only-b"];
@@ -25,13 +32,21 @@ pub fn settings(host: Host) -> String {
 }
 
 /// The program's web server, which answers with the name of its host.
-pub async fn serve(host: Host) {
+pub async fn serve(world: Rc<World>, host: Host) {
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await.expect("one program runs on a host");
     while let Ok((stream, _)) = listener.accept().await {
-        let mut lines = BufReader::new(stream).lines();
-        while lines.next_line().await.is_ok_and(|line| line.is_some_and(|it| !it.is_empty())) {}
-        let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}", HOSTS[host]);
-        let _ = lines.get_mut().write_all(response.as_bytes()).await;
+        let world = Rc::clone(&world);
+        spawn_local(async move {
+            let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}", HOSTS[host]);
+            let mut lines = BufReader::new(stream).lines();
+            while let Ok(Some(line)) = lines.next_line().await {
+                ingress::on_line(&world, &line);
+                if line.is_empty() {
+                    sleep(RESPONSE_TIME).await;
+                    let _ = lines.get_mut().write_all(response.as_bytes()).await;
+                }
+            }
+        });
     }
 }
 
@@ -58,12 +73,12 @@ async fn check(world: &World, host: Host) -> Result<(), String> {
     let zone = tag.and_then(|tag| tag.strip_prefix("zone-"));
     let zone =
         zone.ok_or_else(|| format!("shop runs on {}, but {name} finds {found:?}", HOSTS[primary]))?;
-    let created = world.look(host, &format!("token create t{} --json", world.unique())).await;
-    let token = http::bearer(created.document()["token"].as_str().ok_or(created.stderr)?);
+    let token = http::log_in(world, host).await?;
     let call = async |service, header: &str| {
         http::request(host, &format!("GET /v1/call/{service}/"), &[&token, header]).await
     };
-    for header in ["quorate-timeout: 5s", &format!("quorate-zone: {zone}"), "quorate-leader: shop"]
+    for header in
+        ["quorate-backoff: 10ms..1s", &format!("quorate-zone: {zone}"), "quorate-leader: shop"]
     {
         let response = call(SHARED, header).await;
         if response.body != HOSTS[primary] {
@@ -75,7 +90,7 @@ async fn check(world: &World, host: Host) -> Result<(), String> {
         if !found.is_empty() {
             return Err(format!("{name} finds `{service}`, which is not shared: {found:?}"));
         }
-        let response = call(service, "quorate-timeout: 100ms").await;
+        let response = call(service, "quorate-timeout: 300ms").await;
         require!(Isolation, !response.is_ok(), "{name} calls `{service}`, which is not shared");
     }
     Ok(())

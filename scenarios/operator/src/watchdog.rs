@@ -29,6 +29,16 @@ struct Commands {
     synced: (u64, bool),
     stop_at: Option<Instant>,
     is_disconnected: bool,
+    orders: Vec<Order>,
+}
+
+#[derive(Clone, Copy)]
+pub enum Order {
+    /// Start the program that is held for its release command.
+    Begin,
+    /// Run the release command or a job, under this number.
+    Run(u64),
+    Stop,
 }
 
 /// The program's side of the watchdog.
@@ -36,10 +46,11 @@ pub struct Gate {
     events: WriteHalf<Socket>,
     commands: watch::Receiver<Commands>,
     commits: u64,
+    orders_taken: usize,
 }
 
 impl Gate {
-    async fn send(&mut self, event: Value) {
+    pub async fn send(&mut self, event: Value) {
         let _ = self.events.write_all(format!("{event}\n").as_bytes()).await;
     }
 
@@ -56,11 +67,22 @@ impl Gate {
         !self.commands.borrow().is_disconnected
     }
 
-    /// Waits until the program has been asked to stop, and has had the time for it.
-    pub async fn stopped(&mut self) {
-        let commands = self.commands.wait_for(|it| it.stop_at.is_some()).await;
-        let stop_at = commands.ok().and_then(|it| it.stop_at);
-        sleep_until(stop_at.expect("the watchdog outlives its program")).await;
+    /// Waits for the next order. That to stop is returned once the program has had the time for it.
+    pub async fn next(&mut self) -> Order {
+        let taken = self.orders_taken;
+        let has_order = |it: &Commands| it.stop_at.is_some() || it.orders.len() > taken;
+        let stop_at = self.commands.wait_for(has_order).await.map(|it| it.stop_at);
+        if let Some(stop_at) = stop_at.expect("the watchdog outlives its program") {
+            sleep_until(stop_at).await;
+            return Order::Stop;
+        }
+        self.orders_taken += 1;
+        self.commands.borrow().orders[taken]
+    }
+
+    /// Reports the end of a command.
+    pub async fn ran(&mut self, number: u64, is_ok: bool) {
+        self.send(json!({ "ran": [number, { "Ok": { "Code": i32::from(!is_ok) } }] })).await;
     }
 
     async fn started(&mut self) {
@@ -88,7 +110,7 @@ async fn watchdog(world: Rc<World>, node: Process, socket: Socket) -> u8 {
     let instant = |ns: u64| Instant::now() + Duration::from_nanos(ns.saturating_sub(boot_ns()));
     let mut deadline = spec["until"].as_u64().map(instant);
     let (commands, receiver) = watch::channel(Commands::default());
-    let mut gate = Gate { events, commands: receiver, commits: 0 };
+    let mut gate = Gate { events, commands: receiver, commits: 0, orders_taken: 0 };
     let how = {
         let mut program = pin!(run(&world, (host, node), &spec, &mut gate));
         loop {
@@ -115,6 +137,8 @@ async fn watchdog(world: Rc<World>, node: Process, socket: Socket) -> u8 {
                 if let Some(number) = command["synced"][0].as_u64() {
                     it.synced = it.synced.max((number, command["synced"][1] == true));
                 }
+                it.orders.extend(command["run"][0].as_u64().map(Order::Run));
+                it.orders.extend((command == "begin").then_some(Order::Begin));
                 if command == "stop" || it.is_disconnected {
                     it.stop_at.get_or_insert(Instant::now() + STOP_TIME);
                 }
@@ -134,14 +158,14 @@ async fn run(
 ) -> Result<&'static str, String> {
     if spec["run"][0] == "web" {
         gate.started().await;
-        gate.stopped().await;
+        gate.next().await;
         return Ok(EXITED);
     }
     if let Some(socket) = spec["env"]["QUORATE_RING"].as_str() {
         gate.started().await;
         return tokio::select! {
             biased;
-            () = gate.stopped() => Ok(EXITED),
+            _ = gate.next() => Ok(EXITED),
             ended = crate::ring::run_program(world, host, socket) => ended.map(|()| EXITED).map_err(|error| error.to_string()),
         };
     }
@@ -151,6 +175,9 @@ async fn run(
         Some(config) => Some(Archiver::start(config, gate).await?),
         None => None,
     };
+    if spec["hold"] == true {
+        crate::deploys::hold(world, host, &spec["env"], gate).await?;
+    }
     if spec["run"][0] != "shop" {
         return Err("cannot run the program: no such file".to_owned());
     }

@@ -89,6 +89,8 @@ pub struct Notes {
     /// Counts the commands on members and on `shop`. Their effects can be checked only if no other overlaps.
     pub commands: u64,
     pub is_busy: u64,
+    /// The number of faults before the last recovery.
+    pub faults_before: u64,
     /// Whether a command on members or on `shop` had an unknown outcome, and may still take effect.
     pub is_uncertain: bool,
     /// Whether `shop` may be unable to run because of a mistake, such as a wrong path or two drained nodes.
@@ -101,6 +103,8 @@ pub struct Notes {
     pub lost_nodes: BTreeSet<String>,
     /// The last restore from a backup, in case it has to be repeated.
     pub last_restore: Option<(Host, String)>,
+    /// Whether that restore may have asked for the definition's file, because its artifact is gone.
+    pub may_lack_artifact: bool,
     /// The `user_version` that the database must have after a restore.
     pub origin: Option<i64>,
 }
@@ -182,6 +186,13 @@ impl World {
         })
         .await;
         last.expect("the command has run")
+    }
+
+    /// Waits until `shop` runs, and returns its host.
+    pub async fn primary(&self) -> Host {
+        let running = || self.shop.borrow().running.keys().next().copied();
+        insist(async || running().map(drop).ok_or("shop must run".into())).await;
+        running().expect("shop runs")
     }
 
     /// Stops a node as its service manager would.
@@ -291,9 +302,13 @@ impl World {
         } else {
             String::new()
         };
+        let ingress = if self.features.ingress { crate::ingress::OPTIONS } else { "" };
         let node = self.spawn(
             host,
-            &format!("{command}{etcd} --apps --listen {address}:4470 --http {}", http::ADDRESS),
+            &format!(
+                "{command}{etcd}{ingress} --apps --listen {address}:4470 --http {}",
+                http::ADDRESS
+            ),
         );
         let mut machines = self.machines.borrow_mut();
         (machines[host].node, machines[host].is_off) = (Some(node), false);

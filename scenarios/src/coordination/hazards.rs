@@ -343,6 +343,12 @@ impl System for Hazards {
         for node in 0..NODES {
             let own = view.machine(node).ok_or("every node must run")?;
             self.check_caught_up(node, &own.cluster, &leader.cluster)?;
+            let timeout_us = own.cluster.condition().election_timeout_us;
+            let allowed = own.bounds.map(|it| it.min_election_us()..=it.max_election_us());
+            if allowed.as_ref().is_some_and(|it| !it.contains(&timeout_us)) {
+                let promise = "the election timeout stays within its settings";
+                return Err(quorate_sim::violated(promise, format!("{allowed:?}"), timeout_us));
+            }
         }
         if view.now() < self.office.1.after_us(STABLE_US) {
             return Err(format!("a leader must stay in office: the last is {:?}", self.office));

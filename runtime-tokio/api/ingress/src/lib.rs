@@ -9,6 +9,13 @@
 //! the program. New requests are held until another instance is ready.
 #![deny(missing_docs)]
 
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as hyper_util;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio;
+#[cfg(madsim)]
+extern crate quorate_madsim_tokio as tokio_util;
+
 mod acme;
 mod body;
 mod certificates;

@@ -62,6 +62,9 @@ impl Etcd {
             }
             Ok(reply) => Ok(reply),
         };
+        if let Some(refusal) = self.client.invalid.get(&ticket) {
+            return require("a request beyond a limit is refused", &Err(*refusal), &answer);
+        }
         let store = &self.server.store;
         check_revocations(store)?;
         match (&request, &answer) {

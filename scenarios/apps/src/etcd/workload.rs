@@ -1,8 +1,12 @@
 //! Generates requests from their types, with keys, leases and tokens that exist.
 
+use std::collections::BTreeMap;
+
 use quorate_core::cluster::{Read, Request};
 use quorate_core::machine::NodeId;
-use quorate_core::registry::{Command, Item};
+use quorate_core::registry::{
+    Command, Item, MAX_KEY_BYTES, MAX_OPS, MAX_TTL_MS, MAX_VALUE_BYTES, MIN_TTL_MS, Refusal,
+};
 use quorate_sim::Rng;
 use quorate_sim::generate::{Path, Vocabulary, generate};
 use serde::de::DeserializeOwned;
@@ -29,14 +33,18 @@ pub(super) struct Client {
     pub(super) leases: Vec<u64>,
     /// The variants that this seed rarely draws, so that the others meet more often.
     rare: &'static [&'static str],
+    /// Whether some of its requests break a limit.
+    is_careless: bool,
+    /// The refusals that those must get, by ticket.
+    pub(super) invalid: BTreeMap<u64, Refusal>,
     /// The value of its next write.
     ticket: u64,
     state: State,
 }
 
 impl Client {
-    pub(super) fn new(rng: &mut Rng) -> Client {
-        Client { rare: rng.any(&RARE), ..Client::default() }
+    pub(super) fn new(rng: &mut Rng, is_careless: bool) -> Client {
+        Client { is_careless, rare: rng.any(&RARE), ..Client::default() }
     }
 
     fn item(&self, family: &str, rng: &mut Rng) -> Option<&Item> {
@@ -51,6 +59,8 @@ impl Client {
     pub(super) fn request(&mut self, ticket: u64, state: State, rng: &mut Rng) -> Request {
         self.ticket = ticket;
         self.state = state;
+        // A node that is down does not use up its ticket.
+        self.invalid.remove(&ticket);
         let mut command = match rng.below(12) {
             0 => return Request::KeepAlive { lease: self.number(&["lease"], rng) },
             1..4 => {
@@ -69,8 +79,32 @@ impl Client {
             }
             _ => {}
         }
+        if self.is_careless && rng.one_in(8) {
+            self.invalid.extend(break_limit(&mut command, rng).map(|refusal| (ticket, refusal)));
+        }
         Request::Change(command)
     }
+}
+
+fn break_limit(command: &mut Command, rng: &mut Rng) -> Option<Refusal> {
+    let key_bytes = rng.any(&[0, MAX_KEY_BYTES + 1]);
+    let (field, bytes, refusal) = match (command, rng.one_in(4)) {
+        (Command::Put { key, .. }, false) => (key, key_bytes, Refusal::BadKey),
+        (Command::Put { value, .. }, true) => (value, MAX_VALUE_BYTES + 1, Refusal::BadValue),
+        (Command::Campaign { name, .. }, false) => (name, key_bytes, Refusal::BadName),
+        (Command::Campaign { value, .. }, true) => (value, MAX_KEY_BYTES + 1, Refusal::BadValue),
+        (Command::Grant { ttl_ms, .. }, _) => {
+            *ttl_ms = rng.any(&[MIN_TTL_MS - 1, MAX_TTL_MS + 1]);
+            return Some(Refusal::BadTtl);
+        }
+        (Command::Txn { then, .. }, _) => {
+            *then = vec![then.pop()?; MAX_OPS + 1];
+            return Some(Refusal::TooManyOps);
+        }
+        _ => return None,
+    };
+    *field = vec![b'k'; bytes].into();
+    Some(refusal)
 }
 
 impl Vocabulary for Client {

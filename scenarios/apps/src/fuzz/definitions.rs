@@ -101,7 +101,7 @@ fn spelt_out(text: &str) -> String {
     format!("{before}{}{}", all.join(between), spelt_out(after))
 }
 
-pub(super) fn read(value: &[u8]) -> Option<Definition> {
+fn read(value: &[u8]) -> Option<Definition> {
     let (mut view, name): (View, Name) = (View::default(), "shop".parse().expect("a name"));
     view.take(b".quorate/app/shop", Some(&[br#"{"build":1,"definition":"#, value, b"}"].concat()));
     assert_ne!(

@@ -2,15 +2,19 @@
 //!
 //! Properties: checking a definition never panics. A valid one is read back from the registry
 //! unchanged. One that the last release cannot read is not applied while a node runs that release.
+//! Applications that were applied share no host name, port or path, and can start in some order.
 
+use std::collections::BTreeMap;
+
+use quorate_core::apps::change;
 use quorate_core::apps::definition::{Database, Definition};
 use quorate_core::apps::files::ARCHIVE;
 use quorate_core::apps::record::{Key, SETTINGS, View, encode, features_key};
-use quorate_core::apps::words::Span;
+use quorate_core::apps::words::{Mode, Span};
 use quorate_sim::generate::{Path, Vocabulary, generate};
-use quorate_sim::{Rng, violated};
+use quorate_sim::{Rng, ensure, violated};
+use serde_json::{Value, json};
 
-use super::definitions::read;
 use super::generators::node;
 use super::{Mark, check_equal};
 
@@ -25,12 +29,18 @@ const WORDS: &[&str] = &[
     "shop", "db", "A_KEY", "", "ä\u{0}\"", "/srv/a", "/srv/a/b", "data.db", "*.tmp", "/a:/b:ro", "80:80", "x.service",
     "0s", "1ms", "5s", "1h", "8760h", "512M", "150%", "SIGQUIT", "started", "notify", "tcp:80", "zone=a", "a.>",
     "http://127.0.0.1:8080/", "s3://bucket/a", "shop.example.org", "10.0.0.1/24", "sat 22:00-06:00", "0 3 * * *",
+    "*", "!a", "~/a", "$HOME/a", "a\\", "1000", "host", "release", "A_KEY_FILE", "*.example.org", "Europe/Berlin", "up\n",
+    "5/20 1-3 1 * fri-sun", "0 0 31 2 *", "${QUORATE_FILES_1}", "$QUORATE_FILES_1",
     "${QUORATE_NODE}", "0101010101010101010101010101010101010101010101010101010101010101",
 ];
+
+const NAMES: [&str; 3] = ["shop", "db", "quorate"];
 
 /// Has the backend, and a few other settings.
 struct Author {
     backend: &'static str,
+    /// Words that recur, so that settings refer to each other or clash.
+    favourites: [&'static str; 3],
 }
 
 impl Vocabulary for Author {
@@ -42,6 +52,8 @@ impl Vocabulary for Author {
         match path {
             ["name" | "run" | "image"] => b"shop".to_vec(),
             ["mode"] => rng.any(&["singleton", "pool", "ring"]).into(),
+            ["after"] => rng.any(&NAMES).into(),
+            _ if rng.one_in(2) => rng.any(&self.favourites).into(),
             // One below, at and one above each power of two, which most limits are.
             _ if rng.below(20) == 0 => vec![b'a'; (16 << rng.below(9)) + rng.below(3) as usize - 1],
             _ => rng.any(WORDS).into(),
@@ -61,15 +73,98 @@ impl Vocabulary for Author {
     }
 }
 
+/// Adds one generated setting at a time to three applications, and keeps those that are accepted.
 pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let backend = rng.any(&["run", "run", "image", "unit", "backend"]);
-    let definition: Definition = generate(rng, &mut Author { backend })
-        .map_err(|why| violated("every setting must be generated", "a word for it", why))?;
-    if definition.check().is_err() {
-        return Ok(());
+    let favourites = ["db", rng.any(WORDS), rng.any(WORDS)];
+    let mut view = View::default();
+    let mut files = NAMES.map(|name| json!({ "name": name }));
+    for _ in 0..25 {
+        let drawn: Definition = generate(rng, &mut Author { backend, favourites })
+            .map_err(|why| violated("every setting must be generated", "a word for it", why))?;
+        let drawn = json!(drawn);
+        for (key, value) in drawn.as_object().into_iter().flatten().filter(|it| it.0 != "name") {
+            for file in files.iter_mut().filter(|it| it[key] != *value) {
+                let mut edited = file.clone();
+                edited[backend] = drawn[backend].clone();
+                edited[key] = value.clone();
+                if rng.one_in(8) {
+                    let mut long = edited.clone();
+                    lengthen(&mut long[key], rng);
+                    apply(&mut view.clone(), &long, rng, mark)?;
+                } else if rng.one_in(2) && apply(&mut view, &edited, rng, mark)? {
+                    *file = edited;
+                }
+            }
+        }
     }
-    let (text, promise) = (encode(&definition), "a definition is read back as it was applied");
-    check_equal(promise, read(&text).as_ref(), Some(&definition))?;
+    Ok(())
+}
+
+/// Repeats an entry of some list or table, up to a common limit or just beyond.
+fn lengthen(value: &mut Value, rng: &mut Rng) {
+    let length = (16 << rng.below(5)) + rng.below(2) as usize;
+    match value {
+        Value::Array(list) => *list = list.iter().cycle().take(length).cloned().collect(),
+        Value::Object(table) if rng.one_in(3) => {
+            let names = (0..length).map(|index| format!("a{index}"));
+            *table =
+                names.filter_map(|name| Some((name, table.values().next()?.clone()))).collect();
+        }
+        Value::Object(table) => {
+            let index = rng.below(table.len().max(1) as u64) as usize;
+            table.values_mut().nth(index).into_iter().for_each(|inner| lengthen(inner, rng));
+        }
+        _ => {}
+    }
+}
+
+/// Returns whether the file is accepted.
+fn apply(view: &mut View, file: &Value, rng: &mut Rng, mark: Mark<'_>) -> Result<bool, String> {
+    let Ok(mut definition) = serde_json::from_slice::<Definition>(&encode(file)) else {
+        return Ok(false);
+    };
+    definition.add_archive();
+    if definition.check().and_then(|()| change::check(view, &definition)).is_err() {
+        return Ok(false);
+    }
+    if let Some(before) = view.app(&definition.name).map(|it| &it.definition) {
+        check_equal("a ring keeps its partitions", definition.partitions(), before.partitions())?;
+        let is_narrowed = before.mode == Mode::Pool && definition.mode == Mode::Singleton;
+        ensure(!is_narrowed, "a pool does not become a singleton", "a refusal", "it is applied")?;
+    }
+    let record = json!({ "build": 1, "definition": definition });
+    view.take(Key::App(definition.name.clone()).text().as_bytes(), Some(&encode(&record)));
+    let stored = view.app(&definition.name).map(|it| &it.definition);
+    check_equal("a definition is read back as it was applied", stored, Some(&definition))?;
+    check_neighbours(view)?;
+    check_alone(&definition, rng, mark).map(|()| true)
+}
+
+fn check_neighbours(view: &View) -> Result<(), String> {
+    let mut waiting: Vec<&Definition> = view.apps().map(|(_, app)| &app.definition).collect();
+    let mut owners = BTreeMap::new();
+    for app in &waiting {
+        let hosts = app.http.iter().flat_map(|it| &it.host).map(ToString::to_string);
+        let ports = app.tcp.iter().map(|it| format!("port {}", it.listen));
+        let paths = app.files.iter().chain(app.database.values().map(|it| &it.path));
+        let is_shared = app.place.nodes.is_empty() && app.exclude.is_empty();
+        let paths = paths.filter(|it| it.starts_with('/') && is_shared).cloned();
+        for claim in hosts.chain(ports).chain(paths) {
+            let owner = *owners.entry(claim.clone()).or_insert(&app.name);
+            check_equal(&format!("{claim} belongs to one application"), &app.name, owner)?;
+        }
+    }
+    while let Some(at) =
+        waiting.iter().position(|app| waiting.iter().all(|it| !app.after.contains(&it.name)))
+    {
+        waiting.remove(at);
+    }
+    check_equal("no application waits for itself", waiting.first().map(|it| &it.name), None)
+}
+
+fn check_alone(definition: &Definition, rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
+    let text = encode(definition);
     check_archive(definition.clone(), rng)?;
     let mut view = View::default();
     view.take(Key::Up(node(1)).text().as_bytes(), Some(b"{}"));

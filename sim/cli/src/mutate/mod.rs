@@ -71,13 +71,17 @@ pub struct MutateArgs {
     /// --listen seeds reaches
     #[arg(long, conflicts_with_all = ["sample", "again", "tests", "html"])]
     unreached: bool,
-    /// With --unreached: continue until N seeds have run in total, giving each scenario equal time
+    /// With --unreached: continue until N seeds have run in total, giving each scenario equal time,
+    /// and more while it reaches new branches
     #[arg(long, value_name = "N", requires = "unreached")]
     runs: Option<u64>,
     /// With --unreached: also run the seeds in this file, such as a corpus (repeatable). Each line
     /// has a scenario and its seeds
     #[arg(long, value_name = "FILE", requires = "unreached")]
     saved: Vec<PathBuf>,
+    /// With --unreached: write the seeds that have added a branch to this file, for --saved
+    #[arg(long, value_name = "FILE", requires = "unreached")]
+    save: Option<PathBuf>,
     /// With --unreached: also count what this shell command reaches (repeatable). What it builds
     /// with Cargo gets the same probes, and must append those that it has reached to the file in
     /// `QUORATE_MUTATE_REACHED`
@@ -100,7 +104,7 @@ pub struct MutateArgs {
 
 pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result<(), Failure> {
     let scenarios = scenario_indices(program, &args.scenarios)?;
-    args.html.as_deref().map_or(Ok(()), check_parent_exists)?;
+    args.html.iter().chain(&args.save).try_for_each(|file| check_parent_exists(file))?;
     let saved = saved_seeds(program, &args.saved)?;
     let workspace = Workspace::find(args.unreached)?;
     let sources = workspace.sources(&args.paths)?;
@@ -119,6 +123,7 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
         let survey = Survey::of(&scenarios, effort, args.runs.unwrap_or(0)).with_saved(saved);
         let mut survey = survey.run(&built.program, &stop, &bar).map_err(lost)?;
         bar.finish_and_clear();
+        args.save.iter().try_for_each(|file| crate::write(file, &survey.corpus(program)))?;
         for line in args.also.iter().take_while(|_| !stop.load(Ordering::Relaxed)) {
             survey.add_command(&workspace, line)?;
         }
@@ -181,7 +186,7 @@ fn effort(args: &MutateArgs) -> Effort {
     Effort { baseline_seeds: args.listen, runs: args.seeds, time: args.time, jobs }
 }
 
-/// Checks that the directory of the HTML page exists, so that a bad path fails before the long run.
+/// Checks that the directory of an output file exists, so that a bad path fails before the long run.
 fn check_parent_exists(page: &Path) -> Result<(), Failure> {
     match page.parent().filter(|folder| !folder.as_os_str().is_empty() && !folder.is_dir()) {
         Some(folder) => {

@@ -30,9 +30,11 @@ pub(super) struct Survey {
     begun: u64,
     /// For each scenario, the number of seeds started and the time that they took in microseconds.
     spent: BTreeMap<usize, (u64, u64)>,
-    /// The scenarios and seeds that run last, beyond the total.
+    /// The scenarios and seeds that run first, beyond the total.
     saved: Vec<(usize, u64)>,
     reached: BTreeSet<u32>,
+    /// For each scenario, the seeds that were the first to reach a branch.
+    useful: BTreeMap<usize, BTreeSet<u64>>,
     /// The failure message of each failing scenario and seed.
     failed: BTreeMap<(usize, u64), String>,
 }
@@ -40,13 +42,13 @@ pub(super) struct Survey {
 impl Survey {
     pub(super) fn of(scenarios: &[usize], effort: Effort, wanted: u64) -> Survey {
         let spent = scenarios.iter().map(|scenario| (*scenario, (0, 0))).collect();
-        let (reached, failed) = Default::default();
-        Survey { effort, wanted, begun: 0, spent, saved: Vec::new(), reached, failed }
+        let (reached, useful, failed) = Default::default();
+        Survey { effort, wanted, begun: 0, spent, saved: Vec::new(), reached, useful, failed }
     }
 
     pub(super) fn with_saved(self, mut saved: Vec<(usize, u64)>) -> Survey {
         saved.retain(|(scenario, _)| self.spent.contains_key(scenario));
-        Survey { saved, ..self }
+        Survey { wanted: self.wanted + saved.len() as u64, saved, ..self }
     }
 
     /// Runs the seeds, until all are done or `stop` is set.
@@ -71,6 +73,15 @@ impl Survey {
             Ok(())
         })?;
         Ok(shared.into_inner().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Lists the seeds that reach all that the scenarios have reached, in the format of `--saved`.
+    pub(super) fn corpus(&self, program: &Program) -> String {
+        let line = |(scenario, seeds): (&usize, &BTreeSet<u64>)| {
+            let seeds: Vec<String> = seeds.iter().map(ToString::to_string).collect();
+            format!("{} {}\n", program.scenarios()[*scenario].name, seeds.join(" "))
+        };
+        self.useful.iter().map(line).collect()
     }
 
     /// Runs a shell command, and counts the runs that it reports.
@@ -150,7 +161,7 @@ impl Survey {
     }
 
     fn next(&mut self) -> Option<RunRequest> {
-        let (scenario, seed) = self.next_in_order().or_else(|| self.saved.pop())?;
+        let (scenario, seed) = self.saved.pop().or_else(|| self.next_in_order())?;
         self.begun += 1;
         Some(RunRequest { scenario, seed, mutant: None, tell: Detail::NewlyReached })
     }
@@ -172,6 +183,11 @@ impl Survey {
 
     fn record(&mut self, RunRequest { scenario, seed, .. }: RunRequest, answer: RunResponse) {
         self.spent.entry(scenario).and_modify(|(_, us)| *us += answer.took_us);
+        if answer.reached.iter().any(|probe| !self.reached.contains(probe)) {
+            self.useful.entry(scenario).or_default().insert(seed);
+            // A scenario that still finds branches is the likeliest to find more.
+            self.spent.entry(scenario).and_modify(|(_, us)| *us /= 2);
+        }
         self.reached.extend(answer.reached);
         self.failed.extend(answer.failure.map(|failure| ((scenario, seed), failure)));
     }
@@ -219,7 +235,7 @@ mod tests {
         let effort = Effort { baseline_seeds: 1, runs: 1, time: Duration::ZERO, jobs: 1 };
         let mut survey = Survey::of(&[0], effort, 0).with_saved(vec![(0, 77), (1, 88)]);
         let seeds = std::iter::from_fn(|| survey.next()).map(|order| order.seed);
-        assert_eq!(seeds.collect::<Vec<_>>(), [0, 77]);
+        assert_eq!(seeds.collect::<Vec<_>>(), [77, 0]);
     }
 
     #[test]

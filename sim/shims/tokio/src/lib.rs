@@ -20,8 +20,9 @@ pub mod time;
 pub use hyper_util::server;
 pub use madsim::task::spawn;
 pub use tokio::{io, join, pin, select, task_local, try_join};
+pub use tokio_util::either;
 
 pub mod sync {
     pub use tokio::sync::*;
-    pub use tokio_util::sync::{CancellationToken, DropGuard};
+    pub use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 }

@@ -35,12 +35,15 @@ fn ephemeral_port() -> u16 {
 
 /// Resolves an address. The wildcard and loopback addresses stand for the caller's machine.
 async fn resolve(address: impl ToSocketAddrs) -> io::Result<(IpAddr, SocketAddr)> {
-    let mut address = lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
-    let machine = Process::current().machine;
+    let address = lookup_host(address).await?.next().ok_or(io::ErrorKind::NotFound)?;
+    Ok((Process::current().machine, on_network(address)))
+}
+
+fn on_network(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() || address.ip().is_loopback() {
-        address.set_ip(machine);
+        address.set_ip(Process::current().machine);
     }
-    Ok((machine, address))
+    address
 }
 
 impl TcpStream {
@@ -79,7 +82,10 @@ pub struct TcpListener {
 
 impl TcpListener {
     pub async fn bind<A: ToSocketAddrs>(address: A) -> io::Result<TcpListener> {
-        let (_, mut address) = resolve(address).await?;
+        TcpListener::open(resolve(address).await?.1)
+    }
+
+    fn open(mut address: SocketAddr) -> io::Result<TcpListener> {
         if address.port() == 0 {
             address.set_port(ephemeral_port());
         }
@@ -99,6 +105,36 @@ impl TcpListener {
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.address)
+    }
+}
+
+/// A socket that does not listen yet. Its port is not reserved until it does.
+#[derive(Debug, Default)]
+pub struct TcpSocket(std::sync::OnceLock<SocketAddr>);
+
+impl TcpSocket {
+    pub fn new_v4() -> io::Result<TcpSocket> {
+        Ok(TcpSocket::default())
+    }
+
+    pub fn new_v6() -> io::Result<TcpSocket> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub fn set_reuseaddr(&self, _: bool) -> io::Result<()> {
+        Ok(())
+    }
+
+    pub fn bind(&self, address: SocketAddr) -> io::Result<()> {
+        self.0.set(address).map_err(|_| io::ErrorKind::InvalidInput.into())
+    }
+
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.get().copied().ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+
+    pub fn listen(self, _backlog: u32) -> io::Result<TcpListener> {
+        TcpListener::open(on_network(self.local_addr()?))
     }
 }
 

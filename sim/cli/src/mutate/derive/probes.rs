@@ -1,13 +1,14 @@
 //! Instruments a source file with probes: switches that change nothing, and only record that they
 //! were reached. There is one at the start of each function, each block of an `if` or a
-//! `let … else`, and each arm of a `match`.
+//! `let … else`, and each arm of a `match`. Code that no passing run can enter gets none: a `match`
+//! on a type without values, and a branch that only panics.
 
 use std::collections::BTreeSet;
 
 use proc_macro2::Span;
 use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
-use syn::{Attribute, Block, Expr, Signature, Visibility};
+use syn::{Attribute, Block, Expr, Signature, Stmt, Visibility};
 
 use super::{Instrumented, Instrumenter, bytes, is_test};
 
@@ -27,10 +28,26 @@ pub(in crate::mutate) fn instrument(
     Ok(prober.0.apply_edits(source))
 }
 
+fn is_dead_end(block: &Block) -> bool {
+    matches!(&block.stmts[..], [Stmt::Expr(only, _)] if never_completes(only))
+}
+
+fn never_completes(expr: &Expr) -> bool {
+    match expr {
+        Expr::Match(it) => it.arms.is_empty(),
+        Expr::Macro(it) => it.mac.path.is_ident("panic") || it.mac.path.is_ident("unreachable"),
+        Expr::Block(it) => is_dead_end(&it.block),
+        _ => false,
+    }
+}
+
 struct Prober<'a>(Instrumenter<'a>);
 
 impl Prober<'_> {
     fn probe(&mut self, block: &Block, named: Span, description: &str) {
+        if is_dead_end(block) {
+            return;
+        }
         let id = self.0.mutant(named, description);
         self.0.before(id, bytes(block.span()).start + 1, " let _ = AWAKE;");
     }
@@ -63,6 +80,9 @@ impl<'ast> Visit<'ast> for Prober<'_> {
     }
 
     fn visit_arm(&mut self, arm: &'ast syn::Arm) {
+        if never_completes(&arm.body) {
+            return;
+        }
         let (id, body) = (self.0.mutant(arm.pat.span(), BRANCH), bytes(arm.body.span()));
         self.0.before(id, body.start, "{ let _ = AWAKE; ");
         self.visit_expr(&arm.body);
@@ -106,7 +126,7 @@ mod tests {
     #[test]
     fn every_function_and_branch_gets_a_probe() {
         let source = "pub fn f() { let A = a else { return }; match b { B => if c {1} else {2}, } }
-            const fn g() { if d {} }";
+            const fn g() { if d {} } fn h() { match e {} } fn i() { unreachable!() }";
         let Instrumented { text, mutants, .. } = instrument(source, "m", 1, &[4].into()).unwrap();
         let expected = "pub fn f() {P1 let A = a else {P2 return }; \
             match b { B => {P3 if c {1} else {P52} }, } }";
