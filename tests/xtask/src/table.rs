@@ -25,7 +25,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("simulator",      Nightly, Tests,  rust::simulator,        "[FILTER...]"),
     suite("backup",         Nightly, Tests,  e2e::backup,            "BINARY"),
     suite("sqlite",         Nightly, Tests,  rust::sqlite,           "[FIRST..END]"),
-    suite("operator",       Nightly, Tests,  rust::operator,         "[COMMAND...]"),
+    suite("operator",       Nightly, Tests,  rust::operator,         "[--release] [COMMAND...]"),
     suite("large-mesh",     Nightly, Tests,  rust::large_mesh,       ""),
     suite("key-protection", Nightly, Tests,  rust::key_protection,   ""),
     suite("relays",         Nightly, Tests,  rust::relays,           "BINARY [FILTER...]"),

@@ -10,6 +10,7 @@ use quorate_core::apps::jobs::{History, Job, Outcome, Run};
 use quorate_core::apps::record::deployment::{job_key, release_key};
 use quorate_core::apps::release::{OUTPUT_NAME, Releases};
 use quorate_core::apps::words::Name;
+use quorate_core::machine::bug;
 use quorate_core::replication::local::Lag;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::wall;
@@ -67,6 +68,10 @@ impl Scheduler {
         let registry = Registry::new(self.node.cluster());
         let key = job_key(&self.app, &self.name);
         let Scheduler { app, name, .. } = &self;
+        bug!(job_runs_at_every_start => {
+            let job = self.job.borrow().clone();
+            self.execute(&job).await;
+        });
         loop {
             let job = self.job.borrow().clone();
             match self.claim(&registry, &key, &job).await {
@@ -218,6 +223,7 @@ pub(crate) async fn release(
             Ok(registry.update(&key, |all: &mut Releases| all.finish(version)).await?)
         }
         exit => {
+            bug!(failed_release_is_repeated => return Err(ReleaseError::Failed(app.clone(), exit)));
             let code = exit.status();
             // A restart that was requested meanwhile is no answer to this failure.
             let build = current_build().await?;

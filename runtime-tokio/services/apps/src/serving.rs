@@ -8,6 +8,7 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::jobs::Job;
 use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
+use quorate_core::machine::bug;
 use quorate_runtime_tokio::{Node, task};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -62,6 +63,7 @@ impl Serving {
         let served = self.lock().remove(app).map(|(served, _)| served);
         async move {
             let Some(Served { definition, connections, .. }) = served else { return };
+            bug!(stop_without_draining => return);
             let drain =
                 Duration::from_millis(definition.http.as_ref().map_or(0, |http| http.drain.0));
             if timeout(drain, connections.closed()).await.is_err() {

@@ -195,10 +195,13 @@ fn build_sqlite(cx: &Context, version: &str, package: &str) -> Result<PathBuf> {
 pub(crate) fn operator(cx: &Context) -> Result {
     let sh = &cx.sh;
     let target = cx.target.join("madsim");
-    let operator = target.join("debug/quorate-operator");
-    let args = &cx.input.args;
+    let (release, args) = match &cx.input.args[..] {
+        [first, rest @ ..] if first == "--release" => (Some(first), rest),
+        all => (None, all),
+    };
+    let operator = target.join(release.map_or("debug", |_| "release")).join("quorate-operator");
     sh.change_dir("scenarios/operator");
-    cmd!(sh, "cargo build --locked --target-dir {target}").run()?;
+    cmd!(sh, "cargo build --locked {release...} --target-dir {target}").run()?;
     if !args.is_empty() {
         return Ok(cmd!(sh, "{operator} {args...}").run()?);
     }
