@@ -42,6 +42,9 @@ struct Release {
     version: String,
     started_ms: u64,
     is_done: bool,
+    /// When it last succeeded. Earlier versions did not record that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    finished_ms: Option<u64>,
     /// The application's build when the command last failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     failed_build: Option<u64>,
@@ -97,6 +100,7 @@ impl Releases {
                 version: version.into(),
                 started_ms: now_ms,
                 is_done: false,
+                finished_ms: None,
                 failed_build: None,
                 is_restored: false,
                 is_undone: false,
@@ -118,6 +122,21 @@ impl Releases {
     /// Records that the release of `version` has succeeded.
     pub fn finish(&mut self, version: &str) {
         self.releases.iter_mut().for_each(|it| it.is_done |= it.version == version);
+    }
+
+    /// Like [`finish`](Self::finish), with the time from which restore points have all of its changes.
+    pub fn finish_at(&mut self, version: &str, now_ms: u64) {
+        self.finish(version);
+        let own = self.releases.iter_mut().filter(|it| it.version == version);
+        own.for_each(|it| it.finished_ms = Some(now_ms));
+    }
+
+    /// Makes the releases run again that a state from `state_ms` lacks, or has only in part. A restore
+    /// point is usually older than the time that was asked for.
+    pub fn repeat_unfinished_at(&mut self, state_ms: u64) {
+        for release in &mut self.releases {
+            release.is_done &= release.finished_ms.unwrap_or(release.started_ms) < state_ms;
+        }
     }
 
     /// Records that the command of `version` has exited with `code` in this `build`. A code that reports
@@ -267,6 +286,18 @@ mod tests {
             releases.fail("1", 8, 1);
             assert_eq!(releases.latest_ms(), Some(500));
             assert_eq!(releases.undoing_node(), Some(other));
+        }
+    }
+
+    #[test]
+    fn a_restore_point_from_before_the_end_of_a_release_repeats_it() {
+        for (state_ms, is_done) in [(9, false), (15, false), (21, true)] {
+            let mut releases = Releases::default();
+            releases.begin("1", NODE, 10);
+            releases.finish_at("1", 20);
+            releases.undo_since(25, 7);
+            releases.repeat_unfinished_at(state_ms);
+            assert_eq!(releases.is_done("1"), is_done, "{state_ms}");
         }
     }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::plan::{Fault, HOSTS, Host};
 use crate::recovery;
 use crate::report::say;
-use crate::world::World;
+use crate::world::{World, insist};
 
 fn files(path: &Path) -> Vec<PathBuf> {
     let Ok(kind) = path.symlink_metadata() else { return Vec::new() };
@@ -31,7 +31,18 @@ pub async fn drill(world: &World, host: Host, choice: usize) {
     let folder = if world.has_shop && choice.is_multiple_of(3) { "/apps" } else { "" };
     strike(&format!("{}{folder}", HOSTS[host]), choice);
     world.start(host);
-    world.must(host, "scrub").await;
+    // An archived store is open on no node, so its damage is only reported.
+    let mut is_archived = false;
+    insist(async || {
+        let output = world.run(host, "scrub").await;
+        is_archived = output.stdout.contains("no running copy can supply it");
+        let why = format!("damage must be repaired: {}{}", output.stdout, output.stderr);
+        (output.is_ok() || is_archived).then_some(()).ok_or(why)
+    })
+    .await;
+    if is_archived {
+        return;
+    }
     recovery::perform(world).await;
 }
 

@@ -85,7 +85,7 @@ pub async fn hold(world: &World, host: Host, env: &Value, gate: &mut Gate) -> Re
                 let is_migrated = found.contains(&schema) && schema != BROKEN;
                 require!(
                     Effect,
-                    is_migrated || world.shop.borrow().may_lack_migration,
+                    is_migrated,
                     "version {schema} must start after its release: the database has {found:?}"
                 );
                 return Ok(());

@@ -40,9 +40,8 @@ pub struct Shop {
     /// Whether there has been no commit since a restore, so that only one node may have its data.
     pub is_just_restored: bool,
     pub uploads: Uploads,
-    /// The number of release commands that have started, and whether a loss may have undone one.
+    /// The number of release commands that have started.
     pub migrations: u64,
-    pub may_lack_migration: bool,
     /// For each zone, the minute up to which the job's occurrences have been used.
     pub job_minutes: [u64; 2],
     /// The visitors' requests that were processed or refused.

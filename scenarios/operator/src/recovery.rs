@@ -172,7 +172,11 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
     }
     let last_restore = world.notes.borrow().last_restore.clone();
     if let Some((host, line)) = last_restore.filter(|_| finding.contains("backup restore")) {
-        world.run(host, &line).await;
+        let refusal = world.run(host, &line).await.stderr;
+        let is_named = |other: &&Host| refusal.contains(&format!("command on {}", HOSTS[**other]));
+        if let Some(other) = world.hosts.iter().find(is_named) {
+            world.run(*other, &line).await;
+        }
     }
 }
 

@@ -220,7 +220,14 @@ pub(crate) async fn release(
             for database in databases {
                 database.commit(&Mutex::new(Lag::new(0))).await.map_err(ReleaseError::Replicas)?;
             }
-            Ok(registry.update(&key, |all: &mut Releases| all.finish(version)).await?)
+            let now_ms = wall().0;
+            // A restore waits for this command, and then replaces the data that it has migrated.
+            let is_replaced = databases.iter().any(Database::has_pending_restore);
+            let finish = |all: &mut Releases| match all.latest_ms().filter(|_| is_replaced) {
+                Some(started_ms) => all.undo_since(started_ms, build),
+                None => all.finish_at(version, now_ms),
+            };
+            Ok(registry.update(&key, finish).await?)
         }
         exit => {
             bug!(failed_release_is_repeated => return Err(ReleaseError::Failed(app.clone(), exit)));

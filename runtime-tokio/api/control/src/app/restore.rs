@@ -62,6 +62,7 @@ impl Apps<'_> {
         self.check_has_exact_state(&view, &names, name, requested_ms)?;
         let is_running = self.runs_here(&view, &names, name, app)?;
         let (me, mut plan, mut docs) = (self.hosted.node.id(), Vec::new(), Vec::new());
+        let mut complete_ms = requested_ms;
         for database in databases {
             bug!(restore_leaves_the_files => if app.definition.is_archive(database) {
                 continue;
@@ -78,10 +79,12 @@ impl Apps<'_> {
             let others: Vec<String> = others.map(|node| names.node(node)).collect();
             let doc = document(name, &copy, &source, &others).await?;
             plan.push((copy.clone(), source.clone()));
-            if let (true, Source::Time(at_ms), Some(state_ms)) =
-                (app.definition.is_archive(database), &mut source, doc.at_ms)
-            {
-                *at_ms = unchanged_until(&copy, *at_ms).await.max(state_ms);
+            if let (Source::Time(at_ms), Some(state_ms)) = (&mut source, doc.at_ms) {
+                let until_ms = unchanged_until(&copy, *at_ms).await.max(state_ms);
+                complete_ms = complete_ms.min(until_ms);
+                if app.definition.is_archive(database) {
+                    *at_ms = until_ms;
+                }
             }
             docs.push(doc);
         }
@@ -94,7 +97,12 @@ impl Apps<'_> {
             return self.send(AppAnswer::Restores(doc)).await;
         }
         // This comes first, because a release that runs twice does less harm than one that is skipped.
-        self.update_releases(&view, name, |all| all.undo_since(requested_ms, app.build)).await?;
+        let undo = |all: &mut Releases| {
+            let is_exact = all.node_at(requested_ms) == Some(me);
+            all.undo_since(requested_ms, app.build);
+            all.repeat_unfinished_at(if is_exact { requested_ms } else { complete_ms });
+        };
+        self.update_releases(&view, name, undo).await?;
         // Restore points are seconds apart, so this is usually before the requested time.
         let point = doc.at_ms.map(|at_ms| format!("the restored state is from {}", utc(at_ms)));
         let note = match is_running {
@@ -306,12 +314,12 @@ impl Apps<'_> {
     }
 }
 
-/// Returns the time up to which the archive's restore point for `at_ms` is known to be complete.
-/// A database that is restored to that time refers to no newer file.
-async fn unchanged_until(archive: &Database, at_ms: u64) -> u64 {
+/// Returns the time up to which the restore point for `at_ms` is known to be complete. A database
+/// that is restored to the archive's time refers to no newer file.
+async fn unchanged_until(copy: &Database, at_ms: u64) -> u64 {
     let resolution_ms = resolution_ms(now_ms().saturating_sub(at_ms));
     let later_ms = now_ms().min(at_ms + resolution_ms);
-    let is_same = archive.kept_at(later_ms).await == archive.kept_at(at_ms).await;
+    let is_same = copy.kept_at(later_ms).await == copy.kept_at(at_ms).await;
     if is_same { later_ms } else { at_ms }.saturating_sub(resolution_ms)
 }
 

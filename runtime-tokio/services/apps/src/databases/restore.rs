@@ -208,6 +208,12 @@ impl Database {
         written.map(drop).map_err(|error| unfinished(error_text(error)))
     }
 
+    /// Returns whether a restore is being prepared, or waits for the program's next start.
+    pub(crate) fn has_pending_restore(&self) -> bool {
+        let PendingRestore { pending, busy } = &self.pending_restore;
+        busy.try_lock().is_err() || pending.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
     /// Cancels a pending restore and deletes its prepared file.
     pub fn forget_wish(&self) {
         if let Some((file, _)) = self.pending_restore.replace(None) {
