@@ -1,7 +1,8 @@
 //! Visitors of `shop`, who reach it through the ingress of any host.
 
+use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
@@ -17,6 +18,8 @@ pub const OPTIONS: &str = " --ingress-http 0.0.0.0:80 --ingress-https off";
 pub const ADDRESS: &str = "127.0.0.1:80";
 pub const NAME: &str = "shop.example.com";
 const VISIT_INTERVAL: Duration = Duration::from_secs(2);
+/// A command may return this long before the program stops.
+const RESTART_TIME: Duration = Duration::from_secs(1);
 
 pub fn settings() -> String {
     format!("http = {{ port = {PORT}, host = \"{NAME}\", https = false, hold = \"15s\" }}\n")
@@ -49,19 +52,21 @@ pub async fn visit(world: Rc<World>, host: Host) {
 pub async fn under_load(world: &World, change: &Change<'_>, host: Host, line: &str) -> Output {
     let faults = world.notes.borrow().faults_before;
     let was_serving = world.faults() == faults && post(world, host).await.is_ok();
+    let until = Cell::new(None);
+    let is_over = || until.get().is_some_and(|it| it < Instant::now());
     let load = async {
-        while was_serving && change.is_undisturbed() {
+        while was_serving && change.is_undisturbed() && !is_over() {
             let response = post(world, host).await;
             let is_served = response.is_ok() || !change.is_undisturbed();
             require!(Effect, is_served, "`{line}` must fail no request: one got {response:?}");
         }
-        std::future::pending().await
     };
-    tokio::select! {
-        biased;
-        output = change.run(host, line) => output,
-        never = load => never,
-    }
+    let command = async {
+        let output = change.run(host, line).await;
+        until.set(Some(Instant::now() + RESTART_TIME));
+        output
+    };
+    tokio::join!(command, load).0
 }
 
 /// Checks every host of the primary zone, in a healthy system.

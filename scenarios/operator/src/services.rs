@@ -16,7 +16,7 @@ use crate::{http, ingress};
 
 pub const PORT: u16 = 8080;
 /// It is longer than the program takes to stop, so that only draining saves a request.
-const RESPONSE_TIME: Duration = Duration::from_millis(200);
+const RESPONSE_TIME: Duration = Duration::from_millis(400);
 const SHARED: &str = "storefront";
 /// Each of these names is listed by one zone only, as a service and as a subject. Neither is shared.
 pub const UNSHARED: [&str; 2] = ["only-a", "only-b"];
@@ -90,7 +90,7 @@ async fn check(world: &World, host: Host) -> Result<(), String> {
         if !found.is_empty() {
             return Err(format!("{name} finds `{service}`, which is not shared: {found:?}"));
         }
-        let response = call(service, "quorate-timeout: 300ms").await;
+        let response = call(service, "quorate-timeout: 500ms").await;
         require!(Isolation, !response.is_ok(), "{name} calls `{service}`, which is not shared");
     }
     Ok(())
