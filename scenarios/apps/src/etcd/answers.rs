@@ -45,20 +45,7 @@ impl Etcd {
         let answer = match result.clone() {
             Err(Error::Refused(refusal)) if refusal != Refusal::Full => Err(refusal),
             Err(error) => {
-                cx.mark(if matches!(error, Error::Unknown(_)) {
-                    "outcome unknown"
-                } else {
-                    "failed"
-                });
-                let healthy_at =
-                    if self.is_healthy { CONNECTED } else { ACTIVE.after_us(RECOVERY_US) };
-                let is_early = at < healthy_at;
-                return ensure(
-                    is_early,
-                    "requests succeed once etcd is healthy",
-                    "a result",
-                    error,
-                );
+                return self.check_failure(&error, at, cx);
             }
             Ok(reply) => Ok(reply),
         };
@@ -99,6 +86,18 @@ impl Etcd {
             "{}\nrequest:  {request:?}",
             mismatch(promise, &expected(store.revision), &answer)
         ))
+    }
+
+    fn check_failure(
+        &self,
+        error: &Error,
+        at: SimTime,
+        cx: &HostCx<'_, Self>,
+    ) -> Result<(), String> {
+        cx.mark(if matches!(error, Error::Unknown(_)) { "outcome unknown" } else { "failed" });
+        let healthy_at = if self.is_healthy { CONNECTED } else { ACTIVE.after_us(RECOVERY_US) };
+        let is_early = at < healthy_at;
+        ensure(is_early, "requests succeed once etcd is healthy", "a result", error)
     }
 
     /// Returns Quorate's own registry with the keys that etcd had at `revision`.

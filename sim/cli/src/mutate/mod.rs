@@ -154,13 +154,7 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
         .collect();
     let stale = reasons.excuse(&built.sources, &mut verdicts);
     unseen.update(&built.sources, &verdicts, args.again)?;
-    let files = built.sources.into_iter().map(|source| {
-        let tried = source.mutants.into_iter().filter_map(|mutant| {
-            let verdict = verdicts.get(&mutant.id)?.clone();
-            Some(TestedMutant { mutant, verdict })
-        });
-        File { path: source.path, text: source.text, tried: tried.collect() }
-    });
+    let files = built.sources.into_iter().map(|source| with_verdicts(source, &verdicts));
     let names = program.scenarios().iter().map(|it| it.name).collect();
     let report = Report { files: files.collect(), names };
     if as_json {
@@ -176,6 +170,14 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
         print_exclusions((built.refused, failed), &stale, &built.tests.failed)?;
     }
     args.html.iter().try_for_each(|file| crate::write(file, &report.page()))
+}
+
+fn with_verdicts(source: Source, verdicts: &BTreeMap<u32, Verdict>) -> File {
+    let tried = source.mutants.into_iter().filter_map(|mutant| {
+        let verdict = verdicts.get(&mutant.id)?.clone();
+        Some(TestedMutant { mutant, verdict })
+    });
+    File { path: source.path, text: source.text, tried: tried.collect() }
 }
 
 fn effort(args: &MutateArgs) -> Effort {
