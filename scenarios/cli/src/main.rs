@@ -38,7 +38,7 @@ struct Cli {
 #[derive(Clone, Debug, Subcommand)]
 enum Commands {
     #[command(flatten)]
-    OfAnySimulator(Command),
+    OfAnySimulator(Box<Command>),
     /// List the planted bugs and the number of seeds needed to find each
     Bugs,
     /// Print a completion script for `quorate-sim`
