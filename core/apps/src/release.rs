@@ -131,8 +131,8 @@ impl Releases {
         own.for_each(|it| it.finished_ms = Some(now_ms));
     }
 
-    /// Makes the releases run again that a state from `state_ms` lacks, or has only in part. A restore
-    /// point is usually older than the time that was asked for.
+    /// Marks each release that had not finished by `state_ms` to run again. That is the time of the
+    /// restore point, which is usually before the requested time.
     pub fn repeat_unfinished_at(&mut self, state_ms: u64) {
         for release in &mut self.releases {
             release.is_done &= release.finished_ms.unwrap_or(release.started_ms) < state_ms;

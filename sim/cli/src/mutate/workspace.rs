@@ -156,7 +156,7 @@ impl Workspace {
         shell.args(["-c", line]);
         shell.envs(wrapper::environment(&self.root, &self.folder().join(SOURCE)));
         shell.env("RUSTC_WRAPPER", self.folder().join(OWN));
-        // Cargo would not tell these builds from ordinary ones, or from those of other packages.
+        // Cargo's cache ignores this wrapper, so each set of instrumented packages needs its own.
         let packages = fs::read_to_string(self.folder().join(PACKAGES)).unwrap_or_default();
         shell.env("CARGO_TARGET_DIR", self.folder().join(format!("{:016x}", hashed(&packages))));
         shell
