@@ -39,10 +39,12 @@ use crate::zone::ZoneId;
 pub use following::{FeedMessage, FeedSender, Following, MAX_SUBJECTS, Question};
 pub use interest::Interest;
 pub use publishers::{ANNOUNCED, Age, MAX_AGES, PublishedSubjects, SPOKEN_MS, WantedSubjects};
+pub use relayed::RelayedEvents;
 
 mod following;
 mod interest;
 mod publishers;
+mod relayed;
 
 /// Maximum length of a subject, in bytes.
 pub const MAX_SUBJECT_BYTES: usize = 255;
@@ -273,7 +275,8 @@ pub struct Recent {
     incarnation: u64,
     /// The sequence number of the oldest buffered item.
     first: u64,
-    items: VecDeque<FeedItem>,
+    /// Each item, and the cursor after it on the node where it was published.
+    items: VecDeque<(FeedItem, EventCursor)>,
     bytes: usize,
 }
 
@@ -293,12 +296,19 @@ impl Recent {
 
     /// Appends an item, and evicts the oldest items if the buffer is over its limits.
     pub fn hear(&mut self, item: FeedItem) {
+        self.push(item, None);
+    }
+
+    /// Like [`hear`](Self::hear). For another node's event, `origin` is the cursor after it there.
+    pub fn push(&mut self, item: FeedItem, origin: Option<EventCursor>) {
+        let end = self.end();
+        let origin = origin.unwrap_or(EventCursor { next: end.next + 1, ..end });
         // Consecutive gaps are not merged: a subscriber that saw the first may have resynchronized
         // since, and must see the second.
         self.bytes += size(&item);
-        self.items.push_back(item);
+        self.items.push_back((item, origin));
         while self.items.len() > MAX_RECENT::get() || self.bytes > MAX_RECENT_BYTES::get() {
-            let Some(oldest) = self.items.pop_front() else { return };
+            let Some((oldest, _)) = self.items.pop_front() else { return };
             self.bytes -= size(&oldest);
             self.first += 1;
         }
@@ -316,7 +326,15 @@ impl Recent {
         };
         let skipped = usize::try_from(next - self.first).unwrap_or(usize::MAX);
         bug!(forgotten_events_leave_no_gap => let next = cursor.next);
-        (EventCursor { next, ..end }, self.items.range(skipped..))
+        (EventCursor { next, ..end }, self.items.range(skipped..).map(|(item, _)| item))
+    }
+
+    /// Translates the cursor after an event to that on the node where it was published. Returns
+    /// `None` if the event is no longer buffered.
+    #[must_use]
+    pub fn origin(&self, after: EventCursor) -> Option<EventCursor> {
+        let index = usize::try_from(after.next.checked_sub(self.first + 1)?).ok()?;
+        self.items.get(index).filter(|_| after.life == self.incarnation).map(|(_, origin)| *origin)
     }
 }
 

@@ -204,7 +204,10 @@ impl Links {
             let before = late.is_none() && *self.live.borrow() > 0;
             following.send_modify(|following| {
                 if let Some(entry) = following.take(message, before) {
-                    self.recent.send_modify(|recent| self.traces.push(recent, entry, context));
+                    self.recent.send_modify(|recent| {
+                        recent.push(entry, following.place);
+                        self.traces.record(recent, context);
+                    });
                 }
             });
             tried.send_if_modified(|tried| std::mem::replace(tried, version) != version);

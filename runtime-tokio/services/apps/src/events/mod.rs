@@ -245,7 +245,8 @@ impl Events {
             self.recent.send_modify(|recent| {
                 is_new = saying.said(&event.subject, recent, self.clock.now());
                 let context = span.as_ref().map(Span::context);
-                self.traces.push(recent, FeedItem::Event(Arc::new(event)), context);
+                recent.hear(FeedItem::Event(Arc::new(event)));
+                self.traces.record(recent, context);
             });
             is_new
         });

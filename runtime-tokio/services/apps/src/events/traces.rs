@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_core::apps::event::{FeedItem, MAX_RECENT, Recent, Subject};
+use quorate_core::apps::event::{MAX_RECENT, Recent, Subject};
 use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::trace::{self, Span, SpanContext, SpanKind};
 
@@ -16,9 +16,8 @@ impl EventTraces {
         EventTraces(trace::tracer().map(|_| Arc::default()))
     }
 
-    /// Adds an item to the buffer, and keeps its context for as long as it can be there.
-    pub(super) fn push(&self, recent: &mut Recent, item: FeedItem, context: Option<SpanContext>) {
-        recent.hear(item);
+    /// Keeps the context of the buffer's newest item for as long as the item can be there.
+    pub(super) fn record(&self, recent: &Recent, context: Option<SpanContext>) {
         if let Some(context) = context
             && let Some(mut contexts) = self.lock()
         {

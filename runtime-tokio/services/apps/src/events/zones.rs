@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
-use quorate_core::apps::event::{Event, EventCursor, FeedItem, Selector};
+use quorate_core::apps::event::{Event, EventCursor, FeedItem, RelayedEvents, Selector};
 use quorate_core::apps::record::{APPS, Key, View};
 use quorate_core::apps::sharing::{EventImport, EventRequest};
 use quorate_core::apps::words::Name;
@@ -34,6 +34,8 @@ enum Message {
     Heartbeat,
     Gap,
     Event(Event, Option<Name>),
+    /// An event with its origin. Earlier versions cannot decode it, and do not request it.
+    Sequenced(Event, Option<Name>, EventCursor),
 }
 
 #[derive(Clone)]
@@ -42,10 +44,17 @@ struct Bridge {
     streams: Streams,
     /// The applications' records.
     view: watch::Sender<View>,
+    /// Outlives the link to a zone, because the subscribers do.
+    relayed: watch::Sender<RelayedEvents>,
 }
 
 pub(super) async fn run(events: Events, streams: Streams) {
-    let bridge = Bridge { events, streams, view: watch::Sender::default() };
+    let bridge = Bridge {
+        events,
+        streams,
+        view: watch::Sender::default(),
+        relayed: watch::Sender::default(),
+    };
     let apply = |update| {
         let (is_complete, mut entries) = match update {
             Update::NoCluster => (true, Vec::new()),
@@ -122,7 +131,9 @@ impl Bridge {
     ) -> io::Result<std::convert::Infallible> {
         let room = format!("{}/{ROOM}", endpoint.address);
         let mut stream = timeout(PEER_TIMEOUT, self.streams.open(&room, endpoint.node.0)).await??;
-        timeout(PEER_TIMEOUT, write_messages(&mut stream, &[(request, *cursor)])).await??;
+        let wants_origins = true;
+        timeout(PEER_TIMEOUT, write_messages(&mut stream, &[(request, *cursor, wants_origins)]))
+            .await??;
         let deliver = |item| self.events.recent.send_modify(|recent| recent.hear(item));
         loop {
             let (message, next, Trailing(context)): (_, Option<_>, _) =
@@ -138,11 +149,18 @@ impl Bridge {
             match message {
                 Message::Refused(why) => return Err(io::Error::other(why)),
                 Message::Gap => deliver(FeedItem::ZoneGap),
-                Message::Event(event, app) if request.wants(&event.subject) => {
+                Message::Sequenced(event, _, origin)
+                    if !self.relayed.send_if_modified(|it| it.accept(event.node, origin)) => {}
+                Message::Event(event, app) | Message::Sequenced(event, app, _)
+                    if request.wants(&event.subject) =>
+                {
                     let item = FeedItem::Event(Arc::new(Event { app, zone: Some(zone), ..event }));
-                    self.events.recent.send_modify(|it| self.events.traces.push(it, item, context));
+                    self.events.recent.send_modify(|recent| {
+                        recent.hear(item);
+                        self.events.traces.record(recent, context);
+                    });
                 }
-                Message::Event(..) | Message::Heartbeat => {}
+                Message::Event(..) | Message::Sequenced(..) | Message::Heartbeat => {}
             }
             if !std::mem::replace(has_received, true) {
                 self.events.zone_errors.send_modify(|all| drop(all.remove(&zone)));
@@ -168,8 +186,18 @@ impl Bridge {
         }
     }
 
+    fn relay(&self, event: &Event, at: EventCursor, wants_origins: bool) -> Message {
+        let app = event.app.clone();
+        match self.events.recent.borrow().origin(at) {
+            _ if !wants_origins => Message::Event(event.clone(), app),
+            Some(origin) => Message::Sequenced(event.clone(), app, origin),
+            // The other zone reads too slowly for this node's buffer.
+            None => Message::Gap,
+        }
+    }
+
     async fn export(&self, stream: &mut Stream) -> io::Result<()> {
-        let (request, from): (EventRequest, _) =
+        let (request, from, Trailing(wants_origins)): (EventRequest, _, _) =
             timeout(PEER_TIMEOUT, read_message(stream, MAX_MESSAGE_BYTES)).await??;
         let mut view = self.view.subscribe();
         let subjects = request.granted(&view.borrow());
@@ -188,7 +216,7 @@ impl Bridge {
                     Ok(Some((SubscriptionUpdate::Event(event), at)))
                         if request.wants(&event.subject) =>
                     {
-                        (Message::Event((*event).clone(), event.app.clone()), Some(at))
+                        (self.relay(&event, at, wants_origins == Some(true)), Some(at))
                     }
                     Ok(Some((SubscriptionUpdate::Event(_), _)))
                         if sent_at.elapsed() < HEARTBEAT_INTERVAL =>
@@ -206,7 +234,8 @@ impl Bridge {
             {
                 return Ok(());
             }
-            let event_at = cursor.filter(|_| matches!(message, Message::Event(..)));
+            let event_at =
+                cursor.filter(|_| matches!(message, Message::Event(..) | Message::Sequenced(..)));
             let context = Trailing(event_at.and_then(|at| self.events.traces.before(at.next)));
             timeout(PEER_TIMEOUT, write_messages(stream, &[(message, cursor, context)])).await??;
             sent_at = Instant::now();
