@@ -107,6 +107,9 @@ async fn readiness(shared: Front, query: Option<String>) -> Response {
     if quorate_control::cluster::split::describe(&shared.hosted).await.is_some() {
         checks.push(("split", false, "the cluster has split: see quorate doctor".to_owned()));
     }
+    if shared.stopping.is_cancelled() {
+        checks.push(("shutdown", false, "this node is shutting down".to_owned()));
+    }
     let parameters: Vec<&str> = query.as_deref().unwrap_or_default().split('&').collect();
     checks.retain(|(name, ..)| {
         !parameters.iter().any(|one| one.strip_prefix("exclude=") == Some(name))

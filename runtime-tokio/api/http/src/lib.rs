@@ -93,6 +93,7 @@ use quorate_control::execute::execute;
 use quorate_control::hosted::{Hosted, REPLY_QUEUE};
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_runtime_tokio::node::stores::FIRST;
+use tokio_util::sync::CancellationToken;
 
 pub use access::Auth;
 use calls::Calls;
@@ -117,6 +118,8 @@ pub struct Shared {
     /// The reverse proxy that forwards requests to service instances.
     calls: Option<Calls>,
     started_ms: u64,
+    /// Cancelled once the node has begun to shut down.
+    stopping: CancellationToken,
 }
 
 impl Deref for Front {
@@ -146,6 +149,7 @@ impl Front {
             measured: RequestStats::default(),
             calls,
             started_ms: now_ms(),
+            stopping: CancellationToken::new(),
         }))
     }
 

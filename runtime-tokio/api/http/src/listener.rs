@@ -65,6 +65,7 @@ pub struct Listen {
 pub struct Door {
     /// The address that the listener is bound to.
     pub address: SocketAddr,
+    stopping: CancellationToken,
     stop: CancellationToken,
     tasks: TaskTracker,
 }
@@ -93,8 +94,12 @@ impl Door {
         hosted: Hosted,
     ) -> Result<Option<Door>, Failure> {
         let (branches, cors) = (Arc::new(StoreRouters::new(&hosted)), origins.layer());
-        let first = router::router(Front::new(hosted));
-        Door::open_for(listen, Routers { first, branches, tls: None, auth, cors }).await
+        let front = Front::new(hosted);
+        let stopping = front.stopping.clone();
+        let first = router::router(front);
+        let door =
+            Door::open_for(listen, Routers { first, branches, tls: None, auth, cors }).await?;
+        Ok(door.map(|door| Door { stopping, ..door }))
     }
 
     /// Starts serving the Consul-compatible API for the service catalogue of `hosted`.
@@ -129,7 +134,12 @@ impl Door {
         };
         let address =
             listener.local_addr().map_err(|error| Failure::new(Code::Listen, error.to_string()))?;
-        let server = Door { address, stop: CancellationToken::new(), tasks: TaskTracker::new() };
+        let server = Door {
+            address,
+            stopping: CancellationToken::new(),
+            stop: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+        };
         let routers = Routers { tls, ..routers };
         server.tasks.spawn(task::boxed(accept_all(
             listener,
@@ -138,6 +148,11 @@ impl Door {
             server.tasks.clone(),
         )));
         Ok(Some(server))
+    }
+
+    /// Makes `/readyz` fail, so that load balancers stop sending requests before [`close`](Self::close).
+    pub fn announce_shutdown(&self) {
+        self.stopping.cancel();
     }
 
     /// Stops accepting connections, ends streams and waits, and lets other requests finish.

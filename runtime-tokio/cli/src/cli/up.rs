@@ -373,6 +373,7 @@ impl Daemon {
         if !result.as_ref().err().or(fatal.as_ref()).is_some_and(restart::is_wanted) {
             service::stopping();
         }
+        listener.iter().for_each(Door::announce_shutdown);
         drop((backing_up, scrubbing, reporting));
         // Stop applications first, so that they fail over to other nodes without delay.
         if let Some(apps) = apps {
