@@ -45,6 +45,8 @@ pub(super) struct Mutant {
     /// Description of the change. It is also a key in the reasons file, so its wording must not
     /// change.
     pub(super) change: String,
+    /// The name of the function that contains it. Only probes have one.
+    pub(super) function: String,
 }
 
 /// An instrumented source file and its mutants.
@@ -249,7 +251,7 @@ impl<'a> Instrumenter<'a> {
         let (line, column) = (start.line, start.column + 1);
         let text = self.source.get(bytes(at)).unwrap_or_default();
         let change = format!("`{}` {}", shortened(text), change.into());
-        self.mutants.push(Mutant { id, line, column, change });
+        self.mutants.push(Mutant { id, line, column, change, function: String::new() });
         Some(id)
     }
 
@@ -635,8 +637,12 @@ fn is_test(attrs: &[Attribute]) -> bool {
         attr.path().is_ident("test")
             || attr.path().is_ident("cfg")
                 && matches!(&attr.meta, syn::Meta::List(list)
-                    if list.tokens.to_string() == "test")
+                    if requires_test(&list.tokens.to_string().replace(' ', "")))
     })
+}
+
+fn requires_test(condition: &str) -> bool {
+    condition == "test" || condition.starts_with("all(test,")
 }
 
 /// Returns whether `condition` can only be true when a planted bug is enabled.

@@ -7,6 +7,7 @@
 
 mod again;
 mod derive;
+mod exemptions;
 mod hunt;
 mod reasons;
 mod report;
@@ -32,6 +33,7 @@ use crate::run::duration;
 use crate::shrink::spinner;
 use crate::{Program, interrupted, print};
 use again::Unseen;
+use exemptions::Exemptions;
 use hunt::{Candidate, Effort, Harness, Verdict};
 use reasons::Reasons;
 use report::{File, Report, TestedMutant};
@@ -87,6 +89,10 @@ pub struct MutateArgs {
     /// `QUORATE_MUTATE_REACHED`
     #[arg(long, value_name = "COMMAND", requires = "unreached")]
     also: Vec<String>,
+    /// With --unreached: compare the result with this list of reasons, and print the functions that
+    /// lack one or no longer need it
+    #[arg(long, value_name = "FILE", requires = "unreached")]
+    exempt: Option<PathBuf>,
     /// Also run the tests of the mutated packages
     #[arg(long)]
     tests: bool,
@@ -106,6 +112,7 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
     let scenarios = scenario_indices(program, &args.scenarios)?;
     args.html.iter().chain(&args.save).try_for_each(|file| check_parent_exists(file))?;
     let saved = saved_seeds(program, &args.saved)?;
+    let exempt = args.exempt.as_deref().map(Exemptions::read).transpose()?;
     let workspace = Workspace::find(args.unreached)?;
     let sources = workspace.sources(&args.paths)?;
     let reasons = args.reasons.clone().or_else(|| workspace.reasons());
@@ -127,7 +134,7 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
         for line in args.also.iter().take_while(|_| !stop.load(Ordering::Relaxed)) {
             survey.add_command(&workspace, line)?;
         }
-        return survey.print_report(program, &built.sources, as_json);
+        return survey.print_report(program, &built.sources, exempt.as_ref(), as_json);
     }
     let listened = hunt::run_baseline(&built.program, &scenarios, effort, &stop).map_err(lost)?;
     let mut unseen = Unseen::load(&workspace.folder());

@@ -11,6 +11,7 @@ use indicatif::ProgressBar;
 use serde_json::json;
 
 use super::derive::probes::PUBLIC_FUNCTION;
+use super::exemptions::{Difference, Exemptions};
 use super::hunt::{BASELINE_TIMEOUT, Effort, in_parallel};
 use super::worker::{Detail, RunRequest, RunResponse, Worker};
 use super::workspace::{Source, Workspace};
@@ -116,6 +117,7 @@ impl Survey {
         &self,
         program: &Program,
         sources: &[Source],
+        exempt: Option<&Exemptions>,
         as_json: bool,
     ) -> Result<(), Failure> {
         let (mut all, mut unreached, mut functions) = (0, 0, 0);
@@ -129,15 +131,25 @@ impl Survey {
             let uncalled: Vec<&str> = uncalled.map(|name| name.trim_matches(['`', ' '])).collect();
             let missed = lines.iter().filter(|(_, is_reached)| !**is_reached);
             let missed: Vec<usize> = missed.map(|(line, _)| *line).collect();
-            (all, unreached) = (all + source.mutants.len(), unreached + probes.count());
+            let names: Vec<&str> = probes.map(|it| it.function.as_str()).collect();
+            let Difference { unexplained, stale } =
+                exempt.map(|it| it.compare(&source.path, &names)).unwrap_or_default();
+            all += source.mutants.len();
+            unreached += names.len();
             functions += uncalled.len();
             if as_json {
-                let file = json!({ "file": source.path, "lines": lines.len(), "unreached": missed, "uncalled": uncalled });
+                let file = json!({ "file": source.path, "lines": lines.len(), "unreached": missed, "uncalled": uncalled,
+                    "unexplained": unexplained, "stale": stale });
                 print(&file.to_string())?;
-            } else if !missed.is_empty() {
+            } else if !missed.is_empty() || !stale.is_empty() {
                 print(&format!("{}: {}", source.path.display(), unreached_ranges(&lines)))?;
-                if !uncalled.is_empty() {
-                    print(&format!("    never called: {}", uncalled.join(", ")))?;
+                let notes = [
+                    ("never called", uncalled.join(", ")),
+                    ("no reason", unexplained.join(" ")),
+                    ("needs no reason any more", stale.join(" ")),
+                ];
+                for (label, names) in notes.iter().filter(|(_, names)| !names.is_empty()) {
+                    print(&format!("    {label}: {names}"))?;
                 }
             }
         }

@@ -61,8 +61,10 @@ impl Prober<'_> {
     fn function(&mut self, attrs: &[Attribute], vis: &Visibility, sig: &Signature, body: &Block) {
         if !is_test(attrs) && sig.constness.is_none() {
             let is_public = matches!(vis, Visibility::Public(_));
+            let first = self.0.mutants.len();
             self.probe(body, sig.ident.span(), if is_public { PUBLIC_FUNCTION } else { BRANCH });
             self.visit_block(body);
+            self.0.mutants[first..].iter_mut().for_each(|it| it.function = sig.ident.to_string());
         }
     }
 }
@@ -99,6 +101,12 @@ impl<'ast> Visit<'ast> for Prober<'_> {
         self.function(&it.attrs, &it.vis, &it.sig, &it.block);
     }
 
+    fn visit_trait_item_fn(&mut self, it: &'ast syn::TraitItemFn) {
+        if let Some(body) = &it.default {
+            self.function(&it.attrs, &Visibility::Inherited, &it.sig, body);
+        }
+    }
+
     fn visit_item_mod(&mut self, it: &'ast syn::ItemMod) {
         if !is_test(&it.attrs) {
             visit::visit_item_mod(self, it);
@@ -126,7 +134,8 @@ mod tests {
     #[test]
     fn every_function_and_branch_gets_a_probe() {
         let source = "pub fn f() { let A = a else { return }; match b { B => if c {1} else {2}, } }
-            const fn g() { if d {} } fn h() { match e {} } fn i() { unreachable!() }";
+            const fn g() { if d {} } fn h() { match e {} } fn i() { unreachable!() }
+            #[cfg(all(test, unix))] fn j() {}";
         let Instrumented { text, mutants, .. } = instrument(source, "m", 1, &[4].into()).unwrap();
         let expected = "pub fn f() {P1 let A = a else {P2 return }; \
             match b { B => {P3 if c {1} else {P52} }, } }";
@@ -136,5 +145,6 @@ mod tests {
         let text = (1..=5).fold(text, probe);
         assert_eq!(text.lines().next(), Some(expected));
         assert_eq!((mutants.len(), &*mutants[0].change), (4, "`f` is called"));
+        assert!(mutants.iter().all(|it| it.function == "f"));
     }
 }
