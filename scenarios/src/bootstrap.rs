@@ -6,16 +6,20 @@
 //! - No two machines are ever in different meshes.
 //! - Once the faults end, every machine is in the mesh, and in the cluster if that still exists.
 //! - Seeds become voters, and other machines learners.
+//! - Nobody founds a mesh while the seeds' lists differ, or while a cluster objects.
 
-use quorate_core::bootstrap::{Action, Joiner, Request, Response, Stage};
+use quorate_core::bootstrap::{
+    Action, Joiner, OBJECTION_INTERVAL_MS, Refusal, Request, Response, Stage,
+};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time};
-use quorate_sim::{Fault, HostCx, Plan, Rng, SimTime, System, View, ms};
+use quorate_sim::{Fault, HostCx, Plan, Rng, SimTime, System, View, ensure, ms};
 use serde::{Deserialize, Serialize};
 
 use crate::scenario::{Named, scenarios};
 
-pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "bootstrap", Bootstraps;
+pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "bootstrap", Bootstraps;
     bootstrap "machines with the same command start in any order, under all faults" [FOUNDED, ENROLLED];
+    bootstrap_mistaken "one seed has another list, or a lone founder has the address of a cluster's member" [];
     bootstrap_replaced "seeds are replaced by empty machines during and after the bootstrap" [FOUNDED, ENROLLED, REPLACED];
 };
 
@@ -28,6 +32,8 @@ const REPLACED: &str = "replaced a machine";
 pub(crate) enum Op {
     /// Replaces the machine by one with an empty disk and a new key.
     Replace,
+    /// A cluster says that one of its members has the machine's address.
+    Object,
 }
 
 /// A machine's durable state.
@@ -60,7 +66,8 @@ pub(crate) struct Server {
 impl Server {
     fn start(&mut self, cx: Cx) {
         let addresses: Vec<String> = self.seeds.iter().map(|seed| seed.0.clone()).collect();
-        self.joiner = Some(Joiner::new(self.disk.key, &addresses, true, self.disk.stage, cx.now));
+        let joiner = Joiner::new(self.disk.key, &addresses, true, self.disk.stage, cx.now);
+        self.joiner.insert(joiner).await_objections();
         self.process = cx.entropy;
     }
 
@@ -90,6 +97,7 @@ impl Server {
                     fx.emit(ENROLLED);
                     Disk { stage: Stage::Done, voter: Some(voter), ..disk }
                 }
+                Action::GiveUp(Refusal::AddressTaken) => return,
                 Action::GiveUp(why) => panic!("a node with the right secret gave up: {why}"),
             };
             fx.persist(self.disk);
@@ -111,6 +119,7 @@ impl Machine for Server {
     fn handle(&mut self, cx: Cx, input: Input<Server>, fx: &mut dyn Effects<Server>) {
         let mut granted_vote = false;
         match (input, &mut self.joiner) {
+            (Input::Command(Op::Object), Some(joiner)) => joiner.on_objection(cx.now),
             (Input::Start, _) => self.start(cx),
             (Input::Command(Op::Replace), _) => {
                 let mut key = cx.me;
@@ -154,6 +163,7 @@ impl Machine for Server {
 pub(crate) struct Bootstraps {
     nodes: usize,
     seeds: usize,
+    is_mistaken: bool,
 }
 
 impl System for Bootstraps {
@@ -170,6 +180,9 @@ impl System for Bootstraps {
         let address = |seed: usize| (format!("host{}", self.seeds - seed), self.id(seed));
         let mut seeds: Vec<_> = (0..self.seeds).map(address).collect();
         seeds.rotate_left(node % self.seeds);
+        if self.is_mistaken && node == 0 {
+            seeds[0].0.push_str(".example");
+        }
         let disk = Disk { key: self.id(node), stage: Stage::Alone, mesh: None, voter: None };
         Server { seeds, disk, joiner: None, process: 0 }
     }
@@ -192,6 +205,7 @@ impl System for Bootstraps {
         else {
             return Ok(());
         };
+        ensure(!self.is_mistaken, "a mistaken bootstrap founds nothing", "no mesh", "a mesh")?;
         let is_apart = |server: &Server| server.disk.mesh.is_some_and(|other| other != mesh);
         if let Some((other, _)) = view.machines().find(|(_, server)| is_apart(server)) {
             return Err(format!(
@@ -212,6 +226,7 @@ impl System for Bootstraps {
         // The cluster is lost if all its members were replaced.
         let has_cluster = view.machines().any(|(_, server)| server.disk.voter.is_some());
         let goal = if has_cluster { Stage::Done } else { Stage::Enrolling };
+        let goal = if self.is_mistaken { Stage::Alone } else { goal };
         let stage = |node| view.machine(node).map(|server| server.disk.stage);
         match (0..self.nodes).find(|node| stage(*node) != Some(goal)) {
             None => Ok(()),
@@ -238,7 +253,7 @@ fn bootstrap(seed: u64) -> (Bootstraps, Plan<Op>) {
     let rng = &mut Rng::stream(seed, "bootstrap", 0);
     let seeds = 1 + rng.below(5) as usize;
     let nodes = seeds + 1 + rng.below(2) as usize;
-    (Bootstraps { nodes, seeds }, staggered(rng, nodes))
+    (Bootstraps { nodes, seeds, is_mistaken: false }, staggered(rng, nodes))
 }
 
 /// All machines are seeds here: one that is not would outlive the replacement of all seeds.
@@ -251,5 +266,13 @@ fn bootstrap_replaced(seed: u64) -> (Bootstraps, Plan<Op>) {
         let gap_ms = [20, 300, 3_000][rng.below(3) as usize];
         at_ms += 1 + rng.below(gap_ms);
     }
-    (Bootstraps { nodes, seeds: nodes }, plan)
+    (Bootstraps { nodes, seeds: nodes, is_mistaken: false }, plan)
+}
+
+fn bootstrap_mistaken(seed: u64) -> (Bootstraps, Plan<Op>) {
+    let rng = &mut Rng::stream(seed, "bootstrap", 0);
+    let nodes = 1 + seed as usize % 3;
+    let plan = if nodes == 1 { Plan::calm(SimTime::secs(40)) } else { staggered(rng, nodes) };
+    let objection = SimTime::ms(100 + rng.below(3 * OBJECTION_INTERVAL_MS));
+    (Bootstraps { nodes, seeds: nodes, is_mistaken: true }, plan.op(objection, 0, Op::Object))
 }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The scenario tables. Each is defined in its system's own file.
-static SYSTEMS: [&[Named]; 28] = [
+static SYSTEMS: [&[Named]; 29] = [
     &meshes::SCENARIOS,
     &consensus_faults::SCENARIOS,
     &overload::SCENARIOS,
@@ -19,6 +19,7 @@ static SYSTEMS: [&[Named]; 28] = [
     &peer_protocols::SCENARIOS,
     &fleet::everything::SCENARIOS,
     &fleet::plans::SCENARIOS,
+    &fleet::approvals::SCENARIOS,
     &coordination::plans::SCENARIOS,
     &coordination::holders::SCENARIOS,
     &coordination::requests::SCENARIOS,

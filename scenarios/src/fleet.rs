@@ -20,6 +20,7 @@
 //! At the end every node counts the maintainers' latest votes, the expected releases have run, and
 //! a restart would change nothing.
 
+pub(crate) mod approvals;
 mod checkpoint;
 mod coverage;
 pub(crate) mod everything;

@@ -13,6 +13,7 @@
 //! A run has three [stages](Stage), each of which must converge.
 
 mod checks;
+mod module;
 mod operator;
 mod process;
 mod thief;
@@ -159,7 +160,8 @@ fn store<'a>(view: &View<'a, KeyRotation>, node: usize) -> Option<&'a Store> {
 fn key_pair(salt: u8, number: usize) -> Identity {
     let mut seed = [salt; 32];
     seed[0] = number as u8;
-    remembered_identity(seed)
+    // Some nodes move their key into a module at their first rotation.
+    if number % 32 == 1 { module::identity(seed) } else { remembered_identity(seed) }
 }
 
 /// Returns the changes of a write: a key of its own, a shared key, and an addition to the counter.

@@ -13,7 +13,7 @@ use quorate_core::machine::{Cx, Effects, Input, Machine, Never, NodeId};
 use quorate_core::registry::{
     Act, Command, MAX_TTL_MS, Origin, Proposal, Refusal, Registry, Reply,
 };
-use quorate_sim::{HostCx, Plan, Ratio, Rng, SimTime, System, View};
+use quorate_sim::{Damage, HostCx, Plan, Ratio, Rng, SimTime, System, View};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{ENTRIES_MAX, at_most};
@@ -156,6 +156,13 @@ impl StandaloneRegistry {
                         "a registry must round-trip through its snapshot: the decoded one differs"
                             .to_owned(),
                     );
+                }
+                // At this level only the journal has a checksum, so the decoder must validate.
+                let rng = &mut Rng::new(again.revision());
+                let bytes = again.encode();
+                for _ in 0..if bytes.len() < 1 << 16 { 20 } else { 0 } {
+                    let damaged = Damage::draw(rng).apply(&bytes, None).unwrap_or_default();
+                    Registry::decode(&damaged).iter().for_each(Registry::check);
                 }
                 self.registry = again;
             }

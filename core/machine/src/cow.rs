@@ -49,10 +49,13 @@ mod vec;
 /// A smaller value copies less when a shared node is modified. A larger one makes the tree denser
 /// and shallower.
 const FANOUT: usize = 32;
+crate::limit!(FANOUT: usize, 4..=12);
 
 /// A node with fewer entries than this after a removal tries to merge with a neighbour. A merged
 /// node must have this many free slots, so that it is not split again immediately.
-const SPARSE: usize = FANOUT / 4;
+fn sparse() -> usize {
+    FANOUT::get().div_ceil(4)
+}
 
 /// An ordered map that clones in constant time and copies only the nodes that are modified while
 /// shared.
@@ -129,11 +132,11 @@ impl<K, V> CowMap<K, V> {
                 "keys must be in ascending order"
             );
             if leaf.is_empty() {
-                leaf.reserve_exact(FANOUT);
+                leaf.reserve_exact(FANOUT::get());
             }
             leaf.push(entry);
             len += 1;
-            if leaf.len() == FANOUT {
+            if leaf.len() == FANOUT::get() {
                 level.push(Child::leaf(core::mem::take(&mut leaf)));
             }
         }
@@ -145,7 +148,7 @@ impl<K, V> CowMap<K, V> {
             let mut children = level.into_iter();
             level = Vec::new();
             loop {
-                let branch: Vec<Child<K, V>> = children.by_ref().take(FANOUT).collect();
+                let branch: Vec<Child<K, V>> = children.by_ref().take(FANOUT::get()).collect();
                 let Some(low) = branch.first().map(|first| first.low.clone()) else { break };
                 level.push(Child::new(low, Node::Branch(branch)));
             }
@@ -497,8 +500,8 @@ impl<K, V> Node<K, V> {
         K: Ord,
     {
         match self {
-            Node::Leaf(entries) => entries.len() >= FANOUT && find(entries, key).is_err(),
-            Node::Branch(children) => children.len() >= FANOUT,
+            Node::Leaf(entries) => entries.len() >= FANOUT::get() && find(entries, key).is_err(),
+            Node::Branch(children) => children.len() >= FANOUT::get(),
         }
     }
 }
@@ -516,23 +519,24 @@ fn split<K: Ord + Clone, V: Clone>(
             if ascending {
                 return Child::new(key.clone(), Node::Leaf(Vec::new()));
             }
-            let right = entries.split_off(FANOUT / 2);
+            let right = entries.split_off(FANOUT::get() / 2);
             entries.shrink_to_fit();
             Child::leaf(right)
         }
         Node::Branch(children) => {
             let ascending = last_of_level && child_of(children, key) + 1 == children.len();
-            let right = children.split_off(if ascending { FANOUT - 1 } else { FANOUT / 2 });
+            let right =
+                children.split_off(if ascending { FANOUT::get() - 1 } else { FANOUT::get() / 2 });
             children.shrink_to_fit();
             Child::new(right[0].low.clone(), Node::Branch(right))
         }
     }
 }
 
-/// Reserves room for one more item, growing in steps that leave at most [`SPARSE`] slots unused.
+/// Reserves room for one more item, growing in steps that leave at most [`sparse`] slots unused.
 fn make_room<T>(items: &mut Vec<T>) {
     if items.len() == items.capacity() {
-        items.reserve_exact(items.len().clamp(1, SPARSE));
+        items.reserve_exact(items.len().clamp(1, sparse()));
     }
 }
 
@@ -563,11 +567,13 @@ fn rebalance<K: Ord + Clone, V: Clone>(children: &mut Vec<Child<K, V>>, at: usiz
     let len = children[at].node.len();
     if len == 0 {
         children.remove(at);
-    } else if len < SPARSE {
+    } else if len < sparse() {
         let pairs = [at.checked_sub(1), Some(at)].into_iter().flatten();
         let fits = |left: &usize| {
             let pair = children.get(*left..*left + 2);
-            pair.is_some_and(|pair| pair[0].node.len() + pair[1].node.len() <= FANOUT - SPARSE)
+            pair.is_some_and(|pair| {
+                pair[0].node.len() + pair[1].node.len() <= FANOUT::get() - sparse()
+            })
         };
         if let Some(left) = pairs.into_iter().find(fits) {
             merge(children, left);

@@ -2,8 +2,10 @@
 //! receives random input, far more varied than a cluster produces in a run, and its output is
 //! checked against the guides.
 
+mod backups;
 mod calls;
 mod claims;
+mod conflicts;
 mod definitions;
 mod delivery;
 mod deploys;
@@ -14,6 +16,7 @@ mod formats;
 mod generators;
 mod grammar;
 mod hooks;
+mod jobs;
 mod mirrored;
 mod placer;
 mod records;
@@ -21,6 +24,7 @@ mod retention;
 mod secrets;
 mod subjects;
 mod switchover;
+mod versions;
 mod virtual_ip;
 
 use quorate_core::apps::activation::{Activation, Event};
@@ -28,7 +32,7 @@ use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
-pub(crate) static OF_APPS: [Named; 12] = scenarios! { "apps", Functions;
+pub(crate) static OF_APPS: [Named; 15] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at and beyond its limits, are accepted or rejected as documented" ["read", "refused"];
     app_grammar "definitions that are generated from their type are checked, stored and kept from older nodes" ["new setting"];
     mirror_deletions "members that lag list blobs at mirrors that share a bucket, and logs are rolled back and uploaded" ["blob unlisted", "upload skipped"];
@@ -39,6 +43,9 @@ pub(crate) static OF_APPS: [Named; 12] = scenarios! { "apps", Functions;
     app_records "registry keys of every kind are written, deleted, made unreadable and looked up" *records::MARKS;
     snapshot_retention "snapshots are shipped, pruned and restored over months, with failovers, wrong clocks, corruption and a second mesh" *retention::MARKS;
     app_deploys "nodes order a certificate for months while they and the authority fail, and pin images" ["renewed"];
+    app_jobs "a job runs for a month, while its primary fails and clocks are set back" [];
+    app_versions "versions are deployed in any order, while release commands fail and trials are cut short" [];
+    app_backups "an application is restored with or without its databases and zones, on any node" [];
     app_secrets "nodes pass a secret on, while they rotate their keys and are removed" [];
     etcd_administration "etcd's users, roles, members and alarms are changed at random" ["authentication enabled"];
 };
@@ -104,7 +111,9 @@ impl System for Functions {
         let (rng, mark) = (|seed| Rng::stream(seed, "case", 0), |name| cx.mark(name));
         let judged = match case {
             Case::Definition(seed) => definitions::judge(&mut rng(seed), &mark),
-            Case::Words(seed) => formats::judge(&mut rng(seed)),
+            Case::Words(seed) => {
+                formats::judge(&mut rng(seed)).and_then(|()| conflicts::check(&mut rng(seed)))
+            }
             Case::Calls(seed) => calls::judge(&mut rng(seed), &mark),
             Case::Subjects(seed) => subjects::judge(&mut rng(seed), &mark),
             Case::Telling(seed) => delivery::judge(&mut rng(seed), &mark),
@@ -156,6 +165,18 @@ fn app_hooks(seed: u64) -> (Functions, Plan<Case>) {
 
 fn app_deploys(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, deploys::check, 10)
+}
+
+fn app_jobs(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, jobs::check, 8)
+}
+
+fn app_versions(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, versions::check, 20)
+}
+
+fn app_backups(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, backups::check, 200)
 }
 
 fn app_secrets(seed: u64) -> (Functions, Plan<Case>) {

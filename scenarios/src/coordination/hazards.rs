@@ -27,11 +27,12 @@ mod storage;
 use process::{HostCommand, HostEvent, PIECE_BYTES, Process};
 use storage::{Failures, Storage};
 
-pub(crate) static SCENARIOS: [Named; 3] = scenarios! { "cluster", Hazards;
+pub(crate) static SCENARIOS: [Named; 4] = scenarios! { "cluster", Hazards;
     cluster_damage "one member's journal and snapshot files are damaged again and again, and disks hang"
         ["repairing", "torn tail", "journal rewritten", "snapshot rewritten", "returned unattended"];
     cluster_distances "round trips take up to 600 ms, links have a bandwidth, and disks hang"
         ["timeout raised"];
+    cluster_mixed_damage "power losses tear the journals of members whose peers run an earlier version" ["torn tail"];
     cluster_timeouts "members have different timing bounds, or fixed timing like earlier versions"
         ["timeout raised"];
 };
@@ -353,6 +354,12 @@ impl System for Hazards {
         if view.now() < self.office.1.after_us(STABLE_US) {
             return Err(format!("a leader must stay in office: the last is {:?}", self.office));
         }
+        let stored = leader.cluster.registry().items().find(|it| it.key == "0");
+        quorate_sim::require(
+            "a node's log has what it serves",
+            &stored,
+            &leader.cluster.logged_item("0"),
+        )?;
         self.acknowledged.iter().try_for_each(|(ticket, revision)| {
             match leader.cluster.local(&Query::Get { key: key(*ticket) }) {
                 Ok(Reply::Value { item: Some(item), .. }) if item.mod_revision >= *revision => {
@@ -393,6 +400,11 @@ fn cluster_damage(seed: u64) -> (Hazards, Plan<Op>) {
 fn cluster_distances(seed: u64) -> (Hazards, Plan<Op>) {
     let plan = Plan { swarm: Swarm::lossless(200), ..plan(seed) };
     (Hazards { is_lossless: true, ..Hazards::new() }, plan.with_distances(seed, NODES, ms(600)))
+}
+
+fn cluster_mixed_damage(seed: u64) -> (Hazards, Plan<Op>) {
+    let (hazards, plan) = cluster_timeouts(seed);
+    (Hazards { failures: Failures::PowerLosses, ..hazards }, plan)
 }
 
 fn cluster_timeouts(seed: u64) -> (Hazards, Plan<Op>) {

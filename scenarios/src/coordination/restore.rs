@@ -17,9 +17,12 @@ use quorate_core::log::Timing;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, WallTime};
 use quorate_core::registry::{self, Item, Query, Reply, Target};
-use quorate_sim::{Fault, HostCx, Loses, Plan, Rng, SimTime, Span, System, View, When, ms, secs};
+use quorate_sim::{
+    Fault, HostCx, Loses, Loss, Plan, Rng, SimTime, Span, System, View, When, ensure, ms, secs,
+};
 use serde::{Deserialize, Serialize};
 
+use super::ranges::process::{Disk, HostCommand, Process};
 use crate::scenario::{Named, scenarios};
 
 pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "cluster", Restore;
@@ -56,6 +59,11 @@ struct Backup {
 /// The two clusters under test.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Restore {
+    disks: [Disk; TARGET + 2],
+    /// Whether the backup has a key that is too long for the first feature level.
+    is_large: bool,
+    /// Whether the new cluster starts at the latest level, as it does from etcd's snapshots.
+    is_latest: bool,
     tickets: u64,
     writes: SortedMap<u64, Bytes>,
     /// The keys that the restored cluster has acknowledged.
@@ -72,19 +80,26 @@ pub(crate) struct Restore {
 const RESTORE: u64 = u64::MAX;
 const OTHER: u64 = 0;
 
+fn command(cx: &mut HostCx<'_, Restore>, command: Command) {
+    cx.command(HostCommand::Cluster(command));
+}
+
+fn cluster<'a>(view: &View<'a, Restore>, node: usize) -> Option<&'a Cluster> {
+    view.machine(node).map(|it| &it.cluster)
+}
+
 impl Restore {
     fn ask(&mut self, request: Request, cx: &mut HostCx<'_, Self>) {
         self.tickets += 1;
-        cx.command(Command::Ask(vec![ClientRequest {
-            ticket: self.tickets,
-            timeout_ms: 1_500,
-            request,
-        }]));
+        command(
+            cx,
+            Command::Ask(vec![ClientRequest { ticket: self.tickets, timeout_ms: 1_500, request }]),
+        );
     }
 
     fn grow(&mut self, node: usize, cx: &mut HostCx<'_, Self>) -> Result<(), String> {
         let view = cx.view();
-        let Some(cluster) = view.machine(node) else { return Ok(()) };
+        let Some(cluster) = cluster(&view, node) else { return Ok(()) };
         let mut peers = if node < TARGET { 0..TARGET } else { TARGET..self.nodes() };
         if cluster.id().is_some() {
             let voters = &cluster.log().members().voters;
@@ -93,25 +108,33 @@ impl Restore {
                 self.ask(add, cx);
             }
         } else if node < TARGET {
-            cx.command(Command::Init { ticket: OTHER });
+            command(cx, Command::Init { ticket: OTHER });
         } else if let Some(Backup { items, revision, taken }) = self.backup.clone() {
             let first = first_revision_after_restore(revision, taken, view.wall(node));
-            let state = InitialState::new(
-                items,
-                first.ok_or(
-                    "a restore must get a first revision: none could be computed for this backup",
-                )?,
-            );
+            let first = first.ok_or("a restore must get a first revision")?;
+            let build =
+                if self.is_latest { InitialState::at_latest_level } else { InitialState::new };
+            let twice = [&items[..], &items[..]].concat();
+            for (items, first) in [(items.clone(), 0), (items.clone(), 1), (twice, first)] {
+                let is_refused = items.is_empty() || build(items, first).is_err();
+                ensure(is_refused, "an inconsistent backup is refused", "an error", "a registry")?;
+            }
+            let state = build(items, first);
             let state = state.map_err(|error| error.to_string())?;
-            cx.command(Command::Restore { ticket: RESTORE, state });
+            // An impatient operator gives the command twice.
+            for state in vec![state; cx.rng().any(&[1, 2])] {
+                command(cx, Command::Restore { ticket: RESTORE, state });
+            }
         }
         Ok(())
     }
 
     fn back_up(&mut self, node: usize, view: &View<'_, Self>) {
-        let exported = view.machine(node).and_then(|cluster| cluster.export_uncommitted().ok());
+        let exported = cluster(view, node).and_then(|cluster| cluster.export_uncommitted().ok());
         let Some(state) = exported.filter(|_| self.backup.is_none()) else { return };
-        let items = state.items().collect();
+        let mut items: Vec<Item> = state.items().collect();
+        let key = vec![b'k'; registry::MAX_KEY_BYTES + 1].into();
+        items.extend(items.first().filter(|_| self.is_large).map(|it| Item { key, ..it.clone() }));
         self.backup = Some(Backup { items, revision: state.revision(), taken: view.wall(node) });
     }
 
@@ -137,16 +160,21 @@ impl Restore {
 }
 
 impl System for Restore {
-    type Machine = Cluster;
+    type Machine = Process;
     type Op = Op;
 
     fn nodes(&self) -> usize {
         TARGET + 2
     }
 
-    fn boot(&self, _: usize) -> Cluster {
+    fn boot(&self, node: usize) -> Process {
         let timing = Timing { heartbeat_us: 60_000, election_us: 300_000 };
-        Cluster::new(Config { timing, priority: 0, compact_entries: 20, keep_entries: 5 })
+        let config = Config { timing, priority: 0, compact_entries: 20, keep_entries: 5 };
+        Process { cluster: Cluster::new(config), disk: self.disks[node].clone() }
+    }
+
+    fn crashed(&mut self, node: usize, _: Loss, cx: &mut HostCx<'_, Self>) {
+        self.disks[node].crash(cx.rng());
     }
 
     fn op(&mut self, node: usize, op: Op, cx: &mut HostCx<'_, Self>) {
@@ -166,12 +194,12 @@ impl System for Restore {
             Op::Recover => {
                 let others = (0..TARGET).filter(|other| *other != node);
                 let without: BTreeSet<NodeId> = others.map(|other| self.id(other)).collect();
-                cx.command(Command::Recover { ticket: OTHER, without });
+                command(cx, Command::Recover { ticket: OTHER, without });
             }
             Op::Watch => {
                 self.tickets += 1;
                 let (target, from) = (Target::Prefix(Bytes::new()), Some(self.highest + 1));
-                cx.command(Command::Watch { watch: self.tickets, target, from });
+                command(cx, Command::Watch { watch: self.tickets, target, from });
             }
         }
     }
@@ -193,7 +221,14 @@ impl System for Restore {
                 );
             }
             Event::Encode { ticket, state } => {
-                cx.command_after(ms(5), Command::Encoded { ticket, data: state.encode() });
+                cx.command_after(
+                    ms(5),
+                    HostCommand::Cluster(Command::Encoded { ticket, data: state.encode() }),
+                );
+            }
+            Event::FileJob(job) => {
+                self.disks[node].is_full = cx.view().healed().is_none() && cx.rng().one_in(5);
+                cx.command_after(ms(5), HostCommand::Cluster(job.run(&mut self.disks[node])));
             }
             Event::Left(_) if node == TARGET => cx.mark("restore rolled back"),
             Event::Halted(_) | Event::Unsupported(_) => {
@@ -204,11 +239,11 @@ impl System for Restore {
     }
 
     fn describe(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {
-        view.machine(node).map_or(Vec::new(), super::state::lines)
+        cluster(view, node).map_or(Vec::new(), super::state::lines)
     }
 
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
-        let Some(cluster) = view.machine(node) else { return Ok(()) };
+        let Some(cluster) = cluster(view, node) else { return Ok(()) };
         if node < TARGET {
             self.highest = self.highest.max(cluster.registry().revision());
             if self.highest >= GENERATION {
@@ -228,7 +263,7 @@ impl System for Restore {
     }
 
     fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
-        let (Some(first), Some(second)) = (view.machine(TARGET), view.machine(TARGET + 1)) else {
+        let (Some(first), Some(second)) = (cluster(view, TARGET), cluster(view, TARGET + 1)) else {
             return Err("both restored nodes must be running at the end: one is down".to_owned());
         };
         if first.log().members().voters.len() != 2 || first.registry() != second.registry() {
@@ -278,5 +313,5 @@ fn cluster_restore(seed: u64) -> (Restore, Plan<Op>) {
         let watches = node >= TARGET && rng.below(4) == 0;
         plan = plan.op(when, node, if watches { Op::Watch } else { Op::Write });
     }
-    (Restore::default(), plan)
+    (Restore { is_large: seed % 2 == 1, is_latest: seed % 3 == 2, ..Restore::default() }, plan)
 }

@@ -3,10 +3,11 @@
 //! due.
 
 use quorate_core::machine::{Cx, Input, Machine as _, Recorded};
-use quorate_core::quorum::{Command, Quorum, Record};
-use quorate_sim::View;
+use quorate_core::quorum::signal::{Artifact, Version};
+use quorate_core::quorum::{Command, Config, Quorum, Record};
+use quorate_sim::{View, require};
 
-use super::{Fleet, FleetRecord};
+use super::{Fleet, FleetRecord, heirs};
 
 /// Number of records between checkpoints, counted across restarts.
 const CHECKPOINT_EVERY: u64 = 4_096;
@@ -42,6 +43,15 @@ impl Fleet {
                  of node {node} is incomplete, or another followed immediately"
             ));
         }
-        Ok(())
+        // The operator has replaced the maintainers, and installed a version by hand.
+        let version = Version::parse("99.0.0").expect("a valid version");
+        let installed = Some((version, Artifact([99; 32])));
+        let configured =
+            Quorum::new(Config { maintainers: heirs(self.quorum), installed, ..self.config(node) });
+        let mut restored = configured.clone();
+        restored.restore(Record::Checkpoint(copy.kept().clone().into()));
+        let [expected, actual] =
+            [&configured, &restored].map(|it| (it.kept().maintainers(), it.kept().installed()));
+        require("a checkpoint does not undo newer settings", &expected, &actual)
     }
 }

@@ -48,7 +48,11 @@ pub(super) fn odd(fleet: &Fleet, node: usize, why: Refusal, now: u64) -> Vec<Com
         Refusal::RepeatedTag => {
             vec![changed(&|draft| draft.tags.extend_from_within(1..2))]
         }
-        Refusal::EmptyContent => vec![changed(&|draft| draft.content.clear())],
+        Refusal::EmptyContent => {
+            let draft = report(&upgrade, Fleet::identity(other)).draft(&maintainer(WHO).public());
+            let silent = key().wrap(Draft { content: String::new(), ..draft });
+            vec![changed(&|draft| draft.content.clear()), carried(&silent)]
+        }
         Refusal::LongValue => vec![
             tag("network", &"n".repeat(MAX_NAME_BYTES + 1)),
             tag("version", &long_version(MAX_NAME_BYTES + 1)),

@@ -9,7 +9,7 @@ use quorate_core::quorum::signal::{Action, Proposal, ProposalId, Signal};
 use quorate_core::quorum::tally::TallyResult;
 use quorate_core::quorum::waves::order;
 use quorate_core::quorum::{Certificate, Outcome, Quorum, Record};
-use quorate_sim::{SimTime, View};
+use quorate_sim::{SimTime, View, ensure};
 
 use super::process::{FleetProcess, FleetRecord};
 use super::{Expect, Fleet, NETWORK, Release, RolloutChecker};
@@ -175,6 +175,14 @@ impl Fleet {
         for (node, quorum, seen) in &nodes {
             seen.is_at_rest(quorum).map_err(|why| format!("node {node}: {why}"))?;
             let TallyResult::Quorum(wanted) = quorum.standing() else { continue };
+            let (listed, _) = quorum.page(wanted.id(), None);
+            let signers: Vec<_> = listed.iter().map(|it| it.report.node).collect();
+            ensure(
+                signers.is_sorted_by(|a, b| a < b),
+                "a page has each node's report once, in order",
+                "ascending ids",
+                format_args!("{signers:?}"),
+            )?;
             let others = nodes.iter().filter(|(other, ..)| other != node);
             for report in others.filter_map(|(.., other)| other.own_report()) {
                 if report.proposal == wanted.id() && !seen.has_heard_of(report) {

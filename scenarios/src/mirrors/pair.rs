@@ -20,6 +20,7 @@ use crate::memo::{remembered, remembered_identity};
 use crate::scenario::{Named, scenarios};
 
 mod admission;
+mod evidence;
 
 pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "mirrors", Functions;
     mirror_stores "a mirror keeps an owner's secondary stores and blobs, rotates its key, shares its bucket and is replaced" ["blobs refused", "over quota"];
@@ -244,6 +245,13 @@ fn check_selection(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
             &failure,
         )?;
     }
+    // The journal is lost, but the stores are still on the disk.
+    let mut emptied = Pair::new();
+    emptied.command(1, Command::Found { founding: founding(1), bytes: UNIT });
+    let kept = emptied.books().get(&store(1)).map(|it| it.bytes);
+    require("a mirror keeps the stores that it finds", &Some(UNIT), &kept)?;
+    let admitted = [pair.ids[1], NodeId([9; 32])].into_iter().filter(|it| owner.admits(it));
+    require("an owner admits only its mirrors", &vec![pair.ids[1]], &admitted.collect())?;
     pair.command(0, Command::Leave(pair.ids[1]));
     require("leaving a mirror ends every lease", &SortedMap::new(), &pair.leased())?;
     require(
@@ -299,6 +307,7 @@ fn mirror_stores(seed: u64) -> (Functions, Plan<Case>) {
             admission::check_keys,
             admission::check_grants,
             admission::check_eviction,
+            evidence::check,
         ];
         all.into_iter().try_for_each(|check| check(rng, mark))
     };

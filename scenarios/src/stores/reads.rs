@@ -310,8 +310,8 @@ impl StoreMachine {
                 "a read of key {key:?} (left) must match the model (right)"
             );
             assert_eq!(
-                value::kind(dag, key),
-                heads.kind(key),
+                [value::kind(dag, key), found[at].found.kind()],
+                [heads.kind(key); 2],
                 "the type of key {key:?} (left) must match the model (right)"
             );
             let mut actual = value::standing(dag, self.store.chains(), key);

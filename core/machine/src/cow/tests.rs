@@ -311,7 +311,7 @@ fn ascending_keys_leave_full_leaves_and_removal_leaves_none_behind() {
         }
     }
     map.check();
-    assert!(leaves(&map) <= map.len() / (SPARSE / 2), "{} leaves", leaves(&map));
+    assert!(leaves(&map) <= map.len() / (sparse() / 2), "{} leaves", leaves(&map));
     map.retain(|_, _| false);
     assert!(map.root.is_none());
 }

@@ -1,7 +1,7 @@
 //! Checks each answer against the states that etcd had while its request was open.
 
 use quorate_core::cluster::{Error, Read, Request, State};
-use quorate_core::etcd::api::{Header, Response};
+use quorate_core::etcd::api::{Header, Outcome, Response};
 use quorate_core::etcd::{self, Backend};
 use quorate_core::machine::{Cx, Events, Input, Machine};
 use quorate_core::registry::{
@@ -44,6 +44,7 @@ impl Etcd {
         }
         let answer = match result.clone() {
             Err(Error::Refused(refusal)) if refusal != Refusal::Full => Err(refusal),
+            Err(Error::NotAMember(_)) => Err(Refusal::UnknownName),
             Err(error) => {
                 return self.check_failure(&error, at, cx);
             }
@@ -116,6 +117,18 @@ impl Etcd {
         let locks = || NAMES.iter().map(|name| store.lock(name.as_bytes(), revision));
         let ttl_ms = |lease: &u64| store.ttl_ms(*lease, revision).ok_or(Refusal::UnknownLease);
         match (request, actual) {
+            (Request::Query { query: Query::Index, .. } | Request::Change(Command::Kv(_)), _) => {
+                Err(Refusal::Undecodable)
+            }
+            (Request::Remove { node }, _) => {
+                let is_listed =
+                    store.state(revision).contains_key(format!("nodes/{node}").as_bytes());
+                match actual {
+                    _ if is_listed => Err(Refusal::Undecodable),
+                    Ok(_) => Ok(Reply::Done { revision }),
+                    Err(_) => Err(Refusal::UnknownName),
+                }
+            }
             (Request::KeepAlive { lease }, _) => {
                 let holders = locks().filter_map(|it| it.holder);
                 let asked = holders.filter(|it| it.lease == *lease && it.stepping_down.is_some());
@@ -277,7 +290,7 @@ fn existing(lock: NameView) -> Result<NameView, Refusal> {
     }
 }
 
-/// Shows a copy of the backend an etcd that was restored without the write at `revision`, or replaced.
+/// Shows a copy of the backend an etcd that was restored without the write at `revision`, replaced, or upgraded.
 fn check_rollback(revision: u64, host: &HostCx<'_, Etcd>) -> Result<(), String> {
     let view = host.view();
     let node = host.node();
@@ -287,21 +300,32 @@ fn check_rollback(revision: u64, host: &HostCx<'_, Etcd>) -> Result<(), String> 
         Cx { me: view.id(node), now: view.monotonic(node), wall: view.wall(node), entropy: 0 };
     let header = match revision % 4 {
         0 => Header { cluster: 2, revision: revision + 1_000, term: 1 },
+        1 => Header { cluster: 1, revision: revision + 1_000, term: 1 },
         _ => Header { cluster: 1, revision: revision - 1, term: 1 },
     };
+    let unreadable = Item {
+        key: "cluster".into(),
+        value: "?".into(),
+        create_revision: 1,
+        mod_revision: 1,
+        version: 1,
+        lease: None,
+    };
+    let outcomes = Vec::from_iter((revision % 4 == 1).then(|| Outcome::Items(vec![unreadable])));
     for _ in 0..6 {
         cx.now = cx.now.after_ms(10_000);
         let mut events = Events::<Backend>::default();
         backend.handle(cx, Input::Tick, &mut events);
         if let [.., etcd::Event::Connect(_), etcd::Event::Call(probe, _)] = events.0[..] {
-            let response = Ok(Response::Txn { header, held: true, outcomes: Vec::new() });
+            let response = Ok(Response::Txn { header, held: true, outcomes: outcomes.clone() });
             backend.handle(
                 cx,
                 Input::Command(etcd::Command::Response(probe, response)),
                 &mut events,
             );
             if backend.problem().is_none() {
-                let promise = "a node never uses an etcd that has lost an acknowledged write";
+                let promise =
+                    "a node never uses an etcd that has lost a write, or has a later format";
                 return Err(violated(
                     promise,
                     "a refusal",

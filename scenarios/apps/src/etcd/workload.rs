@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use quorate_core::cluster::{Read, Request};
 use quorate_core::machine::NodeId;
 use quorate_core::registry::{
-    Command, Item, MAX_KEY_BYTES, MAX_OPS, MAX_TTL_MS, MAX_VALUE_BYTES, MIN_TTL_MS, Refusal,
+    Command, Item, MAX_KEY_BYTES, MAX_OPS, MAX_TTL_MS, MAX_VALUE_BYTES, MIN_TTL_MS, Query, Refusal,
+    kv,
 };
 use quorate_sim::Rng;
 use quorate_sim::generate::{Path, Vocabulary, generate};
@@ -61,6 +62,14 @@ impl Client {
         self.state = state;
         // A node that is down does not use up its ticket.
         self.invalid.remove(&ticket);
+        if self.is_careless && rng.one_in(20) {
+            return rng.any(&[
+                Request::Upgrade { level: 3 },
+                Request::Change(Command::Kv(kv::Command::Txn(kv::Txn::default()).into())),
+                Request::Query { query: Query::Index, read: Read::Linearizable },
+                Request::Remove { node: plain_node(ticket % 5) },
+            ]);
+        }
         let mut command = match rng.below(12) {
             0 => return Request::KeepAlive { lease: self.number(&["lease"], rng) },
             1..4 => {
@@ -73,10 +82,7 @@ impl Client {
         };
         match &mut command {
             Command::Put { key, lease: Some(_), .. } => *key = LEASED.into(),
-            Command::StepDown { to: Some(to), .. } => {
-                *to = NodeId([0; 32]);
-                to.0[4] = 1 + rng.below(3) as u8;
-            }
+            Command::StepDown { to: Some(to), .. } => *to = plain_node(1 + rng.below(3)),
             _ => {}
         }
         if self.is_careless && rng.one_in(8) {
@@ -84,6 +90,12 @@ impl Client {
         }
         Request::Change(command)
     }
+}
+
+fn plain_node(number: u64) -> NodeId {
+    let mut id = NodeId([0; 32]);
+    id.0[4] = number as u8;
+    id
 }
 
 fn break_limit(command: &mut Command, rng: &mut Rng) -> Option<Refusal> {

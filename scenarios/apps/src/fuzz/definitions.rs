@@ -87,7 +87,7 @@ const KEYS: &[Values] = &[
 /// Keys that affect only placement and discovery, so that changing them restarts nothing.
 const AROUND: [&str; 5] = ["place", "count", "after", "size", "service"];
 
-fn spelt_out(text: &str) -> String {
+pub(super) fn spelt_out(text: &str) -> String {
     let Some((before, rest)) = text.split_once('<') else { return text.to_owned() };
     let (inner, after) = rest.split_once('>').expect("a `<` in a template must be closed by `>`");
     let (count, one) = inner.split_at(

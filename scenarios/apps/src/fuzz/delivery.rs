@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use quorate_core::apps::event::{
     Event, EventCursor, FeedItem, FeedMessage, FeedSender, Following, Interest, Pattern,
-    PublishedSubjects, Question, Recent, WantedSubjects,
+    PublishedSubjects, Question, Recent, RelayedEvents, WantedSubjects,
 };
 use quorate_core::machine::Time;
 use quorate_core::machine::sorted::SortedMap;
@@ -53,7 +53,24 @@ pub(super) fn judge(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     followed(rng, mark)?;
     check_backfill(rng, mark)?;
     check_resume(rng, mark)?;
-    ages(rng)
+    ages(rng)?;
+    check_relays(rng)
+}
+
+/// Another zone switches between two relays, which lag behind a publisher that restarts.
+fn check_relays(rng: &mut Rng) -> Result<(), String> {
+    let published: Vec<_> =
+        (0..60).map(|at| EventCursor { life: 9 - at / 20, next: at % 20 + 1 }).collect();
+    let mut relays = [1, 2].map(|life| (Recent::new(life), published.iter()));
+    let mut relayed = RelayedEvents::default();
+    let mut delivered = Vec::new();
+    while let (recent, pending) = &mut relays[rng.below(2) as usize]
+        && let Some(origin) = pending.next()
+    {
+        recent.push(FeedItem::Event(event(rng, 0, 0)), Some(*origin));
+        delivered.extend(recent.origin(recent.end()).filter(|it| relayed.accept(node(0), *it)));
+    }
+    check_equal("another zone's events arrive once and in order", &delivered, &published)
 }
 
 #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]

@@ -1,6 +1,7 @@
-//! The parts of a deploy that depend on outside services: certificates and images.
+//! The parts of a deploy that depend on outside services: certificates, images and requests.
 
 use quorate_core::apps::image::{Presence, Source, reference, source};
+use quorate_core::apps::ingress::Delivery;
 use quorate_core::apps::ingress::certificate::{CLAIM_MS, Certificate, is_current};
 use quorate_sim::{Rng, ensure};
 
@@ -13,6 +14,7 @@ const VALIDITY_MS: u64 = 6 * 24 * HOUR_MS;
 
 pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     check_image(rng)?;
+    check_delivery(rng)?;
     let mut certificate = Certificate::default();
     let mut now_ms = 1_000 * HOUR_MS;
     // The guide's bounds on the time of the next order.
@@ -61,6 +63,28 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+fn check_delivery(rng: &mut Rng) -> Result<(), String> {
+    let method = rng.any(&["GET", "HEAD", "PUT", "POST", "DELETE"]);
+    let has_body = rng.one_in(3);
+    let mut delivery = Delivery::new(method, has_body);
+    let idle_ms = delivery.max_idle_ms(rng.one_in(2));
+    let repeats = (0..99).take_while(|_| delivery.on_lost()).count();
+    let allowed = if has_body || !["GET", "HEAD"].contains(&method) { 0..1 } else { 1..10 };
+    ensure(
+        allowed.contains(&repeats),
+        "only a safe request is repeated, a few times",
+        format!("{allowed:?}"),
+        repeats,
+    )?;
+    ensure(
+        repeats > 0 || idle_ms < 1_000,
+        "any other request gets a fresh connection",
+        "under 1 s",
+        idle_ms,
+    )?;
+    check_equal("a repeat gets a new connection", delivery.max_idle_ms(true), 0)
 }
 
 fn check_image(rng: &mut Rng) -> Result<(), String> {

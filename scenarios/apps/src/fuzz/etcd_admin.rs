@@ -6,9 +6,9 @@ use quorate_access::{Permission, Principal, Resource, authorize};
 use quorate_core::machine::NodeId;
 use quorate_etcd_admin::Record;
 use quorate_etcd_admin::condition::{Alarm, Condition, Effect, Expected, Start};
-use quorate_etcd_admin::members::{Member, Members, Stage};
-use quorate_etcd_admin::users::{Change, Keys, Mode, ROOT, User, Users};
-use quorate_sim::Rng;
+use quorate_etcd_admin::members::{MAX_MEMBERS, Member, Members, Stage};
+use quorate_etcd_admin::users::{Change, Keys, MAX_NAME_BYTES, Mode, ROOT, User, Users};
+use quorate_sim::{Rng, ensure};
 
 use super::{Mark, check_equal};
 
@@ -19,7 +19,44 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     users(rng, mark)?;
     members(rng)?;
     alarms(rng)?;
-    snapshot(rng)
+    snapshot(rng)?;
+    founding(rng)
+}
+
+fn founding(rng: &mut Rng) -> Result<(), String> {
+    let count = rng.any(&[3, 4, 5, 5, MAX_MEMBERS]);
+    let member = |id: usize| Member::new(id as u64, vec![format!("h{id}")], Stage::Initial);
+    let mut members = Members::default();
+    let added = (0..count)
+        .chain((count == MAX_MEMBERS).then_some(count))
+        .filter(|id| members.add(member(*id), &[]).is_ok());
+    check_equal("members are added up to their limit", added.count(), count)?;
+    let needed = (1..=count).find(|voters| members.has_formed(*voters));
+    check_equal("clients wait for a majority of the initial members", needed, Some(count / 2 + 1))?;
+    let node = NodeId([1; 32]);
+    let first = member(0);
+    for urls in [&first.peer_urls, &member(1).peer_urls] {
+        check_equal(
+            "a node keeps its place",
+            members.claim(node, urls, &[]).map(|it| it.id),
+            Ok(0),
+        )?;
+    }
+    check_equal("an admitted node starts", members.start(node, &first, &[]), Ok(()))?;
+    let former = [&[node][..], &[]].map(|seated| members.predecessor(&first.peer_urls, seated));
+    check_equal("only a node that has lost its seat is replaced", former, [None, Some(node)])
+}
+
+/// Returns whether a change must be refused for its names or keys.
+fn is_invalid(change: &Change, users: &Users) -> bool {
+    match change {
+        Change::AddUser(name, _) | Change::AddRole(name) => {
+            name.is_empty() || name.len() > MAX_NAME_BYTES
+        }
+        Change::GrantRole(_, role) => role != ROOT && !users.roles.contains_key(role),
+        Change::GrantPermission(_, (start, end), _) => start == end && end[..] != [0],
+        _ => false,
+    }
 }
 
 fn stored<R: Record>(record: &R) -> Result<R, String> {
@@ -27,7 +64,7 @@ fn stored<R: Record>(record: &R) -> Result<R, String> {
 }
 
 fn draw_change(rng: &mut Rng, step: u8) -> Change {
-    let [name, role] = [(); 2].map(|()| rng.any(&NAMES).to_owned());
+    let [name, role] = [(); 2].map(|()| rng.any(&NAMES).repeat(if step == 99 { 200 } else { 1 }));
     let user = User::new(Some(step.to_string()), [step; 32]);
     let keys = (rng.any(&KEYS).to_vec(), rng.any(&KEYS).to_vec());
     match rng.below(20) {
@@ -80,6 +117,25 @@ fn is_granted(accepted: &[Change], user: &str, key: &[u8], excluded: Mode) -> bo
     has_role(ROOT) || usable.any(|((role, keys), _)| covers(keys) && has_role(role))
 }
 
+fn check_accepted(change: &Change, before: &Users, after: &Users) -> Result<(), String> {
+    ensure(
+        !is_invalid(change, before),
+        "an invalid change is refused",
+        "an error",
+        format_args!("{change:?}"),
+    )?;
+    check_equal("each change takes one revision", after.revision, before.revision + 1)?;
+    let (Change::AddUser(name, new) | Change::ChangePassword(name, new)) = change else {
+        return Ok(());
+    };
+    let login = |it: &User| (it.password_hash.clone(), it.credential());
+    check_equal(
+        "a user has its latest password",
+        after.users.get(name).map(login),
+        Some(login(new)),
+    )
+}
+
 fn users(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     let mut users = Users::default();
     let mut accepted = Vec::new();
@@ -92,6 +148,7 @@ fn users(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
             continue;
         }
         users = stored(&users)?;
+        check_accepted(&change, &before, &users)?;
         let is_enabled = matches!(change, Change::Enable)
             || before.is_enabled && !matches!(change, Change::Disable);
         check_equal(

@@ -1,11 +1,14 @@
 //! Fuzzes the small text formats that operators and programs write. Properties: each parses as
 //! documented and survives a round trip.
 
-use quorate_core::apps::backend::Port;
+use quorate_core::apps::backend::{Mount, Port};
+use quorate_core::apps::partition_data::DirectoryId;
+use quorate_core::apps::process::{Cpu, Memory};
 use quorate_core::apps::record::Key;
 use quorate_core::apps::ring::partition;
 use quorate_core::apps::ring::registry::RingKey;
 use quorate_core::apps::ring::words::FromProgram;
+use quorate_core::apps::service::backoff::Backoff;
 use quorate_core::apps::service::{Answers, Registration, State, host_of};
 use quorate_core::apps::window::Window;
 use quorate_core::apps::words::{Label, Name, Ready, Span};
@@ -25,6 +28,7 @@ pub(super) fn judge(rng: &mut Rng) -> Result<(), String> {
     names(rng)?;
     lines(rng)?;
     registration(rng)?;
+    resources(rng)?;
     let (unit, ms) = rng.any(&[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)]);
     let count = rng.any(&[0, 1, 59, 60, 90, 1_000, 1_500]);
     check_equal(
@@ -56,6 +60,28 @@ pub(super) fn judge(rng: &mut Rng) -> Result<(), String> {
         "witness terms must be accepted exactly when they are within their limits",
         terms.check().is_ok(),
         ttl % 1_000 == 0 && lag == 5_000,
+    )
+}
+
+fn resources(rng: &mut Rng) -> Result<(), String> {
+    let (text, mib) = rng.any(&[("512M", 512), ("1.5GiB", 1_536), ("100MB", 96)]);
+    check_equal(
+        "a memory limit is rounded up to MiB",
+        text.parse().map(Memory::bytes),
+        Ok(mib << 20),
+    )?;
+    check_equal("a CPU limit is in percent", format!("{mib}%").parse().map(Cpu::percent), Ok(mib))?;
+    let (text, kind) = rng.any(&[("/a:/b:z,ro", (false, true)), ("ro:/ro", (true, false))]);
+    let mount = Mount::read(text).map(|it| (it.is_volume(), it.is_read_only()));
+    check_equal("a mount is (a volume, read-only) as written", mount, Some(kind))?;
+    let text = rng.any(&["0s", "2s..1s", "1s..9h"]);
+    check_equal("a backoff must grow within its limits", text.parse::<Backoff>().ok(), None)?;
+    let (text, is_own) = rng.any(&[("7.1.20", true), ("7.1.20.bak", false), ("lost+found", false)]);
+    let directory = text.parse::<DirectoryId>().ok().map(|it| it.to_string());
+    check_equal(
+        "only a partition's directory counts as one",
+        directory.as_deref(),
+        is_own.then_some(text),
     )
 }
 

@@ -5,6 +5,7 @@
 //! - `after_move` runs after each arrival until it succeeds, also after a restart of the program.
 //! - A hook that has failed is reported, and is retried after ten seconds.
 //! - `misplaced` runs once whenever the program's node stops being eligible.
+//! - A named health check restarts the program at its second failure in a row, unless its dependency fails.
 
 use quorate_core::apps::activation::Step;
 use quorate_core::apps::agent::{Agent, Command, Event, Office};
@@ -243,6 +244,35 @@ impl Host<'_> {
         self.publish()
     }
 
+    fn check_health(&mut self, rng: &mut Rng) -> Result<(), String> {
+        let mut is_database_down = false;
+        let mut failures = 0;
+        while let Some(run) = self.run.filter(|_| self.is_ready() && failures < 2) {
+            let file = rng.one_in(2).then(|| "data.db".to_owned());
+            self.tell(Command::WroteToArtifact { app: self.name(), file: file.clone() })?;
+            let reported = self.report.clone().and_then(|it| it.details?.in_artifact);
+            require("data in an artifact is reported", &file, &reported)?;
+            let name = rng.any(&["db", "web"]);
+            let fails = rng.one_in(2);
+            match name {
+                "db" => is_database_down = fails,
+                _ => failures = (failures + 1) * u32::from(fails && !is_database_down),
+            }
+            self.run.take_if(|_| failures == 2);
+            let result = if fails { Err("down".to_owned()) } else { Ok(()) };
+            self.tell(Command::Checked {
+                app: self.name(),
+                run,
+                check: name.parse().expect("a name"),
+                result,
+            })?;
+            let state = self.report.as_ref().map(|it| it.state).filter(|it| *it == State::Ready);
+            let promise = "a program is restarted exactly when a health check has failed too often";
+            require(promise, &(failures < 2).then_some(State::Ready), &state)?;
+        }
+        Ok(())
+    }
+
     fn wait(&mut self, ms: u64) -> Result<(), String> {
         let end = self.now.after_ms(ms);
         while let Some(due) = self.agent.deadline().filter(|due| *due <= end) {
@@ -287,7 +317,10 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     }
     let definition =
         Definition::new("shop".parse().expect("a valid name"), vec!["/opt/shop".into()]);
-    let definition = Definition { hooks: Some(hooks), ..definition };
+    let health =
+        r#"{"db":{"run":["/a"],"failures":0},"web":{"run":["/a"],"failures":2,"after":["db"]}}"#;
+    let health = serde_json::from_str(health).expect("valid checks");
+    let definition = Definition { hooks: Some(hooks), health, ..definition };
     let mut host = Host {
         agent: Agent::default(),
         now: Time::ZERO,
@@ -311,5 +344,5 @@ pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         host.wait(1 + (rng.below(15_000) >> rng.below(4)))?;
         host.now = host.now.after_us(1);
     }
-    Ok(())
+    host.check_health(rng)
 }

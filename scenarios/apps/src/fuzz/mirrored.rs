@@ -94,6 +94,8 @@ pub(super) fn judge_blobs(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         }
     }
     all.list(&writes, &mut mirrors[0], 2 * writes.len() as u64);
+    let update = Some(mirrors[0].plan(&all.references(&writes), |_| true));
+    check_equal("a current mirror needs no update", update.filter(|it| !it.is_empty()), None)?;
     let mut fresh = Inventory::default();
     all.list(&writes, &mut fresh, writes.len() as u64);
     // Two members can send the same update.
@@ -156,9 +158,10 @@ pub(super) fn judge_uploads(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String>
             &expected,
         )?;
     }
-    let contents = rng.any(&[Contents::Store, Contents::OnlyLog]);
+    let contents = rng.any(&[Contents::Store, Contents::OnlyLog, Contents::Nothing]);
     let found = Directory { contents, is_retired: rng.one_in(2), is_accounted: rng.one_in(2) };
-    let expected = (found.is_retired && !found.is_accounted).then_some(Verdict::Delete);
+    let expected = (contents == Contents::Nothing || found.is_retired && !found.is_accounted)
+        .then_some(Verdict::Delete);
     let actual = Some(found.verdict()).filter(|it| *it == Verdict::Delete);
     check_equal(
         "a start deletes a log only if it is retired and no longer accounted for",

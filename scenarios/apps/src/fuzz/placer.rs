@@ -11,6 +11,7 @@ mod reference;
 use std::collections::BTreeMap;
 
 use quorate_core::apps::agent::{Agent, Command, Entry, Event};
+use quorate_core::apps::placement::rebalance::rebalance;
 use quorate_core::apps::placement::{Allowance, awaits, explain};
 use quorate_core::apps::record::{Key, Table, View};
 use quorate_core::apps::words::Name;
@@ -220,6 +221,10 @@ impl PlacerFuzzer {
         let mut planner = Planner::new(view, Allowance::ALL, Some(wall));
         let mut now = planner.lift(name);
         let may = best(&planner.ranks(name, app, &now));
+        for transfer in rebalance(view).iter().filter(|it| it.app == *name) {
+            let card = view.card(transfer.to).filter(|it| it.cordoned || it.draining);
+            check_equal("a rebalance moves nothing to a cordoned or drained node", card, None)?;
+        }
         let barred = view.nodes().into_iter().filter(|node| !may.contains(node));
         let meant = may.iter().map(|node| (*node, true)).chain(barred.map(|node| (node, false)));
         let actual = explain(view, name).into_iter().map(|it| (it.node, it.score.is_some()));

@@ -4,6 +4,8 @@
 //! does not fsync is recorded either at once or only at the next fsync, at random, so a crash keeps
 //! any subset of those.
 
+use std::ops::Range;
+
 use quorate_core::replication::Record;
 use quorate_core::replication::local::{FileError, FileErrorKind, State, StateFile};
 use quorate_sim::Rng;
@@ -17,6 +19,8 @@ use storage::{Directory, File, Storage};
 pub(crate) use storage::{DiskRecord, Owner};
 
 const PATH: &str = "main.db";
+/// The index of the last step in which a large file is verified.
+pub(crate) const LAST_PART: u64 = 8;
 
 /// Something that an operator or a faulty disk does to the files.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -45,6 +49,20 @@ pub(crate) enum FileFault {
     Unmount,
     /// Puts a hidden file back, unless there is another one.
     Mount,
+    /// After `skipped` more operations, `count` of them fail, as on a full or flaky disk.
+    Errors {
+        skipped: u8,
+        count: u8,
+    },
+}
+
+/// What sets a run's databases apart.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Medium {
+    /// They are too large to be verified before a program starts.
+    pub(crate) is_large: bool,
+    /// Reading a corrupt page fails, instead of returning wrong bytes.
+    pub(crate) has_bad_sectors: bool,
 }
 
 /// The node's handle to the database file.
@@ -58,6 +76,7 @@ struct Handle {
     followed: Option<u64>,
     /// Whether the WAL has a commit that is visible, although it has not been captured.
     has_manual_write: bool,
+    skips_verification: bool,
     /// The open file, once it is no longer at the database's path.
     unlinked: Option<File>,
 }
@@ -78,6 +97,12 @@ pub(crate) struct SimulatedDisk {
     handle: Option<Handle>,
     /// The inode of the file that a program has open.
     program: Option<u64>,
+    medium: Medium,
+    /// The numbers of the operations that fail, where the next one is 0.
+    errors: Range<u8>,
+    has_found_damage: bool,
+    /// The checksums of the file that was followed last.
+    released: Option<Sums>,
 }
 
 fn error(kind: FileErrorKind, what: &str) -> FileError {
@@ -85,7 +110,7 @@ fn error(kind: FileErrorKind, what: &str) -> FileError {
 }
 
 impl SimulatedDisk {
-    pub(crate) fn new() -> SimulatedDisk {
+    pub(crate) fn new(medium: Medium) -> SimulatedDisk {
         SimulatedDisk {
             storage: Storage::default(),
             journal: Vec::new(),
@@ -95,6 +120,24 @@ impl SimulatedDisk {
             rng: Rng::new(0),
             handle: None,
             program: None,
+            medium,
+            errors: 0..0,
+            has_found_damage: false,
+            released: None,
+        }
+    }
+
+    /// Counts an operation, which may fail.
+    pub(crate) fn io(&mut self) -> Result<(), FileError> {
+        let result = self.check_working();
+        self.errors = self.errors.start.saturating_sub(1)..self.errors.end.saturating_sub(1);
+        result
+    }
+
+    fn check_working(&self) -> Result<(), FileError> {
+        match self.errors.contains(&0) {
+            true => Err(error(FileErrorKind::Io, "has an I/O error")),
+            false => Ok(()),
         }
     }
 
@@ -193,8 +236,9 @@ impl SimulatedDisk {
         self.handle().unlinked.as_ref().or(self.storage.file.as_ref()).expect("an open file exists")
     }
 
-    fn write_pages(&mut self, delta: Delta) {
+    fn write_pages(&mut self, delta: Delta) -> Result<(), String> {
         for (index, page) in delta {
+            self.io()?;
             let handle = self.handle_mut();
             (handle.sums[index], handle.has_pages) = (page_sum(&page), true);
             if let Some(file) = &mut handle.unlinked {
@@ -206,6 +250,7 @@ impl SimulatedDisk {
             }
         }
         self.handle_mut().stamp = Some(self.open_file().stamp());
+        Ok(())
     }
 
     /// Opens the replica's log, creating it if necessary, and returns its records.
@@ -299,6 +344,9 @@ impl SimulatedDisk {
     pub(crate) fn inject(&mut self, fault: FileFault) {
         match (fault, &mut self.storage.file) {
             (FileFault::WriteByHand(row), _) => self.write_by_hand(row),
+            (FileFault::Errors { skipped, count }, _) => {
+                self.errors = skipped..skipped.saturating_add(count);
+            }
             (FileFault::DamageLog, _) => self.sync(DiskRecord::DamageLog),
             (FileFault::RevertLog, _) => self.sync(DiskRecord::RevertLog),
             (FileFault::DamageState(pick), _) => self.damage_state(pick),

@@ -157,7 +157,7 @@ impl Node {
             databases: sites
                 .databases
                 .iter()
-                .map(|_| SimulatedDatabase::new(sites.scrubs))
+                .map(|_| SimulatedDatabase::new(sites.scrubs, sites.medium))
                 .collect(),
             offline_faults,
             saved_report: None,

@@ -8,6 +8,7 @@ use quorate_sim::{
     System, ms, scenarios, secs,
 };
 
+use super::disk::Medium;
 use super::sites::{Sites, TERMS, WITNESS, name};
 use super::system::{Assumptions, Deployment, Op, SET_UP};
 
@@ -17,10 +18,10 @@ mod storage;
 mod updates;
 
 use drills::node_drills;
-use storage::node_storage;
+use storage::{node_io_errors, node_media, node_storage};
 use updates::{node_moves, node_updates};
 
-pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "whole nodes", Deployment;
+pub(crate) static SCENARIOS: [Named; 11] = scenarios! { "whole nodes", Deployment;
     node_cluster "a singleton with databases and a pool on three whole nodes, with an operator, damaged files and all faults" ["started on another node", "damaged", "replica failed", "shut down", "program killed on stop", "power failed during a write", "remedy: backup restored"];
     node_zones "two zones of whole nodes, with promotions, site outages and all faults" ["handed over", "forced promotion", "lossless promotion refused", "standby report checked", "lost rows are quarantined", "standby damaged"];
     node_witness "two zones of whole nodes and a zone witness, with promotions, site outages and all faults" ["elected", "zone lease ended", "handed over"];
@@ -28,6 +29,10 @@ pub(crate) static SCENARIOS: [Named; 9] = scenarios! { "whole nodes", Deployment
     node_drills "zones meet one incident at a time, and must reach its documented outcome in time" ["elected", "handed over", "forced promotion"];
     node_stores "whole nodes whose cluster runs over the mesh, beside a main and a secondary store, with all faults" ["started on another node", "wrote to the main store", "wrote to the secondary store", "handed over"];
     node_storage "whole nodes that scrub, with damage to any file at any time, manual writes, hung disks and all faults" ["damaged", "replica failed", "disk hung", "manual write"];
+    node_io_errors "whole nodes whose disks fail any operation for a while, with all faults"
+        ["replica failed", "commit failed"];
+    node_media "the damage of `node_storage`, to large databases or as unreadable sectors"
+        ["damaged", "replica failed"];
     node_updates "rolling, canary and blue-green updates on four whole nodes, some to versions that crash" ["update passed", "update rolled back"];
     node_moves "a singleton is moved back and forth, while its hooks take time and fail" ["started on another node"];
 };
@@ -156,7 +161,7 @@ fn draw_with(
     seed: u64,
     layouts: &[&[usize]],
     active: SimTime,
-    extend: fn(&mut Sites),
+    extend: impl FnOnce(&mut Sites),
 ) -> (Deployment, Plan<Op>) {
     let mut rng = Rng::stream(seed, "whole nodes", 0);
     let sizes = rng.pick(layouts).expect("there are layouts").to_vec();
@@ -177,6 +182,7 @@ fn draw_with(
         stop_within: Duration(500 << rng.below(4)),
         legacy: (rng.below(5) == 0).then_some(0),
         scrubs: false,
+        medium: Medium::default(),
         keys: Vec::new(),
         sizes,
     };

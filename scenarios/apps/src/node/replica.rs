@@ -13,7 +13,7 @@ use quorate_core::replication::{Command, Registered};
 use quorate_sim::Rng;
 
 use super::disk::pages::Pages;
-use super::disk::{DiskRecord, FileFault, SimulatedDisk};
+use super::disk::{DiskRecord, FileFault, Medium, SimulatedDisk};
 
 mod file;
 mod interface;
@@ -107,11 +107,11 @@ pub(crate) struct SimulatedDatabase {
 }
 
 impl SimulatedDatabase {
-    pub(crate) fn new(scrubs: bool) -> SimulatedDatabase {
+    pub(crate) fn new(scrubs: bool, medium: Medium) -> SimulatedDatabase {
         SimulatedDatabase {
             scrubs,
             polls_since_scrub: 0,
-            disk: SimulatedDisk::new(),
+            disk: SimulatedDisk::new(medium),
             cx: Cx { me: NodeId([0; 32]), now: Time::ZERO, wall: WallTime::ZERO, entropy: 0 },
             outputs: Vec::new(),
             copies: None,
@@ -185,7 +185,9 @@ impl SimulatedDatabase {
     }
 
     fn probe(&mut self, ticket: u64) {
+        let is_full = self.disk.io().is_err();
         self.emit(match &self.open {
+            _ if is_full => DatabaseEvent::Full { ticket },
             Some(it) if it.machine.replication().is_isolated() => {
                 DatabaseEvent::Isolated { ticket }
             }

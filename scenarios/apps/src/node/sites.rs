@@ -10,6 +10,8 @@ use quorate_core::apps::zone::witness::Terms;
 use quorate_core::identity::Identity;
 use quorate_core::machine::NodeId;
 
+use super::disk::Medium;
+
 /// The shortest terms that a witness accepts, so that runs are short.
 pub(super) const TERMS: Terms = Terms { ttl: Span(5_000), lag: Span(5_000) };
 /// Index of the witness's zone. Zone 0 is the first primary, and zone 1 its standby.
@@ -38,6 +40,7 @@ pub(super) struct Sites {
     pub(super) legacy: Option<usize>,
     /// Whether the nodes scrub their replicas, so that damage in use is covered too.
     pub(super) scrubs: bool,
+    pub(super) medium: Medium,
     /// Each node's key, if every zone is a mesh with stores. Otherwise empty.
     pub(super) keys: Vec<Identity>,
 }

@@ -110,6 +110,8 @@ pub(crate) struct Deployment {
     offline_damage: SortedMap<usize, (usize, Damage)>,
     /// The nodes on which someone else has written to a database.
     tampered: SortedSet<usize>,
+    /// The nodes that have had I/O errors.
+    flaky: SortedSet<usize>,
     has_unmounted: bool,
     /// Whether a database was deleted on every node.
     has_lost_all: bool,
@@ -151,6 +153,7 @@ impl Deployment {
             backups: SortedMap::new(),
             offline_damage: SortedMap::new(),
             tampered: SortedSet::new(),
+            flaky: SortedSet::new(),
             has_unmounted: false,
             has_lost_all: false,
             migration: None,
@@ -279,9 +282,13 @@ impl Deployment {
         self.check_return(node, claim, &view)?;
         let machine = view.machine(node).expect("the node has emitted an event");
         let rows = rows(machine);
-        self.ledger.started(claim, &rows)?;
-        self.check_migration(&rows, &view)?;
-        check_consistent(machine)?;
+        // A large database is verified while its program runs.
+        let mut files = machine.databases.iter().filter_map(SimulatedDatabase::contents);
+        if !(self.sites.medium.is_large && files.any(|it| it.is_corrupt())) {
+            self.ledger.started(claim, &rows)?;
+            self.check_migration(&rows, &view)?;
+            check_consistent(machine)?;
+        }
         if self.clients.keys().any(|other| *other != node && self.sites.zone_of(*other) == zone) {
             view.mark("started on another node");
         }
@@ -425,8 +432,11 @@ impl Deployment {
                     self.ledger.forget(|row| row as usize % count == index && !kept.contains(&row));
                 }
             }
+            // An error can keep a rebuilt replica from replacing its outdated file.
             NodeEvent::ReplicaFailed(_, why)
-                if why.contains("changed from outside") && !self.tampered.contains(&node) =>
+                if why.contains("changed from outside")
+                    && !self.tampered.contains(&node)
+                    && !self.flaky.contains(&node) =>
             {
                 return Err("a file that nobody has changed must not be reported as damaged".into());
             }

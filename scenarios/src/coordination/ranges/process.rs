@@ -16,7 +16,7 @@ pub(super) const PIECE_BYTES: u32 = 700;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     files: SortedMap<FileName, (Vec<u8>, bool)>,
-    pub(super) is_full: bool,
+    pub(crate) is_full: bool,
     pub(super) has_failed_a_read: bool,
 }
 
@@ -89,9 +89,9 @@ pub(crate) enum HostCommand {
 /// One run of a node.
 #[derive(Clone, Debug)]
 pub(crate) struct Process {
-    pub(super) cluster: Cluster,
+    pub(crate) cluster: Cluster,
     /// The files as they were at boot.
-    pub(super) disk: Disk,
+    pub(crate) disk: Disk,
 }
 
 impl Machine for Process {

@@ -93,6 +93,13 @@ pub(super) fn check_grants(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
     let mut replacement = Pair::new();
     replacement.now = replacement.now.after_ms(rng.below(LEASE_MS));
     let mirror = &pair.machines[1];
+    require(
+        "the bucket lists every leased store",
+        &pair.leased().len(),
+        &mirror.leases().store_count(),
+    )?;
+    let is_stale = replacement.machines[1].leases().differ_from(&mirror.leases());
+    ensure(is_stale, "changed leases are stored again", "a difference", "none")?;
     replacement.command(1, Command::TakeOver((mirror.admissions(), mirror.leases()).into()));
     require(
         "a replacement serves every leased store",

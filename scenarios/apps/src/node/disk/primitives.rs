@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::{
-    Disk, FileError, FileErrorKind, Fingerprint, Reach, StandbyDisk, State, StateFile, replay_log,
+    Disk, FileError, FileErrorKind, Fingerprint, MAX_BLOCKING_VERIFY_BYTES, Reach, StandbyDisk,
+    State, StateFile, replay_log,
 };
 
 use super::pages::{PAGES, Pages, decode, encode, page_sum, total};
 use super::storage::{DiskRecord, File, Owner};
-use super::{Handle, PATH, SimulatedDisk, error};
+use super::{Handle, LAST_PART, PATH, SimulatedDisk, error};
 
 /// Maximum number of quarantined files.
 const MAX_QUARANTINED: usize = 4;
@@ -38,10 +39,14 @@ impl SimulatedDisk {
         self.contents().filter(|pages| !pages.is_empty())
     }
 
-    fn read_file(&mut self) {
-        let file = self.file().expect("the caller has checked that it exists");
+    fn read_file(&mut self) -> Result<(), FileError> {
+        let file = self.file()?;
+        if self.medium.has_bad_sectors && file.pages.is_corrupt() {
+            return Err(error(FileErrorKind::Damaged, "has an unreadable page"));
+        }
         let (sums, stamp) = (file.pages.sums(), Some(file.stamp()));
         self.handle = Some(Handle { sums, has_pages: true, stamp, ..Handle::default() });
+        Ok(())
     }
 
     /// Durably modifies the file at the path, if there is one.
@@ -66,11 +71,14 @@ impl Disk for SimulatedDisk {
     }
 
     fn write(&mut self, state: State) -> Result<(), String> {
+        self.io()?;
         self.sync(DiskRecord::Write(self.owner, state));
-        Ok(())
+        // The fsync of the directory can fail after the rename.
+        Ok(self.io()?)
     }
 
     fn remove(&mut self, file: StateFile) -> Result<(), String> {
+        self.io()?;
         if self.has(file) {
             self.remove_lazily(DiskRecord::Remove(self.owner, file));
         }
@@ -78,6 +86,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn sync_directory(&mut self) -> Result<(), String> {
+        self.io()?;
         self.sync_removals();
         Ok(())
     }
@@ -87,6 +96,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), String> {
+        self.io()?;
         let Some(State::Reset(token)) = self.read(StateFile::Reset)? else {
             return Err("no reset was requested".to_owned());
         };
@@ -110,11 +120,13 @@ impl Disk for SimulatedDisk {
     }
 
     fn fingerprint(&self) -> Result<Fingerprint, FileError> {
+        self.check_working()?;
         let (inode, modified) = self.file()?.stamp();
         Ok(Fingerprint { identity: (inode, 0), version: (0, modified), counters: [0; 2] })
     }
 
     fn goes_on_from(&self, checksums: &[u64]) -> Result<Option<u64>, FileError> {
+        self.check_working()?;
         let file = self.unlocked_database()?;
         let (first, last) = (file.pages.checksum(), file.contents().checksum());
         Ok((checksums.contains(&first) || checksums.contains(&last)).then_some(last))
@@ -125,11 +137,13 @@ impl Disk for SimulatedDisk {
     }
 
     fn move_wal(&mut self) -> Result<(), String> {
+        self.io()?;
         self.modify(|file| file.wal.clear());
         self.remove_sentinel()
     }
 
     fn create_sentinel(&mut self) -> Result<(), String> {
+        self.io()?;
         self.modify(|file| (file.has_sentinel, file.is_overwritten) = (true, false));
         Ok(())
     }
@@ -143,12 +157,14 @@ impl Disk for SimulatedDisk {
     }
 
     fn remove_sentinel(&mut self) -> Result<(), String> {
+        self.io()?;
         self.modify(|file| file.has_sentinel = false);
         Ok(())
     }
 
     // The simulated disk has no parent directories and no owners.
     fn create_directories(&mut self) -> Result<(), String> {
+        self.io()?;
         Ok(())
     }
 
@@ -159,9 +175,11 @@ impl Disk for SimulatedDisk {
     }
 
     fn open(&mut self, page_size: u32) -> Result<(), String> {
+        self.has_found_damage = false;
+        self.io()?;
         self.check_unlocked()?;
         if page_size > 0 && self.exists() {
-            self.read_file();
+            self.read_file().inspect_err(|_| self.has_found_damage = true)?;
         } else {
             self.relink(Some(Pages::default()));
             self.handle = Some(Handle { stamp: Some(self.file()?.stamp()), ..Handle::default() });
@@ -170,18 +188,40 @@ impl Disk for SimulatedDisk {
     }
 
     fn take(&mut self) -> Result<bool, FileError> {
+        self.io()?;
         if self.nonempty_contents().is_none() {
             return Ok(false);
         }
         if !self.unlocked_database()?.wal.is_empty() {
             self.modify(File::checkpoint);
         }
-        self.read_file();
-        Ok(true)
+        self.read_file().map(|()| true)
+    }
+
+    fn take_captured(&mut self) -> Result<bool, FileError> {
+        let recent = self.file().map(|file| file.wal.clone()).unwrap_or_default();
+        let is_taken = self.take()?;
+        if let Some((handle, known)) = self.handle.as_mut().zip(self.released) {
+            let unread = (0..PAGES).filter(|index| !recent.contains_key(index));
+            unread.for_each(|index| handle.sums[index] = known[index]);
+        }
+        Ok(is_taken)
     }
 
     fn release(&mut self) {
-        self.handle = None;
+        self.released = self.handle.take().and_then(|it| it.followed.and(Some(it.sums)));
+    }
+
+    fn length(&self) -> u64 {
+        MAX_BLOCKING_VERIFY_BYTES + u64::from(self.medium.is_large)
+    }
+
+    fn skip_verification(&mut self) {
+        self.handle_mut().skips_verification = true;
+    }
+
+    fn has_found_damage(&self) -> bool {
+        self.has_found_damage
     }
 
     fn checksum(&self) -> u64 {
@@ -197,6 +237,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn verify(&mut self) -> Result<(), FileError> {
+        self.io()?;
         match self.open_file().pages.sums() == self.handle().sums {
             true => Ok(()),
             false => Err(error(FileErrorKind::Changed, "has changed")),
@@ -207,16 +248,21 @@ impl Disk for SimulatedDisk {
         self.open_file().pages.is_corrupt().then(|| "a page is corrupt".to_owned())
     }
 
-    fn scrub(&mut self, _: u64) -> Result<(u64, Option<u64>), FileError> {
+    fn scrub(&mut self, index: u64) -> Result<(u64, Option<u64>), FileError> {
+        self.io()?;
+        // A large file is read last, so that its damage is found as late as possible.
+        if self.medium.is_large && index < LAST_PART {
+            return Ok((0, Some(index + 1)));
+        }
         self.gather(&[u64::MAX; PAGES]).map(|pages| (pages.len() as u64, None))
     }
 
     fn apply(&mut self, body: &[u8]) -> Result<(), String> {
-        self.write_pages(decode(body));
-        Ok(())
+        self.write_pages(decode(body))
     }
 
     fn fsync(&mut self) -> Result<(), String> {
+        self.io()?;
         self.sync_file();
         Ok(())
     }
@@ -228,19 +274,22 @@ impl Disk for SimulatedDisk {
     fn apply_fetched(&mut self, checksum: u64) -> Result<u64, String> {
         let fetched = self.directory().fetched.get(&checksum).cloned();
         let (txid, pages) = fetched.ok_or("the fetched pages do not exist")?;
-        self.write_pages(pages);
+        self.write_pages(pages)?;
         Ok(txid)
     }
 
     fn remove_fetched(&mut self, checksum: u64) -> Result<(), String> {
+        self.io()?;
         self.remove_lazily(DiskRecord::Fetched(self.owner, checksum, None));
         Ok(())
     }
 
     fn follow(&mut self, txid: u64) -> Result<(), FileError> {
+        self.io()?;
+        let is_trusted = self.handle().skips_verification && self.is_untouched();
         let sums = self.handle.take().expect("the file is open").sums;
         self.sync_file();
-        if self.unlocked_database()?.contents().sums() != sums {
+        if self.unlocked_database()?.contents().sums() != sums && !is_trusted {
             return Err(error(FileErrorKind::Changed, "has changed"));
         }
         self.handle = Some(Handle { sums, followed: Some(txid), ..Handle::default() });
@@ -248,6 +297,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn capture(&mut self, reach: Reach) -> Result<Option<(Position, Bytes)>, FileError> {
+        self.io()?;
         if self.handle().unlinked.is_some() {
             return Err(error(FileErrorKind::Other, "was removed or replaced"));
         }
@@ -272,11 +322,13 @@ impl Disk for SimulatedDisk {
     }
 
     fn fsync_wal(&mut self) -> Result<(), String> {
+        self.io()?;
         self.sync_file();
         Ok(())
     }
 
     fn quarantine_copy(&mut self) -> Result<Pages, String> {
+        self.io()?;
         let pages = self.file()?.pages.clone();
         if !self.storage.quarantined.contains(&pages) {
             self.sync(DiskRecord::Quarantine(pages.clone()));
@@ -285,6 +337,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn quarantine_existing(&mut self) -> Result<Option<Pages>, String> {
+        self.io()?;
         let Some(old) = self.nonempty_contents() else { return Ok(None) };
         self.sync(DiskRecord::Quarantine(old.clone()));
         self.relink(None);
@@ -292,6 +345,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn replace(&mut self, new: &Pages) -> Result<Option<Pages>, String> {
+        self.io()?;
         let old = self.nonempty_contents();
         if let Some(old) = &old {
             self.sync(DiskRecord::Quarantine(old.clone()));
@@ -313,11 +367,13 @@ impl StandbyDisk for SimulatedDisk {
     }
 
     fn mark_standby(&mut self) -> Result<(), String> {
+        self.io()?;
         self.sync(DiskRecord::MarkStandby);
         Ok(())
     }
 
     fn unmark_standby(&mut self) -> Result<(), String> {
+        self.io()?;
         self.sync(DiskRecord::RemoveDirectory(Owner::Standby));
         Ok(())
     }
@@ -332,6 +388,7 @@ impl StandbyDisk for SimulatedDisk {
     }
 
     fn discard_own_replica(&mut self) -> Result<(), String> {
+        self.io()?;
         self.sync(DiskRecord::RemoveDirectory(Owner::Replica));
         Ok(())
     }

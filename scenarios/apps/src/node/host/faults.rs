@@ -67,7 +67,7 @@ impl Node {
         let is_covered = match fault {
             FileFault::Migrate(_) | FileFault::Unmount | FileFault::Mount => true,
             _ if self.hang.is_some() => false,
-            FileFault::WriteByHand(_) => true,
+            FileFault::WriteByHand(_) | FileFault::Errors { .. } => true,
             // The lock holder may become the only in-sync replica at any time.
             _ if self.sites.copies == 1 && self.lock.is_some() => false,
             _ if !self.databases[index].is_attached() => true,

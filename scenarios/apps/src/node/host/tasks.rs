@@ -112,9 +112,10 @@ impl Node {
                 self.tell(Command::Publish(key, report.as_ref().map(encode)));
             }
             DatabaseEvent::Done { ticket, result } => self.collect(ticket, |_| result, fx),
-            DatabaseEvent::Isolated { ticket } => {
+            DatabaseEvent::Isolated { ticket } | DatabaseEvent::Full { ticket } => {
+                let is_full = matches!(event, DatabaseEvent::Full { .. });
                 let add = |output: &mut Output| {
-                    *output = Output::Isolated;
+                    *output = if is_full { Output::Full } else { Output::Isolated };
                     Ok(())
                 };
                 self.collect(ticket, add, fx);

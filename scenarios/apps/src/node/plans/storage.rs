@@ -1,8 +1,9 @@
 //! Faults of the disks under the databases, on top of those of the other scenarios.
 
-use quorate_sim::{Action, Fault, Plan, Rng, SimTime, ms, secs};
+use quorate_sim::{Action, Fault, Plan, Rng, SimTime, System, ms, secs};
 
-use super::{SET_UP, draw_with};
+use super::{SET_UP, draw, draw_with};
+use crate::node::disk::Medium;
 use crate::node::disk::pages::PAGES;
 use crate::node::system::{Damage, Deployment, Op};
 
@@ -15,7 +16,36 @@ const TAKEOVERS_EVERY: u64 = 16;
 
 pub(super) fn node_storage(seed: u64) -> (Deployment, Plan<Op>) {
     let layouts: &[&[usize]] = &[&[3], &[3], &[3], &[3], &[3], &[3, 1]];
-    let (system, mut plan) = draw_with(seed, layouts, SimTime::secs(30), |it| it.scrubs = true);
+    with_damage(seed, draw_with(seed, layouts, SimTime::secs(30), |it| it.scrubs = true))
+}
+
+pub(super) fn node_media(seed: u64) -> (Deployment, Plan<Op>) {
+    let drawn = draw_with(seed, &[&[3], &[3], &[3, 1]], SimTime::secs(30), |it| {
+        it.scrubs = true;
+        it.medium = Medium { is_large: seed % 3 != 2, has_bad_sectors: seed % 3 != 1 };
+    });
+    with_damage(seed, drawn)
+}
+
+/// An error destroys nothing, so every promise holds even if all nodes have errors at once.
+pub(super) fn node_io_errors(seed: u64) -> (Deployment, Plan<Op>) {
+    let (system, mut plan) = draw(seed, &[&[3], &[3], &[3, 1], &[1, 1]], SimTime::secs(30));
+    let rng = &mut Rng::stream(seed, "I/O errors", 0);
+    let incidents: Vec<SimTime> = plan.script.iter().map(|(at, _)| *at).collect();
+    for _ in 0..4 << rng.below(4) {
+        let anytime = SET_UP.after_us(rng.below(plan.active.0 - SET_UP.0));
+        let at = rng.pick(&incidents).filter(|at| **at < plan.active && rng.one_in(2));
+        let errors = Op::FailIo { skipped: rng.below(24) as u8, count: rng.any(&[1, 1, 1, 2, 20]) };
+        plan = plan.op(*at.unwrap_or(&anytime), rng.below(system.nodes() as u64) as usize, errors);
+    }
+    let end = plan.active;
+    for (node, skipped) in (0..system.nodes()).flat_map(|node| [(node, 0), (node, 1)]) {
+        plan = plan.op(end, node, Op::FailIo { skipped, count: 0 });
+    }
+    (system, plan)
+}
+
+fn with_damage(seed: u64, (system, mut plan): (Deployment, Plan<Op>)) -> (Deployment, Plan<Op>) {
     let rng = &mut Rng::stream(seed, "whole nodes' storage", 0);
     // The program first runs on node 0.
     let victim = rng.below(6).saturating_sub(3) as usize;

@@ -36,6 +36,7 @@ pub(super) fn sites(only_moves: bool) -> Sites {
         stop_within: Span(1_000),
         legacy: None,
         scrubs: false,
+        medium: <_>::default(),
         keys: Vec::new(),
     }
 }

@@ -10,8 +10,8 @@ use quorate_core::replication::local::{
 
 use super::SimulatedDatabase;
 use super::interface::{Caller, Held};
-use crate::node::disk::SimulatedDisk;
 use crate::node::disk::pages::{Pages, Sums};
+use crate::node::disk::{LAST_PART, SimulatedDisk};
 
 /// The usual maximum delay of a job, and that of one job in `SLOW_EVERY`, in microseconds.
 const JOB_DELAY_US: u64 = 1_000;
@@ -147,7 +147,7 @@ impl SimulatedDatabase {
             Job::Poll => {
                 file.poll(self, self.cx.now)?;
                 if self.is_scrub_due() {
-                    file.scrub(self, 0)?;
+                    file.scrub(self, LAST_PART)?;
                 }
             }
             Job::Close { stopped } => file.close(self, stopped)?,

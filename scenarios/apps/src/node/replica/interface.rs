@@ -125,6 +125,10 @@ pub(crate) enum DatabaseEvent {
     Installed,
     /// The replica has failed, and will be reopened. For traces and coverage.
     Failed(String),
+    /// A probe could not write.
+    Full {
+        ticket: u64,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

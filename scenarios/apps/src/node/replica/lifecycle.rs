@@ -95,7 +95,11 @@ impl SimulatedDatabase {
                     self.emit(DatabaseEvent::Done { ticket, result });
                 }
                 DatabaseCommand::Install(pages, token) => {
-                    local::install(&mut self.disk, &pages, token).expect("simulated I/O succeeds");
+                    // The operator repeats a restore that has failed.
+                    while let Err(why) = local::install(&mut self.disk, &pages, token) {
+                        assert!(why.contains("I/O error"), "a restore must succeed: {why}");
+                        let _ = self.disk.io();
+                    }
                     self.emit(DatabaseEvent::Installed);
                 }
                 other => unreachable!("{other:?} is never deferred"),
@@ -110,6 +114,7 @@ impl SimulatedDatabase {
     }
 
     fn open_replica(&mut self, copies: usize) -> Result<(), String> {
+        self.disk.io()?;
         local::distrust_if_new(&mut self.disk)?;
         // The runtime opens the log here too, to wait for its previous host.
         self.disk.open_log();
@@ -172,8 +177,10 @@ impl SimulatedDatabase {
     /// Stops reopening a failed replica.
     fn give_up(&mut self) {
         self.set_report(None);
-        if self.is_stopped {
-            local::note_still_in_use(&mut self.disk).expect("simulated state files do not fail");
+        if self.is_stopped
+            && let Err(why) = local::note_still_in_use(&mut self.disk)
+        {
+            self.emit(DatabaseEvent::Failed(why));
         }
     }
 

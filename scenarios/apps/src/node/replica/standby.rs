@@ -7,7 +7,7 @@ use quorate_core::replication::local::{Disk, StandbyFile};
 
 use super::SimulatedDatabase;
 use super::interface::DatabaseEvent;
-use crate::node::disk::Owner;
+use crate::node::disk::{LAST_PART, Owner};
 
 const CLOSED: &str = "the standby replica is not open";
 
@@ -40,7 +40,7 @@ impl SimulatedDatabase {
         let file = self.standby.as_mut().ok_or(CLOSED)?;
         if is_scrub_due {
             // The inspection reports what this finds.
-            let _ = file.scrub(&mut self.disk, 0);
+            let _ = file.scrub(&mut self.disk, LAST_PART);
         }
         file.inspect(&mut self.disk, reads_pages).inspect_err(|_| self.close_standby())
     }

@@ -74,6 +74,12 @@ impl Deployment {
         }
     }
 
+    pub(super) fn fail_io(&mut self, skipped: u8, count: u8, cx: &mut HostCx<'_, Self>) {
+        self.flaky.insert(cx.node());
+        let index = usize::from(skipped) % self.sites.databases.len();
+        cx.command(NodeCommand::Damage(index, FileFault::Errors { skipped, count }));
+    }
+
     pub(super) fn note_damage_token(&mut self, zone: usize) {
         let site = &mut self.zones[zone];
         let sets = self
@@ -175,6 +181,9 @@ impl Deployment {
             && self.sites.databases.iter().all(is_in_sync)
             && view.machine(node).is_some_and(|it| it.databases[index].is_closed_cleanly())
             && site.victim != Some(node)
+            // A primary's replica that failed before the stop counts as changed by hand too, and
+            // the operator would have to choose.
+            && self.flaky.iter().filter_map(|it| view.machine(*it)).all(|it| it.databases.iter().all(SimulatedDatabase::is_closed_cleanly))
             && self.migration.is_none_or(|earlier| earlier.node == node && earlier.row.is_none());
         if is_ready {
             // An unacknowledged commit that only the last primary has wins over the migration.

@@ -68,6 +68,11 @@ pub(crate) enum Op {
     Expect(Expectation),
     /// Removes the singleton from the node's zone.
     Remove,
+    /// See [`FileFault::Errors`]. `skipped` also selects the database.
+    FailIo {
+        skipped: u8,
+        count: u8,
+    },
 }
 
 /// A promotion that may still take effect.
@@ -156,6 +161,7 @@ impl Deployment {
                     self.check_expectation(self.sites.zone_of(node), expected, &cx.view());
                 checked.unwrap_or_else(|why| cx.fail(why));
             }
+            Op::FailIo { skipped, count } => self.fail_io(skipped, count, cx),
             Op::Migrate => self.migrate(cx),
             Op::WriteByHand => self.write_by_hand(cx),
             Op::Interrupt => drop(cx.command(NodeCommand::Interrupt)),
