@@ -48,7 +48,7 @@ static SYSTEMS: [&[Named]; 29] = [
 const SMALL_LIMITS: &str = "swarm prune prune_sealed long_absence equivocation mesh_cluster stores \
     key_rotation voters far_behind cluster cluster_members cluster_watchers cluster_requests \
     cluster_far_behind cluster_several cluster_lost cluster_restore cluster_upgrade cluster_ranges \
-    cluster_files_recovery cluster_damage fleet mirrors mirror_deletions crowd providers content \
+    cluster_files_recovery cluster_damage fleet mirrors mirror_notices mirror_deletions crowd providers content \
     content_reads streams_thin apps ring ring_data services databases database_operators \
     directory_captures ranges_alone node_cluster node_zones node_witness node_federation \
     node_stores node_storage node_updates zone_switchover events etcd_backend";

@@ -389,7 +389,7 @@ fn etcd_backend(seed: u64) -> (Etcd, Plan<Op>) {
     let (asked, watches, tokens) = Default::default();
     (
         Etcd {
-            server: Server::new((!is_healthy).then(|| rng.any(&[4, 10, 40]))),
+            server: Server::new((!is_healthy).then(|| rng.any(&[4, 10, 40])), seed % 16 == 13),
             asked,
             client,
             is_healthy,

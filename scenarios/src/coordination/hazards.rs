@@ -15,7 +15,8 @@ use quorate_core::log::{Ballot, Repair, TimingBounds};
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::registry::{self, Level, Query, Reply};
 use quorate_sim::{
-    Damage, HostCx, Loss, Plan, Rng, SimTime, Span, Swarm, System, View, mismatch, ms, secs,
+    Damage, Fault, HostCx, Loses, Loss, Plan, Rng, SimTime, Span, Swarm, System, View, When,
+    mismatch, ms, secs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -403,8 +404,20 @@ fn cluster_distances(seed: u64) -> (Hazards, Plan<Op>) {
 }
 
 fn cluster_mixed_damage(seed: u64) -> (Hazards, Plan<Op>) {
-    let (hazards, plan) = cluster_timeouts(seed);
-    (Hazards { failures: Failures::PowerLosses, ..hazards }, plan)
+    let mut hazards = Hazards::new();
+    hazards.bounds[seed as usize % LEARNER] = None;
+    let mut plan = cluster_timeouts(seed).1;
+    for second in 5..15 {
+        let when = When::Unsynced { within_us: ms(500) };
+        let crash = Fault::Crash {
+            node: second as usize % LEARNER,
+            when,
+            loses: Loses::Drawn,
+            down_us: ms(100),
+        };
+        plan = plan.fault(SimTime::secs(second), crash);
+    }
+    (hazards, plan)
 }
 
 fn cluster_timeouts(seed: u64) -> (Hazards, Plan<Op>) {

@@ -133,6 +133,7 @@ impl Restore {
         let exported = cluster(view, node).and_then(|cluster| cluster.export_uncommitted().ok());
         let Some(state) = exported.filter(|_| self.backup.is_none()) else { return };
         let mut items: Vec<Item> = state.items().collect();
+        assert_eq!(state.size().0, items.len(), "a backup reports its number of keys");
         let key = vec![b'k'; registry::MAX_KEY_BYTES + 1].into();
         items.extend(items.first().filter(|_| self.is_large).map(|it| Item { key, ..it.clone() }));
         self.backup = Some(Backup { items, revision: state.revision(), taken: view.wall(node) });

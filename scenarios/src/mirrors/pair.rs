@@ -22,7 +22,8 @@ use crate::scenario::{Named, scenarios};
 mod admission;
 mod evidence;
 
-pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "mirrors", Functions;
+pub(crate) static SCENARIOS: [Named; 2] = scenarios! { "mirrors", Functions;
+    mirror_notices "an operator evicts stores again and again, and either end gets messages of the wrong kind" [];
     mirror_stores "a mirror keeps an owner's secondary stores and blobs, rotates its key, shares its bucket and is replaced" ["blobs refused", "over quota"];
 };
 
@@ -297,6 +298,10 @@ fn check_quota(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         ensure(used <= quota, "an owner never exceeds its quota", quota, used)?;
     }
     Ok(())
+}
+
+fn mirror_notices(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, admission::check_notices, 2)
 }
 
 fn mirror_stores(seed: u64) -> (Functions, Plan<Case>) {

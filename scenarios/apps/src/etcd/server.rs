@@ -22,16 +22,19 @@ pub(super) struct Server {
     pub(super) lags_until: SimTime,
     /// One write in this many fails, although it is executed.
     fails_every: Option<u64>,
+    /// Whether it refuses calls as too large, as a member with a lower limit does.
+    denies: bool,
 }
 
 impl Server {
-    pub(super) fn new(fails_every: Option<u64>) -> Server {
+    pub(super) fn new(fails_every: Option<u64>, denies: bool) -> Server {
         Server {
             store: Store::new(),
             watches: SortedMap::new(),
             deposed_until: SimTime(0),
             lags_until: SimTime(0),
             fails_every,
+            denies,
         }
     }
 
@@ -54,6 +57,9 @@ impl Server {
         self.store.expire(cx.now());
         let is_faulty = self.fails_every.is_some() && cx.view().healed().is_none();
         match event {
+            Event::Received(caller, _) if is_faulty && self.denies && cx.rng().one_in(30) => {
+                cx.command(Command::Respond(caller, Err(Failure::TooLarge)));
+            }
             Event::Received(caller, Call::Watch(from)) => {
                 _ = self.watches.insert(caller.node, (caller, from));
             }

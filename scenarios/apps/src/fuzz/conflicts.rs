@@ -11,7 +11,8 @@ use super::generators::{node, zone};
 
 /// The settings of `shop`, with `?` for a value; one that is accepted; one that is not; and what the refusal names.
 #[rustfmt::skip]
-const CONFLICTS: [[&str; 4]; 16] = [
+const CONFLICTS: [[&str; 4]; 17] = [
+    [r#""name":"?","run":["./a"],"artifact":"<64:a>""#, "shop", "zoned", "not copied"],
     [r#""mode":"?""#, "pool", "poll", "poll"],
     [r#""mode":"pool","count":3,"update":{"strategy":"canary","canaries":?}"#, "2", "3", "`count`"],
     [r#""mode":"ring","partition_data":{"path":"?"}"#, "/a", "/a/..", "valid directory"],

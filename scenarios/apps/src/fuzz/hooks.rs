@@ -245,6 +245,15 @@ impl Host<'_> {
     }
 
     fn check_health(&mut self, rng: &mut Rng) -> Result<(), String> {
+        let obstacles = vec!["the program is missing".to_owned()];
+        self.tell(Command::Inspected { app: self.name(), obstacles: obstacles.clone() })?;
+        if let Some(report) = self.report.clone().filter(|it| it.state == State::StandingBy) {
+            require(
+                "a standby reports its obstacles",
+                &Some(obstacles),
+                &report.details.map(|it| it.obstacles),
+            )?;
+        }
         let mut is_database_down = false;
         let mut failures = 0;
         while let Some(run) = self.run.filter(|_| self.is_ready() && failures < 2) {

@@ -21,7 +21,7 @@ use drills::node_drills;
 use storage::{node_io_errors, node_media, node_storage};
 use updates::{node_moves, node_updates};
 
-pub(crate) static SCENARIOS: [Named; 11] = scenarios! { "whole nodes", Deployment;
+pub(crate) static SCENARIOS: [Named; 12] = scenarios! { "whole nodes", Deployment;
     node_cluster "a singleton with databases and a pool on three whole nodes, with an operator, damaged files and all faults" ["started on another node", "damaged", "replica failed", "shut down", "program killed on stop", "power failed during a write", "remedy: backup restored"];
     node_zones "two zones of whole nodes, with promotions, site outages and all faults" ["handed over", "forced promotion", "lossless promotion refused", "standby report checked", "lost rows are quarantined", "standby damaged"];
     node_witness "two zones of whole nodes and a zone witness, with promotions, site outages and all faults" ["elected", "zone lease ended", "handed over"];
@@ -33,6 +33,8 @@ pub(crate) static SCENARIOS: [Named; 11] = scenarios! { "whole nodes", Deploymen
         ["replica failed", "commit failed"];
     node_media "the damage of `node_storage`, to large databases or as unreadable sectors"
         ["damaged", "replica failed"];
+    node_removal "a zone removes the application during a promotion, with all faults"
+        ["promotion refused"];
     node_updates "rolling, canary and blue-green updates on four whole nodes, some to versions that crash" ["update passed", "update rolled back"];
     node_moves "a singleton is moved back and forth, while its hooks take time and fail" ["started on another node"];
 };
@@ -55,6 +57,17 @@ fn node_witness(seed: u64) -> (Deployment, Plan<Op>) {
 fn node_federation(seed: u64) -> (Deployment, Plan<Op>) {
     let layouts: &[&[usize]] = &[&[3, 1], &[1, 3], &[1, 1], &[1, 1], &[1, 1, 1]];
     draw_with(seed, layouts, SimTime::secs(40), Sites::add_federation)
+}
+
+/// The data has no guarantee afterwards, but no node may panic or loop, and each promotion must end.
+fn node_removal(seed: u64) -> (Deployment, Plan<Op>) {
+    let (system, plan) = draw(seed, &[&[1, 1], &[1, 1, 1], &[1, 3]], SimTime::secs(20));
+    let rng = &mut Rng::stream(seed, "removal", 0);
+    let at = SET_UP.after_us(rng.below(secs(8)));
+    let promote = Op::Promote { is_confirmed: true, lossless: rng.one_in(2) };
+    let removed = at.after_us(rng.below(secs(6)) >> rng.below(12));
+    let node = rng.below(system.nodes() as u64) as usize;
+    (system, plan.op(at, 1, promote).op(removed, node, Op::Remove))
 }
 
 fn node_stores(seed: u64) -> (Deployment, Plan<Op>) {

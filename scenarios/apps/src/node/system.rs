@@ -517,7 +517,9 @@ impl System for Deployment {
     }
 
     fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
-        self.void.map_or_else(|| self.check_converged(view), |_| Ok(()))
+        self.void.map_or_else(|| self.check_converged(view), |_| Ok(()))?;
+        let is_open = view.machines().any(|(_, node)| node.is_promoting());
+        quorate_sim::ensure(!is_open, "every promotion must end", "an outcome", "none")
     }
 
     fn durable_report(&self, node: usize, view: &View<'_, Self>) -> Vec<(&'static str, String)> {

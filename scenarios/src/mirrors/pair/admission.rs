@@ -4,13 +4,13 @@
 use quorate_app_scenarios::fuzz::Mark;
 use quorate_core::identity::Identity;
 use quorate_core::machine::{Input, NodeId, WallTime};
-use quorate_core::mirror::books::{Refusal, Trust};
-use quorate_core::mirror::statement::{Signed, Statement, Token};
+use quorate_core::mirror::books::{Reason, Refusal, Trust};
+use quorate_core::mirror::statement::{Notice, Signed, Statement, Token};
 use quorate_core::mirror::tokens::Tokens;
 use quorate_core::mirror::{Command, Message};
 use quorate_sim::{Rng, ensure, require};
 
-use super::{LEASE_MS, Pair, STORES, TERMS, UNIT, founding, identity, store};
+use super::{LEASE_MS, Pair, STORES, TERMS, UNIT, founding, identity, remembered, store};
 
 impl Pair {
     fn token(&self, signer: &Identity, quota_bytes: Option<u64>, until: WallTime) -> Signed {
@@ -179,4 +179,57 @@ pub(super) fn check_eviction(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String
         require("an owner loses only the stores of its notices", &used, &kept)?;
     }
     Ok(())
+}
+
+pub(super) fn check_notices(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
+    let mut pair = Pair::trusted();
+    let token = pair.token(&identity(2), None, WallTime(1 << 40));
+    for _ in 0..8 {
+        pair.select(rng);
+        pair.advance(rng.any(&[1, 1, 1, 61]) * LEASE_MS);
+        let store = store(rng.any(&Vec::from_iter(pair.leased().into_keys().chain([0]))));
+        pair.command(1, Command::Measured { store, bytes: UNIT, active: true });
+        let before = pair.leased();
+        for message in [
+            Message::Receipt(token.clone()),
+            Message::Notice(token.clone()),
+            Message::Noted(u64::MAX),
+        ] {
+            let at = rng.below(2) as usize;
+            pair.step(at, Input::Message { from: pair.ids[1 - at], message });
+        }
+        require("a message of the wrong kind changes no lease", &before, &pair.leased())?;
+        let is_leased = pair.books().get(&store).is_some_and(|it| it.owners().next().is_some());
+        pair.command(1, Command::Evict(store));
+        pair.restart(1);
+        pair.link(true);
+        let latest = pair.machines[1].evictions().last().map(|it| (it.store, it.told));
+        if is_leased {
+            require(
+                "an eviction is recorded, and its owner is told",
+                &Some((store, true)),
+                &latest,
+            )?;
+        }
+        require(
+            "a mirror's journal has only live records",
+            &pair.machines[1].records(),
+            &pair.records[1].len(),
+        )?;
+    }
+    let notice = Signed::sign(
+        &identity(2),
+        Statement::Notice(Notice {
+            mirror: pair.ids[1],
+            owner: pair.ids[0],
+            store: store(0),
+            serial: 0,
+            reason: Reason::Operator,
+            bytes: 0,
+            at: WallTime(0),
+        }),
+    );
+    let read = [&token, &notice]
+        .map(|it| it.to_string().parse::<Signed>().ok().filter(|it| it.is_signed(remembered)));
+    require("only a token is read as one", &[Some(token), None], &read)
 }

@@ -26,9 +26,6 @@ impl Deployment {
         if client.final_commits < FINAL_COMMITS {
             return Err("the program's commits must succeed".to_owned());
         }
-        if view.machines().any(|(_, node)| node.is_promoting()) {
-            return Err("every promotion must end".to_owned());
-        }
         // The program's lease outlasts an election.
         if view.machines().any(|(_, node)| node.cluster().status().health == Health::Leaderless) {
             return Err("every member must know a leader".to_owned());
