@@ -212,6 +212,10 @@ impl Backend {
                 self.session.call = None;
                 self.refused = Some((refusal, Some(cx.now.after_ms(SESSION_RETRY_MS))));
             }
+            // No write could follow, and nothing else would end this connection.
+            Err(Failure::TooLarge) if is_session => {
+                self.fail(cx, call, Problem::Failed("it refuses even a small write".into()));
+            }
             // The probe times out, or the next connection repeats the call.
             _ if is_session || is_probe => {}
             result => {

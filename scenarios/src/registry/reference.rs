@@ -344,7 +344,9 @@ impl RegistryModel {
         let (waiting, free) = (view.queue.len(), view.holder.is_none());
         unless(self.attached_count(lease) <= MAX_PER_LEASE, Refusal::TooManyPerLease)?;
         unless(waiting <= MAX_CANDIDATES, Refusal::TooManyCandidates)?;
-        unless(self.names.len() <= MAX_NAMES, Refusal::TooManyNames)?;
+        // A lock that has expired in this entry still counts.
+        let expired = turn.free.keys().filter(|it| !self.names.contains_key(*it)).count();
+        unless(self.names.len() + expired <= MAX_NAMES, Refusal::TooManyNames)?;
         unless(self.bytes() <= MAX_BYTES, Refusal::Full)?;
         if free {
             turn.free.entry(name.clone()).or_default();
