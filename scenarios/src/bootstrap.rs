@@ -6,7 +6,7 @@
 //! - No two machines are ever in different meshes.
 //! - Once the faults end, every machine is in the mesh, and in the cluster if that still exists.
 //! - Seeds become voters, and other machines learners.
-//! - Nobody founds a mesh while the seeds' lists differ, or while a cluster objects.
+//! - No mesh is created if the seed lists differ, or if the founder has an existing member's address.
 
 use quorate_core::bootstrap::{
     Action, Joiner, OBJECTION_INTERVAL_MS, Refusal, Request, Response, Stage,
@@ -32,7 +32,7 @@ const REPLACED: &str = "replaced a machine";
 pub(crate) enum Op {
     /// Replaces the machine by one with an empty disk and a new key.
     Replace,
-    /// A cluster says that one of its members has the machine's address.
+    /// An existing cluster reports that one of its members has the machine's address.
     Object,
 }
 

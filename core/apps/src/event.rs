@@ -299,7 +299,8 @@ impl Recent {
         self.push(item, None);
     }
 
-    /// Like [`hear`](Self::hear). For another node's event, `origin` is the cursor after it there.
+    /// Appends an item, and evicts the oldest if necessary. `origin` is the cursor after the event in
+    /// its publisher's buffer, or `None` if that is this buffer.
     pub fn push(&mut self, item: FeedItem, origin: Option<EventCursor>) {
         let end = self.end();
         let origin = origin.unwrap_or(EventCursor { next: end.next + 1, ..end });

@@ -59,7 +59,7 @@ fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     } else {
         "not the successor"
     };
-    ensure(advice.contains(cause), "a refused succession says what it lacks", cause, &advice)
+    ensure(advice.contains(cause), "a refused succession names the cause", cause, &advice)
 }
 
 fn check_key(rng: &mut Rng) -> Result<(), String> {

@@ -56,7 +56,7 @@ pub(crate) enum FileFault {
     },
 }
 
-/// What sets a run's databases apart.
+/// The size and the failure mode of a run's databases.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Medium {
     /// They are too large to be verified before a program starts.

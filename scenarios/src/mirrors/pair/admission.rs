@@ -206,7 +206,7 @@ pub(super) fn check_notices(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
         let latest = pair.machines[1].evictions().last().map(|it| (it.store, it.told));
         if is_leased {
             require(
-                "an eviction is recorded, and its owner is told",
+                "an eviction is recorded, and its owner is notified",
                 &Some((store, true)),
                 &latest,
             )?;

@@ -89,8 +89,8 @@ pub struct MutateArgs {
     /// `QUORATE_MUTATE_REACHED`
     #[arg(long, value_name = "COMMAND", requires = "unreached")]
     also: Vec<String>,
-    /// With --unreached: compare the result with this list of reasons, and print the functions that
-    /// lack one or no longer need it
+    /// With --unreached: compare the result with this list of reasons, and print missing and
+    /// stale entries
     #[arg(long, value_name = "FILE", requires = "unreached")]
     exempt: Option<PathBuf>,
     /// Also run the tests of the mutated packages

@@ -146,7 +146,7 @@ impl Survey {
                 let notes = [
                     ("never called", uncalled.join(", ")),
                     ("no reason", unexplained.join(" ")),
-                    ("needs no reason any more", stale.join(" ")),
+                    ("stale exemptions", stale.join(" ")),
                 ];
                 for (label, names) in notes.iter().filter(|(_, names)| !names.is_empty()) {
                     print(&format!("    {label}: {names}"))?;

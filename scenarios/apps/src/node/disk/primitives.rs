@@ -250,7 +250,7 @@ impl Disk for SimulatedDisk {
 
     fn scrub(&mut self, index: u64) -> Result<(u64, Option<u64>), FileError> {
         self.io()?;
-        // A large file is read last, so that its damage is found as late as possible.
+        // Only the last step reads a large file, so that damage is found as late as possible.
         if self.medium.is_large && index < LAST_PART {
             return Ok((0, Some(index + 1)));
         }
