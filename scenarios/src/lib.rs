@@ -16,7 +16,7 @@
 //! [`catalogue()`] lists all scenarios. Each is a function from a seed to a system and a plan, and
 //! [`Trial`](quorate_sim::trial::Trial) is the interface for running any of them. The seed
 //! determines everything that a scenario does, so a scenario name and a seed identify a failure.
-#![warn(clippy::print_stdout, clippy::print_stderr)]
+#![warn(clippy::print_stdout, clippy::print_stderr, clippy::missing_assert_message)]
 
 mod actor;
 mod blobs;

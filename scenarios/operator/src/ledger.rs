@@ -70,7 +70,7 @@ impl Ledger {
             require!(
                 Durability,
                 found == value.as_ref(),
-                "{place}: `{key}` is {found:?}, but {value:?} was acknowledged"
+                "an acknowledged write must not be lost: in {place}, `{key}` is {found:?}, not {value:?}"
             );
         }
     }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use crate::apps::{follow, is_same_zone, new_archive, new_database, write_definition};
 use crate::cluster::role;
 use crate::disks::FOUNDER;
+use crate::ledger::Contents;
 use crate::plan::{CLUSTER, Definition, Fault, HOSTS, Host, REMOTE};
 use crate::report::{Property, fail, require, say};
 use crate::world::{Notes, World, eventually};
@@ -449,6 +450,17 @@ async fn verify(world: &World) {
     }
 }
 
+/// Describes the first difference between the hosts' lists of a store.
+fn difference(lists: &[Option<Contents>]) -> String {
+    if let Some(host) = lists.iter().position(Option::is_none) {
+        return format!("{} cannot list it", HOSTS[host]);
+    }
+    let values = |key| Vec::from_iter(lists.iter().flatten().map(|list| list.get(key)));
+    let mut keys = lists.iter().flatten().flat_map(Contents::keys);
+    let key = keys.find(|key| values(*key).windows(2).any(|pair| pair[0] != pair[1]));
+    key.map(|key| format!("their values of `{key}` are {:?}", values(key))).unwrap_or_default()
+}
+
 async fn verify_store(world: &World, store: &str) {
     let mut found = Vec::new();
     let agree = async || {
@@ -458,11 +470,10 @@ async fn verify_store(world: &World, store: &str) {
         }
         found.iter().all(|contents| contents.is_some() && *contents == found[0])
     };
-    require!(
-        Truth,
-        eventually(REPLICATION_TIME, agree).await,
-        "the hosts are healthy, but differ in {store}: {found:?}"
-    );
+    if !eventually(REPLICATION_TIME, agree).await {
+        let difference = difference(&found);
+        fail(Property::Truth, format!("healthy hosts must agree on {store}: {difference}"));
+    }
     let contents = found.swap_remove(0).expect("the hosts agree");
     let mut ledger = world.stores.borrow()[store].clone();
     ledger.check(&contents, store);

@@ -72,7 +72,11 @@ fn group_hashes(block: u32, bytes: u64) -> impl Iterator<Item = Hash> {
 fn has_parts(bytes: u64, draws: &mut RandomInput) {
     let (groups, blocks) = (bytes.div_ceil(GROUP_BYTES), bytes.div_ceil(BLOCK_BYTES));
     let shape = Shape::new(bytes);
-    assert_eq!(shape.length(Part::Blocks), Some(32 * blocks as usize));
+    assert_eq!(
+        shape.length(Part::Blocks),
+        Some(32 * blocks as usize),
+        "a blob's list of blocks must have one hash for each block"
+    );
     for block in [0, blocks as u32 - 1, blocks as u32, u32::MAX] {
         let due = (u64::from(block) < blocks).then(|| 32 * group_hashes(block, bytes).count());
         assert_eq!(
@@ -205,7 +209,11 @@ impl ReadModel {
         let (block, at) = (self.untaken / BLOCK_GROUPS, u64::from(self.untaken) * GROUP_BYTES);
         self.runs.remove(&self.untaken);
         self.untaken = self.runs.first().copied().unwrap_or(self.unasked.start);
-        assert_eq!(taken, Some(at..self.bytes.min(u64::from(self.untaken) * GROUP_BYTES)));
+        assert_eq!(
+            taken,
+            Some(at..self.bytes.min(u64::from(self.untaken) * GROUP_BYTES)),
+            "a read must hand over its bytes in order, without a gap"
+        );
         if self.untaken.is_multiple_of(BLOCK_GROUPS) || draws.one_in(30) {
             let is_right =
                 self.reading.groups_at(at).iter().copied().eq(group_hashes(block, self.bytes));

@@ -223,7 +223,12 @@ impl BlobReference {
                 self.peers.get_mut(peer).into_iter().for_each(|it| it.trickled = now);
             }
             Command::Read { peer, content, part, bytes } => {
-                let Some(it) = self.peers.get_mut(peer) else { return assert!(effects.is_empty()) };
+                let Some(it) = self.peers.get_mut(peer) else {
+                    return assert!(
+                        effects.is_empty(),
+                        "a read for an unknown peer must have no effect"
+                    );
+                };
                 it.served = it.served.saturating_sub(1);
                 let (content, part) = (*content, *part);
                 let to_part = |bytes| Message::Part { content, part, bytes };
@@ -237,7 +242,12 @@ impl BlobReference {
     }
 
     fn message(&mut self, now: Time, from: NodeId, message: &Message, effects: &[Effect<Content>]) {
-        let Some(peer) = self.peers.get_mut(&from) else { return assert!(effects.is_empty()) };
+        let Some(peer) = self.peers.get_mut(&from) else {
+            return assert!(
+                effects.is_empty(),
+                "a message from an unknown peer must have no effect"
+            );
+        };
         peer.spoke = now;
         match *message {
             Message::Find(content) => {

@@ -105,9 +105,17 @@ fn are_spread(draws: &mut RandomInput) {
 fn tags_differ(draws: &mut RandomInput) {
     let (day, store) = (1 + draws.rng.below(30_000), Hash::of(&draws.now.0.to_le_bytes()));
     for within_ms in [0, draws.rng.below(DAY_MS), DAY_MS - 1] {
-        assert_eq!(lan::days(WallTime(day * DAY_MS + within_ms)), [day, day - 1, day + 1]);
+        assert_eq!(
+            lan::days(WallTime(day * DAY_MS + within_ms)),
+            [day, day - 1, day + 1],
+            "discovery must accept today, yesterday and tomorrow"
+        );
     }
-    assert_eq!(lan::days(WallTime::ZERO), [0, 0, 1]);
+    assert_eq!(
+        lan::days(WallTime::ZERO),
+        [0, 0, 1],
+        "a clock at zero must not make a day negative"
+    );
     let mut other = store;
     other.0[draws.below(32)] ^= 1;
     let all = [(store, day), (store, day + 1), (store, day + 256), (other, day)];

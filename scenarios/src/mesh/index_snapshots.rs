@@ -163,9 +163,12 @@ impl Mesh {
 
 fn drawn(image: &Image) -> Bytes {
     let mut bytes = Vec::new();
-    assert!(image.draw(&mut |page| {
-        bytes.extend_from_slice(page);
-        true
-    }));
+    assert!(
+        image.draw(&mut |page| {
+            bytes.extend_from_slice(page);
+            true
+        }),
+        "an index snapshot must be written completely if no write fails"
+    );
     bytes.into()
 }

@@ -99,7 +99,7 @@ pub(super) fn mesh_pairs(seed: u64) -> (Mesh, Plan<Op>) {
     let (mut mesh, mut plan) = mesh(MEMBERS, Plan::new(at(20)));
     (plan.swarm.on, plan.settle_us) = (Ratio::NEVER, secs(1_500));
     (mesh.ops, mesh.keys, mesh.fills) = (50, 4, 0);
-    assert_eq!(mesh.one_more(), GUEST);
+    assert_eq!(mesh.one_more(), GUEST, "the guest must be the first node after the members");
     mesh.expect.guests.insert(GUEST);
     mesh.expect.cut.insert(GUEST);
     // A member that leaves has the current key until the next write.

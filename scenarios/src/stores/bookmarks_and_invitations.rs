@@ -156,7 +156,8 @@ impl StoreMachine {
                 plain
                     .deeds
                     .iter()
-                    .any(|deed| matches!(deed, OpEffect::States(Act::Invite(of)) if *of == node))
+                    .any(|deed| matches!(deed, OpEffect::States(Act::Invite(of)) if *of == node)),
+                "each entry of an invitation must invite the author of the next"
             );
             node = members[&node].invited_by;
             assert_eq!(
@@ -173,7 +174,8 @@ impl StoreMachine {
         );
         assert!(
             included.is_empty()
-                || Invitation::decode(&invitation.encode()).as_ref() == Some(&invitation)
+                || Invitation::decode(&invitation.encode()).as_ref() == Some(&invitation),
+            "an invitation must decode to itself"
         );
         let mut forged = invitation.entries().to_vec();
         if let Some((last, plain)) = forged.last_mut().zip(included.last()) {

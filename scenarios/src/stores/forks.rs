@@ -61,7 +61,8 @@ impl StoreMachine {
                     self.wall,
                     &mut Vec::new()
                 ),
-                Err(error)
+                Err(error),
+                "an invalid fork proof must be refused for its defect"
             );
         }
         self.prove(proof);
@@ -84,7 +85,11 @@ impl StoreMachine {
     pub(super) fn prove(&mut self, proof: ForkProof) {
         let (is_new, mut out) = (self.expect_fork(&proof, false), Vec::new());
         let before: Vec<u64> = self.store.forks().values().map(|it| it.position).collect();
-        assert_eq!(self.store.prove(proof, self.wall, &mut out), Ok(()));
+        assert_eq!(
+            self.store.prove(proof, self.wall, &mut out),
+            Ok(()),
+            "a valid fork proof must be accepted"
+        );
         assert_eq!(
             out.iter().any(|it| matches!(it, Outcome::Forked { .. })),
             is_new,

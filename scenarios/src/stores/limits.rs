@@ -169,7 +169,8 @@ fn orphans(rng: &mut Rng, most: usize, (authors, peers): (usize, usize), value_b
         );
         assert_eq!(
             (bench.store.end_shelter().len(), bench.store.orphans().len()),
-            (2 * authors, most)
+            (2 * authors, most),
+            "the end of a replay must drop exactly the orphans above the limit"
         );
         return;
     }
@@ -194,8 +195,15 @@ fn orphans(rng: &mut Rng, most: usize, (authors, peers): (usize, usize), value_b
     else {
         panic!("an orphan nearer to the tip must evict another: found the outcomes {out:?}")
     };
-    assert!(bench.store.orphans().positions().all(|at| at != forgotten));
-    assert_eq!((bench.store.orphans().len(), bench.store.orphans().dropped()), (most, (0, 2)));
+    assert!(
+        bench.store.orphans().positions().all(|at| at != forgotten),
+        "an evicted orphan must be forgotten"
+    );
+    assert_eq!(
+        (bench.store.orphans().len(), bench.store.orphans().dropped()),
+        (most, (0, 2)),
+        "an eviction must be counted, and keep the orphans at their limit"
+    );
     let out = bench.take(0, &chains[by][..1]);
     assert!(
         out.iter().filter(|it| matches!(it, Outcome::Applied { .. })).count() > each,
@@ -225,7 +233,11 @@ fn unsigned_runs(rng: &mut Rng) {
     let [Outcome::Conflict { seq: 1, theirs, author }] = &out[..] else {
         panic!("a second branch must be reported as a conflict: found {out:?}")
     };
-    assert_eq!(bench.store.story_positions(author, 1).len(), 128);
+    assert_eq!(
+        bench.store.story_positions(author, 1).len(),
+        128,
+        "a conflict must be traced back to the last signed entry"
+    );
     let heads = |chain: &[Entry]| chain.iter().map(Entry::head).collect::<Vec<Bytes>>();
     let proof = ForkProof::assemble(&heads(&own), theirs, are_good)
         .expect("branches of the maximum length must yield a fork proof");
@@ -240,8 +252,16 @@ fn unsigned_runs(rng: &mut Rng) {
         Err(ProofError::Malformed),
         "a fork proof with a branch of 129 entries must be rejected"
     );
-    assert_eq!(bench.store.prove(proof, WALL, &mut Vec::new()), Ok(()));
-    assert_eq!(bench.store.tip(author).height, 0);
+    assert_eq!(
+        bench.store.prove(proof, WALL, &mut Vec::new()),
+        Ok(()),
+        "a fork proof with a branch of 128 entries must be accepted"
+    );
+    assert_eq!(
+        bench.store.tip(author).height,
+        0,
+        "a fork at the first entry must cut off the whole chain"
+    );
 }
 
 /// Checks that a write depends on at most 64 authors, and that the next write covers the rest.
@@ -253,11 +273,16 @@ fn citations(rng: &mut Rng) {
     bench.take(0, &entries);
     for left in [authors - 64, 0] {
         bench.write(&[Change::Put { key: "k".into(), value: Bytes::new() }]).expect("a write");
-        assert_eq!(value::standing(bench.store.dag(), bench.store.chains(), b"k").len(), left + 1);
+        assert_eq!(
+            value::standing(bench.store.dag(), bench.store.chains(), b"k").len(),
+            left + 1,
+            "a write must supersede as many concurrent values as it can cite"
+        );
     }
     for outcome in &bench.out {
         assert!(
-            !matches!(outcome, Outcome::Stored { entry, .. } if Entry::decode(entry.bytes().clone()).is_err())
+            !matches!(outcome, Outcome::Stored { entry, .. } if Entry::decode(entry.bytes().clone()).is_err()),
+            "a stored entry must decode"
         );
     }
 }
@@ -286,14 +311,20 @@ fn statements(_: &mut Rng) {
     for _ in 0..8 {
         assert!(
             bench.write(&[Change::Mirror { node }]).is_ok()
-                && bench.store.membership().may_hold(&node)
+                && bench.store.membership().may_hold(&node),
+            "a mirror must be admitted again after up to seven removals"
         );
         assert!(
             bench.write(&[Change::Remove { node }]).is_ok()
-                && !bench.store.membership().may_hold(&node)
+                && !bench.store.membership().may_hold(&node),
+            "a removed mirror must not hold the store"
         );
     }
-    assert_eq!(bench.write(&[Change::Mirror { node }]), Err(WriteError::RemovedForGood(node)));
+    assert_eq!(
+        bench.write(&[Change::Mirror { node }]),
+        Err(WriteError::RemovedForGood(node)),
+        "a mirror must be refused after its eighth removal"
+    );
 }
 
 /// Checks that a new member decrypts everything, although a key unlocks only 64 earlier keys and an
@@ -359,12 +390,19 @@ fn sets(rng: &mut Rng) {
         let joins: Vec<_> = (0..most + more)
             .map(|it| Change::SetAdd { key: key.clone(), member: it.to_string().into() })
             .collect();
-        assert!(joins.chunks(600).all(|some| bench.write(some).is_ok()));
+        assert!(
+            joins.chunks(600).all(|some| bench.write(some).is_ok()),
+            "members must be added to a set in batches below the limit"
+        );
         if most == 512 {
             bench.take(0, &bench.chain(1, 1, b"", |_| true));
         }
         let refused = (most + more > 1_024).then_some(WriteError::TooMuch(TooMuch::Ops));
-        assert_eq!(bench.write(&[Change::Delete { key: key.clone() }]).err(), refused);
+        assert_eq!(
+            bench.write(&[Change::Delete { key: key.clone() }]).err(),
+            refused,
+            "a delete must be refused exactly if it needs too many operations"
+        );
         assert_eq!(
             value::read(bench.store.dag(), &key).found == Found::Nothing,
             more == 0,
@@ -404,11 +442,27 @@ fn lengths(refused: Refused<'_>) {
     };
     // The number of operations, the kind, the key with its length, and the length of the value.
     let most = MAX_BODY_BYTES - (1 + 1 + 2 + 3);
-    assert_eq!(refused(signed(most).and_then(|it| Entry::decode(it.bytes().clone()))), None);
-    assert_eq!(refused(signed(most + 1)), Some(EntryError::BodyTooLong));
+    assert_eq!(
+        refused(signed(most).and_then(|it| Entry::decode(it.bytes().clone()))),
+        None,
+        "an entry with the longest body must be accepted"
+    );
+    assert_eq!(
+        refused(signed(most + 1)),
+        Some(EntryError::BodyTooLong),
+        "an entry with a body above the limit must be refused"
+    );
     let zeros = Bytes::from(zeros);
-    assert_ne!(refused(Entry::decode(zeros.slice(1..))), Some(EntryError::TooLong));
-    assert_eq!(refused(Entry::decode(zeros)), Some(EntryError::TooLong));
+    assert_ne!(
+        refused(Entry::decode(zeros.slice(1..))),
+        Some(EntryError::TooLong),
+        "an entry of the greatest length must not be refused as too long"
+    );
+    assert_eq!(
+        refused(Entry::decode(zeros)),
+        Some(EntryError::TooLong),
+        "an entry above the greatest length must be refused"
+    );
 }
 
 /// Checks that only the canonical encoding of an entry is accepted.
@@ -438,10 +492,22 @@ fn encodings(refused: Refused<'_>) {
     for (number, change) in headers.into_iter().enumerate() {
         assert_eq!(decoded(change, body), Some(EntryError::Malformed), "header {number}");
     }
-    assert_eq!(decoded(&|_| {}, body), None);
-    assert_eq!(decoded(&|it| it.format[3] += 1, body), Some(EntryError::UnknownFormat));
-    assert_eq!(decoded(&|it| it.body.0[31] ^= 1, body), Some(EntryError::WrongBody));
-    assert_eq!(decoded(&|it| it.body_bytes += 1, body), Some(EntryError::WrongBody));
+    assert_eq!(decoded(&|_| {}, body), None, "an unchanged entry must decode");
+    assert_eq!(
+        decoded(&|it| it.format[3] += 1, body),
+        Some(EntryError::UnknownFormat),
+        "an entry of a later format must be refused as such"
+    );
+    assert_eq!(
+        decoded(&|it| it.body.0[31] ^= 1, body),
+        Some(EntryError::WrongBody),
+        "an entry must be refused if its body has another hash"
+    );
+    assert_eq!(
+        decoded(&|it| it.body_bytes += 1, body),
+        Some(EntryError::WrongBody),
+        "an entry must be refused if its body has another length"
+    );
     let written = |ops: &[Op<'_>]| postcard::to_allocvec(ops).expect("operations");
     let sealed = Op::Sealed { epoch: Hash::ZERO, nonce: [0; 24], text: b"" };
     let keys = |members, earlier| Op::Keys { epoch: Hash::ZERO, begins: None, members, earlier };
@@ -472,7 +538,11 @@ fn references(rng: &mut Rng) {
     let content = Hash::of(&rng.next_u64().to_le_bytes());
     for (bytes, key) in [(1, None), (256 << 30, Some(content.0))] {
         let reference = Reference { content, bytes, key };
-        assert_eq!(Reference::read(reference.text().as_bytes()), Some(reference));
+        assert_eq!(
+            Reference::read(reference.text().as_bytes()),
+            Some(reference),
+            "a blob's reference must be read back from its text"
+        );
     }
     let ends = [
         "0",

@@ -33,7 +33,11 @@ fn try_forgeries(certificate: &Certificate) {
     let (good, marks) = (&certificate.signatures, &certificate.checkpoint.marks);
     let mut other = certificate.clone();
     other.checkpoint.absent.push(NodeId([0xff; 32]));
-    assert_ne!(other.checkpoint.digest(), certificate.checkpoint.digest());
+    assert_ne!(
+        other.checkpoint.digest(),
+        certificate.checkpoint.digest(),
+        "a checkpoint's digest must cover the absent members"
+    );
     other.checkpoint.marks.push(marks[marks.len() - 1]);
     assert!(
         !other.checkpoint.is_well_formed(),
@@ -186,7 +190,7 @@ impl StoreMachine {
     /// Collects the signatures of all members that are not absent, and checks that the checkpoint
     /// is not stable before the last.
     fn signed(&self, checkpoint: Checkpoint, electorate: &Electorate) -> Certificate {
-        assert!(checkpoint.is_well_formed());
+        assert!(checkpoint.is_well_formed(), "a proposed checkpoint must be well formed");
         let (digest, absent) = (checkpoint.digest(), checkpoint.absent.clone());
         let mut certificate = Certificate { checkpoint, signatures: Vec::new() };
         let all = self.habits.identities.iter().filter(|it| !absent.contains(&it.id()));
@@ -194,7 +198,11 @@ impl StoreMachine {
             all.partition(|it| electorate.contains(&it.id()));
         for identity in strangers.into_iter().take(1).chain(members) {
             let lacks = certificate.missing(electorate).contains(&identity.id());
-            assert_eq!(lacks, electorate.contains(&identity.id()));
+            assert_eq!(
+                lacks,
+                electorate.contains(&identity.id()),
+                "a certificate must lack exactly the members that have not signed"
+            );
             assert!(
                 !lacks || !certificate.is_stable(electorate),
                 "a checkpoint must not be stable without a required signature: it is without that of {identity:?}"
@@ -202,10 +210,14 @@ impl StoreMachine {
             let signature = checkpoint::sign(identity, &digest);
             assert!(
                 certificate.add(identity.id(), signature)
-                    && !certificate.add(identity.id(), signature)
+                    && !certificate.add(identity.id(), signature),
+                "a signature must count once"
             );
         }
-        assert!(certificate.is_signed(remembered));
+        assert!(
+            certificate.is_signed(remembered),
+            "a certificate with valid signatures must verify"
+        );
         try_forgeries(&certificate);
         certificate
     }
@@ -280,7 +292,8 @@ impl StoreMachine {
         );
         let is_there = |node: &&NodeId| bases.iter().all(|it| !it.checkpoint.absent.contains(node));
         assert!(
-            self.habits.ids.iter().filter(is_there).all(|it| self.store.passed_over(it).is_none())
+            self.habits.ids.iter().filter(is_there).all(|it| self.store.passed_over(it).is_none()),
+            "a member that no checkpoint marks absent must not be reported as such"
         );
         self.judge_pages();
     }
@@ -334,7 +347,7 @@ impl StoreMachine {
                 )?;
             }
             snapshot.check(founder)?;
-            assert!(snapshot.is_whole());
+            assert!(snapshot.is_whole(), "a verified snapshot must be complete");
             Ok(snapshot.into_parts().1)
         };
         if !surviving.is_empty() {
@@ -388,7 +401,8 @@ impl StoreMachine {
             if let Some(at) = retained.iter().rposition(Retained::states) {
                 assert!(
                     self.store
-                        .omits_members(marks, &[&retained[..at], &retained[at + 1..]].concat())
+                        .omits_members(marks, &[&retained[..at], &retained[at + 1..]].concat()),
+                    "a snapshot that lacks a membership entry must be noticed"
                 );
             }
         }

@@ -58,7 +58,8 @@ impl StoreMachine {
         for (node, member) in &listed {
             assert_eq!(
                 members.may_hold(node),
-                matches!(member.state, State::Active | State::Mirror)
+                matches!(member.state, State::Active | State::Mirror),
+                "exactly the members and the mirrors may hold the store"
             );
             let proven = self.store.forks().get(node).map(|it| it.fork.seq);
             assert_eq!(
@@ -168,7 +169,8 @@ impl StoreMachine {
             self.seen.frontier.check();
             let (frontier, first) = (&self.seen.frontier, self.rng.any(&self.habits.ids));
             assert!(
-                frontier.after(Some(first)).eq(frontier.iter().filter(|tip| tip.author > first))
+                frontier.after(Some(first)).eq(frontier.iter().filter(|tip| tip.author > first)),
+                "a frontier must continue after the given author"
             );
         }
     }
@@ -276,7 +278,8 @@ impl StoreMachine {
         );
         assert_eq!(
             dag.undecided_under(b"a"),
-            undecided.iter().filter(|(key, _)| key.starts_with(b"a")).count()
+            undecided.iter().filter(|(key, _)| key.starts_with(b"a")).count(),
+            "the number of conflicts below a prefix must match the model"
         );
         assert_eq!(
             dag.len(),

@@ -240,7 +240,7 @@ impl StoreMachine {
         };
         let mut sink = Sink::new(&mut write);
         self.store.draw(&mut sink);
-        assert!(sink.end());
+        assert!(sink.end(), "an index snapshot must be written completely if no write fails");
         let mut reference = self.reference.clone();
         reference.waiting.clear();
         reference.gifts.retain(|gift| self.reference.is_held(&gift.link));
@@ -352,7 +352,11 @@ impl StoreMachine {
             }
             Record::Entry(plain) => {
                 let recalled = Entry::recalled(plain.entry.bytes().clone(), plain.entry.hash());
-                assert_eq!(recalled.as_ref(), Some(&plain.entry));
+                assert_eq!(
+                    recalled.as_ref(),
+                    Some(&plain.entry),
+                    "an entry from the log must equal the one that was stored"
+                );
                 out = self.store.restore(plain.entry.clone(), position, wall, true);
                 assert_eq!(
                     self.store.next_position(),

@@ -61,7 +61,10 @@ impl StoreMachine {
     }
 
     fn begin(&mut self, id: u64, pattern: Pattern) {
-        assert!(self.watchers.watches.begin(id, pattern.clone(), self.store.dag()));
+        assert!(
+            self.watchers.watches.begin(id, pattern.clone(), self.store.dag()),
+            "a watch below the limit must be accepted"
+        );
         self.queue(id, pattern);
     }
 

@@ -50,7 +50,11 @@ impl StoreMachine {
             draft.refused
         );
         let plain = self.written(&out);
-        assert_eq!(result, Ok(plain.entry.link()));
+        assert_eq!(
+            result,
+            Ok(plain.entry.link()),
+            "a write must report the entry that it has stored"
+        );
         self.judge_deeds(&plain, &draft);
         self.judge_cover(&plain, &draft);
         self.judge_citations(&plain, &draft.writes);
@@ -71,7 +75,7 @@ impl StoreMachine {
             Ok(entry),
             "a written entry must decode (left) to itself (right)"
         );
-        assert!(self.store.is_signed(entry));
+        assert!(self.store.is_signed(entry), "a written entry must have its author's signature");
         assert_eq!(
             entry.header().hlc,
             self.next_clock(),
@@ -102,7 +106,11 @@ impl StoreMachine {
         for op in plain.entry.ops() {
             match op {
                 Op::Remove { node, height, hash } => {
-                    assert_eq!(Some(hash), self.reference.hash((node, height)));
+                    assert_eq!(
+                        Some(hash),
+                        self.reference.hash((node, height)),
+                        "a removal must cite the chain that the remover has"
+                    );
                 }
                 Op::Sealed { text, .. } => {
                     assert!(

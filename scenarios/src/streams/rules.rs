@@ -103,7 +103,7 @@ fn grants_within_limits(mut mux: Mux, first: StreamId) -> Result<(), String> {
         let mut batch = Vec::new();
         let frames = [frame(OPEN, id, &[]), frame(HELD_UP, id, &[]).repeat(8)].concat();
         mux.receive(&frames).map_err(|it| it.to_string())?;
-        assert_eq!(mux.read(id, &mut [0]), Read::Wait);
+        assert_eq!(mux.read(id, &mut [0]), Read::Wait, "a read of a stream without data must wait");
         mux.gather_of(Class::Control, 0, &mut batch);
         // The credit of the stream with the highest id is last in the batch.
         granted.push(batch.last_chunk().map_or(FIRST_BYTES, |limit| u64::from_le_bytes(*limit)));

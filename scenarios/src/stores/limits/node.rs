@@ -34,10 +34,13 @@ pub(super) fn watches(_: &mut Rng) {
         Command::Write { ticket: 0, changes: changes.collect() }
     };
     tells(Command::Found);
-    assert!(matches!(
-        tells(Command::Watch { watch: 0, pattern: Pattern::Prefix(Bytes::new()) })[..],
-        [(0, WatchUpdate::Live)]
-    ));
+    assert!(
+        matches!(
+            tells(Command::Watch { watch: 0, pattern: Pattern::Prefix(Bytes::new()) })[..],
+            [(0, WatchUpdate::Live)]
+        ),
+        "a watch of an empty store must be live at once"
+    );
     let sent: usize = [128; 65].into_iter().chain([127]).map(|keys| tells(write(keys)).len()).sum();
     assert_eq!(
         (sent, tells(Command::Taken { watch: 0, count: 1 }).len()),
@@ -46,7 +49,8 @@ pub(super) fn watches(_: &mut Rng) {
     );
     assert!(tells(write(1)).is_empty(), "8,192 wait");
     assert!(
-        matches!(tells(write(1))[..], [(0, WatchUpdate::Lagged)]) && tells(write(1)).is_empty()
+        matches!(tells(write(1))[..], [(0, WatchUpdate::Lagged)]) && tells(write(1)).is_empty(),
+        "a watcher that falls too far behind must be told so once"
     );
     assert_eq!(
         tells(Command::Resync(0)).len(),
@@ -102,7 +106,11 @@ pub(super) fn chains(rng: &mut Rng) {
             Event::Pruning { result, .. } => Some(result.err()),
             _ => None,
         });
-        assert_eq!(answer, Some(refusal));
+        assert_eq!(
+            answer,
+            Some(refusal),
+            "an impossible request to prune must be refused for its cause"
+        );
     }
 }
 

@@ -91,7 +91,10 @@ impl MuxConnection {
         for change in self.mux.changes() {
             match change {
                 Change::Opened(id) => {
-                    assert!(self.reading.insert(id, StreamReader::default()).is_none());
+                    assert!(
+                        self.reading.insert(id, StreamReader::default()).is_none(),
+                        "a stream must be opened only once"
+                    );
                 }
                 Change::Readable(id) => self.read(id, me, fx),
                 Change::Writable(id) => {
