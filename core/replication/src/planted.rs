@@ -49,6 +49,7 @@ quorate_machine::bugs! {
     pages_are_never_scrubbed in replication: "a corrupt page stays until the replica is reopened"
     changes_are_queued_twice in replication: "a change that is not acknowledged in time is sent again, although it may still be on its way"
     snapshot_drops_the_last_commit in replication: "a snapshot of the log supersedes the last commit, which a power failure then undoes in the file"
+    unreadable_file_counts_as_missing in replication: "a replica takes a file that it cannot examine for a missing one"
 }
 
 quorate_machine::retired_bugs! {

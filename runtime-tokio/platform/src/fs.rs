@@ -116,6 +116,25 @@ pub fn create_new(path: impl AsRef<Path>) -> io::Result<File> {
     open_no_follow(File::options().read(true).write(true).create_new(true).mode(0o600), path)
 }
 
+/// Returns a file's metadata, or `None` if there is no such file. Unlike [`Path::exists`], it fails
+/// for a file that cannot be examined. The error names the file.
+pub fn lookup(path: impl AsRef<Path>) -> io::Result<Option<Metadata>> {
+    use io::ErrorKind::{NotADirectory, NotFound};
+    match metadata(&path) {
+        Ok(found) => Ok(Some(found)),
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(None),
+        Err(error) => {
+            let message = format!("cannot examine {}: {error}", path.as_ref().display());
+            Err(io::Error::new(error.kind(), message))
+        }
+    }
+}
+
+/// Returns whether a file exists and is not empty. It fails like [`lookup`].
+pub fn has_contents(path: impl AsRef<Path>) -> io::Result<bool> {
+    Ok(lookup(path)?.is_some_and(|file| file.len() > 0))
+}
+
 /// Returns the contents of a file.
 pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();

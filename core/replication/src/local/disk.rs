@@ -158,6 +158,45 @@ impl From<FileError> for String {
     }
 }
 
+/// A question that [`Disk::probe`] answers from the metadata of files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Probe {
+    /// See [`Disk::has`].
+    State(StateFile),
+    /// See [`Disk::has_log`].
+    Log,
+    /// See [`Disk::exists`].
+    Database,
+    /// See [`Disk::has_wal`].
+    Wal,
+    /// See [`Disk::has_sentinel`].
+    Sentinel,
+    /// See [`Disk::was_written_after_close`].
+    WriteAfterClose,
+}
+
+impl From<StateFile> for Probe {
+    fn from(file: StateFile) -> Probe {
+        Probe::State(file)
+    }
+}
+
+impl Probe {
+    /// Answers with the disk's method that cannot report an error.
+    #[doc(hidden)]
+    pub fn assume(self, disk: &(impl Disk + ?Sized)) -> bool {
+        match self {
+            Probe::State(file) => disk.has(file),
+            Probe::Log => disk.has_log(),
+            Probe::Database => disk.exists(),
+            Probe::Wal => disk.has_wal(),
+            Probe::Sentinel => disk.has_sentinel(),
+            Probe::WriteAfterClose => disk.was_written_after_close(),
+        }
+    }
+}
+
 /// Selects the commits that [`Disk::capture`] includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reach {
@@ -175,6 +214,12 @@ pub enum Reach {
 pub trait Disk {
     /// The name of another database file: a quarantined one, or one prepared for a restore.
     type Name;
+
+    /// Answers a question, or fails if a file cannot be examined. Decisions use this method, because
+    /// those that return a plain `bool` take such a file for a missing one.
+    fn probe(&self, probe: Probe) -> Result<bool, FileError> {
+        Ok(probe.assume(self))
+    }
 
     /// Reads a state file. Returns `None` if it is missing. A damaged one counts as missing, or as
     /// the token zero.
@@ -295,6 +340,20 @@ pub trait Disk {
     fn replace(&mut self, new: &Self::Name) -> Result<Option<Self::Name>, String>;
     /// Deletes the oldest quarantined files beyond the limit.
     fn prune_quarantined(&mut self);
+}
+
+/// See [`Disk::probe`].
+pub(super) fn has(disk: &impl Disk, what: impl Into<Probe>) -> Result<bool, String> {
+    bug!(unreadable_file_counts_as_missing => return Ok(disk.probe(what.into()) == Ok(true)));
+    Ok(disk.probe(what.into())?)
+}
+
+/// Returns the fingerprint of the file at the database's path, unless it is missing or damaged.
+pub(super) fn identify(disk: &impl Disk) -> Result<Option<Fingerprint>, String> {
+    match disk.fingerprint() {
+        Err(FileError { kind: FileErrorKind::Missing | FileErrorKind::Damaged, .. }) => Ok(None),
+        found => Ok(Some(found?)),
+    }
 }
 
 /// Fails if another process has changed the open replica. Must precede each write, which would hide

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use quorate_machine::{NodeId, Time};
 
-use super::disk::{AppliedMark, Disk, State, StateFile, check_untouched, touched};
+use super::disk::{AppliedMark, Disk, Probe, State, StateFile, check_untouched, has, touched};
 use super::log::ReplicaLog;
 use super::machine::{ReplicaCommand, ReplicaMachine};
 use super::offline;
@@ -177,7 +177,11 @@ impl ReplicaFile {
             me,
             copies,
             mode: FileMode::Nothing,
-            status: FileStatus { edited: disk.has(StateFile::Offline), ..FileStatus::default() },
+            // `open` asks again, and fails if the answer is still unknown.
+            status: FileStatus {
+                edited: has(disk, StateFile::Offline) != Ok(false),
+                ..FileStatus::default()
+            },
             own: VecDeque::new(),
             applied: 0,
             durable: 0,
@@ -237,6 +241,8 @@ impl ReplicaFile {
         mark: Option<AppliedMark>,
         redo: impl Iterator<Item = (u64, Record)>,
     ) -> FileResult {
+        let edited = has(host.disk(), StateFile::Offline)?;
+        self.update(host, |status| status.edited = edited);
         if let Some(mark) = mark {
             match self.open_replica(host, mark, redo) {
                 Err(why) if host.disk().has_found_damage() => {
@@ -259,7 +265,7 @@ impl ReplicaFile {
         redo: impl Iterator<Item = (u64, Record)>,
     ) -> FileResult {
         // Opening a missing database would create an empty file.
-        if mark.page_size > 0 && !host.disk().exists() {
+        if mark.page_size > 0 && !has(host.disk(), Probe::Database)? {
             return Err(origin::mark_lost(host)?);
         }
         host.disk().open(mark.page_size)?;

@@ -25,8 +25,8 @@ mod state;
 mod status;
 
 pub use disk::{
-    AppliedMark, Closed, Disk, FileError, FileErrorKind, Fingerprint, OfflineChange, Reach, State,
-    StateFile,
+    AppliedMark, Closed, Disk, FileError, FileErrorKind, Fingerprint, OfflineChange, Probe, Reach,
+    State, StateFile,
 };
 pub use file::{FileMode, Host, MAX_BLOCKING_VERIFY_BYTES, Notice, ReplicaFile};
 pub use lag::Lag;

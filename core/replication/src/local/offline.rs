@@ -17,7 +17,8 @@
 use alloc::string::String;
 
 use super::disk::{
-    AppliedMark, Closed, Disk, FileErrorKind, Fingerprint, OfflineChange, State, StateFile,
+    AppliedMark, Closed, Disk, FileErrorKind, Fingerprint, OfflineChange, Probe, State, StateFile,
+    has, identify,
 };
 
 fn may_descend(now: &Fingerprint, earlier: &Fingerprint) -> bool {
@@ -27,8 +28,12 @@ fn may_descend(now: &Fingerprint, earlier: &Fingerprint) -> bool {
 
 /// Returns whether something other than SQLite has written to the file since `earlier`. `cp -p` sets
 /// the modification time back.
-fn was_overwritten(disk: &impl Disk, now: &Fingerprint, earlier: &Fingerprint) -> bool {
-    now != earlier && (now.version.1 < earlier.version.1 || disk.was_written_after_close())
+fn was_overwritten(
+    disk: &impl Disk,
+    now: &Fingerprint,
+    earlier: &Fingerprint,
+) -> Result<bool, String> {
+    Ok(now != earlier && (now.version.1 < earlier.version.1 || has(disk, Probe::WriteAfterClose)?))
 }
 
 /// SQLite also writes to a file that was emptied, and the result passes for a migration. Only its size
@@ -55,12 +60,11 @@ pub fn record_closed(
 }
 
 /// Returns whether the file cannot be the one that was last given to a program, or found edited.
-pub(super) fn is_another_file(disk: &impl Disk) -> bool {
-    let Ok(Some(State::Lent(attached))) = disk.read(StateFile::Lent) else { return false };
-    disk.fingerprint().is_ok_and(|now| {
-        !may_descend(&now, &attached)
-            || disk.has(StateFile::Offline) && was_overwritten(disk, &now, &attached)
-    })
+pub(super) fn is_another_file(disk: &impl Disk) -> Result<bool, String> {
+    let Some(State::Lent(attached)) = disk.read(StateFile::Lent)? else { return Ok(false) };
+    let Some(now) = identify(disk)? else { return Ok(false) };
+    Ok(!may_descend(&now, &attached)
+        || has(disk, StateFile::Offline)? && was_overwritten(disk, &now, &attached)?)
 }
 
 /// Records that the application was stopped while a process still had the database open, so that
@@ -70,8 +74,8 @@ pub(super) fn is_another_file(disk: &impl Disk) -> bool {
 ///
 /// Fails if a state file cannot be read or written.
 pub fn note_still_in_use(disk: &mut impl Disk) -> Result<(), String> {
-    let is_the_programs = AppliedMark::read(disk)?.is_none() && disk.exists();
-    if is_the_programs && !disk.has(StateFile::Offline) && !disk.has(StateFile::Reset) {
+    let is_the_programs = AppliedMark::read(disk)?.is_none() && has(disk, Probe::Database)?;
+    if is_the_programs && !has(disk, StateFile::Offline)? && !has(disk, StateFile::Reset)? {
         disk.write(State::Offline(OfflineChange::Edited { base: None }))?;
     }
     Ok(())
@@ -85,19 +89,17 @@ pub fn note_still_in_use(disk: &mut impl Disk) -> Result<(), String> {
 /// Fails if the database cannot be read, or a state file cannot be read or written.
 pub fn inspect(disk: &mut impl Disk) -> Result<(), String> {
     let Some(State::Closed(closed)) = disk.read(StateFile::Closed)? else { return Ok(()) };
-    let was_opened = !disk.has_sentinel();
-    let now = match disk.fingerprint() {
-        Err(error) if matches!(error.kind, FileErrorKind::Missing | FileErrorKind::Damaged) => None,
-        now => Some(now?),
-    };
+    let was_opened = !has(disk, Probe::Sentinel)?;
+    let has_wal = has(disk, Probe::Wal)?;
+    let now = identify(disk)?;
     bug!(offline_edit_is_discarded => let now = None);
     // A file that was moved to another disk has a new identity. Its checksum shows later that
     // nothing has changed.
-    match now.filter(|now| *now != closed.file || disk.has_wal()) {
+    match now.filter(|now| *now != closed.file || has_wal) {
         Some(now)
             if was_opened
                 && may_descend(&now, &closed.file)
-                && !was_overwritten(disk, &now, &closed.file)
+                && !was_overwritten(disk, &now, &closed.file)?
                 && !has_collapsed(&now, &closed.file)
                 && (closed.stopped || closed.primary) =>
         {
@@ -117,7 +119,8 @@ pub fn inspect(disk: &mut impl Disk) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the checksum that a closed file must have, unless SQLite may have written to it.
+/// Returns the checksum that a closed file must have, unless SQLite may have written to it, or
+/// that cannot be determined.
 #[doc(hidden)]
 pub fn expected_checksum(disk: &impl Disk) -> Option<u64> {
     let Ok(Some(State::Closed(closed))) = disk.read(StateFile::Closed) else { return None };
@@ -125,10 +128,10 @@ pub fn expected_checksum(disk: &impl Disk) -> Option<u64> {
     let is_unedited = match disk.fingerprint() {
         Ok(now) => {
             let lacks_commits = now == closed.file
-                || disk.has_sentinel()
+                || has(disk, Probe::Sentinel).ok()?
                 || !may_descend(&now, &closed.file)
-                || was_overwritten(disk, &now, &closed.file);
-            lacks_commits && !disk.has_wal() || had_pages && now.version.0 == 0
+                || was_overwritten(disk, &now, &closed.file).ok()?;
+            lacks_commits && !has(disk, Probe::Wal).ok()? || had_pages && now.version.0 == 0
         }
         Err(error) => had_pages && error.kind == FileErrorKind::Missing,
     };

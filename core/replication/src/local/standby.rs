@@ -4,7 +4,9 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::disk::{AppliedMark, Disk, FileErrorKind, State, StateFile, check_untouched};
+use super::disk::{
+    AppliedMark, Disk, FileErrorKind, Probe, State, StateFile, check_untouched, has,
+};
 use super::file::{quarantine_if_diverged, write_pages};
 use crate::{Position, Record};
 
@@ -14,6 +16,10 @@ use crate::{Position, Record};
 pub trait StandbyDisk: Disk {
     /// Returns whether the standby replica's directory exists.
     fn is_standby(&self) -> bool;
+    /// Like [`is_standby`](Self::is_standby), but fails if the directory cannot be examined.
+    fn probe_standby(&self) -> Result<bool, String> {
+        Ok(self.is_standby())
+    }
     /// Durably creates the standby replica's directory, unless it exists.
     fn mark_standby(&mut self) -> Result<(), String>;
     /// Durably removes the standby replica's directory.
@@ -45,14 +51,15 @@ impl StandbyFile {
     /// Fails if the file is in use, or cannot be read or written.
     pub fn open(disk: &mut impl StandbyDisk) -> Result<StandbyFile, String> {
         // A marked file's log was replayed before, and may be partly removed.
-        if !disk.is_standby() {
+        if !disk.probe_standby()? {
             disk.replay_own_replica()?;
         }
         // Mark first, so that a partly removed directory is never opened as a replica.
         disk.mark_standby()?;
         // Its log will no longer describe the file.
         disk.discard_own_replica()?;
-        let mark = AppliedMark::read(disk)?.filter(|_| disk.exists());
+        let exists = has(disk, Probe::Database)?;
+        let mark = AppliedMark::read(disk)?.filter(|_| exists);
         let is_open = mark.map_or(Ok(false), |mark| open_or_quarantine(disk, mark.page_size))?;
         let Some(mark) = mark.filter(|_| is_open) else {
             let is_own = take_or_quarantine(disk)?;
@@ -87,7 +94,7 @@ impl StandbyFile {
     pub fn release(open: Option<StandbyFile>, disk: &mut impl StandbyDisk) -> Result<(), String> {
         let is_complete = open.is_some_and(|file| file.inspect(disk, true).is_ok());
         disk.release();
-        if !disk.is_standby() {
+        if !disk.probe_standby()? {
             return Ok(());
         }
         if !is_complete {
@@ -198,9 +205,13 @@ pub fn replay_log(
 ) -> Result<(), String> {
     // Without the mark, a program wrote last, and its file has every acknowledged commit.
     let Some(mark) = AppliedMark::read(disk)? else { return Ok(()) };
-    let is_missing = mark.page_size > 0 && !disk.exists();
+    let is_missing = mark.page_size > 0 && !has(disk, Probe::Database)?;
     // The log does not describe a lost file, or one to which SQLite has written since.
-    if is_missing || disk.has(StateFile::Reset) || disk.has(StateFile::Closed) || disk.has_wal() {
+    if is_missing
+        || has(disk, StateFile::Reset)?
+        || has(disk, StateFile::Closed)?
+        || has(disk, Probe::Wal)?
+    {
         return Ok(());
     }
     let is_pending = |(position, record): &(u64, Record)| {

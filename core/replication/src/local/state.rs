@@ -3,7 +3,7 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 
-use super::disk::{AppliedMark, Disk, OfflineChange, State, StateFile};
+use super::disk::{AppliedMark, Disk, OfflineChange, Probe, State, StateFile, has, identify};
 use super::log::ReplicaLog;
 use super::machine::ReplicaMachine;
 use super::offline;
@@ -44,7 +44,7 @@ pub(super) fn reset(disk: &mut impl Disk, promised: u64, reset: Reset) -> Result
 /// Performs a pending [`reset`]. Returns the lowest fencing token that the replica accepts, if it
 /// has ever been reset.
 fn finish_reset(disk: &mut impl Disk) -> Result<Option<u64>, String> {
-    if disk.has(StateFile::Reset) {
+    if has(disk, StateFile::Reset)? {
         disk.discard_log(&SURVIVE_RESET)?;
     }
     let Some(State::Promised(token)) = disk.read(StateFile::Promised)? else { return Ok(None) };
@@ -66,7 +66,7 @@ pub(super) fn history_before_loss(disk: &impl Disk) -> Result<Option<History>, S
 /// Fails if a state file cannot be read or written.
 pub fn distrust_if_new(disk: &mut impl Disk) -> Result<(), String> {
     bug!(wiped_replica_trusts_its_file => return Ok(()));
-    if disk.has_log() || disk.has(StateFile::Reset) {
+    if has(disk, Probe::Log)? || has(disk, StateFile::Reset)? {
         return Ok(());
     }
     let promised = finish_reset(disk)?.unwrap_or(0);
@@ -81,7 +81,7 @@ pub fn distrust_if_new(disk: &mut impl Disk) -> Result<(), String> {
 /// Fails if a state file cannot be read or written.
 pub fn discard_damaged_log(disk: &mut impl Disk) -> Result<(), String> {
     bug!(damaged_log_is_never_rebuilt => return Err("the log is damaged".into()));
-    if disk.has(StateFile::Reset) {
+    if has(disk, StateFile::Reset)? {
         return Ok(());
     }
     let promised = finish_reset(disk)?.unwrap_or(0);
@@ -92,9 +92,9 @@ pub fn discard_damaged_log(disk: &mut impl Disk) -> Result<(), String> {
 /// that there, so it is damaged, and is not used even if there is no other.
 fn is_damaged(disk: &impl Disk) -> Result<bool, String> {
     let Some(State::Lent(lent)) = disk.read(StateFile::Lent)? else { return Ok(false) };
-    Ok(disk.has(StateFile::BeforeLoss)
+    Ok(has(disk, StateFile::BeforeLoss)?
         && disk.read(StateFile::Offline)? != Some(State::Offline(OfflineChange::Replaced))
-        && disk.fingerprint().is_ok_and(|now| now.identity == lent.identity))
+        && identify(disk)?.is_some_and(|now| now.identity == lent.identity))
 }
 
 /// Records that the file differs from the log for another reason than damage.

@@ -149,7 +149,7 @@ impl PartialFile {
                 target.display()
             ))
         };
-        if target.metadata().is_ok_and(|found| found.len() > 0)
+        if has_contents(&target).map_err(unreadable)?
             && !File::open(&target).and_then(|it| has_magic(&it)).map_err(unreadable)?
         {
             return Err(Error::Refused(format!(
@@ -184,7 +184,7 @@ impl PartialFile {
 
     /// Renames the file into place, and returns its path. An incomplete backup does not replace an earlier one.
     pub(crate) fn publish(mut self, complete: bool) -> Result<PathBuf, Error> {
-        let replaces = self.target.metadata().is_ok_and(|found| found.len() > 0);
+        let replaces = has_contents(&self.target).map_err(Error::at(&self.target))?;
         let target = match replaces && !complete {
             true => with_suffix(&self.target, ".incomplete"),
             false => self.target.clone(),
@@ -205,6 +205,11 @@ impl Drop for PartialFile {
             let _ = fs::remove_file(partial);
         }
     }
+}
+
+/// Returns whether a file exists and is not empty. One that cannot be examined is an error.
+fn has_contents(path: &Path) -> io::Result<bool> {
+    Ok(path.try_exists()? && path.metadata()?.len() > 0)
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

@@ -153,8 +153,8 @@ impl Attached {
 
     /// Recreates a deleted WAL from our open descriptor, unless a connection has started a new one.
     fn restore_wal(&self) -> io::Result<()> {
-        let Some(Opened { file, .. }) = self.log.as_ref().filter(|_| !self.log_path.exists())
-        else {
+        let is_deleted = fs::lookup(&self.log_path)?.is_none();
+        let Some(Opened { file, .. }) = self.log.as_ref().filter(|_| is_deleted) else {
             return Ok(());
         };
         let temporary = with_suffix(&self.log_path, ".tmp");

@@ -45,7 +45,7 @@ fn copy(from: &Path, to: &Path) -> Result<(), Error> {
     if locks::is_held(&file, &locks::ALL).doing("inspect", from)? {
         return Err(Error::Locked { path: from.to_owned(), what: "a program has it open" });
     }
-    if fs::metadata(with_suffix(&real, "-journal")).is_ok_and(|journal| journal.len() > 0) {
+    if fs::has_contents(with_suffix(&real, "-journal")).doing("inspect", from)? {
         return Err(damaged("its -journal file shows an unfinished transaction"));
     }
     let copy = put(&file, to).doing("write", to)?;

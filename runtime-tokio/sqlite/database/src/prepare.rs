@@ -22,7 +22,7 @@ const VALID_FOR: usize = 92;
 
 /// Creates a database without tables in WAL mode, unless the file exists and is not empty.
 pub fn create_empty(path: &Path) -> Result<(), Error> {
-    if fs::metadata(sidecar(path, "-wal")).is_ok_and(|wal| wal.len() > 0) {
+    if fs::has_contents(sidecar(path, "-wal")).doing("create", path)? {
         let what = "only its -wal file is left".to_owned();
         return Err(Error::Damaged { path: path.to_owned(), what });
     }

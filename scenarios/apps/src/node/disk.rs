@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use quorate_core::replication::Record;
-use quorate_core::replication::local::{FileError, FileErrorKind, State, StateFile};
+use quorate_core::replication::local::{FileError, FileErrorKind, Probe, State, StateFile};
 use quorate_sim::Rng;
 
 pub(crate) mod pages;
@@ -21,6 +21,22 @@ pub(crate) use storage::{DiskRecord, Owner};
 const PATH: &str = "main.db";
 /// The index of the last step in which a large file is verified.
 pub(crate) const LAST_PART: u64 = 8;
+
+/// The questions about files that an I/O error can leave unanswered. `None` asks for the standby's directory.
+const PROBES: [Option<Probe>; 10] = [
+    None,
+    Some(Probe::Log),
+    Some(Probe::Database),
+    Some(Probe::Wal),
+    Some(Probe::Sentinel),
+    Some(Probe::WriteAfterClose),
+    Some(Probe::State(StateFile::Reset)),
+    Some(Probe::State(StateFile::Closed)),
+    Some(Probe::State(StateFile::Offline)),
+    Some(Probe::State(StateFile::Lent)),
+];
+/// Number of operations after the last error for which one of them still fails.
+const PROBE_OUTLASTS: u8 = 6;
 
 /// Something that an operator or a faulty disk does to the files.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -49,7 +65,8 @@ pub(crate) enum FileFault {
     Unmount,
     /// Puts a hidden file back, unless there is another one.
     Mount,
-    /// After `skipped` more operations, `count` of them fail, as on a full or flaky disk.
+    /// After `skipped` more operations, `count` of them fail, as on a full or flaky disk. One of
+    /// [`PROBES`] may fail for longer.
     Errors {
         skipped: u8,
         count: u8,
@@ -100,6 +117,8 @@ pub(crate) struct SimulatedDisk {
     medium: Medium,
     /// The numbers of the operations that fail, where the next one is 0.
     errors: Range<u8>,
+    /// The index of the probe that fails, and for how many more operations.
+    failing_probe: (usize, u8),
     has_found_damage: bool,
     /// The checksums of the file that was followed last.
     released: Option<Sums>,
@@ -122,6 +141,7 @@ impl SimulatedDisk {
             program: None,
             medium,
             errors: 0..0,
+            failing_probe: (0, 0),
             has_found_damage: false,
             released: None,
         }
@@ -131,7 +151,16 @@ impl SimulatedDisk {
     pub(crate) fn io(&mut self) -> Result<(), FileError> {
         let result = self.check_working();
         self.errors = self.errors.start.saturating_sub(1)..self.errors.end.saturating_sub(1);
+        self.failing_probe.1 = self.failing_probe.1.saturating_sub(1);
         result
+    }
+
+    fn check_probe(&self, probe: Option<Probe>) -> Result<(), FileError> {
+        let (index, left) = self.failing_probe;
+        match left > 0 && PROBES.get(index) == Some(&probe) {
+            true => Err(error(FileErrorKind::Io, "has an I/O error")),
+            false => self.check_working(),
+        }
     }
 
     fn check_working(&self) -> Result<(), FileError> {
@@ -346,6 +375,8 @@ impl SimulatedDisk {
             (FileFault::WriteByHand(row), _) => self.write_by_hand(row),
             (FileFault::Errors { skipped, count }, _) => {
                 self.errors = skipped..skipped.saturating_add(count);
+                let lasts = if count == 0 { 0 } else { self.errors.end + PROBE_OUTLASTS };
+                self.failing_probe = (self.rng.below(PROBES.len() as u64 + 2) as usize, lasts);
             }
             (FileFault::DamageLog, _) => self.sync(DiskRecord::DamageLog),
             (FileFault::RevertLog, _) => self.sync(DiskRecord::RevertLog),

@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::{FileMode, FileResult, Host, ReplicaFile, report_quarantined};
 use crate::local::disk::{
-    AppliedMark, Disk, FileError, FileErrorKind, OfflineChange, State, StateFile,
+    AppliedMark, Disk, FileError, FileErrorKind, OfflineChange, Probe, State, StateFile, has,
 };
 use crate::local::machine::ReplicaCommand;
 use crate::local::offline;
@@ -33,11 +33,11 @@ use crate::{ChangeId, Command, History, Position, Record};
 pub(super) fn mark_lost(host: &mut impl Host) -> FileResult<String> {
     reset(host, Reset::Lost)?;
     let path = host.disk().path();
-    let message = match host.disk().exists() {
-        true => format!(
+    let message = match has(host.disk(), Probe::Database) {
+        Ok(false) => format!("{path} does not exist"),
+        _ => format!(
             "{path} was changed from outside or is damaged, and is compared with the other replicas"
         ),
-        false => format!("{path} does not exist"),
     };
     host.on_damage(&message);
     Ok(message)
@@ -210,7 +210,7 @@ impl ReplicaFile {
         bug!(file_replaced_after_a_crash_is_trusted => return Ok(true));
         let (lost, last) = host.query(|it, log| (it.copy.is_lost(), log.known.back().copied()))?;
         let disk = host.disk();
-        let is_another = offline::is_another_file(disk);
+        let is_another = offline::is_another_file(disk)?;
         if let Some(State::Offline(OfflineChange::Edited { base })) =
             disk.read(StateFile::Offline)?
             && !is_another
@@ -220,7 +220,7 @@ impl ReplicaFile {
         }
         // A program whose commits wait for nothing may have made any number of unknown ones, but
         // only to the file that it was given. They are worth the risk only if no replica kept up.
-        let knows = is_another || !disk.has(StateFile::Unsynced);
+        let knows = is_another || !has(disk, StateFile::Unsynced)?;
         bug!(single_copy_trusts_any_file => let knows = knows && self.copies > 1);
         match last {
             Some(last) if knows && !lost => continues_log(disk, last),
@@ -344,7 +344,7 @@ impl ReplicaFile {
                 return Err(mark_lost(host)?);
             }
             if checksum != change_id.position.checksum {
-                if (self.status.edited || host.disk().has(StateFile::Unsynced)) && !lost {
+                if (self.status.edited || has(host.disk(), StateFile::Unsynced)?) && !lost {
                     check_structure(host)?;
                 }
                 let position = Position { txid: change_id.position.txid + 1, checksum };

@@ -5,7 +5,9 @@ use alloc::string::String;
 
 use super::origin::{lose_if_damaged, mark_lost};
 use super::{FileMode, FileResult, Host, Notice, ReplicaFile};
-use crate::local::disk::{AppliedMark, Disk, FileError, FileErrorKind, Reach, State, StateFile};
+use crate::local::disk::{
+    AppliedMark, Disk, FileError, FileErrorKind, Reach, State, StateFile, has,
+};
 use crate::local::machine::ReplicaCommand;
 use crate::{ChangeId, Command};
 
@@ -105,7 +107,7 @@ impl ReplicaFile {
             && host.query(move |it, _| it.copy.has_only_copy_of(earlier))?;
         bug!(manual_write_hides_later_damage => let is_needed = self.warned || self.status.unsynced_commits);
         let disk = host.disk();
-        match (is_needed, disk.has(StateFile::Unsynced)) {
+        match (is_needed, has(disk, StateFile::Unsynced)?) {
             (true, false) => disk.write(State::Unsynced),
             (false, true) => disk.remove(StateFile::Unsynced).and_then(|()| disk.sync_directory()),
             _ => Ok(()),

@@ -5,7 +5,7 @@ use alloc::format;
 
 use super::origin::lose_if_damaged;
 use super::{FileMode, FileResult, Host, ReplicaFile};
-use crate::local::disk::{Disk, check_untouched};
+use crate::local::disk::{Disk, Probe, check_untouched, has};
 
 /// Maximum size of a database that is verified before its program starts, in bytes. Reading a larger
 /// one would make a switchover's duration depend on its size.
@@ -56,7 +56,7 @@ impl ReplicaFile {
 
     /// Moves a WAL away from a replica, which has none of its own. SQLite would apply it to the file.
     pub(super) fn reject_stray_wal(&self, host: &mut impl Host) -> FileResult {
-        if self.mode != FileMode::Copy || self.status.edited || !host.disk().has_wal() {
+        if self.mode != FileMode::Copy || self.status.edited || !has(host.disk(), Probe::Wal)? {
             return Ok(());
         }
         host.disk().move_wal()?;

@@ -104,7 +104,7 @@ impl BackgroundTasks<'_> {
         if path.parent().is_some_and(|directory| !directory.exists()) {
             return Err("its directory does not exist either".to_owned());
         }
-        if quorate_platform::fs::metadata(&path).is_ok_and(|file| file.len() > 0) {
+        if quorate_platform::fs::has_contents(&path).map_err(error_text)? {
             return Ok(());
         }
         blocking(move || match files {

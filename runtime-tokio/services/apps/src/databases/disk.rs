@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::{
-    Disk, FileError, FileErrorKind, Fingerprint, Reach, State, StateFile,
+    Disk, FileError, FileErrorKind, Fingerprint, Probe, Reach, State, StateFile,
 };
 use quorate_database::{
     Capture, Captured, Error, Gathered, Pages, Replica, checksum_after, evict_part, find_corruption,
@@ -61,12 +61,15 @@ fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
     };
     let counter = |at| {
         let mut bytes = [0; 4];
-        file.read_exact_at(&mut bytes, at).map_or(0, |()| u32::from_be_bytes(bytes))
+        match file.read_exact_at(&mut bytes, at) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(0),
+            read => read.map(|()| u32::from_be_bytes(bytes)),
+        }
     };
     Ok(Fingerprint {
         identity: (metadata.ino(), nanos(metadata.created())),
         version: (metadata.len(), nanos(metadata.modified())),
-        counters: COUNTERS.map(counter),
+        counters: [counter(COUNTERS[0])?, counter(COUNTERS[1])?],
     })
 }
 
@@ -190,6 +193,23 @@ impl DatabaseDisk {
         Ok(header.last)
     }
 
+    fn look_up(&self, probe: Probe) -> io::Result<bool> {
+        let modified = |path: &Path| fs::lookup(path)?.map(|it| it.modified()).transpose();
+        Ok(match probe {
+            Probe::State(file) => fs::lookup(mark::path(&self.folder, file))?.is_some(),
+            Probe::Log => fs::has_contents(self.folder.join(FILE_NAME))?,
+            Probe::Database => fs::lookup(&self.path)?.is_some(),
+            Probe::Wal => fs::has_contents(self.beside("-wal"))?,
+            Probe::Sentinel => fs::lookup(self.beside("-shm"))?.is_some_and(|it| it.len() == 0),
+            Probe::WriteAfterClose => {
+                let directory = self.path.parent().unwrap_or(&self.path);
+                fs::lookup(self.beside("-wal"))?.is_none()
+                    && modified(&self.path)? > modified(directory)?
+            }
+            other => return Err(io::Error::other(format!("{other:?} is not supported"))),
+        })
+    }
+
     fn beside(&self, suffix: &str) -> PathBuf {
         quarantine::with_suffix(&self.path, suffix)
     }
@@ -213,12 +233,17 @@ impl DatabaseDisk {
 impl Disk for DatabaseDisk {
     type Name = PathBuf;
 
+    fn probe(&self, probe: Probe) -> Result<bool, FileError> {
+        let failed = |error| FileError { kind: FileErrorKind::Io, message: error_text(error) };
+        self.look_up(probe).map_err(failed)
+    }
+
     fn read(&self, file: StateFile) -> Result<Option<State>, String> {
         mark::read(&self.folder, file).map_err(error_text)
     }
 
     fn has(&self, file: StateFile) -> bool {
-        mark::path(&self.folder, file).exists()
+        self.probe(file.into()) == Ok(true)
     }
 
     fn write(&mut self, state: State) -> Result<(), String> {
@@ -237,7 +262,7 @@ impl Disk for DatabaseDisk {
     }
 
     fn has_log(&self) -> bool {
-        fs::metadata(self.folder.join(FILE_NAME)).is_ok_and(|log| log.len() > 0)
+        self.probe(Probe::Log) == Ok(true)
     }
 
     fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), String> {
@@ -250,7 +275,7 @@ impl Disk for DatabaseDisk {
     }
 
     fn exists(&self) -> bool {
-        self.path.exists()
+        self.probe(Probe::Database) == Ok(true)
     }
 
     fn fingerprint(&self) -> Result<Fingerprint, FileError> {
@@ -262,7 +287,7 @@ impl Disk for DatabaseDisk {
     }
 
     fn has_wal(&self) -> bool {
-        fs::metadata(self.beside("-wal")).is_ok_and(|wal| wal.len() > 0)
+        self.probe(Probe::Wal) == Ok(true)
     }
 
     fn move_wal(&mut self) -> Result<(), String> {
@@ -283,13 +308,11 @@ impl Disk for DatabaseDisk {
     }
 
     fn has_sentinel(&self) -> bool {
-        fs::metadata(self.beside("-shm")).is_ok_and(|index| index.len() == 0)
+        self.probe(Probe::Sentinel) == Ok(true)
     }
 
     fn was_written_after_close(&self) -> bool {
-        let modified = |path: &Path| fs::metadata(path).and_then(|it| it.modified()).ok();
-        !self.beside("-wal").exists()
-            && modified(&self.path) > self.path.parent().and_then(modified)
+        self.probe(Probe::WriteAfterClose) == Ok(true)
     }
 
     fn remove_sentinel(&mut self) -> Result<(), String> {
@@ -459,7 +482,7 @@ impl Disk for DatabaseDisk {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use quorate_core::replication::local::{
-        OfflineChange as Change, expected_checksum, inspect, record_closed,
+        OfflineChange as Change, distrust_if_new, expected_checksum, inspect, record_closed,
     };
 
     use super::*;
@@ -490,6 +513,29 @@ mod tests {
         record_closed(disk, 7, (true, true)).unwrap();
         fs::write(&path, [6; 200]).unwrap();
         assert_eq!(expected_checksum(disk), Some(7));
+    }
+
+    /// A link to itself cannot be examined, even by root.
+    #[test]
+    fn a_log_that_cannot_be_examined_is_not_discarded() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = &mut DatabaseDisk::new(folder.path(), &folder.path().join("main.db"));
+        std::os::unix::fs::symlink(FILE_NAME, folder.path().join(FILE_NAME)).unwrap();
+        let refusal = distrust_if_new(disk).unwrap_err();
+        assert!(refusal.contains("cannot examine") && refusal.contains(FILE_NAME), "{refusal}");
+        assert!(!disk.has(StateFile::Reset));
+    }
+
+    #[test]
+    fn a_database_that_cannot_be_examined_is_not_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, new) = (folder.path().join("main.db"), folder.path().join("new.db"));
+        std::os::unix::fs::symlink("main.db", &path).unwrap();
+        fs::write(&new, [5; 199]).unwrap();
+        let disk = &mut DatabaseDisk::new(folder.path(), &path);
+        assert!(disk.quarantine_existing().unwrap_err().contains("cannot examine"));
+        assert!(disk.replace(&new).unwrap_err().contains("cannot examine"));
+        assert!(path.is_symlink());
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use quorate_core::replication::Record;
-use quorate_core::replication::local::{Disk, StateFile};
+use quorate_core::replication::local::{Disk, Probe, StateFile};
 use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::{Storage, StorageError};
 use quorate_runtime_tokio::net::frame::decode;
@@ -14,9 +14,14 @@ use super::damage::is_damage;
 pub(super) const MISSING: &str = "it is missing or empty";
 
 /// Returns whether a replica that was in use has no log, and has not discarded it itself.
-pub(super) fn is_missing(disk: &impl Disk) -> bool {
-    let was_used = disk.has(StateFile::Applied) || disk.has(StateFile::Lent);
-    was_used && !disk.has_log() && !disk.has(StateFile::Reset)
+pub(super) fn is_missing(disk: &impl Disk) -> Result<bool, String> {
+    let was_used = disk.probe(StateFile::Applied.into())? || disk.probe(StateFile::Lent.into())?;
+    Ok(was_used && is_absent(disk)?)
+}
+
+/// Returns whether a replica has no log, and is not about to discard it.
+pub(super) fn is_absent(disk: &impl Disk) -> Result<bool, String> {
+    Ok(!disk.probe(Probe::Log)? && !disk.probe(StateFile::Reset.into())?)
 }
 
 /// Reads the whole log in `folder`, and describes its damage, if it has any. The error is a failure

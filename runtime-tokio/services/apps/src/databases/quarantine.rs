@@ -28,7 +28,7 @@ pub(crate) fn name(path: &Path, number: u64) -> PathBuf {
 /// Quarantines a file that is in the way of a new replica, because it was unreadable or has just
 /// appeared. Returns its new path.
 pub(crate) fn quarantine_existing(path: &Path) -> io::Result<Option<PathBuf>> {
-    if fs::metadata(path).map_or(0, |file| file.len()) == 0 {
+    if !fs::has_contents(path)? {
         return Ok(None);
     }
     let quarantined = name(path, quorate_runtime_tokio::host::wall().0);
@@ -44,13 +44,13 @@ pub(crate) fn quarantine_existing(path: &Path) -> io::Result<Option<PathBuf>> {
 /// together with its WAL, and its new path is returned.
 pub(crate) fn replace(path: &Path, new: &Path) -> io::Result<Option<PathBuf>> {
     let quarantined = name(path, quorate_runtime_tokio::host::wall().0);
-    let exists = fs::metadata(path).is_ok_and(|file| file.len() > 0);
+    let exists = fs::has_contents(path)?;
     if exists {
         // Use a hard link, so that a database exists at `path` at all times.
         fs::hard_link(path, &quarantined)?;
     }
     let (log, index) = (with_suffix(path, "-wal"), with_suffix(path, "-shm"));
-    if log.exists() {
+    if fs::lookup(&log)?.is_some() {
         fs::rename(
             &log,
             if exists {

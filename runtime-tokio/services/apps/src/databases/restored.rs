@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use quorate_core::apps::words::Name;
-use quorate_core::replication::local::{Disk, Fingerprint, StateFile};
+use quorate_core::replication::local::{Disk, Fingerprint, Probe, StateFile};
 use quorate_database::PartialChecksum;
 use quorate_platform::fs;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,8 @@ pub(super) fn record(spec: &DatabaseSpec) -> Result<(), String> {
 pub(super) fn at_rest(spec: &DatabaseSpec) -> Option<Fingerprint> {
     let disk = spec.disk();
     let is_closed = disk.has(StateFile::Closed) || is_pending(spec);
-    disk.fingerprint().ok().filter(|it| is_closed && it.version.0 > 0 && !disk.has_wal())
+    let has_no_wal = disk.probe(Probe::Wal) == Ok(false);
+    disk.fingerprint().ok().filter(|it| is_closed && it.version.0 > 0 && has_no_wal)
 }
 
 /// Records the checksum that a scrub has computed for `file`, unless that has changed meanwhile.
@@ -99,7 +100,7 @@ pub(super) fn expected_checksum(
 
 /// Fails if such a file is damaged. Must be called before the replica is opened.
 pub(super) fn verify(spec: &DatabaseSpec) -> Result<(), String> {
-    if !is_pending(spec) {
+    if fs::lookup(spec.folder.join(FILE)).map_err(error_text)?.is_none() {
         return Ok(());
     }
     if let Some((expected, what)) = expected_checksum(spec)?

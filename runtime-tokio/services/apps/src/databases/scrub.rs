@@ -7,7 +7,7 @@ use quorate_core::apps::record::{App, View};
 use quorate_core::apps::words::Id;
 use quorate_core::apps::zone::Zone;
 use quorate_core::replication::local::{
-    Disk, Fingerprint, MAX_BLOCKING_VERIFY_BYTES, StateFile, expected_checksum,
+    Disk, Fingerprint, MAX_BLOCKING_VERIFY_BYTES, Probe, expected_checksum,
 };
 use quorate_database::{Error, Folder, FolderCheck, PartialChecksum};
 use quorate_files::{StandbyCheck, Verified};
@@ -204,21 +204,21 @@ fn scrub_closed(
 
 fn scrub_closed_log(spec: &DatabaseSpec, is_relied_on: bool, damage: &DamageReporter) -> Progress {
     let disk = spec.disk();
-    if is_relied_on && !disk.has_log() && !disk.has(StateFile::Reset) {
+    if is_relied_on && log_check::is_absent(&disk)? {
         damage.found(&spec.folder.join(FILE_NAME), log_check::MISSING);
         return Ok((0, None));
     }
     let lock = fs::open(&spec.folder).map_err(error_text)?;
     lock.try_lock().map_err(error_text)?;
     // SQLite would have replaced the sentinel.
-    if disk.has_wal() && disk.has_sentinel() {
+    if disk.probe(Probe::Wal)? && disk.probe(Probe::Sentinel)? {
         let what = "a `-wal` file was put beside it. Do not open it: start the application first";
         damage.found(&spec.path, what);
     }
     // Opening a log would create it.
-    let found = match disk.has_log() {
+    let found = match disk.probe(Probe::Log)? {
         true => log_check::find_damage(&spec.folder).map_err(error_text)?,
-        false => log_check::is_missing(&disk).then(|| log_check::MISSING.to_owned()),
+        false => log_check::is_missing(&disk)?.then(|| log_check::MISSING.to_owned()),
     };
     if let Some(what) = found {
         damage.found(&spec.folder.join(FILE_NAME), &what);

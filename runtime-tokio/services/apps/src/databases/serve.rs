@@ -193,7 +193,7 @@ impl ReplicaTask {
         let spec = Arc::clone(&self.spec);
         let distrust = move || {
             restored::verify(&spec)?;
-            let is_missing = log_check::is_missing(&disk);
+            let is_missing = log_check::is_missing(&disk)?;
             local::distrust_if_new(&mut disk).map(|()| (disk, is_missing))
         };
         let (mut disk, is_missing) = blocking(distrust).await?;

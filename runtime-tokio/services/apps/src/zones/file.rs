@@ -13,7 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_core::apps::zone::standby::LocalFile;
-use quorate_core::replication::local::{Disk, StandbyDisk, StandbyFile, replay_log};
+use quorate_core::replication::local::{Disk, Probe, StandbyDisk, StandbyFile, replay_log};
 use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::Storage;
 use quorate_runtime_tokio::net::frame::decode;
@@ -60,7 +60,11 @@ pub(super) fn remove_folder(folder: &Path) -> Result<(), String> {
 
 impl StandbyDisk for DatabaseDisk {
     fn is_standby(&self) -> bool {
-        self.folder.is_dir()
+        self.probe_standby() == Ok(true)
+    }
+
+    fn probe_standby(&self) -> Result<bool, String> {
+        Ok(fs::lookup(&self.folder).map_err(error_text)?.is_some_and(|it| it.is_dir()))
     }
 
     fn mark_standby(&mut self) -> Result<(), String> {
@@ -75,7 +79,7 @@ impl StandbyDisk for DatabaseDisk {
 
     fn replay_own_replica(&mut self) -> Result<(), String> {
         let mut own = DatabaseDisk::new(&own_folder(self), &self.path);
-        if !own.has_log() || find_damage(&own.folder).map_err(error_text)?.is_some() {
+        if !own.probe(Probe::Log)? || find_damage(&own.folder).map_err(error_text)?.is_some() {
             return Ok(());
         }
         let storage = Storage::open(&own.folder).map_err(error_text)?;

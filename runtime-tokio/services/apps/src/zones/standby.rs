@@ -90,7 +90,10 @@ impl Standbys {
     /// Returns the applications whose databases are marked as standby replicas.
     pub(crate) fn marked(&self) -> BTreeSet<Name> {
         let folders = fs::read_dir(&self.folder).into_iter().flatten().flatten();
-        let standby = folders.filter(|folder| folder.path().join(DIR).is_dir());
+        // Releasing a replica that has no mark does no harm, unlike opening one that has.
+        let may_be_marked =
+            |path| fs::lookup(path).map_or(true, |it| it.is_some_and(|it| it.is_dir()));
+        let standby = folders.filter(|folder| may_be_marked(folder.path().join(DIR)));
         standby.filter_map(|folder| folder.file_name().to_str()?.parse().ok()).collect()
     }
 
@@ -291,7 +294,7 @@ impl Worker {
             let closed = self.disk(name, database);
             let open = files.remove(name).filter(|open| open.disk.path == closed.path);
             let (file, mut disk) = open.map_or((None, closed), |it| (Some(it.file), it.disk));
-            if disk.is_standby() {
+            if disk.probe_standby()? {
                 until_closed(&own_folder(&disk)).await?;
             }
             blocking(move || StandbyFile::release(file, &mut disk)).await?;

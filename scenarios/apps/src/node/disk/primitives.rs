@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::{
-    Disk, FileError, FileErrorKind, Fingerprint, MAX_BLOCKING_VERIFY_BYTES, Reach, StandbyDisk,
-    State, StateFile, replay_log,
+    Disk, FileError, FileErrorKind, Fingerprint, MAX_BLOCKING_VERIFY_BYTES, Probe, Reach,
+    StandbyDisk, State, StateFile, replay_log,
 };
 
 use super::pages::{PAGES, Pages, decode, encode, page_sum, total};
@@ -62,7 +62,12 @@ impl Disk for SimulatedDisk {
     /// Other files never change, so their contents can stand for them.
     type Name = Pages;
 
+    fn probe(&self, probe: Probe) -> Result<bool, FileError> {
+        self.check_probe(Some(probe)).map(|()| probe.assume(self))
+    }
+
     fn read(&self, file: StateFile) -> Result<Option<State>, String> {
+        self.check_probe(Some(file.into()))?;
         Ok(self.directory().states.get(&file).cloned())
     }
 
@@ -120,7 +125,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn fingerprint(&self) -> Result<Fingerprint, FileError> {
-        self.check_working()?;
+        self.check_probe(Some(Probe::Database))?;
         let (inode, modified) = self.file()?.stamp();
         Ok(Fingerprint { identity: (inode, 0), version: (0, modified), counters: [0; 2] })
     }
@@ -364,6 +369,11 @@ impl Disk for SimulatedDisk {
 impl StandbyDisk for SimulatedDisk {
     fn is_standby(&self) -> bool {
         self.storage.is_standby
+    }
+
+    fn probe_standby(&self) -> Result<bool, String> {
+        self.check_probe(None)?;
+        Ok(self.is_standby())
     }
 
     fn mark_standby(&mut self) -> Result<(), String> {
