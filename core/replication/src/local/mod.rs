@@ -32,7 +32,9 @@ pub use file::{FileMode, Host, MAX_BLOCKING_VERIFY_BYTES, Notice, ReplicaFile};
 pub use lag::Lag;
 pub use log::ReplicaLog;
 pub use machine::{MachineStatus, ReplicaCommand, ReplicaEvent, ReplicaMachine};
-pub use offline::{expected_checksum, inspect, note_still_in_use, record_closed};
+pub use offline::{
+    expected_checksum, inspect, note_still_in_use, note_stop_after_failure, record_closed,
+};
 pub use operation::{FileJob, Operation, Query, Step, Wait};
 pub use progress::{LeadOutcome, ReplicaProgress};
 pub use standby::{StandbyDisk, StandbyFile, replay_log};

@@ -16,10 +16,13 @@
 
 use alloc::string::String;
 
+use quorate_machine::NodeId;
+
 use super::disk::{
     AppliedMark, Closed, Disk, FileErrorKind, Fingerprint, OfflineChange, Probe, State, StateFile,
     has, identify,
 };
+use crate::Registered;
 
 fn may_descend(now: &Fingerprint, earlier: &Fingerprint) -> bool {
     let mut counters = now.counters.iter().zip(&earlier.counters);
@@ -63,8 +66,13 @@ pub fn record_closed(
 pub(super) fn is_another_file(disk: &impl Disk) -> Result<bool, String> {
     let Some(State::Lent(attached)) = disk.read(StateFile::Lent)? else { return Ok(false) };
     let Some(now) = identify(disk)? else { return Ok(false) };
-    Ok(!may_descend(&now, &attached)
-        || has(disk, StateFile::Offline)? && was_overwritten(disk, &now, &attached)?)
+    // The clock may have been set back under a program, so an earlier modification time proves
+    // nothing about its file.
+    let is_overwritten = match has(disk, StateFile::Offline)? {
+        true => was_overwritten(disk, &now, &attached)?,
+        false => now != attached && has(disk, Probe::WriteAfterClose)?,
+    };
+    Ok(is_overwritten || !may_descend(&now, &attached))
 }
 
 /// Records that the application was stopped while a process still had the database open, so that
@@ -79,6 +87,22 @@ pub fn note_still_in_use(disk: &mut impl Disk) -> Result<(), String> {
         disk.write(State::Offline(OfflineChange::Edited { base: None }))?;
     }
     Ok(())
+}
+
+/// Calls [`note_still_in_use`] for a replica that had failed when its application stopped, if this
+/// node may be the last primary. Any other file that counted as edited would block the next start.
+///
+/// # Errors
+///
+/// Fails if a state file cannot be read or written.
+#[doc(hidden)]
+pub fn note_stop_after_failure(
+    disk: &mut impl Disk,
+    me: NodeId,
+    registered: Option<&Registered>,
+) -> Result<(), String> {
+    let was_primary = |it: &Registered| it.in_sync.as_ref().is_some_and(|set| set.primary == me);
+    if registered.is_none_or(was_primary) { note_still_in_use(disk) } else { Ok(()) }
 }
 
 /// Compares the file with its state at close, and records the verdict. Must be called before the

@@ -46,6 +46,8 @@ const OPERATOR: u64 = 1 << 62;
 const PROMOTION_BITS: u32 = 32;
 /// Maximum number of times that timers fire in one step.
 const MAX_TICKS: usize = 16;
+/// The label of the applications in a node's durable report.
+pub(super) const APPLICATIONS: &str = "the applications";
 
 type Fx<'a> = &'a mut dyn Effects<Node>;
 
@@ -129,7 +131,7 @@ impl Node {
         let mut report = crate::server::durable_report(self.cluster());
         // The operator starts a stopped application, and may do so during the restart.
         if supervisor.view().apps().all(|(_, it)| !it.stopped) {
-            report.push(("the applications", format!("{:?}", apps.collect::<Vec<_>>())));
+            report.push((APPLICATIONS, format!("{:?}", apps.collect::<Vec<_>>())));
         }
         report
     }

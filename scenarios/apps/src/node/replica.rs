@@ -163,6 +163,10 @@ impl SimulatedDatabase {
         self.open.is_none() && self.disk.has_sentinel() && self.disk.has(StateFile::Closed)
     }
 
+    pub(super) fn is_edited(&self) -> bool {
+        self.disk.has(StateFile::Offline)
+    }
+
     /// Returns whether the power has failed. The parent must then halt the whole node.
     pub(crate) fn has_lost_power(&self) -> bool {
         self.power == Power::Off

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_core::apps::record::{App, Key, View as Records};
 use quorate_core::apps::zone::{ANSWER_WITHIN_MS, Claim, Followed, Zone};
+use quorate_core::client::TIMEOUT_MS;
 use quorate_core::entry::Link;
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
@@ -15,7 +16,7 @@ use quorate_sim::{Fault, HostCx, Rng, SimTime, System, View, ms, secs};
 
 use super::disk::FileFault;
 use super::disk::pages::Pages;
-use super::host::{Node, NodeCommand, NodeEvent};
+use super::host::{APPLICATIONS, Node, NodeCommand, NodeEvent};
 use super::ledger::{Ledger, NO_CLAIM, Origin};
 use super::replica::SimulatedDatabase;
 use super::sites::Sites;
@@ -122,6 +123,8 @@ pub(crate) struct Deployment {
     void: Option<&'static str>,
     /// When the operator first saw that the faults had ended.
     healed_at: Option<SimTime>,
+    /// When the operator last applied the applications again.
+    applied_at: SimTime,
 }
 
 fn rows(node: &Node) -> SortedSet<u32> {
@@ -160,6 +163,7 @@ impl Deployment {
             last_release: None,
             void: None,
             healed_at: None,
+            applied_at: SimTime::ZERO,
         }
     }
 
@@ -531,6 +535,10 @@ impl System for Deployment {
         let mut unreachable = members.iter().filter(|member| !member.reachable);
         if unreachable.any(|member| view.running(self.sites.index(member.node))) {
             report.retain(|(label, _)| *label != crate::server::HEALTH);
+        }
+        // The operator's last change may still be on its way.
+        if view.now() < self.applied_at.after_us(ms(TIMEOUT_MS)) {
+            report.retain(|(label, _)| *label != APPLICATIONS);
         }
         report
     }

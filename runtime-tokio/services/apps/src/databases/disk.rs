@@ -481,9 +481,12 @@ impl Disk for DatabaseDisk {
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use quorate_core::machine::NodeId;
     use quorate_core::replication::local::{
-        OfflineChange as Change, distrust_if_new, expected_checksum, inspect, record_closed,
+        OfflineChange as Change, distrust_if_new, expected_checksum, inspect,
+        note_stop_after_failure, record_closed,
     };
+    use quorate_core::replication::{InSync, Registered};
 
     use super::*;
 
@@ -536,6 +539,21 @@ mod tests {
         assert!(disk.quarantine_existing().unwrap_err().contains("cannot examine"));
         assert!(disk.replace(&new).unwrap_err().contains("cannot examine"));
         assert!(path.is_symlink());
+    }
+
+    #[test]
+    fn only_the_last_primary_counts_as_edited_after_a_failure() {
+        let (me, other) = (NodeId([1; 32]), NodeId([2; 32]));
+        for primary in [None, Some(other), Some(me)] {
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path().join("main.db");
+            fs::write(&path, [5; 199]).unwrap();
+            let disk = &mut DatabaseDisk::new(folder.path(), &path);
+            let set = |primary| InSync { token: 1, primary, members: [me, other].into() };
+            let registered = Registered { revision: 1, in_sync: primary.map(set) };
+            note_stop_after_failure(disk, me, Some(&registered)).unwrap();
+            assert_eq!(disk.has(StateFile::Offline), primary == Some(me), "{primary:?}");
+        }
     }
 
     #[test]

@@ -144,8 +144,14 @@ impl ReplicaTask {
             let _ = timeout(REOPEN_DELAY, self.until_unwanted()).await;
             if locked.is_ok() && self.is_dropped() {
                 self.report(None);
+                let me = self.node_context.node.id();
+                let registered = self.registered.borrow().clone();
                 if self.context.borrow().stopped
-                    && let Err(error) = local::note_still_in_use(&mut self.spec.disk())
+                    && let Err(error) = local::note_stop_after_failure(
+                        &mut self.spec.disk(),
+                        me,
+                        registered.as_ref(),
+                    )
                 {
                     debug!(%error, "cannot record the state of a closed replica");
                 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_core::machine::{Effects, Input, Machine, NodeId};
 use quorate_core::replication::local::{
     self, Disk, Loaded, ReplicaCommand, ReplicaEvent, ReplicaFile, ReplicaLog, ReplicaMachine,
-    ReplicaProgress, ReportFlags, StateFile, Status,
+    ReplicaProgress, ReportFlags, Status,
 };
 use quorate_core::replication::{Command, Config, Message, Record};
 
@@ -178,7 +178,8 @@ impl SimulatedDatabase {
     fn give_up(&mut self) {
         self.set_report(None);
         if self.is_stopped
-            && let Err(why) = local::note_still_in_use(&mut self.disk)
+            && let Err(why) =
+                local::note_stop_after_failure(&mut self.disk, self.cx.me, self.registered.as_ref())
         {
             self.emit(DatabaseEvent::Failed(why));
         }
@@ -199,7 +200,7 @@ impl SimulatedDatabase {
             return self.give_up();
         }
         (self.has_failed, self.reopen_at) = (true, Some(self.cx.now.after_ms(REOPEN_DELAY_MS)));
-        let edited = self.disk.has(StateFile::Offline);
+        let edited = self.is_edited();
         self.set_report(Some(ReportFlags { failed: true, edited, ..ReportFlags::default() }));
     }
 

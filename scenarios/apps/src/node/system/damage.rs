@@ -183,7 +183,7 @@ impl Deployment {
             && site.victim != Some(node)
             // A primary's replica that failed before the stop counts as changed by hand too, and
             // the operator would have to choose.
-            && self.flaky.iter().filter_map(|it| view.machine(*it)).all(|it| it.databases.iter().all(SimulatedDatabase::is_closed_cleanly))
+            && self.flaky.iter().filter_map(|it| view.machine(*it)).all(|it| it.databases.iter().all(|it| it.is_closed_cleanly() && !it.is_edited()))
             && self.migration.is_none_or(|earlier| earlier.node == node && earlier.row.is_none());
         if is_ready {
             // An unacknowledged commit that only the last primary has wins over the migration.

@@ -122,6 +122,7 @@ impl Deployment {
                 });
             }
             Op::Apply => {
+                self.applied_at = cx.now();
                 for name in self.sites.pool.iter().chain([singleton]) {
                     edit(name, cx, |app, revision| app.build = revision);
                 }
