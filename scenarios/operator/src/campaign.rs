@@ -20,6 +20,10 @@ pub const LOG_VARIABLE: &str = "QUORATE_OPERATOR_LOG";
 /// The wall-clock limit of a run. Simulated timeouts never fire during a busy loop.
 const RUN_TIME_MAX: &str = "5m";
 
+/// A run mostly allocates small blocks, and is too short to return memory.
+const MALLOC_OPTIONS: &str = "glibc.malloc.tcache_count=1024:glibc.malloc.top_pad=16777216:\
+    glibc.malloc.mmap_threshold=16777216:glibc.malloc.hugetlb=1";
+
 #[derive(clap::Args)]
 pub struct Runner {
     /// Activate this planted bug
@@ -48,6 +52,7 @@ impl Runner {
         let mut child = Command::new("timeout");
         child.arg(RUN_TIME_MAX).arg(std::env::current_exe().expect("the binary has a path"));
         child.arg(ARGUMENT).current_dir(&directory).env_clear();
+        child.env("GLIBC_TUNABLES", MALLOC_OPTIONS);
         child.envs(self.bug.iter().map(|bug| (BUG_VARIABLE, bug)));
         child.envs(self.log.iter().map(|level| (LOG_VARIABLE, level.as_str())));
         child.envs(std::env::vars_os().filter(|(name, _)| name == crate::coverage::VARIABLE));
@@ -126,6 +131,7 @@ impl Runner {
         try_edit(&mut plan, &|plan| plan.features.deploys = false);
         try_edit(&mut plan, &|plan| plan.features.ingress = false);
         try_edit(&mut plan, &|plan| plan.features.mirror = None);
+        try_edit(&mut plan, &|plan| plan.features.slow_elections = false);
         try_edit(&mut plan, &|plan| {
             plan.shop = false;
             plan.features = Features { mirror: plan.features.mirror, ..Features::default() };

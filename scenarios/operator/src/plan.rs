@@ -79,6 +79,8 @@ pub struct Features {
     pub etcd: bool,
     /// The host that keeps every store on the mirror from the start.
     pub mirror: Option<Host>,
+    /// Whether the cluster has long election timeouts, and so sends fewer heartbeats.
+    pub slow_elections: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -288,6 +290,7 @@ impl Plan {
             ingress: shop && dice.percent(40),
             etcd: dice.percent(40),
             mirror: None,
+            slow_elections: false,
         };
         // Simulated processes share one Unix user, so the etcd listener would treat every client
         // as the confined program, and refuse it.
@@ -296,6 +299,8 @@ impl Plan {
         let drill =
             Some(if has_witness { Drill::Witness } else { draw_drill(&mut dice, features) });
         features.mirror = (remote && dice.percent(60)).then(|| dice.pick(&CLUSTER));
+        // Heartbeats are most of a run's messages.
+        features.slow_elections = dice.percent(80);
         Plan { seed, shop, remote, features, drill, steps }
     }
 }

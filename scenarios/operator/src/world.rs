@@ -303,10 +303,12 @@ impl World {
             String::new()
         };
         let ingress = if self.features.ingress { crate::ingress::OPTIONS } else { "" };
+        let timing =
+            if self.features.slow_elections { " --min-election-timeout 1600ms" } else { "" };
         let node = self.spawn(
             host,
             &format!(
-                "{command}{etcd}{ingress} --apps --listen {address}:4470 --http {}",
+                "{command}{etcd}{ingress}{timing} --apps --listen {address}:4470 --http {}",
                 http::ADDRESS
             ),
         );
