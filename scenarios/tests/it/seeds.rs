@@ -2,6 +2,7 @@
 //! `QUORATE_SEEDS=N` also runs the first N seeds of each. A failure prints the command that replays
 //! it.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use quorate_scenarios::{Named, catalogue, find};
@@ -9,8 +10,10 @@ use quorate_sim::Options;
 
 use crate::first::{FIRST, first, for_each_scenario};
 
-/// The seeds that add the most coverage. `docs/simulator.md` says how to select them again.
+/// The seeds that add the most marks and kinds of steps, and those that add a branch.
+/// `docs/simulator.md` says how to select them again.
 const CORPUS: &str = include_str!("../../corpus.txt");
+const BRANCHES: &str = include_str!("../../branches.txt");
 const REGRESSIONS: &str = include_str!("../../regressions.txt");
 /// Number of seeds of a scenario that has no corpus.
 const SEEDS: u64 = 6;
@@ -32,6 +35,10 @@ fn listed(list: &'static str) -> impl Iterator<Item = (&'static str, u64)> {
     })
 }
 
+fn all_listed() -> impl Iterator<Item = (&'static str, u64)> {
+    [CORPUS, BRANCHES, REGRESSIONS].into_iter().flat_map(listed)
+}
+
 /// Returns the number of seeds that were run.
 fn run(scenario: &Named) -> u64 {
     let Named { name, marks, trial, .. } = *scenario;
@@ -41,8 +48,9 @@ fn run(scenario: &Named) -> u64 {
         assert_eq!(outcome.result, Ok(()), "replay: {}", replay(outcome.seed));
         unreached.retain(|mark| !outcome.marks.contains_key(mark));
     }
-    let kept = listed(CORPUS).chain(listed(REGRESSIONS)).filter(|it| it.0 == name);
-    let mut seeds = (FIRST..wanted_seeds(name)).chain(kept.map(|(_, seed)| seed));
+    let kept = all_listed().filter(|it| it.0 == name).map(|(_, seed)| seed);
+    let seeds: BTreeSet<u64> = kept.chain(0..wanted_seeds(name)).collect();
+    let mut seeds = seeds.range(FIRST..).copied();
     let mut further = wanted_seeds(name).max(FIRST)..SEEDS_MAX;
     loop {
         let is_due = !unreached.is_empty();
@@ -67,6 +75,6 @@ fn every_scenario_keeps_its_properties_and_reaches_its_marks() {
 
 #[test]
 fn every_listed_seed_has_a_scenario() {
-    let names = listed(CORPUS).chain(listed(REGRESSIONS)).map(|(name, _)| name);
+    let names = all_listed().map(|(name, _)| name);
     assert_eq!(names.filter(|name| find(name).is_none()).collect::<Vec<_>>(), [""; 0]);
 }

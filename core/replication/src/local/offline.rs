@@ -66,6 +66,9 @@ pub fn record_closed(
 pub(super) fn is_another_file(disk: &impl Disk) -> Result<bool, String> {
     let Some(State::Lent(attached)) = disk.read(StateFile::Lent)? else { return Ok(false) };
     let Some(now) = identify(disk)? else { return Ok(false) };
+    bug!(manual_write_hides_later_damage => if has(disk, StateFile::Unsynced)? {
+        return Ok(!may_descend(&now, &attached));
+    });
     // The clock may have been set back under a program, so an earlier modification time proves
     // nothing about its file.
     let is_overwritten = match has(disk, StateFile::Offline)? {

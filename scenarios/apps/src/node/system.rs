@@ -123,7 +123,7 @@ pub(crate) struct Deployment {
     void: Option<&'static str>,
     /// When the operator first saw that the faults had ended.
     healed_at: Option<SimTime>,
-    /// When the operator last applied the applications again.
+    /// When the operator last applied a definition.
     applied_at: SimTime,
 }
 
@@ -536,8 +536,10 @@ impl System for Deployment {
         if unreachable.any(|member| view.running(self.sites.index(member.node))) {
             report.retain(|(label, _)| *label != crate::server::HEALTH);
         }
-        // The operator's last change may still be on its way.
-        if view.now() < self.applied_at.after_us(ms(TIMEOUT_MS)) {
+        // The operator's last change, or the rollback of one, may still be on its way.
+        let latest = self.zones[self.sites.zone_of(node)].revision;
+        let is_behind = machine.cluster().registry().revision() < latest;
+        if is_behind || view.now() < self.applied_at.after_us(ms(TIMEOUT_MS)) {
             report.retain(|(label, _)| *label != APPLICATIONS);
         }
         report

@@ -62,6 +62,7 @@ impl Deployment {
             let serving = view.machines().filter_map(|(_, node)| node.serving(name));
             self.last_release = Some((release, serving.map(|(pid, _)| pid).collect()));
         }
+        self.applied_at = cx.now();
         let write = write_update(&app, update.as_ref(), item?.mod_revision);
         cx.command(NodeCommand::Ask(Request::Change(write))).then_some(())
     }
