@@ -186,6 +186,15 @@ pub fn is_proven(view: &View, name: &Name, build: u64) -> bool {
     view.reports(name).any(|(_, it)| it.build == build && it.is_stable())
 }
 
+/// Whether the application has all of its instances, each stable on a build before `build`.
+pub(crate) fn is_complete_before(view: &View, name: &Name, build: u64) -> bool {
+    let table = view.table(name);
+    let is_earlier = |id: &Id| view.report(name, id.0).is_some_and(|it| it.build < build);
+    view.app(name).is_some_and(|app| table.len() >= app.definition.instances())
+        && table.iter().all(is_earlier)
+        && replacements_are_ready(view, name, table)
+}
+
 /// Whether the nodes of the table can replace an instance. They must be stable, because a program
 /// that exits at once is also ready for a moment.
 fn replacements_are_ready(view: &View, name: &Name, table: &[Id]) -> bool {

@@ -16,7 +16,7 @@ use super::{Event, Office};
 use crate::activation::{self, Activation, Step};
 use crate::checks::Monitor;
 use crate::definition::{Database, Definition};
-use crate::duty::{Duty, Now, duty, failed_on, is_proven, waits_for};
+use crate::duty::{Duty, Now, duty, failed_on, is_complete_before, is_proven, waits_for};
 use crate::health::{Health, STEADY_MS};
 use crate::hooks::{HookRunner, Observation};
 use crate::placement::explain;
@@ -296,7 +296,11 @@ impl Instance {
     fn distrusts(&self, build: u64, here: &InstanceContext<'_>) -> bool {
         bug!(updates_forget_failures => return false);
         let is_suspect = self.suspect.is_some_and(|(suspect, _)| suspect == build);
-        is_suspect && self.activation.is_up() && !is_proven(here.view, here.name, build)
+        // If earlier builds have taken every place, no other node would ever prove this one.
+        is_suspect
+            && self.activation.is_up()
+            && !is_proven(here.view, here.name, build)
+            && !is_complete_before(here.view, here.name, build)
     }
 
     /// Starts deactivation. `for_long` is true if the program will be down for longer than a
