@@ -226,7 +226,7 @@ impl StoreMachine {
     /// from the snapshot.
     pub(super) fn rest(&mut self, stable: &Stable) {
         self.judge();
-        let Checkpoint { marks, root, absent, at, .. } = &stable.certificate.checkpoint;
+        let Checkpoint { marks, root, .. } = &stable.certificate.checkpoint;
         let (theirs, own) = (by_author(marks), self.reference.marks.clone());
         if covers(&own, &theirs) {
             return;
@@ -278,6 +278,12 @@ impl StoreMachine {
             self.reference.marks,
             "the base checkpoint's version vector (left) must match the model (right)"
         );
+        self.check_bases(&stable.certificate.checkpoint);
+        self.judge_pages();
+    }
+
+    /// Checks the base checkpoints after this one has been applied.
+    fn check_bases(&self, Checkpoint { marks, absent, at, .. }: &Checkpoint) {
         let bases = &self.store.rest().certificates;
         let covered =
             bases.iter().filter(|it| covers(&by_author(marks), &by_author(&it.checkpoint.marks)));
@@ -295,7 +301,6 @@ impl StoreMachine {
             self.habits.ids.iter().filter(is_there).all(|it| self.store.passed_over(it).is_none()),
             "a member that no checkpoint marks absent must not be reported as such"
         );
-        self.judge_pages();
     }
 
     /// Merges two concurrent snapshots. Retains what both retain, and what either retains above the
