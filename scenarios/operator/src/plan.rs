@@ -299,7 +299,7 @@ impl Plan {
         let drill =
             Some(if has_witness { Drill::Witness } else { draw_drill(&mut dice, features) });
         features.mirror = (remote && dice.percent(60)).then(|| dice.pick(&CLUSTER));
-        // Heartbeats are most of a run's messages.
+        // Most runs use it, because fewer heartbeats make them cheaper.
         features.slow_elections = dice.percent(80);
         Plan { seed, shop, remote, features, drill, steps }
     }

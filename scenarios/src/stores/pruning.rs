@@ -201,7 +201,7 @@ impl StoreMachine {
             assert_eq!(
                 lacks,
                 electorate.contains(&identity.id()),
-                "a certificate must lack exactly the members that have not signed"
+                "a certificate must list exactly the unsigned members as missing"
             );
             assert!(
                 !lacks || !certificate.is_stable(electorate),
@@ -407,7 +407,7 @@ impl StoreMachine {
                 assert!(
                     self.store
                         .omits_members(marks, &[&retained[..at], &retained[at + 1..]].concat()),
-                    "a snapshot that lacks a membership entry must be noticed"
+                    "a membership entry that is missing from a snapshot must be detected"
                 );
             }
         }

@@ -11,7 +11,7 @@ use quorate_sim::Options;
 use crate::first::{FIRST, first, for_each_scenario};
 
 /// The seeds that add the most marks and kinds of steps, and those that add a branch.
-/// `docs/simulator.md` says how to select them again.
+/// See `docs/simulator.md` for how to select them again.
 const CORPUS: &str = include_str!("../../corpus.txt");
 const BRANCHES: &str = include_str!("../../branches.txt");
 const REGRESSIONS: &str = include_str!("../../regressions.txt");

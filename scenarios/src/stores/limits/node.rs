@@ -50,7 +50,7 @@ pub(super) fn watches(_: &mut Rng) {
     assert!(tells(write(1)).is_empty(), "8,192 wait");
     assert!(
         matches!(tells(write(1))[..], [(0, WatchUpdate::Lagged)]) && tells(write(1)).is_empty(),
-        "a watcher that falls too far behind must be told so once"
+        "a watcher that falls too far behind must get one `Lagged`"
     );
     assert_eq!(
         tells(Command::Resync(0)).len(),
