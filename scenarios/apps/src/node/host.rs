@@ -405,6 +405,7 @@ impl Node {
                 (self.supervisor, self.promotion, self.restore) = (None, None, None);
                 self.tell_databases(&DatabaseCommand::Close { stopped: false }, fx);
                 self.tell_databases(&DatabaseCommand::CloseStandby, fx);
+                self.close_requests(fx);
                 fx.emit_now(NodeEvent::ShutDown);
             }
             // Simulated files have no owners, and simulated programs no services.

@@ -71,6 +71,15 @@ impl Node {
         }
     }
 
+    /// A process that exits closes its connections, so no requester waits for a timeout.
+    pub(super) fn close_requests(&mut self, fx: Fx<'_>) {
+        for (to, theirs) in std::mem::take(&mut self.incoming).into_values() {
+            if !self.is_cut_off() {
+                fx.send_now(to, NodeMessage::Reply(theirs, None));
+            }
+        }
+    }
+
     pub(super) fn on_reply(&mut self, id: u64, reply: Option<ZoneReply>, fx: Fx<'_>) {
         let Some(Outgoing { ticket, to, is_fetch, .. }) = self.outgoing.remove(&id) else { return };
         let result = match reply {
