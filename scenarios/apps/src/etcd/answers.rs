@@ -74,6 +74,12 @@ impl Etcd {
                 // A backup relies on the empty transaction's taking a revision.
                 floor += 1;
             }
+            (Request::Change(Command::Release { name, token }), Ok(_)) => {
+                let mut holders =
+                    (floor..=store.revision).filter_map(|at| store.lock(name, at).holder);
+                let was_held = holders.any(|it| it.token == *token);
+                ensure(was_held, "an old token releases no lock", "a refusal", "success")?;
+            }
             (_, Ok(Reply::SteppingDown { .. })) => cx.mark("stepping down"),
             (_, Err(Refusal::StaleToken { .. })) => cx.mark("old token refused"),
             _ => {}

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::apps::record::{App, Key, View as Records};
-use quorate_core::apps::zone::{ANSWER_WITHIN_MS, Claim, Followed, Zone};
+use quorate_core::apps::zone::standby::SILENT_MS;
+use quorate_core::apps::zone::{ANSWER_WITHIN_MS, Claim, Followed, Zone, ZoneId};
 use quorate_core::client::TIMEOUT_MS;
 use quorate_core::entry::Link;
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::registry::Change;
-use quorate_core::supervisor::Notice;
 use quorate_core::supervisor::protocol::VOID_TICKET;
 use quorate_sim::{Fault, HostCx, Rng, SimTime, System, View, ms, secs};
 
@@ -24,6 +24,7 @@ use super::sites::Sites;
 mod convergence;
 mod damage;
 mod drills;
+mod notices;
 mod operator;
 mod stores;
 mod updates;
@@ -103,6 +104,10 @@ pub(crate) struct Deployment {
     standbys: SortedMap<usize, Option<Claim>>,
     /// The zone and the epoch of each takeover that was logged.
     announced: SortedSet<(usize, u64)>,
+    /// The zones whose election the witness has logged.
+    elected: SortedSet<ZoneId>,
+    /// Whether the verdict of a trial has been logged.
+    has_verdict: bool,
     last_row: u32,
     promotions: SortedMap<u64, PendingPromotion>,
     last_promotion: u64,
@@ -150,6 +155,8 @@ impl Deployment {
             booted: SortedMap::new(),
             standbys: SortedMap::new(),
             announced: SortedSet::new(),
+            elected: SortedSet::new(),
+            has_verdict: false,
             last_row: 0,
             promotions: SortedMap::new(),
             last_promotion: 0,
@@ -374,6 +381,13 @@ impl Deployment {
         if report.why == VOID_TICKET {
             return Err("a standby must not report that a valid ticket was revoked".to_owned());
         }
+        // A reopened standby counts the silence from its last copy.
+        let silent_since = report.silent_ms.filter(|since| *since != report.at_ms);
+        if let Some(since) = silent_since.filter(|_| self.assumptions.steady_clocks) {
+            let ms = view.wall(node).0.saturating_sub(since);
+            let promise = "a standby reports the primary zone as silent only after a timeout";
+            quorate_sim::ensure(ms >= SILENT_MS, promise, SILENT_MS, ms)?;
+        }
         if site.victim == Some(node) {
             return Ok(());
         }
@@ -416,7 +430,9 @@ impl Deployment {
             }
             NodeEvent::Followed(report) => self.on_report(node, &report, &cx.view())?,
             NodeEvent::Campaigned(claim, copied) => {
-                let is_intact = self.zones[self.sites.zone_of(node)].victim != Some(node);
+                // A zone that was promoted meanwhile has reused its files, and needs no election.
+                let site = &self.zones[self.sites.zone_of(node)];
+                let is_intact = site.victim != Some(node) && site.claim < Some(claim);
                 if let Some(machine) = cx.view().machine(node).filter(|_| is_intact) {
                     self.ledger.check_lag(
                         (node, self.booted[&node]),
@@ -445,21 +461,9 @@ impl Deployment {
                 return Err("a file that nobody has changed must not be reported as damaged".into());
             }
             NodeEvent::ReplicaFailed(..) => cx.mark("replica failed"),
-            NodeEvent::Notice(Notice::FailedOver(epoch) | Notice::SwitchedOver(epoch)) => {
-                let is_first = self.announced.insert((self.sites.zone_of(node), epoch));
-                quorate_sim::ensure(
-                    is_first,
-                    "a zone logs each takeover once",
-                    "one line",
-                    "a second one",
-                )?;
-            }
-            NodeEvent::Notice(Notice::ZoneLeaseEnding) => cx.mark("zone lease ended"),
-            NodeEvent::Notice(Notice::Failed(why)) if why.contains("make no progress") => {
-                cx.mark("stalled primary yielded");
-            }
+            NodeEvent::Notice(notice) => self.on_notice(node, &notice, &cx.view())?,
             NodeEvent::Stores(event) => self.on_store_event(*event, cx)?,
-            NodeEvent::Notice(_) | NodeEvent::Changed(_) => {}
+            NodeEvent::Changed(_) => {}
         }
         Ok(())
     }
@@ -565,6 +569,7 @@ impl System for Deployment {
     }
 
     fn finished(&mut self, view: &View<'_, Self>) -> Result<(), String> {
+        self.check_logged()?;
         let Some(why) = self.void else { return self.check_final_rows(view) };
         view.mark(why);
         Ok(())

@@ -77,6 +77,11 @@ impl Host for SimulatedDatabase {
 }
 
 impl SimulatedDatabase {
+    pub(in crate::node) fn is_verifying(&self) -> bool {
+        let mut jobs = self.open.iter().flat_map(|open| &open.jobs);
+        jobs.any(|job| matches!(job, Job::Step(_, FileJob::Verify(_))))
+    }
+
     pub(super) fn schedule_job(&mut self) {
         let Some(open) = &mut self.open else { return };
         if open.job_at.is_none() && !open.is_blocked && !open.jobs.is_empty() {

@@ -33,7 +33,7 @@ fn is_broken(definition: &Definition) -> bool {
 }
 
 impl Deployment {
-    fn applications(&self) -> impl Iterator<Item = &Name> {
+    pub(super) fn applications(&self) -> impl Iterator<Item = &Name> {
         self.sites.pool.iter().chain([&self.sites.singleton])
     }
 
