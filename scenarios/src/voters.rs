@@ -10,13 +10,13 @@
 //! At the end there is one leader, and every member has all committed entries and no state beyond
 //! its journal: see `final_state.rs`.
 //!
-//! `reference.rs` checks each step of each voter against that voter's inputs.
+//! `step_checker.rs` has the rules that each voter must follow in each step.
 
 pub(crate) mod coverage;
 mod final_state;
 mod operation;
 pub(crate) mod pairs;
-mod reference;
+mod step_checker;
 mod voter;
 
 use std::collections::BTreeSet;
@@ -26,14 +26,14 @@ use quorate_core::log::{
     Ballot, Command, Entry, Event, Log, Members, Outcome, Payload, Position, Record, Timing,
 };
 use quorate_core::machine::sorted::SortedMap;
-use quorate_sim::{HostCx, Loss, Rng, SimTime, System, View, secs};
+use quorate_sim::{HostCx, Loss, Rng, SimTime, System, View, ensure, require, secs};
 
 use crate::crashing::{self, Crashes, RECOVERY_US};
 
 use crate::describe::{names, short};
 use crate::idle::IdleCheck;
+pub(crate) use final_state::same_log;
 pub use operation::Act;
-use reference::VoterChecker;
 use voter::Voter;
 
 /// Voters under test.
@@ -55,7 +55,7 @@ pub struct Voters {
     /// Whether no process is ever paused or slow, so that two hosts that both believe that their
     /// node leads are a failure.
     pub prompt: bool,
-    /// A time at which there must be a leader despite partitions.
+    /// A time at which there must be a leader that commits, despite partitions.
     pub must_lead_at: Option<SimTime>,
     /// Times at which a node other than the given one must lead.
     pub must_lead_elsewhere: Vec<(SimTime, usize)>,
@@ -69,6 +69,8 @@ pub struct Voters {
     /// The highest ballot at the `steady` time.
     ballot: Option<Ballot>,
     canonical: Vec<Entry>,
+    /// The time of the first proposal since the last commit.
+    proposed_at: Option<SimTime>,
     /// The highest index of an acknowledged write.
     acknowledged: u64,
     /// Uncommitted writes, by index, with their ballot and node.
@@ -108,6 +110,7 @@ impl Voters {
             quiet: IdleCheck::default(),
             ballot: None,
             canonical: Vec::new(),
+            proposed_at: None,
             acknowledged: 0,
             waiting: SortedMap::new(),
             reads: SortedMap::new(),
@@ -179,6 +182,7 @@ impl Voters {
             match self.canonical.get(at) {
                 None if at == self.canonical.len() && entry.payload != Payload::Blank => {
                     self.canonical.push(entry.clone());
+                    self.proposed_at = None;
                 }
                 None if witness => continue,
                 None => return cx.fail(format!("entries must be committed in order: index {index} was reported before a lower one")),
@@ -213,16 +217,6 @@ impl System for Voters {
     type Machine = Voter;
     type Op = Act;
 
-    /// The step checker knows when a leader has room to send, and to accept a request.
-    const FIXED_LIMITS: &[&str] = &[
-        "FIRST_BYTES",
-        "MIN_BYTES",
-        "MAX_APPENDS",
-        "MAX_AWAITED_LAG",
-        "MAX_UNCOMMITTED",
-        "MAX_READS",
-    ];
-
     fn nodes(&self) -> usize {
         self.nodes
     }
@@ -234,10 +228,7 @@ impl System for Voters {
             Some(within_us) => log.watched(within_us),
             None => log,
         };
-        Voter::new(
-            log,
-            VoterChecker::new(self.timing, self.alive_within_us, self.id(node), priority),
-        )
+        Voter::new(log, self.timing.election_us)
     }
 
     fn ops(&self, rng: &mut Rng, active: SimTime) -> Vec<(SimTime, usize, Act)> {
@@ -274,6 +265,7 @@ impl System for Voters {
         match event {
             Event::Committed { from, entries } => self.committed(node, from, &entries, cx),
             Event::Proposed { first, .. } => {
+                self.proposed_at.get_or_insert(cx.now());
                 self.waiting.entry(first.index).or_default().push((first.ballot, node));
             }
             Event::Readable { ticket, index } => {
@@ -359,12 +351,9 @@ impl System for Voters {
         }
         if self.must_lead_at.is_some_and(|at| at <= view.now()) {
             self.must_lead_at = None;
-            if leaders.is_empty() {
-                return Err(
-                    "a leader must be elected while a quorum is connected: found no leader"
-                        .to_owned(),
-                );
-            }
+            ensure(!leaders.is_empty(), "a connected quorum elects a leader", "one", "none")?;
+            let stalled = self.proposed_at.filter(|at| at.after_us(secs(1)) < view.now());
+            require("a connected quorum commits a proposal within a second", &None, &stalled)?;
         }
         let due = |(at, _): &(SimTime, usize)| *at <= view.now();
         if let Some((_, but)) = self.must_lead_elsewhere.pop_if(|next| due(next))
@@ -398,9 +387,9 @@ impl System for Voters {
                 "every leadership transfer must be answered: request {ticket} from node {node} to node {to} was not"
             ));
         }
-        if let Some((node, _)) = view.machines().find(|(_, voter)| voter.owes_an_answer()) {
+        if let Some((node, _)) = view.machines().find(|(_, voter)| voter.has_pending_read()) {
             return Err(format!(
-                "every read and transfer must be answered by the end: node {node} has one pending"
+                "every read must be answered by the end: node {node} has one pending"
             ));
         }
         let Some(log) = view.machine(leader) else {

@@ -1,13 +1,13 @@
 //! Checks that a node's final state is exactly what a restart would rebuild.
 
 use quorate_core::cluster::{Cluster, Record};
-use quorate_core::log::Log;
 use quorate_core::machine::{Cx, Input, Machine, Recorded, discard};
 
 use quorate_sim::{HostCx, System, View};
 
 use super::committed_log::replayed;
 use super::{ClusterNode, Coordination};
+use crate::voters::same_log;
 
 impl Coordination {
     /// Checks a member for leaked state once no request is pending.
@@ -100,22 +100,4 @@ pub(super) fn check_truncated_journals<S: System<Machine = ClusterNode>>(
 pub(super) fn rests(leader: usize, node: usize, view: &View<'_, Coordination>) -> bool {
     let members = view.machine(leader).map(|leader| leader.cluster.log().members());
     members.is_some_and(|members| members.has(&view.id(node)))
-}
-
-fn same_log(again: &Log, log: &Log) -> Result<(), String> {
-    let summary = |log: &Log| (log.base(), log.last(), log.promised(), log.members().clone());
-    if summary(again) != summary(log) {
-        return Err(format!(
-            "a restart must preserve the log's (base, last, promised, members): expected {:?}, found {:?}",
-            summary(log),
-            summary(again)
-        ));
-    }
-    let mut all = log.base().index + 1..=log.last().index;
-    match all.find(|index| again.get(*index) != log.get(*index)) {
-        Some(index) => {
-            Err(format!("the log in memory must match the journal: entry {index} differs"))
-        }
-        None => Ok(()),
-    }
 }

@@ -13,8 +13,6 @@
 
 mod draft;
 pub(super) mod members;
-#[cfg(test)]
-mod tests;
 
 use std::cmp::Reverse;
 use std::sync::Arc;

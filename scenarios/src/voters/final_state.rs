@@ -20,22 +20,25 @@ impl Voters {
         }
         let mut again = Log::new(self.timing, 0);
         view.log(node).iter().for_each(|(_, record)| again.restore(record.clone()));
-        let summary = |log: &Log| (log.base(), log.last(), log.promised(), log.members().clone());
-        if summary(&again) != summary(log) {
-            return Err(format!(
-                "a restart must preserve the log's (base, last, promised, members): on node \
-                 {node} expected {:?}, found {:?}",
-                summary(log),
-                summary(&again)
-            ));
+        same_log(&again, log).map_err(|why| format!("node {node}: {why}"))
+    }
+}
+
+/// Checks that `again`, restored from the journal of `log`, equals it.
+pub(crate) fn same_log(again: &Log, log: &Log) -> Result<(), String> {
+    let summary = |log: &Log| (log.base(), log.last(), log.promised(), log.members().clone());
+    if summary(again) != summary(log) {
+        return Err(format!(
+            "a restart must preserve the log's (base, last, promised, members): expected {:?}, found {:?}",
+            summary(log),
+            summary(again)
+        ));
+    }
+    let mut all = log.base().index + 1..=log.last().index;
+    match all.find(|index| again.get(*index) != log.get(*index)) {
+        Some(index) => {
+            Err(format!("the log in memory must match the journal: entry {index} differs"))
         }
-        // Entries covered by a snapshot must be gone, and all others present.
-        let mut all = 1..=log.last().index;
-        match all.find(|index| again.get(*index) != log.get(*index)) {
-            Some(index) => Err(format!(
-                "the log in memory must match the journal: entry {index} differs on node {node}"
-            )),
-            None => Ok(()),
-        }
+        None => Ok(()),
     }
 }

@@ -5,29 +5,29 @@ use std::ops::Deref;
 use quorate_core::log::{Command, Event, Log, Message, Record};
 use quorate_core::machine::{Cx, Effect, Effects, Input, Machine, Time};
 
-use super::reference::VoterChecker;
+use super::step_checker::VoterChecker;
 
 /// A consensus log with its step checker.
 #[derive(Clone, Debug)]
 pub struct Voter {
     log: Log,
+    election_us: u64,
     checker: VoterChecker,
     /// The first violation found.
     violation: Option<String>,
 }
 
 impl Voter {
-    pub(super) fn new(log: Log, checker: VoterChecker) -> Voter {
-        Voter { log, checker, violation: None }
+    pub(super) fn new(log: Log, election_us: u64) -> Voter {
+        Voter { log, election_us, checker: VoterChecker::default(), violation: None }
     }
 
     pub(super) fn verdict(&self) -> Result<(), String> {
         self.violation.clone().map_or(Ok(()), Err)
     }
 
-    /// Returns whether a read or transfer is pending.
-    pub(super) fn owes_an_answer(&self) -> bool {
-        self.checker.owes_an_answer()
+    pub(super) fn has_pending_read(&self) -> bool {
+        !self.checker.reads.is_empty()
     }
 }
 
@@ -46,15 +46,15 @@ impl Machine for Voter {
     type Event = Event;
 
     fn restore(&mut self, record: Record) {
-        self.checker.restores(&record);
         self.log.restore(record);
     }
 
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
         let input: Input<Log> = input.cast();
         let mut effects: Vec<Effect<Log>> = Vec::new();
-        self.log.handle(cx, input.clone(), &mut effects);
-        if let Err(why) = self.checker.judge(cx, &input, &effects, &self.log) {
+        self.checker.on_input(cx.now, &input);
+        self.log.handle(cx, input, &mut effects);
+        if let Err(why) = self.checker.after_step(cx, &effects, &self.log, self.election_us) {
             self.violation.get_or_insert(why);
         }
         effects.into_iter().for_each(|effect| effect.apply(fx));
