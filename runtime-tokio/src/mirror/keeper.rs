@@ -269,7 +269,9 @@ impl MirrorReconciler {
                 }
                 let (store_dir, retired_dir) = (self.store_dir(&store), self.retired_dir(&store));
                 let done = in_thread(move || match desired {
-                    DesiredState::Retire if store_dir.exists() => rename(&store_dir, &retired_dir),
+                    DesiredState::Retire if store_dir.try_exists()? => {
+                        rename(&store_dir, &retired_dir)
+                    }
                     DesiredState::Retire => Ok(()),
                     _ => remove(&store_dir, &retired_dir),
                 });
@@ -580,7 +582,7 @@ fn founding_at(path: &Path) -> Option<Founding> {
 
 /// Creates a store's directory, or restores the retired one.
 fn prepare(store_dir: &Path, retired_dir: &Path, founding: &Founding) -> io::Result<()> {
-    if !store_dir.exists() && retired_dir.exists() {
+    if !store_dir.try_exists()? && retired_dir.try_exists()? {
         return rename(retired_dir, store_dir);
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(store_dir)?;
@@ -602,7 +604,7 @@ fn rename(from: &Path, to: &Path) -> io::Result<()> {
 /// Deletes a store's directory. It is first renamed as retired, so that an interrupted deletion is
 /// recognized at startup.
 fn remove(store_dir: &Path, retired_dir: &Path) -> io::Result<()> {
-    if store_dir.exists() && !retired_dir.exists() {
+    if store_dir.try_exists()? && !retired_dir.try_exists()? {
         rename(store_dir, retired_dir)?;
     }
     match fs::remove_dir_all(retired_dir) {

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_machine::sorted::SortedSet;
+use quorate_platform::fs::lookup;
 use quorate_store::hash::Hash;
 use redb::StorageBackend;
 use redb::backends::FileBackend;
@@ -429,9 +430,10 @@ impl StorageBackend for QuotaBackend {
     }
 }
 
-/// Returns whether `folder` contains a record log.
+/// Returns whether `folder` contains a record log. One that cannot be examined counts as present,
+/// because a store without a log is deleted or replaced. Opening it then reports the error.
 pub(super) fn has_log(folder: &Path) -> bool {
-    folder.join(FILE_NAME).exists()
+    !matches!(lookup(folder.join(FILE_NAME)), Ok(None))
 }
 
 #[cfg(test)]
@@ -564,6 +566,15 @@ mod tests {
         std::fs::remove_dir_all(&dirs[0]).unwrap();
         walls[1].refresh(&dirs[1]);
         assert!(!walls[1].is_near_limit());
+    }
+
+    #[test]
+    fn a_log_that_cannot_be_examined_is_not_missing() {
+        let folder = tempfile::tempdir().unwrap();
+        assert!(!has_log(folder.path()));
+        let looping = folder.path().join("store");
+        std::os::unix::fs::symlink("store", &looping).unwrap();
+        assert!(has_log(&looping));
     }
 
     #[test]

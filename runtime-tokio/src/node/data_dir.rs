@@ -306,10 +306,12 @@ enum Role {
 
 /// Removes a log whose creation was interrupted.
 fn discard_unfinished(path: &Path) -> Result<(), DataDirError> {
-    if path.join(INSTANCE_FILE).symlink_metadata().is_err() {
-        discard_half_made(path)?;
+    let file = path.join(INSTANCE_FILE);
+    match file.symlink_metadata() {
+        Ok(_) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(discard_half_made(path)?),
+        Err(error) => Err(io_at(&file, error)),
     }
-    Ok(())
 }
 
 /// The state of a file system that determines whether it accepts writes.

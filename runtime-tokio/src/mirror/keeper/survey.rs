@@ -8,6 +8,7 @@ use std::{fs, io};
 
 use quorate_mirror::survey::{Contents, Directory, Verdict};
 use quorate_mirror::{Command, Mirror};
+use quorate_platform::fs::lookup;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
@@ -27,7 +28,7 @@ const CONCURRENT_READS: usize = 32;
 /// Refuses to start a mirror without the bucket that has its blobs. `dir` has its stores.
 pub(in crate::mirror) async fn check_bucket(dir: &Path, bucket: Option<&Bucket>) -> io::Result<()> {
     let marker = dir.join(ADOPTED_FILE);
-    if !marker.exists() {
+    if lookup(&marker)?.is_none() {
         return Ok(());
     }
     // The bucket itself decides if the marker is damaged.
