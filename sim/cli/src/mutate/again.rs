@@ -25,7 +25,7 @@ pub(super) struct MutantKey {
     nth: usize,
 }
 
-/// The mutants that changed a trace but made no run fail.
+/// The mutants that were neither detected nor excused.
 #[derive(Clone, Debug)]
 pub(super) struct Unseen {
     file: PathBuf,
@@ -64,7 +64,9 @@ impl Unseen {
         }
         for (id, key) in mutant_keys(sources) {
             match verdicts.get(&id) {
-                Some(Verdict::Unseen { .. }) => _ = self.known.insert(key),
+                Some(Verdict::Unseen { .. } | Verdict::Same { .. } | Verdict::Unreached) => {
+                    self.known.insert(key);
+                }
                 Some(_) => _ = self.known.remove(&key),
                 None => {}
             }

@@ -9,7 +9,7 @@
 //! observable effect or the scenarios never exercise that effect. If a trace differs but no run
 //! fails, the mutant is *unseen*: it changed behaviour and no check detected it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -55,12 +55,18 @@ pub(super) enum Verdict {
     /// A trace differed from its baseline, but no run failed. `instead` describes the first
     /// differing event.
     Unseen { scenario: usize, seed: u64, runs: u64, instead: String },
-    /// Like `Unseen`, but the reasons file lists the mutant as harmless.
+    /// No run failed, and the reasons file lists the mutant as harmless.
     Excused { why: String },
     /// Every trace equalled its baseline.
     Same { runs: u64 },
     /// No baseline run reached the mutant.
     Unreached,
+}
+
+impl Verdict {
+    pub(super) fn is_found(&self) -> bool {
+        matches!(self, Verdict::Found { .. } | Verdict::Tested { .. })
+    }
 }
 
 /// An unmutated run.
@@ -101,23 +107,15 @@ struct Control {
     took: Duration,
 }
 
-/// Runs the baseline seeds of each scenario and records which mutants they reach.
+/// Runs the baseline seeds of each scenario and its `saved` ones, and records which mutants they reach.
 pub(super) fn run_baseline(
     program: &Path,
     scenarios: &[usize],
+    saved: &[(usize, u64)],
     effort: Effort,
     stop: &AtomicBool,
 ) -> io::Result<Baseline> {
-    let orders: Vec<RunRequest> = (0..effort.baseline_seeds)
-        .flat_map(|seed| {
-            scenarios.iter().map(move |scenario| RunRequest {
-                scenario: *scenario,
-                seed,
-                mutant: None,
-                tell: Detail::Reached,
-            })
-        })
-        .collect();
+    let orders = baseline_orders(scenarios, saved, effort.baseline_seeds);
     let next = AtomicUsize::new(0);
     let answers = Mutex::new(Vec::new());
     let work = || -> io::Result<()> {
@@ -152,6 +150,16 @@ pub(super) fn run_baseline(
         }
     }
     Ok(listened)
+}
+
+fn baseline_orders(scenarios: &[usize], saved: &[(usize, u64)], seeds: u64) -> Vec<RunRequest> {
+    let first = (0..seeds).flat_map(|seed| scenarios.iter().map(move |scenario| (*scenario, seed)));
+    let saved =
+        saved.iter().filter(|(scenario, seed)| scenarios.contains(scenario) && *seed >= seeds);
+    let saved: BTreeSet<_> = saved.copied().collect();
+    let order =
+        |(scenario, seed)| RunRequest { scenario, seed, mutant: None, tell: Detail::Reached };
+    first.chain(saved).map(order).collect()
 }
 
 /// The program, baseline runs and tests against which mutants are tested.
@@ -357,6 +365,12 @@ fn first_difference(before: &[String], now: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_saved_seed_of_a_chosen_scenario_runs_once() {
+        let orders = baseline_orders(&[3], &[(3, 0), (3, 70), (3, 70), (4, 80)], 2);
+        assert_eq!(Vec::from_iter(orders.iter().map(|it| it.seed)), [0, 1, 70]);
+    }
 
     #[test]
     fn a_long_event_is_shown_around_its_first_difference() {

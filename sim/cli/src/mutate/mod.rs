@@ -77,9 +77,9 @@ pub struct MutateArgs {
     /// and more while it reaches new branches
     #[arg(long, value_name = "N", requires = "unreached")]
     runs: Option<u64>,
-    /// With --unreached: also run the seeds in this file, such as a corpus (repeatable). Each line
+    /// Run the seeds in this file beside the --listen seeds, such as a corpus (repeatable). Each line
     /// has a scenario and its seeds
-    #[arg(long, value_name = "FILE", requires = "unreached")]
+    #[arg(long, value_name = "FILE")]
     saved: Vec<PathBuf>,
     /// With --unreached: write the seeds that have added a branch to this file, for --saved
     #[arg(long, value_name = "FILE", requires = "unreached")]
@@ -136,14 +136,14 @@ pub(crate) fn run(program: &Program, args: &MutateArgs, as_json: bool) -> Result
         }
         return survey.print_report(program, &built.sources, exempt.as_ref(), as_json);
     }
-    let listened = hunt::run_baseline(&built.program, &scenarios, effort, &stop).map_err(lost)?;
+    let listened =
+        hunt::run_baseline(&built.program, &scenarios, &saved, effort, &stop).map_err(lost)?;
     let mut unseen = Unseen::load(&workspace.folder());
     let all = candidates(args, &built.sources, &unseen)?;
     let verdicts = Mutex::new(vec![None; all.len()]);
     let (done, found) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let on_verdict = |at: usize, verdict: Verdict| {
-        let is_found = matches!(verdict, Verdict::Found { .. } | Verdict::Tested { .. });
-        let found = found.fetch_add(usize::from(is_found), Ordering::Relaxed);
+        let found = found.fetch_add(usize::from(verdict.is_found()), Ordering::Relaxed);
         let done = done.fetch_add(1, Ordering::Relaxed) + 1;
         verdicts.lock().unwrap_or_else(PoisonError::into_inner)[at] = Some(verdict);
         bar.set_message(format!("{done} of {} mutants tried, {found} found", all.len()));

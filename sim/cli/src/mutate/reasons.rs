@@ -53,8 +53,8 @@ impl Reasons {
             let key = (path, line, change);
             let Some(why) = self.why.get(&key) else { continue };
             let verdict = verdicts.get_mut(&id);
-            let is_found = matches!(verdict, Some(Verdict::Found { .. } | Verdict::Tested { .. }));
-            if let Some(verdict @ Verdict::Unseen { .. }) = verdict {
+            let is_found = verdict.as_ref().is_some_and(|it| it.is_found());
+            if let Some(verdict) = verdict.filter(|_| !is_found) {
                 *verdict = Verdict::Excused { why: why.clone() };
             }
             // Two mutants of one line can share a key. The entry is stale only if both are

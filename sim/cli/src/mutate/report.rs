@@ -78,11 +78,19 @@ pub(super) fn package(file: &Path) -> PathBuf {
 }
 
 impl Report {
-    /// Returns a line with the score of each package.
+    /// Returns a line with the score of each package. Only excused mutants are left out of it, since
+    /// one that changes no trace may do harm in a run that was not tried.
     pub(super) fn packages(&self) -> impl Iterator<Item = String> {
         self.files.chunk_by(|a, b| package(&a.path) == package(&b.path)).map(|files| {
-            let count = Count::of(files.iter().flat_map(|file| &file.tried));
-            format!("{}: {count}", package(&files[0].path).display())
+            let Count { found, unseen, excused, same, unreached } =
+                Count::of(files.iter().flat_map(|file| &file.tried));
+            let all = found + unseen + same + unreached;
+            format!(
+                "{}: {found} of {all} mutants were detected ({} %); unseen: {unseen}; no effect: {same}; \
+                 not reached: {unreached}; excused, and not counted: {excused}",
+                package(&files[0].path).display(),
+                (found * 100).checked_div(all).unwrap_or(100)
+            )
         })
     }
 
