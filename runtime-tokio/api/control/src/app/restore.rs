@@ -45,6 +45,22 @@ pub(super) fn source(at_ms: Option<u64>, from: Option<String>) -> Result<Source,
     }
 }
 
+/// Cancels prepared restores. Otherwise those of an interrupted command would replace the databases at
+/// some later restart.
+struct CancelOnDrop<'a>(&'a [(Database, Source)]);
+
+impl CancelOnDrop<'_> {
+    fn disarm(&mut self) {
+        self.0 = &[];
+    }
+}
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|(copy, _)| copy.forget_wish());
+    }
+}
+
 impl Apps<'_> {
     pub(super) async fn restore(
         &self,
@@ -60,9 +76,13 @@ impl Apps<'_> {
         let databases = select_databases(app, database, &source)?;
         let names = node_names(self.hosted).await?;
         self.check_has_exact_state(&view, &names, name, requested_ms)?;
-        let is_running = self.runs_here(&view, &names, name, app)?;
+        let token = self.token_here(&view, &names, name, app)?;
         let (me, mut plan, mut docs) = (self.hosted.node.id(), Vec::new(), Vec::new());
         let mut complete_ms = requested_ms;
+        let releases = view.deployments().releases.get(name);
+        // Nothing ran while the states before a release were recorded, so they belong together.
+        let is_exact = releases.and_then(|all| all.node_at(requested_ms)) == Some(me);
+        bug!(exact_restore_follows_the_files => let is_exact = false);
         for database in databases {
             bug!(restore_leaves_the_files => if app.definition.is_archive(database) {
                 continue;
@@ -72,14 +92,16 @@ impl Apps<'_> {
             let copy = copy.ok_or_else(|| {
                 Failure::refused("this node does not run applications: run the command on a node that was started with `--apps`")
             })?;
-            if !is_running {
+            if token.is_none() {
                 self.may_take_over(&view, &names, app, database)?;
             }
             let others = Replicas::of(&view, name, database).in_sync().filter(|node| *node != me);
             let others: Vec<String> = others.map(|node| names.node(node)).collect();
             let doc = document(name, &copy, &source, &others).await?;
             plan.push((copy.clone(), source.clone()));
-            if let (Source::Time(at_ms), Some(state_ms)) = (&mut source, doc.at_ms) {
+            if let (Source::Time(at_ms), Some(state_ms)) = (&mut source, doc.at_ms)
+                && !is_exact
+            {
                 let until_ms = unchanged_until(&copy, *at_ms).await.max(state_ms);
                 complete_ms = complete_ms.min(until_ms);
                 if app.definition.is_archive(database) {
@@ -98,16 +120,15 @@ impl Apps<'_> {
         }
         // This comes first, because a release that runs twice does less harm than one that is skipped.
         let undo = |all: &mut Releases| {
-            let is_exact = all.node_at(requested_ms) == Some(me);
             all.undo_since(requested_ms, app.build);
-            all.repeat_unfinished_at(if is_exact { requested_ms } else { complete_ms });
+            all.repeat_unfinished_at(complete_ms);
         };
         self.update_releases(&view, name, undo).await?;
         // Restore points are seconds apart, so this is usually before the requested time.
         let point = doc.at_ms.map(|at_ms| format!("the restored state is from {}", utc(at_ms)));
-        let note = match is_running {
-            true => self.restore_running(app, &plan).await.map(|()| point)?,
-            false => self.restore_stopped(&view, app, plan, point).await?,
+        let note = match token {
+            Some(token) => self.restore_running(app, token, &plan).await.map(|()| point)?,
+            None => self.restore_stopped(&view, app, plan, point).await?,
         };
         self.update_releases(&view, name, |all| all.on_restored(now_ms())).await?;
         self.done(name, "restored", note).await
@@ -174,20 +195,32 @@ impl Apps<'_> {
     }
 
     /// Restarts the program on this node, and restores its databases in between.
-    async fn restore_running(&self, app: &App, plan: &[(Database, Source)]) -> Result<(), Failure> {
+    async fn restore_running(
+        &self,
+        app: &App,
+        token: u64,
+        plan: &[(Database, Source)],
+    ) -> Result<(), Failure> {
         let name = &app.definition.name;
         let swapped = async {
             let mut pending = Vec::new();
+            let mut unconfirmed = CancelOnDrop(plan);
+            let token = Some(token);
+            bug!(restore_outlives_a_move => let token = None);
             for (copy, source) in plan {
                 pending.push((
                     copy.name(),
-                    copy.wish(source.clone()).await.map_err(Failure::refused)?,
+                    copy.restore_at_next_start(source.clone(), token)
+                        .await
+                        .map_err(Failure::refused)?,
                 ));
             }
             self.write(name, |existing, build| {
                 Ok(App { build, ..existing.ok_or_else(|| missing(name))? })
             })
             .await?;
+            // The program restarts now, and all databases are replaced even if the client leaves.
+            unconfirmed.disarm();
             let limit = WAIT_MAX + Duration::from_millis(app.definition.stop_within.0);
             let late = format!(
                 "the program did not restart on this node in time; `quorate app status {name}` shows why"
@@ -254,27 +287,27 @@ impl Apps<'_> {
         )))
     }
 
-    /// Returns `true` if the application runs on this node and `false` if it runs nowhere. Fails if
-    /// it runs elsewhere.
-    fn runs_here(
+    /// Returns the fencing token if the application runs on this node, and `None` if it runs nowhere.
+    /// Fails if it runs elsewhere.
+    fn token_here(
         &self,
         view: &View,
         names: &NodeNames,
         name: &Name,
         app: &App,
-    ) -> Result<bool, Failure> {
+    ) -> Result<Option<u64>, Failure> {
         if app.zone.as_ref().is_some_and(|zone| !zone.runs()) {
             let message = format!("`{name}` runs in another zone: run the command there");
             return Err(Failure::refused(message));
         }
         let holders = view.reports(name).filter_map(|(node, it)| Some((it.token?, node, it.state)));
         match holders.max().filter(|_| !app.stopped) {
-            None => Ok(false),
+            None => Ok(None),
             Some((_, _, State::Waiting)) => Err(Failure::refused(format!(
                 "`{name}` is waiting for another application: run `quorate app stop {name}`, \
                  restore, and start it again"
             ))),
-            Some((_, node, _)) if node == self.hosted.node.id() => Ok(true),
+            Some((token, node, _)) if node == self.hosted.node.id() => Ok(Some(token)),
             Some((_, node, _)) => Err(Failure::refused(format!(
                 "`{name}` runs on {}, which has the primary database: run the command there, or \
                  run `quorate app stop {name}` first",

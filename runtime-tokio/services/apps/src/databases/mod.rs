@@ -439,7 +439,8 @@ impl Database {
                 }
                 Step::Wait(wait) => return finish(adjust(wait), &mut progress).await,
                 Step::Restore => {
-                    self.apply_pending_restore(&jobs).await;
+                    let token = handle.query(|machine, _| machine.replication().writes_under());
+                    self.apply_pending_restore(&jobs, token.await.map_err(stopped)?).await;
                     return Ok(());
                 }
                 Step::Done(result) => return result,

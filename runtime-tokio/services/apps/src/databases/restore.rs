@@ -26,6 +26,7 @@ use quorate_runtime_tokio::node::leadership::{Campaign, Guard};
 use quorate_runtime_tokio::task;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::damage::DamageReporter;
 use super::job::Job;
@@ -40,16 +41,25 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 type RestoreReply = oneshot::Sender<Result<(), String>>;
 
-/// A pending restore: the file that will replace a database, and the channel for the result.
+/// A file that will replace a database.
+#[derive(Debug)]
+struct Replacement {
+    file: PathBuf,
+    /// The fencing token under which the program must restart, if that matters.
+    token: Option<u64>,
+    done: RestoreReply,
+}
+
+/// The restore that waits for the program's next start, if any.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PendingRestore {
-    pending: Arc<Mutex<Option<(PathBuf, RestoreReply)>>>,
+    pending: Arc<Mutex<Option<Replacement>>>,
     /// Locked while the file is written or moved, because all restores use the same file name.
     busy: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl PendingRestore {
-    fn replace(&self, request: Option<(PathBuf, RestoreReply)>) -> Option<(PathBuf, RestoreReply)> {
+    fn replace(&self, request: Option<Replacement>) -> Option<Replacement> {
         std::mem::replace(
             &mut *self.pending.lock().unwrap_or_else(PoisonError::into_inner),
             request,
@@ -105,23 +115,38 @@ impl Database {
     }
 
     /// Requests a restore: prepares the new database, which replaces the current one when the
-    /// program is next started. The returned channel receives the result.
+    /// program is next started. The returned channel receives the result. With a fencing `token`, the
+    /// restore fails if the program starts under another: it may have run on other nodes meanwhile.
     ///
     /// # Errors
     ///
     /// Fails if the requested database cannot be prepared from `source`.
-    pub async fn wish(
+    pub async fn restore_at_next_start(
         &self,
         source: Source,
+        token: Option<u64>,
     ) -> Result<oneshot::Receiver<Result<(), String>>, String> {
         let _busy = self.pending_restore.busy.lock().await;
         self.forget_wish();
         let spec = Arc::clone(&self.spec);
         let damage = spec.history_damage(&self.node_context);
-        let to = blocking(move || prepare(&spec, &source, &damage)).await?;
+        let file = blocking(move || prepare(&spec, &source, &damage)).await?;
         let (done, ended) = oneshot::channel();
-        self.pending_restore.replace(Some((to, done)));
+        self.pending_restore.replace(Some(Replacement { file, token, done }));
         Ok(ended)
+    }
+
+    /// Requests a restore at the program's next start on this node, whenever that is.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the requested database cannot be prepared from `source`.
+    #[deprecated(note = "use `restore_at_next_start`")]
+    pub async fn wish(
+        &self,
+        source: Source,
+    ) -> Result<oneshot::Receiver<Result<(), String>>, String> {
+        self.restore_at_next_start(source, None).await
     }
 
     /// Restores the database while the application is not running anywhere, and makes this node its
@@ -216,15 +241,26 @@ impl Database {
 
     /// Cancels a pending restore and deletes its prepared file.
     pub fn forget_wish(&self) {
-        if let Some((file, _)) = self.pending_restore.replace(None) {
+        if let Some(Replacement { file, .. }) = self.pending_restore.replace(None) {
             remove(&file);
         }
     }
 
-    /// Performs the pending restore, if any. No program may be using the database.
-    pub(super) async fn apply_pending_restore(&self, jobs: &Sender<Job>) {
+    /// Performs the pending restore, if any, as the primary under the fencing token `current`. No
+    /// program may be using the database.
+    pub(super) async fn apply_pending_restore(&self, jobs: &Sender<Job>, current: Option<u64>) {
         let busy = Arc::clone(&self.pending_restore.busy).lock_owned().await;
-        let Some((file, done)) = self.pending_restore.replace(None) else { return };
+        let Some(Replacement { file, token, done }) = self.pending_restore.replace(None) else {
+            return;
+        };
+        if token.is_some() && token != current {
+            remove(&file);
+            let why = "the application has left this node meanwhile: run the command again";
+            warn!(app = %self.spec.app, database = %self.spec.name, why, "a restore was cancelled");
+            // The requester may have disconnected.
+            let _ = done.send(Err(why.to_owned()));
+            return;
+        }
         let jobs = jobs.clone();
         // Run in a task: the start may be cancelled here and retried, but the files are swapped
         // anyway and the requester must get the result.
