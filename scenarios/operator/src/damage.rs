@@ -30,10 +30,11 @@ pub async fn drill(world: &World, host: Host, choice: usize) {
     // Few of the files are an application's.
     let folder = if world.has_shop && choice.is_multiple_of(3) { "/apps" } else { "" };
     strike(&format!("{}{folder}", HOSTS[host]), choice);
-    world.start(host);
     // An archived store is open on no node, so its damage is only reported.
     let mut is_archived = false;
     insist(async || {
+        // A start fails while the killed process still has its port.
+        world.start(host);
         let output = world.run(host, "scrub").await;
         is_archived = output.stdout.contains("no running copy can supply it");
         let why = format!("damage must be repaired: {}{}", output.stdout, output.stderr);

@@ -322,7 +322,11 @@ impl World {
     fn check_exit(&self, host: Host) {
         let Some(node) = self.machines.borrow_mut()[host].node.take() else { return };
         let stderr = String::from_utf8_lossy(&node.state.borrow().stderr).into_owned();
-        let is_expected = matches!(node.code(), Some(0 | KILLED)) || stderr.contains("in use");
+        let has_failed = !matches!(node.code(), Some(0 | KILLED));
+        if has_failed {
+            say(format_args!("    {} `up` has exited: {}", HOSTS[host], stderr.trim()));
+        }
+        let is_expected = !has_failed || stderr.contains("in use");
         require!(
             Recovery,
             is_expected,
