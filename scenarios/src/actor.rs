@@ -13,7 +13,7 @@ use quorate_core::node::{Command, Event, Message, Node, Record};
 use quorate_core::store::WriteError;
 
 use crate::unauthenticated::visit;
-use step_checker::{Cause, Step, StepChecker};
+use step_checker::StepChecker;
 
 /// A node that is honest unless the scenario makes it misbehave.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ impl Actor {
     pub(crate) fn mirror(mut node: Node) -> Actor {
         node.keep_only();
         let mut actor = Actor::new(node);
-        actor.checker.setup.is_mirror = true;
+        actor.checker.is_mirror = true;
         actor
     }
 
@@ -161,20 +161,19 @@ impl Machine for Actor {
                 for number in from..from + u64::from(count) {
                     visit(&mut self.node, cx, &mut effects, number);
                 }
-                let step = forward(effects, false, fx);
-                let waits = self.unanswered.len();
-                return self.checker.judge(&self.node, cx, &Cause::Other, &step, waits);
+                self.checker.after_step(cx, &effects, &self.node);
+                return forward(effects, false, fx);
             }
         };
-        let cause = Cause::of(&input);
+        self.checker.on_input(cx, &input, &self.node);
         self.node.handle(cx, input, &mut effects);
         for effect in &effects {
             if let Effect::Emit { event: Event::Written { ticket, result }, .. } = effect {
                 self.answered(*ticket, result.clone());
             }
         }
-        let step = forward(effects, self.falsifies, fx);
-        self.checker.judge(&self.node, cx, &cause, &step, self.unanswered.len());
+        self.checker.after_step(cx, &effects, &self.node);
+        forward(effects, self.falsifies, fx);
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -186,32 +185,13 @@ impl Machine for Actor {
     }
 }
 
-/// Forwards the effects of a step, and returns the summary that the step checker needs.
-fn forward(effects: Vec<Effect<Node>>, falsifies: bool, fx: &mut dyn Effects<Actor>) -> Step {
-    let mut step = Step::default();
+fn forward(effects: Vec<Effect<Node>>, falsifies: bool, fx: &mut dyn Effects<Actor>) {
     for mut effect in effects {
-        match &mut effect {
-            Effect::Persist(record) => step.stores(record),
-            Effect::Send { to, message, waits } => {
-                if !*waits {
-                    step.sends_at_once(message);
-                }
-                step.sends(*to, message);
-                if falsifies {
-                    falsify(message);
-                }
-            }
-            Effect::Emit { event, waits } => {
-                if !*waits {
-                    step.emits_at_once(event);
-                }
-                step.emits(event);
-            }
-            _ => {}
+        if let (Effect::Send { message, .. }, true) = (&mut effect, falsifies) {
+            falsify(message);
         }
         effect.apply(fx);
     }
-    step
 }
 
 /// Corrupts a snapshot page by dropping one entry's effect on one of several keys.

@@ -51,7 +51,7 @@ const SMALL_LIMITS: &str = "swarm prune prune_sealed long_absence equivocation m
     cluster_files_recovery cluster_damage fleet mirrors mirror_notices mirror_deletions crowd providers content \
     content_reads streams_thin apps ring ring_data services databases database_operators \
     directory_captures ranges_alone node_cluster node_zones node_witness node_federation \
-    node_stores node_storage node_updates zone_switchover events etcd_backend";
+    node_stores node_storage node_updates zone_switchover events etcd_backend collections";
 
 /// Returns all scenarios.
 pub fn catalogue() -> impl Iterator<Item = &'static Named> {

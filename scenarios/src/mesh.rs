@@ -321,8 +321,7 @@ impl System for Mesh {
             (false, true) => Actor::mirror(node),
             (false, false) => Actor::new(node),
         };
-        let setup = &mut actor.checker.setup;
-        (setup.suspect, setup.few) = (suspect, few.unwrap_or(setup.few));
+        actor.checker.is_fenced = suspect;
         actor
     }
 

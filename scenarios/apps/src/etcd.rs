@@ -59,7 +59,7 @@ pub(crate) enum Op {
     /// Changes etcd's leader. The old one answers renewals for this many milliseconds.
     Elect(u64),
     Compact,
-    /// etcd serves no watch for this many milliseconds.
+    /// etcd serves no watch for this many milliseconds. At a multiple of eight, it silently drops them.
     Lag(u64),
     /// etcd's database is full for this many milliseconds.
     Fill(u64),
@@ -244,6 +244,7 @@ impl System for Etcd {
             Op::Campaign(lock, priority) => drop(cx.command(Command::Campaign(lock, priority))),
             Op::Leave(lock) => drop(cx.command(Command::Leave(lock))),
             Op::Elect(overlap_ms) => self.server.elect(cx.now(), ms(overlap_ms)),
+            Op::Lag(lasts_ms) if lasts_ms.is_multiple_of(8) => self.server.watches.clear(),
             Op::Lag(lasts_ms) => self.server.lags_until = cx.now().after_us(ms(lasts_ms)),
             Op::Fill(lasts_ms) => self.server.store.full_until = cx.now().after_us(ms(lasts_ms)),
             Op::Compact => {
@@ -299,6 +300,15 @@ impl System for Etcd {
             require("etcd must be usable", &None, &process.backend.problem())?;
             require("a local copy must be current", &expected, &process.backend.items().collect())?;
             let report = process.backend.report();
+            require(
+                "events report etcd's availability",
+                &(report.cluster, true),
+                &process.reported,
+            )?;
+            let calls = process.calls.len();
+            ensure(calls <= 2, "every call ends or is cancelled", "a watch and a probe", calls)?;
+            let unlisted = (1..NODES).find(|node| !report.nodes.contains(&view.id(*node)));
+            require("every running node is listed", &None, &unlisted)?;
             let bytes = state.values().map(|it| (it.key.len() + it.value.len()) as u64).sum();
             require(
                 "a node reports the registry's keys and size",

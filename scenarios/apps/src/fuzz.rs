@@ -5,6 +5,7 @@
 mod backups;
 mod calls;
 mod claims;
+mod collections;
 mod conflicts;
 mod definitions;
 mod delivery;
@@ -21,6 +22,7 @@ mod mirrored;
 mod placer;
 mod records;
 mod retention;
+mod scrubbing;
 mod secrets;
 mod subjects;
 mod switchover;
@@ -57,6 +59,11 @@ pub(crate) static OF_DIRECTORIES: [Named; 2] = scenarios! { "directories", Funct
     directory_starts "a program starts beside an archive and a local directory in any state, with any exclusions" [];
 };
 
+pub(crate) static OF_LIBRARIES: [Named; 2] = scenarios! { "libraries", Functions;
+    collections "ordered and copy-on-write collections grow, shrink, are split and are cloned" [];
+    scrubber_pace "the scrubber reads at any rate from disks of any speed" [];
+};
+
 pub(crate) static OF_ZONES: [Named; 2] = scenarios! { "zones", Functions;
     zone_claims "three zones exchange their status with any delay, while operators request, cancel and force promotions" *claims::MARKS;
     zone_switchover "two zones of three nodes replicate step by step and are promoted with --lossless, while \
@@ -72,15 +79,8 @@ pub(crate) static OF_EVENTS: [Named; 1] = scenarios! { "events", Functions;
 pub enum Case {
     Definition(u64),
     Words(u64),
-    Calls(u64),
     Subjects(u64),
     Telling(u64),
-    Placer(u64),
-    Holding(u64),
-    Records(u64),
-    Switchover(u64),
-    Retention(u64),
-    Grammar(u64),
     MirroredBlobs(u64),
     Uploads(u64),
     /// Runs the function that was given to [`repeated`].
@@ -116,17 +116,10 @@ impl System for Functions {
             Case::Words(seed) => {
                 formats::judge(&mut rng(seed)).and_then(|()| conflicts::check(&mut rng(seed)))
             }
-            Case::Calls(seed) => calls::judge(&mut rng(seed), &mark),
             Case::Subjects(seed) => subjects::judge(&mut rng(seed), &mark),
             Case::Telling(seed) => delivery::judge(&mut rng(seed), &mark),
-            Case::Placer(seed) => placer::judge(&mut rng(seed), &mark),
-            Case::Holding(seed) => virtual_ip::judge(&mut rng(seed), &mark),
-            Case::Records(seed) => records::judge(&mut rng(seed), &mark),
-            Case::Retention(seed) => retention::judge(&mut rng(seed), &mark),
-            Case::Grammar(seed) => grammar::judge(&mut rng(seed), &mark),
             Case::MirroredBlobs(seed) => mirrored::judge_blobs(&mut rng(seed), &mark),
             Case::Uploads(seed) => mirrored::judge_uploads(&mut rng(seed), &mark),
-            Case::Switchover(seed) => switchover::judge(&mut rng(seed), &mark),
             Case::Given(seed) => self.0.map_or(Ok(()), |check| check(&mut rng(seed), &mark)),
         };
         if let Err(wrong) = judged {
@@ -161,6 +154,14 @@ pub fn repeated(seed: u64, check: Check, count: u64) -> (Functions, Plan<Case>) 
     (Functions(Some(check)), cases(seed, &[Case::Given], count).1)
 }
 
+fn collections(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, collections::check, 3)
+}
+
+fn scrubber_pace(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, scrubbing::check, 20)
+}
+
 fn app_hooks(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, hooks::check, 4)
 }
@@ -186,7 +187,7 @@ fn app_traffic(seed: u64) -> (Functions, Plan<Case>) {
 }
 
 fn app_secrets(seed: u64) -> (Functions, Plan<Case>) {
-    repeated(seed, secrets::check, 2)
+    repeated(seed, secrets::check, 4)
 }
 
 fn etcd_administration(seed: u64) -> (Functions, Plan<Case>) {
@@ -206,7 +207,7 @@ fn app_definitions(seed: u64) -> (Functions, Plan<Case>) {
 }
 
 fn app_grammar(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Grammar], 4)
+    repeated(seed, grammar::judge, 4)
 }
 
 fn mirror_deletions(seed: u64) -> (Functions, Plan<Case>) {
@@ -214,7 +215,7 @@ fn mirror_deletions(seed: u64) -> (Functions, Plan<Case>) {
 }
 
 fn service_catalog(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Calls], 3)
+    repeated(seed, calls::judge, 3)
 }
 
 fn event_subjects(seed: u64) -> (Functions, Plan<Case>) {
@@ -222,23 +223,23 @@ fn event_subjects(seed: u64) -> (Functions, Plan<Case>) {
 }
 
 fn app_placer(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Placer], 12)
+    repeated(seed, placer::judge, 12)
 }
 
 fn app_holding(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Holding], 200)
+    repeated(seed, virtual_ip::judge, 200)
 }
 
 fn app_records(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Records], 2)
+    repeated(seed, records::judge, 2)
 }
 
 fn snapshot_retention(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Retention], 2)
+    repeated(seed, retention::judge, 2)
 }
 
 fn zone_switchover(seed: u64) -> (Functions, Plan<Case>) {
-    cases(seed, &[Case::Switchover], 4)
+    repeated(seed, switchover::judge, 4)
 }
 
 fn zone_claims(seed: u64) -> (Functions, Plan<Case>) {

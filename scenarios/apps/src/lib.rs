@@ -22,7 +22,7 @@ pub use databases::{Act as DatabaseAct, Databases, Logs, Move as LogMove};
 pub use events::{Act as EventAct, Events};
 
 /// The scenario table of each system. To add a system, give it its own file with a similar table.
-pub static SYSTEMS: [&[Named]; 19] = [
+pub static SYSTEMS: [&[Named]; 20] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
     &apps::pairs::SCENARIOS,
@@ -42,4 +42,5 @@ pub static SYSTEMS: [&[Named]; 19] = [
     &events::SCENARIOS,
     &fuzz::OF_EVENTS,
     &etcd::SCENARIOS,
+    &fuzz::OF_LIBRARIES,
 ];

@@ -1,73 +1,24 @@
-//! Checks each step of a node against `docs/protocols/node.md` and `checkpoint.md`. Convergence
-//! alone cannot reveal these violations, because a later sync repairs any omission.
+//! Checks the rules of `docs/protocols/node.md` and `checkpoint.md` whose violation a later sync
+//! would hide.
 //!
-//! - A node exchanges only handshakes with peers that it has not admitted. Its handshakes carry its
-//!   current address. It notifies its host of each peer that connects or disconnects, each
-//!   membership change and each truncated chain.
-//! - A full node accepts no entries and reports that to its peers. A mirror writes and signs
-//!   nothing.
-//! - A node never leaves a store that has entries.
-//!
-//! The submodules check when a node may [write](own_chain) and be [read](catch_up); how it
-//! [gossips](news) and [serves](serving) entries, when it [syncs](syncing), and which peers it
-//! [disconnects](refusals); which checkpoints it [proposes](proposals) and [signs](signing), how it
-//! announces its [base checkpoint](rests), and how it fetches [snapshots]; which [neighbours] it
-//! stays connected to; how it uses its [log]; and its status [counters](tally).
+//! - No effect that a crash could invalidate is released before fsync.
+//! - A mirror signs nothing.
+//! - A checkpoint covers no entry within the retention time, and marks no connected peer as absent.
+//! - A damaged log gets no index snapshot.
+//! - A full node stores nothing that peers send. Otherwise, in a small mesh, it forwards a new entry.
+//! - A node with a suspect disk writes only after it has heard from every member and mirror.
 
-mod base_checkpoint;
-mod catch_up;
-mod context;
-mod counters;
-mod gossip;
-mod log;
-mod neighbours;
-mod own_chain;
-mod proposals;
-mod refusals;
-mod serving;
-mod signing;
-mod snapshots;
-mod step;
-mod syncing;
-
+use quorate_core::checkpoint::{self, Certificate};
 use quorate_core::entry::Entry;
-use quorate_core::machine::sorted::SortedMap;
-use quorate_core::machine::{Cx, NodeId};
-use quorate_core::node::{
-    Command, Event, JoinError, Message, Node, Notice, Record, SMALL_MESH, SPEAKERS,
-};
-use quorate_core::{checkpoint, handshake};
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
+use quorate_core::machine::{Cx, Effect, Input, NodeId, WallTime};
+use quorate_core::node::{Command, Event, Message, Node, Notice, Record};
+use quorate_sim::{ensure, require};
 
-use context::{NodeFacts, StepContext};
-pub(super) use step::{Cause, Step};
-
-/// The result of checking a step. An error describes the violation.
-type Verdict = Result<(), String>;
-
-/// A node's configuration, as far as the checks need it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Setup {
-    /// Whether the node is a mirror.
-    pub(crate) is_mirror: bool,
-    /// Whether the host suspects that the disk was rolled back.
-    pub(crate) suspect: bool,
-    /// The number of other members at which a mesh counts as large, and the size of the sample that
-    /// then replaces "all members".
-    pub(crate) few: (usize, usize),
-    /// Whether the record log had a damaged record at startup.
-    is_damaged: bool,
-}
-
-impl Default for Setup {
-    fn default() -> Setup {
-        Setup { is_mirror: false, suspect: false, few: (SMALL_MESH, SPEAKERS), is_damaged: false }
-    }
-}
-
-/// The step checker's state: everything observed about a node since it started.
+/// What has been observed of a node since it started.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StepChecker {
-    pub(crate) setup: Setup,
+    pub(super) is_mirror: bool,
     /// The first violation found.
     pub(crate) violation: Option<String>,
     /// The peers that the node has reported as connected, and whether each has reported being full.
@@ -75,203 +26,176 @@ pub(crate) struct StepChecker {
     /// Whether the node has ever suspected a disk rollback, after which it admits its known
     /// contacts.
     pub(crate) doubted: bool,
-    /// Expected values of the node's status counters.
-    pub(crate) tally: counters::ExpectedCounters,
-    /// The node's listening address, if it has changed since startup.
-    moved: Option<Option<String>>,
-    facts: NodeFacts,
-    own_chain: own_chain::OwnChain,
-    catch_up: catch_up::CatchUp,
-    news: gossip::GossipChecker,
-    refusals: refusals::Refusals,
-    proposals: proposals::Proposals,
-    syncing: syncing::Syncing,
-    serving: serving::Serving,
-    rests: base_checkpoint::BaseCheckpointChecker,
-    signing: signing::Signing,
-    snapshots: snapshots::Snapshots,
-    neighbours: neighbours::Neighbours,
-    log: log::Log,
+    /// Whether it has refused writes ever since its host doubted its disk.
+    pub(crate) is_fenced: bool,
+    /// The peers that have been connected at some time.
+    met: SortedSet<NodeId>,
+    is_damaged: bool,
+    is_full: bool,
+    /// Whether the current step handles entries from a peer.
+    receives: bool,
+    /// The peer that pushes entries in this step, and the total height of the chains before.
+    push: Option<(NodeId, u64)>,
+    /// The latest timestamp that the request of this step may prune.
+    requested: WallTime,
+    retention_ms: Option<u64>,
+    /// The latest timestamp that a request or the retention time has allowed to be pruned.
+    prunable: WallTime,
+    /// Whether the current step can only propose checkpoints, and not relay them.
+    is_local: bool,
 }
 
 impl StepChecker {
     /// Observes a record that the node restores before it starts.
     pub(super) fn restores(&mut self, record: &Record) {
-        if let Record::Store(record) = record
-            && record.entry().is_some_and(|entry| entry.is_empty())
-        {
-            self.setup.is_damaged = true;
-            self.log.holes.insert(record.position);
-        }
+        self.is_damaged |= record.entry().is_some_and(|entry| entry.is_empty());
     }
 
-    /// Checks a step of `node`. `waits` is the number of writes still unanswered after the step.
-    pub(super) fn judge(&mut self, node: &Node, cx: Cx, cause: &Cause, step: &Step, waits: usize) {
-        if self.violation.is_none() {
-            self.violation = self.verdict(node, cx, cause, step, waits).err();
-        }
-    }
-
-    fn verdict(
-        &mut self,
-        node: &Node,
-        cx: Cx,
-        cause: &Cause,
-        step: &Step,
-        waits: usize,
-    ) -> Verdict {
-        let is_heard = cause.peer().is_some_and(|peer| self.open.contains_key(&peer));
-        self.judge_links(cx, cause, step)?;
-        let now = self.facts.after(node, cause, step);
-        let was = std::mem::replace(&mut self.facts, now);
-        let (now, open, setup) = (&self.facts, &self.open, self.setup);
-        let was = if let Cause::Start = cause { now } else { &was };
-        let seen = &StepContext { node, cx, cause, step, is_heard, open, was, now, setup };
-        self.doubted |= seen.suspects_rollback();
-        self.tally.count(seen)?;
-        judge_room(seen)?;
-        judge_store(seen)?;
-        self.own_chain.judge(seen, waits)?;
-        let Some(store) = node.store() else { return Ok(()) };
-        self.catch_up.judge(seen)?;
-        self.news.judge(seen, store)?;
-        self.syncing.judge(seen)?;
-        self.serving.judge(seen, store)?;
-        self.refusals.judge(seen, store)?;
-        self.proposals.judge(seen, store, self.own_chain.is_whole())?;
-        self.rests.judge(seen, store)?;
-        self.signing.judge(seen, store)?;
-        self.snapshots.judge(seen, store)?;
-        self.neighbours.judge(seen, store)?;
-        self.log.judge(seen, store, self.own_chain.is_whole())
-    }
-
-    fn judge_links(&mut self, cx: Cx, cause: &Cause, step: &Step) -> Verdict {
-        if let Cause::Told(from, message) = cause
-            && !matches!(message, Message::Handshake(_))
-            && !self.open.contains_key(from)
-            && step.records > 0
-        {
-            return Err(format!(
-                "a node must ignore peers that it has not admitted: it stored records sent by {from:?}"
-            ));
-        }
-        for notice in step.notices() {
-            match notice {
-                Notice::Opened(peer) if self.open.insert(*peer, false).is_some() => {
-                    return Err(format!(
-                        "a node must report each connection once: it reported {peer:?} as connected twice"
-                    ));
-                }
-                Notice::Closed(peer) if self.open.remove(peer).is_none() => {
-                    return Err(format!(
-                        "a node must report only connected peers as disconnected: {peer:?} was not connected"
-                    ));
-                }
-                _ => {}
+    /// Observes an input before the node handles it.
+    pub(super) fn on_input(&mut self, cx: Cx, input: &Input<Node>, node: &Node) {
+        let ago = |ms: u64| WallTime(cx.wall.0.saturating_sub(ms));
+        self.is_local = matches!(input, Input::Tick | Input::Command(Command::Prune { .. }));
+        self.receives = matches!(input, Input::Message { message, .. } if message.brings_entries());
+        match input {
+            Input::Command(Command::SuspectDisk) => (self.doubted, self.is_fenced) = (true, true),
+            Input::Command(Command::TrustDisk) => self.is_fenced = false,
+            Input::Command(Command::Full(room)) => self.is_full = room.is_some(),
+            Input::Message { from, message: Message::News(_) } if !node.is_large() => {
+                self.push = Some((*from, total_height(node)));
             }
-        }
-        let has_gone = |to: &NodeId| step.has(&Notice::Closed(*to));
-        let may = |to: &NodeId| *to == cx.me || self.open.contains_key(to) || has_gone(to);
-        if let Some(to) = step.talks_to.iter().find(|to| !may(to)) {
-            return Err(format!(
-                "a node must send only handshakes to peers that it has not admitted: it sent another message to {to:?}"
-            ));
-        }
-        match cause {
-            Cause::Asked(Command::Address(address)) => self.moved = Some(address.clone()),
-            Cause::Told(peer, Message::Full(full)) => {
-                self.open.entry(*peer).and_modify(|it| *it = *full);
+            Input::Command(Command::KeepHistory(ms)) => self.retention_ms = *ms,
+            Input::Command(Command::Prune { older_than_ms, propose, .. }) => {
+                self.requested = older_than_ms.map_or(WallTime(u64::MAX), ago);
+                if *propose {
+                    self.prunable = self.prunable.max(self.requested);
+                }
+            }
+            Input::Message { from, message: Message::Full(full) } => {
+                self.open.entry(*from).and_modify(|is_full| *is_full = *full);
             }
             _ => {}
         }
-        for (_, message) in &step.sent {
-            if let Message::Handshake(
-                handshake::Message::Hello { introduction, .. }
-                | handshake::Message::Welcome { introduction, .. },
-            ) = message
-                && self.moved.as_ref().is_some_and(|now| *now != introduction.address)
-            {
+        self.prunable = self.prunable.max(self.retention_ms.map_or(WallTime::ZERO, ago));
+    }
+
+    /// Checks the effects of a step.
+    pub(super) fn after_step(&mut self, cx: Cx, effects: &[Effect<Node>], node: &Node) {
+        if let Err(violation) = self.check(cx, effects, node) {
+            self.violation.get_or_insert(violation);
+        }
+    }
+
+    fn check(&mut self, cx: Cx, effects: &[Effect<Node>], node: &Node) -> Result<(), String> {
+        for effect in effects {
+            if is_released_early(effect) {
                 return Err(format!(
-                    "a handshake must carry the node's current address: it carries the outdated address {:?}",
-                    introduction.address
+                    "effects that depend on stored state must wait for fsync: {effect:?} did not"
                 ));
             }
-        }
-        Ok(())
-    }
-}
-
-fn judge_room(seen: &StepContext<'_>) -> Verdict {
-    let (was_full, is_full) = (seen.was.room.is_some(), seen.now.room.is_some());
-    let brings = seen.received().is_some_and(|(_, message)| message.brings_entries());
-    if is_full && brings && !seen.step.stored.is_empty() {
-        return Err("a full node must not accept entries: it stored entries from a peer".to_owned());
-    }
-    if was_full || is_full {
-        let is_owed = |peer: &&NodeId| was_full != is_full || !seen.stays(peer);
-        let is_told = |peer: &NodeId| seen.sent_to(*peer).any(|it| *it == Message::Full(is_full));
-        if let Some(peer) = seen.open.keys().filter(is_owed).find(|peer| !is_told(peer)) {
-            return Err(format!(
-                "a node must report to its peers whether it is full: it sent no `Full` message to {peer:?}"
-            ));
-        }
-    }
-    if seen.setup.is_mirror {
-        let (me, step) = (seen.cx.me, seen.step);
-        let mut entries = step.stored.iter().filter_map(|it| Entry::decode(it.clone()).ok());
-        let signs = |(_, message): &(NodeId, Message)| match message {
-            Message::Checkpoint(checkpoint::Message::Signed { by, .. }) => *by == me,
-            _ => false,
-        };
-        if entries.any(|entry| entry.header().author == me) || step.sent.iter().any(signs) {
-            return Err(
-                "a mirror must not sign anything: it signed an entry or a checkpoint".to_owned()
-            );
-        }
-    }
-    Ok(())
-}
-
-/// Checks joins, and the notices about membership changes and truncated chains.
-fn judge_store(seen: &StepContext<'_>) -> Verdict {
-    let (was, now) = (&*seen.was.held, &*seen.now.held);
-    if let Cause::Asked(Command::Join { ticket, founding, .. }) = seen.cause {
-        let result = match was.store {
-            Some(id) if id == founding.store() && was.is_known => Err(JoinError::AlreadyJoined),
-            Some(id) if id != founding.store() && was.entries > 0 => {
-                Err(JoinError::HasEntries { entries: was.entries })
+            match effect {
+                Effect::Emit { event: Event::Notice(notice), .. } => self.on_notice(notice),
+                Effect::Emit { event: Event::Pruning { result: Ok(plan), .. }, .. } => {
+                    let chains = node.store().into_iter().flat_map(|store| store.chains().iter());
+                    let entries = chains.flat_map(|chain| chain.held_from(chain.mark() + 1));
+                    let young = entries.filter(|(_, it)| it.hlc.wall() > self.requested).count();
+                    let promise = "a pruning plan counts the entries that are too young to prune";
+                    ensure(plan.entries.0 >= young as u64, promise, young, plan.entries.0)?;
+                }
+                Effect::Persist(record) if self.is_full && self.receives => {
+                    require("a full node stores no entry from a peer", &None, &record.entry())?;
+                }
+                Effect::Persist(record) if self.is_mirror => {
+                    let entry = record.entry().and_then(|it| Entry::decode(it).ok());
+                    let own = entry.filter(|it| it.header().author == cx.me).map(|it| it.link());
+                    require("a mirror writes no entry", &None, &own)?;
+                }
+                Effect::Send { message: Message::Checkpoint(message), .. } => match message {
+                    checkpoint::Message::Signed { by, .. } if self.is_mirror && *by == cx.me => {
+                        return Err("a mirror must sign nothing: it signed a checkpoint".to_owned());
+                    }
+                    checkpoint::Message::Proposed(it) => self.check_proposal(cx, it, node)?,
+                    _ => {}
+                },
+                _ => {}
             }
-            _ => Ok(founding.store()),
+        }
+        if self.is_damaged && node.image().is_some() {
+            return Err("a damaged log must get no index snapshot: the node offers one".to_owned());
+        }
+        self.check_forwarding(effects, node)?;
+        self.check_fence(node)
+    }
+
+    fn check_forwarding(&mut self, effects: &[Effect<Node>], node: &Node) -> Result<(), String> {
+        let Some((from, before)) = self.push.take() else { return Ok(()) };
+        let is_sent = |peer: &NodeId| {
+            let is_push = |it: &Effect<Node>| matches!(it, Effect::Send { to, message: Message::News(_), .. } if to == peer);
+            effects.iter().any(is_push)
         };
-        let belongs_to = result.ok().or(was.store);
-        if !seen.step.events.contains(&Event::Joined { ticket: *ticket, result })
-            || now.store != belongs_to
-        {
-            return Err(format!(
-                "a join must succeed unless the node already has this store or entries of \
-                 another: expected {result:?}, but the node answered or acted differently"
-            ));
+        let is_due = total_height(node) == before + 1 && !node.is_large();
+        let mut peers = self.open.iter().filter(|(peer, is_full)| **peer != from && !**is_full);
+        let skipped =
+            peers.find(|(peer, _)| is_due && self.open.contains_key(&from) && !is_sent(peer));
+        require("a new entry is forwarded to the other peers of a small mesh", &None, &skipped)
+    }
+
+    fn check_fence(&mut self, node: &Node) -> Result<(), String> {
+        if !self.is_fenced || !node.status().writable {
+            return Ok(());
         }
-    } else if was.store.is_some() && was.store != now.store {
-        return Err(
-            "a node must change its store only on a join command: it left its store without one"
-                .to_owned(),
-        );
+        self.is_fenced = false;
+        let store = node.store().filter(|_| !node.is_large());
+        let members = store.into_iter().flat_map(|store| store.membership().iter());
+        let mut others = members.filter(|(id, it)| it.may_hold() && **id != node.id());
+        let unheard = others.find(|(id, _)| !self.met.contains(*id)).map(|(id, _)| id);
+        require("a suspect disk is confirmed by every member and mirror", &None, &unheard)
     }
-    if !seen.store_changed() || was.store != now.store {
-        return Ok(());
-    }
-    if was.members != now.members && !seen.step.has(&Notice::Members) {
-        return Err("a node must notify its host of membership changes: the members changed without a notice".to_owned());
-    }
-    for (author, chain) in &now.chains {
-        let notice = Notice::Cut { author: *author, cut: chain.cut };
-        if was.chains.get(author).is_some_and(|it| it.cut != chain.cut) && !seen.step.has(&notice) {
-            return Err(format!(
-                "a node must notify its host when a chain is truncated: expected {notice:?}, found no such notice"
-            ));
+
+    fn on_notice(&mut self, notice: &Notice) {
+        match notice {
+            Notice::Opened(peer) => {
+                self.open.insert(*peer, false);
+                self.met.insert(*peer);
+            }
+            Notice::Closed(peer) => drop(self.open.remove(peer)),
+            Notice::GivenBack(_) => self.doubted = true,
+            Notice::Damaged(_) => self.is_damaged = true,
+            _ => {}
         }
     }
-    Ok(())
+
+    /// Checks a proposal that the node makes in this step. It also resends earlier ones.
+    fn check_proposal(&self, cx: Cx, proposal: &Certificate, node: &Node) -> Result<(), String> {
+        let checkpoint = &proposal.checkpoint;
+        let is_own = matches!(proposal.signatures[..], [(by, _)] if by == cx.me);
+        let is_new = is_own && self.is_local && checkpoint.at == cx.wall;
+        let Some(store) = node.store().filter(|_| is_new) else { return Ok(()) };
+        let mut marks = checkpoint.marks.iter().filter(|it| it.hlc.wall() > self.prunable);
+        let young = marks.find(|it| !store.is_settled(&it.author, it.height));
+        require("a checkpoint covers no entry within the retention time", &None, &young)?;
+        let connected = checkpoint.absent.iter().find(|it| self.open.contains_key(*it));
+        require("a checkpoint marks no connected member as absent", &None, &connected)
+    }
+}
+
+fn total_height(node: &Node) -> u64 {
+    node.store().map_or(0, |store| store.chains().iter().map(|chain| chain.height()).sum())
+}
+
+fn is_released_early(effect: &Effect<Node>) -> bool {
+    match effect {
+        Effect::Send { message, waits: false, .. } => match message {
+            Message::Checkpoint(it) => !matches!(it, checkpoint::Message::Want { .. }),
+            Message::News(_)
+            | Message::Transfer(_)
+            | Message::Proof(_)
+            | Message::Hunt(_)
+            | Message::Word(_)
+            | Message::Tree(_) => true,
+            _ => false,
+        },
+        Effect::Emit { event: Event::Cluster(event), waits: false } => !event.at_once(),
+        Effect::Emit { event, waits: false } => !matches!(event, Event::Content(_)),
+        _ => false,
+    }
 }

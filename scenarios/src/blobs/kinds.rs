@@ -35,8 +35,7 @@ marks! {
         Command::Hears(_) => "asked: hears",
         Command::Read { bytes: Some(_), .. } => "asked: send",
         Command::Read { bytes: None, .. } => "command: report a missing part",
-        ;
-        Command::Confirm(_) => "only reads the peers' state, for the command `sync`",
+        Command::Confirm(_) => "asked: confirm",
     }
     /// Returns the coverage mark for an event.
     said(Event) in SAID {

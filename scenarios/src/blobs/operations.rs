@@ -44,7 +44,7 @@ pub enum Act {
     Scatter(u64),
     /// Requests parts and immediately cancels them, this many times.
     Fidget(u32),
-    /// Removes all of the node's blobs (`true`) or restores them.
+    /// Removes all of the node's blobs (`true`) or restores them, and asks who has a copy of one.
     Remove(bool),
     /// Makes the node corrupt the parts that it serves; `None` ends the fault.
     Ail(Option<ProviderFault>),
@@ -118,6 +118,7 @@ impl Contents {
                 self.removed.remove(&node);
                 self.removed.extend(removes.then_some(node));
                 self.tell_kept(node, cx);
+                cx.command(Command::Confirm(material(0).hash));
             }
             Act::Ranges => super::reads::run(&mut RandomInput::new(cx.rng().next_u64())),
             Act::Ail(ill) => drop(self.ills.insert(node, ill)),

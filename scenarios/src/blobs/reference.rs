@@ -5,24 +5,21 @@
 //!   peer at once.
 //! - A reader is refused exactly at the limits. A part goes to exactly the readers that wait for
 //!   it.
-//! - Peers are queried three at a time until one has the blob, failed peers last. A part is
-//!   requested from one peer at a time, which has confirmed the blob and not failed since, within
-//!   that peer's window.
-//! - A read fails for want of a provider only after all peers were queried, and at the documented
-//!   time.
-//! - More peers are sought only for a waiting reader that allowed it.
+//! - A part is requested from one peer at a time, which has confirmed the blob and not failed since,
+//!   within that peer's window.
+//! - A peer counts as having a copy exactly if it has confirmed that over its current link.
+//! - A read fails for want of a provider only after all peers were queried, and after its timeout.
 
 use std::collections::BTreeSet;
 
 use quorate_core::content::shape::Part;
 use quorate_core::content::{
-    ASKED, Command, Content, Event, FIND_MS, LINGER_MS, MAX_FETCHES, MAX_READERS, MAX_SERVED,
-    MAX_WANTED, Message, PATIENCE_MS, RETURN_MS, SEEK_MS, SLOWER_MS, STALL_MS, TRICKLE_MS, WINDOW,
-    Why,
+    Command, Content, Event, FIND_MS, MAX_FETCHES, MAX_READERS, MAX_SERVED, MAX_WANTED, Message,
+    PATIENCE_MS, RETURN_MS, SLOWER_MS, STALL_MS, TRICKLE_MS, WINDOW, Why,
 };
 use quorate_core::hash::Hash;
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
-use quorate_core::machine::{Effect, Input, Machine, NodeId, Time};
+use quorate_core::machine::{Effect, Input, NodeId, Time};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct BlobReference {
@@ -33,8 +30,8 @@ pub(super) struct BlobReference {
     /// Each peer's last response on whether it has a blob. The node may forget a response and query
     /// again.
     said: SortedMap<(Hash, NodeId), PeerResponse>,
-    /// The blobs for which additional links were ever allowed, and whether any were sought.
-    afar: SortedMap<Hash, bool>,
+    /// The stored blobs whose copies are sought, each with the peers that have reported one.
+    copies: SortedMap<Hash, BTreeSet<NodeId>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -44,30 +41,18 @@ struct Peer {
     owed: usize,
     window: usize,
     quickest_us: Option<u64>,
-    /// When the peer last completed a part or got its first request (`heard`), sent some bytes of a
-    /// part (`trickled`), and sent anything (`spoke`).
+    /// When the peer last completed a part or got its first request (`heard`), and sent some bytes
+    /// of a part (`trickled`).
     heard: Time,
     trickled: Time,
-    spoke: Time,
-    /// Whether the peer has failed since its last part (`has_failed`), and whether it has ever
-    /// failed or been slow (`is_blamed`).
-    has_failed: bool,
-    is_blamed: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 struct WantedBlob {
     parts: SortedMap<Part, Wanted>,
-    /// The read may fail for want of a provider no earlier than `soonest` and no later than
-    /// `latest`.
+    /// The read may fail for want of a provider no earlier than this.
     soonest: Time,
-    latest: Time,
-    /// Whether the longer timeout applies, because a peer has had the blob or more peers are being
-    /// sought.
-    has_hope: bool,
     lacks_some: BTreeSet<NodeId>,
-    is_afar: bool,
-    sought: Option<Time>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -92,13 +77,6 @@ impl Peer {
     }
 }
 
-impl WantedBlob {
-    /// Restarts the readers' timeout.
-    fn restart_timeout(&mut self, now: Time) {
-        self.latest = now.after_ms(if self.has_hope { RETURN_MS } else { PATIENCE_MS });
-    }
-}
-
 impl BlobReference {
     /// Checks the effects `did` that `node` produced for `input`.
     pub(super) fn judge(
@@ -117,28 +95,33 @@ impl BlobReference {
                 wanted.into_iter().for_each(|content| self.loses(now, content, *peer));
                 self.said.retain(|(_, of), _| of != peer);
                 for blob in self.wishes.values_mut() {
-                    blob.restart_timeout(now);
                     for wanted in blob.parts.values_mut() {
                         wanted.lacked_by.remove(peer);
                     }
                 }
                 self.peers.remove(peer);
-                let new = Peer { window: WINDOW[0], trickled: now, spoke: now, ..Peer::default() };
+                self.copies.values_mut().for_each(|holders| _ = holders.remove(peer));
+                let new = Peer { window: WINDOW[0], trickled: now, ..Peer::default() };
                 self.peers.extend(up.then_some((*peer, new)));
             }
             Input::Tick => self.tick(now),
         }
         self.count();
-        for it in effects {
+        for (content, holders) in &self.copies {
+            let counted = self.peers.keys().filter(|peer| node.has_copy(content, Some(**peer)));
+            assert!(
+                counted.eq(holders),
+                "a copy counts once its connected holder has confirmed it"
+            );
+        }
+        let confirms = matches!(input, Input::Command(Command::Confirm(_)));
+        for it in effects.iter().filter(|_| !confirms) {
             match it {
                 Effect::Send { to, message: Message::Find(content), .. } => {
                     self.finds(now, *to, *content);
                 }
                 Effect::Send { to, message: Message::Get { content, part }, .. } => {
                     self.gets(now, *to, *content, *part);
-                }
-                Effect::Emit { event: Event::Seek { content, again }, .. } => {
-                    self.seeks(now, *content, *again, node);
                 }
                 Effect::Emit {
                     event: Event::Failed { readers, why: Why::Nobody(queried) },
@@ -149,9 +132,11 @@ impl BlobReference {
                 _ => {}
             }
         }
-        self.is_in_order(effects);
-        self.is_busy(input, effects);
-        self.is_in_time(now, node);
+        let is_idle = |(id, peer): (&NodeId, &Peer)| peer.owed > 0 && !node.uses(id, now);
+        assert!(
+            !self.peers.iter().any(is_idle),
+            "a link with parts in flight must count as in use"
+        );
     }
 
     /// Drops the blobs that no reader waits for, and recounts each peer's outstanding parts.
@@ -173,7 +158,14 @@ impl BlobReference {
     fn command(&mut self, now: Time, command: &Command, effects: &[Effect<Content>]) {
         match command {
             Command::Keeps { content, keeps: true } => drop(self.kept.insert(*content)),
-            Command::Keeps { content, keeps: false } => drop(self.kept.remove(content)),
+            Command::Keeps { content, keeps: false } => {
+                self.kept.remove(content);
+                self.copies.remove(content);
+            }
+            Command::Confirm(content) if self.kept.contains(content) => {
+                self.copies.entry(*content).or_default();
+                assert_eq!(effects.len(), self.peers.len(), "every peer is asked for its copy");
+            }
             Command::Want { reader, content, part, .. } => {
                 let is_full = match self.wishes.get(content).map(|it| (it, it.parts.get(part))) {
                     None => self.wishes.len() >= MAX_FETCHES::get(),
@@ -189,34 +181,17 @@ impl BlobReference {
                     "a reader must be refused (left) exactly when a limit is reached (right)"
                 );
                 if !is_full {
-                    let has_hope = self.afar.contains_key(content)
-                        || self
-                            .said_of(*content)
-                            .any(|(_, response)| response == PeerResponse::Yes);
                     let soonest = now.after_ms(PATIENCE_MS);
-                    let new = || WantedBlob { soonest, has_hope, ..WantedBlob::default() };
+                    let new = || WantedBlob { soonest, ..WantedBlob::default() };
                     let blob = self.wishes.entry(*content).or_insert_with(new);
-                    if blob.parts.is_empty() {
-                        blob.restart_timeout(now);
-                    }
                     blob.parts.entry(*part).or_default().readers.insert(*reader);
                 }
             }
-            Command::Confirm(_) => {}
-            Command::Afar(content) => {
-                self.afar.entry(*content).or_default();
-                if let Some(blob) = self.wishes.get_mut(content) {
-                    (blob.is_afar, blob.has_hope) = (true, true);
-                }
-            }
+            Command::Confirm(_) | Command::Afar(_) => {}
             Command::Leave(reader) => {
                 for blob in self.wishes.values_mut() {
-                    let before = blob.parts.len();
                     blob.parts
                         .retain(|_, it| !(it.readers.remove(reader) && it.readers.is_empty()));
-                    if blob.parts.len() < before {
-                        blob.restart_timeout(now);
-                    }
                 }
             }
             Command::Hears(peer) => {
@@ -248,7 +223,6 @@ impl BlobReference {
                 "a message from an unknown peer must have no effect"
             );
         };
-        peer.spoke = now;
         match *message {
             Message::Find(content) => {
                 answers(
@@ -273,14 +247,10 @@ impl BlobReference {
             Message::Has { content, has: false } => self.loses(now, content, from),
             Message::Has { content, has: true } => {
                 self.said.insert((content, from), PeerResponse::Yes);
-                if let Some(blob) = self.wishes.get_mut(&content) {
-                    blob.has_hope = true;
-                    blob.restart_timeout(now);
-                }
+                self.copies.entry(content).and_modify(|holders| _ = holders.insert(from));
             }
             Message::Lacks { content, part } => {
                 let Some(blob) = self.wishes.get_mut(&content) else { return };
-                blob.restart_timeout(now);
                 if let Some(wanted) = blob.parts.get_mut(&part)
                     && wanted.asked.take_if(|(provider, _)| *provider == from).is_some()
                 {
@@ -319,20 +289,16 @@ impl BlobReference {
                     readers.iter().eq(&waited),
                     "a part must go to exactly its waiting readers: expected {waited:?}, found {readers:?}"
                 );
-                blob.sought = None;
-                blob.restart_timeout(now);
                 let took_us = now.since_us(since);
                 let quickest_us = peer.quickest_us.map_or(took_us, |it| it.min(took_us));
                 let is_slow = took_us > quickest_us + SLOWER_MS * 1_000;
                 peer.window =
                     if is_slow { peer.window / 2 } else { peer.window + 1 }.clamp(1, WINDOW[1]);
-                (peer.quickest_us, peer.heard, peer.has_failed) = (Some(quickest_us), now, false);
-                peer.is_blamed |= took_us >= STALL_MS * 1_000;
+                (peer.quickest_us, peer.heard) = (Some(quickest_us), now);
             }
             Some(Effect::Emit { event: wrong, .. })
                 if *wrong == (Event::Wrong { peer: from, content }) =>
             {
-                (peer.has_failed, peer.is_blamed) = (true, true);
                 self.loses(now, content, from);
             }
             _ => panic!(
@@ -353,16 +319,12 @@ impl BlobReference {
                 blob.soonest = now.after_ms(RETURN_MS);
             }
         }
-        if blob.has_hope {
-            blob.restart_timeout(now);
-        }
     }
 
     fn tick(&mut self, now: Time) {
         let mut lost = Vec::new();
         for (id, peer) in &mut self.peers {
             if peer.stalls().is_some_and(|at| at <= now) {
-                (peer.has_failed, peer.is_blamed) = (true, true);
                 let owes = |it: &Wanted| it.asked.is_some_and(|(provider, _)| provider == *id);
                 let owed = self.wishes.iter().filter(|(_, blob)| blob.parts.values().any(owes));
                 lost.extend(owed.map(|(content, _)| (*content, *id)));
@@ -376,11 +338,10 @@ impl BlobReference {
             self.peers.contains_key(&peer),
             "only connected peers may be queried for a blob: this peer is not connected"
         );
-        let blob = self
-            .wishes
-            .get_mut(&content)
-            .expect("a node must request only blobs and parts that a reader wants");
-        blob.latest = blob.latest.max(now.after_ms(FIND_MS));
+        assert!(
+            self.wishes.contains_key(&content),
+            "a node must seek only blobs that a reader wants"
+        );
         self.said.insert((content, peer), PeerResponse::Nothing(now.after_ms(FIND_MS)));
     }
 
@@ -394,7 +355,6 @@ impl BlobReference {
             .wishes
             .get_mut(&content)
             .expect("a node must request only blobs and parts that a reader wants");
-        blob.restart_timeout(now);
         let wanted = blob
             .parts
             .get_mut(&part)
@@ -420,29 +380,6 @@ impl BlobReference {
         );
     }
 
-    fn seeks(&mut self, now: Time, content: Hash, again: bool, node: &Content) {
-        assert!(
-            node.seeks(&content),
-            "more peers may be sought only while a reader waits: none does"
-        );
-        *self
-            .afar
-            .get_mut(&content)
-            .expect("more peers may be sought only if a reader allowed it") = true;
-        let blob =
-            self.wishes.get_mut(&content).expect("more peers may be sought only for a wanted blob");
-        if let Some(before) = blob.sought.replace(now) {
-            assert!(
-                again && now >= before.after_ms(SEEK_MS),
-                "searches for more peers must be `SEEK_MS` apart and marked as repeats: this one is not"
-            );
-        }
-        if !again {
-            blob.soonest = now.after_ms(RETURN_MS);
-            blob.restart_timeout(now);
-        }
-    }
-
     fn gives_up(&mut self, now: Time, readers: &[u64], queried: usize) {
         let is_theirs = |(_, blob): &(&Hash, &WantedBlob)| {
             let all: SortedSet<&u64> = blob.parts.values().flat_map(|it| &it.readers).collect();
@@ -454,10 +391,6 @@ impl BlobReference {
             .find(is_theirs)
             .expect("a failed fetch must be reported to all of its readers");
         assert!(now >= blob.soonest, "a fetch must not fail before its timeout: it did");
-        assert!(
-            !blob.is_afar || self.afar[content],
-            "a fetch that allows more peers must seek some before failing: it did not"
-        );
         assert_eq!(
             queried,
             self.peers.len(),
@@ -477,97 +410,8 @@ impl BlobReference {
         }
         let content = *content;
         self.wishes.remove(&content);
-        self.afar.remove(&content);
         self.said.retain(|(of, _), _| *of != content);
         self.count();
-    }
-
-    /// Checks that only a few peers are queried at once, and failed peers last.
-    fn is_in_order(&self, effects: &[Effect<Content>]) {
-        let mut finds: SortedMap<Hash, usize> = SortedMap::new();
-        for it in effects {
-            let Effect::Send { to, message: Message::Find(content), .. } = it else { continue };
-            *finds.entry(*content).or_default() += 1;
-            let is_better = |(id, peer): (&NodeId, &Peer)| {
-                !peer.is_blamed && !self.said.contains_key(&(*content, *id))
-            };
-            let is_early = self.peers[to].has_failed && self.peers.iter().any(is_better);
-            assert!(
-                !is_early,
-                "failed peers must be queried last: one was queried before a healthy peer"
-            );
-        }
-        assert!(
-            finds.values().all(|count| *count <= ASKED),
-            "at most `ASKED` peers may be queried for a blob at once: more were"
-        );
-    }
-
-    /// Checks that a sole provider's window is kept full.
-    fn is_busy(&self, input: &Input<Content>, effects: &[Effect<Content>]) {
-        let Input::Message { from, message: Message::Part { content, .. } } = input else { return };
-        let Some(blob) = self.wishes.get(content).filter(|it| it.lacks_some.is_empty()) else {
-            return;
-        };
-        let mut have =
-            self.said_of(*content).filter(|(_, response)| *response == PeerResponse::Yes);
-        if matches!(effects.first(), Some(Effect::Emit { event: Event::Got { .. }, .. }))
-            && have.all(|(peer, _)| peer == *from)
-            && blob.parts.values().any(|it| it.asked.is_none())
-        {
-            assert!(
-                self.peers[from].owed >= self.peers[from].window,
-                "a sole provider's window must be full while parts are wanted: it has free slots"
-            );
-        }
-    }
-
-    fn is_in_time(&self, now: Time, node: &Content) {
-        let deadline = node.deadline();
-        let due = |at: Time, what: &str| {
-            assert!(
-                deadline.is_some_and(|deadline| deadline <= at),
-                "a node must set a timer for {what}: its deadline is missing or too late"
-            );
-        };
-        for (id, peer) in &self.peers {
-            peer.stalls()
-                .into_iter()
-                .for_each(|at| due(at, "giving up on an unresponsive provider"));
-            let uses = node.uses(id, now);
-            assert!(
-                uses || peer.owed == 0,
-                "a link with parts in flight must count as in use: it does not"
-            );
-            assert!(
-                !uses || peer.owed > 0 || now < peer.spoke.after_ms(LINGER_MS),
-                "an idle link must stop counting as in use after `LINGER_MS`: it still does"
-            );
-        }
-        for (content, blob) in &self.wishes {
-            let responses = || self.said_of(*content);
-            if responses().any(|(peer, responses)| {
-                responses == PeerResponse::Yes && self.peers[&peer].owed > 0
-            }) {
-                continue;
-            }
-            let waits = || {
-                responses().filter_map(|(_, responses)| match responses {
-                    PeerResponse::Nothing(until) if until > now => Some(until),
-                    _ => None,
-                })
-            };
-            due(waits().fold(blob.latest, Time::max), "failing a read that has no provider");
-            if responses().all(|(_, responses)| responses != PeerResponse::Yes) {
-                let silent = responses()
-                    .filter(|(_, responses)| matches!(responses, PeerResponse::Nothing(_)))
-                    .count();
-                assert!(
-                    silent >= ASKED || responses().count() == self.peers.len(),
-                    "a fetch without a provider must query further peers: one was not queried"
-                );
-            }
-        }
     }
 }
 

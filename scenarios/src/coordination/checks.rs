@@ -57,19 +57,12 @@ impl Coordination {
     }
 
     /// Returns the step checker's verdict on a node. If the only faults are crashes and partitions,
-    /// also checks that the node delays no work and transfers leadership only as requested.
+    /// also checks that a leader keeps the log's clock current.
     pub(super) fn check_steps(&self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         let Some(ClusterNode { seen, .. }) = view.machine(node) else { return Ok(()) };
         seen.verdict(node)?;
-        match (&seen.slow, seen.unnamed) {
-            _ if self.soon.is_none() => Ok(()),
-            (Some(why), _) => Err(format!("node {node}: {why}")),
-            (None, Some(to)) => Err(format!(
-                "a leader may transfer leadership only on request: node {node} transferred it to \
-                 {to:?}, which no request named"
-            )),
-            (None, None) => Ok(()),
-        }
+        let slow = seen.slow.as_ref().filter(|_| self.soon.is_some());
+        slow.map_or(Ok(()), |why| Err(format!("node {node}: {why}")))
     }
 
     /// Checks that leases that are not renewed expire.

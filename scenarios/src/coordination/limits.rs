@@ -111,3 +111,7 @@ fn put(bytes: usize) -> Request {
     let (lease, previous, fence) = (None, None, None);
     Request::Change(registry::Command::Put { key, value, lease, previous, fence })
 }
+
+fn unless(fine: bool, why: &str) -> Result<(), String> {
+    if fine { Ok(()) } else { Err(why.to_owned()) }
+}

@@ -110,14 +110,9 @@ impl ClusterNode {
             }
         }
         let tick = matches!(input, Input::Tick);
-        self.seen.on_input(cx, &input, &self.cluster);
+        self.seen.on_input(cx.now, &input, &self.cluster);
         let forward = |effect: Effect<Cluster>| {
-            match &effect {
-                Effect::Persist(record) => self.seen.writes(record),
-                Effect::Send { to, message, waits } => self.seen.sends(*to, message, *waits),
-                Effect::Emit { event, waits } => self.seen.on_event(event, *waits),
-                _ => {}
-            }
+            self.seen.on_effect(&effect);
             if let Effect::Emit { event: Event::Answer { ticket, .. }, .. } = &effect {
                 let is_pending = self.waiting.remove(ticket).is_some()
                     || matches!(*ticket, INIT | FOUNDERS..FIRST_CONTENDER_ID);
@@ -129,7 +124,7 @@ impl ClusterNode {
             effect.apply_with(fx, ClusterMemberEvent::Cluster);
         };
         self.cluster.handle(cx, input, &mut on_effect(forward));
-        self.seen.after_step(cx.me, tick, &self.cluster, self.waiting.len());
+        self.seen.after_step(cx, &self.cluster);
         let first = self.waiting.values().min().copied();
         if tick && let Some(first) = first {
             assert!(
@@ -184,7 +179,7 @@ impl Machine for ClusterNode {
 
     fn restore(&mut self, record: Record) {
         self.restored += 1;
-        self.seen.has(&record);
+        self.seen.on_record(&record);
         self.cluster.restore(record);
     }
 

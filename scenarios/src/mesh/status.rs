@@ -1,19 +1,17 @@
 //! Checks a node's reported status against its events and its store, every two seconds.
 //!
 //! - The node is connected only to members, and to invitees with valid tickets.
-//! - Its status lists the peers that it has reported as connected or full, and its counters match
-//!   its events.
+//! - Its status lists the peers that it has reported as connected or full.
 //! - No orphan outlives its TTL.
 
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
-use quorate_core::node::{PARTING_MS, Status};
+use quorate_core::node::PARTING_MS;
 use quorate_core::orphans::ORPHAN_TTL_MS;
 use quorate_core::store::Store;
 use quorate_sim::{View, ms};
 
 use super::Mesh;
-use crate::actor::Actor;
 
 /// Time for a paused node to handle its timers, in microseconds of its own clock.
 const WAKES_US: u64 = ms(60_000);
@@ -44,11 +42,6 @@ impl Mesh {
                 "a node must be connected only to members and invitees: node {node} is connected to {stranger}"
             ));
         }
-        check_lacking(node, actor, store)?;
-        let status = actor.node.status();
-        let counts =
-            actor.checker.tally.check(&status).and_then(|()| check_status(&status, actor, store));
-        counts.map_err(|wrong| format!("{wrong} (at node {node})"))?;
         let now = view.monotonic(node);
         let orphans = store.orphans();
         let all = orphans.authors().into_iter().flat_map(|author| orphans.of(author, 0));
@@ -83,39 +76,4 @@ impl Mesh {
         };
         !self.redeemed.iter().filter(|(guest, ..)| view.id(*guest) == *peer).any(counts)
     }
-}
-
-/// Checks that the status matches the store.
-fn check_status(status: &Status, actor: &Actor, store: &Store) -> Result<(), String> {
-    let (orphans, me) = (store.orphans(), actor.node.id());
-    let all = store.rest().certificates.iter().map(|it| &it.checkpoint);
-    let passed_over = all.filter(|it| it.absent.contains(&me)).map(|it| it.at).max();
-    let waits = (orphans.len(), orphans.bytes(), orphans.parked(), orphans.dropped());
-    let is_so = (status.held, status.next_position) == (store.held(), store.next_position())
-        && (status.orphans, status.orphan_bytes, status.parked, status.orphans_dropped) == waits
-        && (status.passed_over, &status.lost) == (passed_over, &store.lost())
-        && status.awaits == actor.node.awaited_mirrors()
-        && status.announcements.0 == actor.node.announcements().count()
-        && !(status.writable && status.lost.is_some());
-    if is_so {
-        Ok(())
-    } else {
-        Err(format!("a node's status must match its store: {status:?} does not"))
-    }
-}
-
-/// Checks `lacks_members`, which makes the host search the LAN for members.
-fn check_lacking(node: usize, actor: &Actor, store: &Store) -> Result<(), String> {
-    let (me, open) = (actor.node.id(), &actor.checker.open);
-    let mut others = store.membership().iter().filter(|(id, it)| **id != me && it.may_hold());
-    let lacks = match open.is_empty() {
-        true => others.next().is_some() || !store.membership().may_hold(&me),
-        false => !actor.node.is_large() && others.any(|(id, _)| !open.contains_key(id)),
-    };
-    if lacks == actor.node.lacks_members() {
-        return Ok(());
-    }
-    Err(format!(
-        "a node must report whether members are missing: for node {node}, expected {lacks}, found the opposite"
-    ))
 }

@@ -1,13 +1,12 @@
 //! A complete node that joins a small mesh of simulated peers: members, mirrors, invitees,
 //! non-members and removed members. The peers connect, disconnect, move, go silent and send invalid
-//! data, and the node occasionally restarts. The [reference model](mod@reference) checks at each
-//! step which peers are admitted, disconnected, dialled and shared; [`writes`] checks the writes
-//! that must wait.
+//! data, and the node occasionally restarts. [`properties`] checks who is admitted and
+//! disconnected, [`addresses`] what is dialled and shared, and [`writes`] which writes wait.
 
 mod actions;
 mod addresses;
 mod peers;
-mod reference;
+mod properties;
 mod writes;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -21,13 +20,13 @@ use super::environment::{BenchEnv, address, verify_stub};
 pub(crate) use actions::Turn;
 pub(super) use actions::{TURNED, TURNS};
 use peers::SimulatedPeers;
-use reference::ConnectionModel;
-pub(super) use reference::MARKS;
+pub(super) use properties::MARKS;
+use properties::Observer;
 
 #[derive(Clone, Debug)]
 pub(super) struct ConnectionBench {
     node: Node,
-    reference: ConnectionModel,
+    observer: Observer,
     cast: SimulatedPeers,
     /// The node's record log, without the records that it has deleted.
     log: SortedMap<u64, StoreRecord>,
@@ -48,12 +47,12 @@ impl ConnectionBench {
         let cast = SimulatedPeers::new(env);
         let config =
             Config { identity: cast.own(), verify: verify_stub, address: None, suspect: false };
-        let (node, reference) = (Node::new(config), ConnectionModel::new(cast.own().id()));
+        let node = Node::new(config);
         let (log, greeted, mute, dull) = Default::default();
         let are_dull = env.one_in(4);
         let mut links = ConnectionBench {
             node,
-            reference,
+            observer: Observer::default(),
             cast,
             log,
             greeted,
@@ -73,7 +72,8 @@ impl ConnectionBench {
 
     pub(super) fn restart(&mut self, env: &mut BenchEnv) {
         let (address, suspect) = (Some(address(env)), !self.log.is_empty() && env.one_in(6));
-        self.reference.restarts(address.clone(), suspect);
+        self.observer.restarts(suspect);
+        self.observer.addresses.own.clone_from(&address);
         self.node =
             Node::new(Config { identity: self.cast.own(), verify: verify_stub, address, suspect });
         self.log.values().for_each(|record| self.node.restore(Record::Store(record.clone())));
@@ -85,7 +85,8 @@ impl ConnectionBench {
         let turn = turn.unwrap_or_else(|| Turn::draw(env));
         self.take(env, turn);
         self.node.check();
-        self.reference.compare(&self.node, &self.log);
+        self.observer.check_status(&self.node);
+        self.observer.addresses.check_log(&self.log);
     }
 
     fn command(&mut self, env: &mut BenchEnv, command: Command) -> Vec<(NodeId, Message)> {
@@ -106,8 +107,8 @@ impl ConnectionBench {
     fn step(&mut self, env: &mut BenchEnv, input: Input<Node>) -> Vec<(NodeId, Message)> {
         let (mut inputs, mut sent) = (VecDeque::from([input]), Vec::new());
         while let Some(input) = inputs.pop_front() {
-            let did = env.step(self.reference.me, &mut self.node, input.clone());
-            self.reference.judge(env, &input, &did, &self.node);
+            let did = env.step(self.node.id(), &mut self.node, input.clone());
+            self.observer.check(env, &input, &did, &self.node);
             if let Input::Link { peer, up: false } = input {
                 self.greeted.remove(&peer);
             }

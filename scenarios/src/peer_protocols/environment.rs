@@ -92,33 +92,6 @@ impl BenchEnv {
     }
 }
 
-/// The interval within which an action must happen.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct PeerWindow {
-    pub(super) from: Time,
-    pub(super) until: Time,
-}
-
-impl PeerWindow {
-    pub(super) fn at(time: Time) -> PeerWindow {
-        PeerWindow { from: time, until: time }
-    }
-
-    /// Returns the window `ms` after `now`, plus or minus a quarter.
-    pub(super) fn about(now: Time, ms: u64) -> PeerWindow {
-        PeerWindow { from: now.after_us(750 * ms), until: now.after_us(1_250 * ms) }
-    }
-
-    /// Returns the window of whichever action comes first.
-    pub(super) fn or_sooner(self, other: PeerWindow) -> PeerWindow {
-        PeerWindow { from: self.from.min(other.from), until: self.until.min(other.until) }
-    }
-
-    pub(super) fn not_before(self, time: Time) -> PeerWindow {
-        PeerWindow { from: self.from.max(time), until: self.until.max(time) }
-    }
-}
-
 /// Asserts that a machine's `deadline` is no later than `by`, when an action is required.
 pub(super) fn assert_timer(deadline: Option<Time>, by: Option<Time>) {
     let is_in_time = by.is_none_or(|by| deadline.is_some_and(|at| at <= by));

@@ -212,7 +212,7 @@ impl SyncBench {
         let did = env.step(name(at as u64), machine, input.clone());
         machine.check();
         times.judge(env.now, &input, &did, &mut self.findings);
-        times.compare(machine);
+        times.check_timer(env.now, machine);
         did.events.iter().for_each(|event| env.mark(told(event)));
         for (to, message) in did.sent {
             env.mark(messages::said(&message.body));

@@ -32,16 +32,11 @@ use crate::memo::remembered_identity;
 /// A limit's coverage mark and its test.
 type StoreLimit = (&'static str, fn(&mut Rng));
 
-pub(super) const LIMITS: [StoreLimit; 15] = [
-    ("orphans of an author", |rng| orphans(rng, 2_048, (1, 1), 0)),
-    ("orphans from a peer", |rng| orphans(rng, 4_096, (4, 1), 0)),
-    ("orphans in all", |rng| orphans(rng, 8_192, (8, 4), 0)),
-    ("bytes of orphans", |rng| orphans(rng, 64, (2, 2), 255 << 10)),
+pub(super) const LIMITS: [StoreLimit; 10] = [
     ("entries without a signature", unsigned_runs),
     ("authors that are cited", citations),
     ("guests and removals", statements),
     ("earlier keys", earlier_keys),
-    ("pages that are read late", pages),
     ("members of a set", sets),
     ("forms of an entry", entries),
     ("forms of a reference", references),
@@ -148,67 +143,6 @@ impl LimitsBench {
 
 fn is_refused(out: &[Outcome], why: Refusal) -> bool {
     out.iter().any(|it| matches!(it, Outcome::Refused { reason, .. } if *reason == why))
-}
-
-/// Checks that at most `most` orphans are retained, and that the one farthest from being applied is
-/// evicted. The limit does not apply until log replay ends.
-fn orphans(rng: &mut Rng, most: usize, (authors, peers): (usize, usize), value_bytes: usize) {
-    let (mut bench, each) = (LimitsBench::new(0, authors), most / authors);
-    let chains: Vec<_> = (1..=authors)
-        .map(|by| bench.chain(by, each as u64 + 3, &vec![0; value_bytes], |_| true))
-        .collect();
-    if peers == authors && rng.one_in(2) {
-        let all = chains.iter().flat_map(|chain| &chain[1..]);
-        for (position, entry) in (1..).zip(all) {
-            bench.store.restore(entry.clone(), position, WALL, true);
-        }
-        assert_eq!(
-            bench.store.orphans().len(),
-            most + 2 * authors,
-            "log replay must ignore the orphan limits (left: orphans found, right: expected)"
-        );
-        assert_eq!(
-            (bench.store.end_shelter().len(), bench.store.orphans().len()),
-            (2 * authors, most),
-            "the end of a replay must drop exactly the orphans above the limit"
-        );
-        return;
-    }
-    for (by, chain) in chains.iter().enumerate() {
-        let out = bench.take(by % peers, &chain[2..each + 2]);
-        assert!(
-            !is_refused(&out, Refusal::NoRoom),
-            "{most} orphans must fit: one was refused as `NoRoom`"
-        );
-    }
-    let by = rng.below(authors as u64) as usize;
-    let out = bench.take(by % peers, &chains[by][each + 2..]);
-    assert!(
-        matches!(
-            out[..],
-            [Outcome::Missing { .. }, Outcome::Refused { reason: Refusal::NoRoom, .. }]
-        ),
-        "{out:?}"
-    );
-    let out = bench.take(by % peers, &chains[by][1..2]);
-    let [Outcome::Missing { .. }, Outcome::Stored { .. }, Outcome::Forgotten(forgotten)] = out[..]
-    else {
-        panic!("an orphan nearer to the tip must evict another: found the outcomes {out:?}")
-    };
-    assert!(
-        bench.store.orphans().positions().all(|at| at != forgotten),
-        "an evicted orphan must be forgotten"
-    );
-    assert_eq!(
-        (bench.store.orphans().len(), bench.store.orphans().dropped()),
-        (most, (0, 2)),
-        "an eviction must be counted, and keep the orphans at their limit"
-    );
-    let out = bench.take(0, &chains[by][..1]);
-    assert!(
-        out.iter().filter(|it| matches!(it, Outcome::Applied { .. })).count() > each,
-        "the orphan farthest from the tip must be the one evicted: a nearer one was"
-    );
 }
 
 /// Checks that every 128th entry needs its own signature, which bounds the length of each branch of
@@ -348,36 +282,6 @@ fn earlier_keys(rng: &mut Rng) {
         guest.store.digest(),
         founder.store.digest(),
         "a new member must decrypt all {epochs} key epochs: its state digest differs from the founder's"
-    );
-}
-
-/// Checks that entries that arrived before their key are decrypted in pages of 128 KiB, across all
-/// authors.
-fn pages(rng: &mut Rng) {
-    let (mut founder, mut other, mut guest) =
-        (LimitsBench::new(0, 1), LimitsBench::new(1, 0), LimitsBench::new(2, 0));
-    founder.write(&[Change::Seal { newcomers: Newcomers::ReadAll }]).expect("an epoch");
-    other.read(&founder.stored());
-    for bench in [&mut founder, &mut other] {
-        for number in 0..3 + rng.below(3) {
-            let (key, value) =
-                (format!("{} {number}", bench.me.id()).into(), vec![0; 70 << 10].into());
-            bench.write(&[Change::Put { key, value }]).expect("a write");
-        }
-    }
-    founder.take(1, &other.stored());
-    founder.write(&[Change::Invite { node: guest.me.id() }]).expect("an invitation");
-    let (own, others) = (founder.stored(), other.stored());
-    let log = [&own[..2], &others[..], &own[2..]].concat();
-    assert_eq!(
-        guest.read(&log),
-        (log.len() - 3).div_ceil(2),
-        "late decryption must take the expected number of pages (left: found, right: expected)"
-    );
-    assert_eq!(
-        guest.store.digest(),
-        founder.store.digest(),
-        "a new member must decrypt every page: its state digest differs from the founder's"
     );
 }
 

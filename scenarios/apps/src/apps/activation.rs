@@ -1,13 +1,15 @@
 //! Startup and shutdown of a program ([`quorate_core::apps::activation`]), on a host whose steps
 //! can be slow, fail or hang.
 //!
-//! Properties: steps run in order, one at a time, each within its timeout. Every step that was
-//! started is undone, in reverse order. An undo that times out is forced, and no step counts as
-//! undone before it is.
+//! Properties: steps run in order, one at a time, each within its timeout, and a failure ends the
+//! startup at once. Every step that was started is undone, in reverse order. An undo that times out
+//! is forced, and no step counts as undone before it is.
 
 use quorate_core::apps::activation::{Activation, Command, Event, Planned, Step};
 use quorate_sim::trial::Named;
-use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, marks, ms, scenarios};
+use quorate_sim::{
+    HostCx, Plan, Rng, SimTime, System, View, joined, marks, ms, require, scenarios,
+};
 use serde::{Deserialize, Serialize};
 
 pub(crate) static SCENARIOS: [Named; 1] = scenarios! { "apps", ActivationHost;
@@ -66,6 +68,8 @@ pub(crate) struct ActivationHost {
     running: Option<(u64, Step, bool, SimTime)>,
     /// When the undo in progress completes, if known.
     undone_at: Option<SimTime>,
+    /// When the startup step in progress ends, whatever its result.
+    ends_at: Option<SimTime>,
     forced: bool,
 }
 
@@ -83,6 +87,7 @@ impl ActivationHost {
                 self.in_effect.push(*step);
                 let result = if cx.rng().below(8) == 0 { Err("no".to_owned()) } else { Ok(()) };
                 let takes_us = draw_duration_us(cx);
+                self.ends_at = Some(cx.now().after_us(takes_us));
                 cx.command_after(takes_us, Command::Ended { run: *run, result });
             }
             Event::Undo { run, step, .. } => {
@@ -101,6 +106,8 @@ impl ActivationHost {
                 cx.command_after(takes_us, Command::Ended { run: *run, result });
             }
             Event::Cancel { run } => {
+                let overdue = self.ends_at.filter(|at| *at < cx.now());
+                require("a step's result is acted on when it arrives", &None, &overdue)?;
                 let running = self.running.take();
                 if !running.is_some_and(|(this, _, down, _)| this == *run && !down) {
                     return Err(format!(
@@ -123,13 +130,7 @@ impl ActivationHost {
                     Some(self.undone_at.map_or(undone_at, |previous| previous.min(undone_at)));
                 cx.command_after(takes_us, Command::Ended { run: *run, result: Ok(()) });
             }
-            Event::Failed { .. } => {
-                // The step either reported a failure or was cancelled after its timeout.
-                self.running = None;
-            }
-            Event::Risen { .. } => {
-                self.running = None;
-            }
+            Event::Failed { .. } | Event::Risen { .. } => self.running = None,
             Event::Fallen { .. } => {
                 self.ends(cx.now())?;
                 self.in_effect.retain(|step| step.leaves());

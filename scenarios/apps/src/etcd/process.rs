@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use quorate_core::client::{self, Campaign, Candidate, Port, Stage};
+use quorate_core::cluster::ClusterId;
 use quorate_core::etcd::api::{Call, Failure, Response};
 use quorate_core::etcd::{self, Backend, Config};
-use quorate_core::machine::sorted::SortedMap;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{Cx, Effects, Events, Input, Machine, Never, NodeId, Time, earliest};
 
 pub(super) const LOCKS: [&str; 2] = ["a", "a/b"];
@@ -70,6 +71,12 @@ pub(super) struct Node {
     etcd: NodeId,
     pub(super) backend: Backend,
     connection: u64,
+    /// The member of the current connection.
+    member: Option<usize>,
+    /// The calls that have neither ended nor been cancelled.
+    pub(super) calls: SortedSet<u64>,
+    /// The cluster and the availability that were reported last.
+    pub(super) reported: (Option<ClusterId>, bool),
     port: Port,
     pub(super) candidates: [Option<Candidate>; LOCKS.len()],
 }
@@ -77,8 +84,9 @@ pub(super) struct Node {
 impl Process {
     pub(super) fn node(me: NodeId, etcd: NodeId) -> Process {
         let backend = Backend::new(Config { members: 3, known_revision: 0 });
-        let (port, candidates) = (Port::new(me, CANDIDATE_IDS), Default::default());
-        let node = Node { etcd, backend, connection: 0, port, candidates };
+        let port = Port::new(me, CANDIDATE_IDS);
+        let (connection, member, calls, reported, candidates) = Default::default();
+        let node = Node { etcd, backend, connection, member, calls, reported, port, candidates };
         Process { node: Some(Box::new(node)), ..Process::default() }
     }
 
@@ -104,8 +112,13 @@ impl Process {
             node.backend.handle(cx, input, &mut events);
             for event in events.0 {
                 match event {
-                    etcd::Event::Connect(_) => node.connection = cx.entropy,
+                    etcd::Event::Connect(member) => {
+                        let failed = node.member.replace(member);
+                        assert!(failed != Some(member), "after a failure, another member is tried");
+                        node.connection = cx.entropy;
+                    }
                     etcd::Event::Call(call, body) => {
+                        node.calls.insert(call);
                         let to = Caller { node: node.etcd, connection: node.connection, call };
                         self.send(to, Body::Call(body), fx);
                     }
@@ -121,7 +134,11 @@ impl Process {
                             false => node.poll(cx.now, Some(response), &mut inputs),
                         }
                     }
-                    etcd::Event::Cancel(_) | etcd::Event::Changed { .. } => {}
+                    etcd::Event::Cancel(call) => drop(node.calls.remove(&call)),
+                    etcd::Event::Changed { cluster, is_available } => {
+                        let before = std::mem::replace(&mut node.reported, (cluster, is_available));
+                        assert!(before != node.reported, "an event reports a change");
+                    }
                 }
             }
         }
@@ -207,6 +224,9 @@ impl Machine for Process {
                         fx.emit_now(Event::Received(Caller { node: from, connection, call }, body));
                     }
                     Body::Response(result) => {
+                        if !matches!(result, Ok(Response::Events(_))) {
+                            self.node.iter_mut().for_each(|node| _ = node.calls.remove(&call));
+                        }
                         self.run(cx, Input::Command(etcd::Command::Response(call, result)), fx);
                     }
                 }

@@ -16,7 +16,7 @@ const TICK_US: u64 = ms(100);
 pub(super) struct Server {
     pub(super) store: Store,
     /// Each node's watch, and the next revision to send.
-    watches: SortedMap<NodeId, (Caller, u64)>,
+    pub(super) watches: SortedMap<NodeId, (Caller, u64)>,
     /// Until this time, the previous leader still answers renewals.
     deposed_until: SimTime,
     pub(super) lags_until: SimTime,

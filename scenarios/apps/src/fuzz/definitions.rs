@@ -81,6 +81,11 @@ const KEYS: &[Values] = &[
           r#"{"ip":"10.0.0.1","interface":"<16:e>"}"#, r#"{"ip":"10.0.0.1","interface":""}"#, r#"{"ip":"10.0.0.1","interface":"e:1"}"#,
           r#"{"ip":"10.0.0.1/33","interface":"e"}"#, r#"{"ip":"10.0.0.1/0","interface":"e"}"#, r#"{"ip":"127.0.0.1","interface":"e"}"#,
           r#"{"ip":"0.0.0.0","interface":"e"}"#, r#"{"ip":"224.0.0.1","interface":"e"}"#, r#"{"ip":"255.255.255.255","interface":"e"}"#]),
+    ("user", RUN | UNIT | SINGLE | POOL, &[r#""svc@corp""#, r#""CORP\\svc$""#], &[r#""a b""#, r#""-a""#, r#""a\\""#, r#""<65:a>""#]),
+    ("user", IMAGE | SINGLE | POOL, &[r#""1000:1000""#], &[r#""""#]),
+    ("network", IMAGE | MODES, &[r#""_a.b-c""#, r#""<64:a>""#], &[r#""a:b""#, r#"".a""#]),
+    ("devices", IMAGE | MODES, &[r#"["/dev/dri","/dev/sda:r"]"#, r#"["/dev/ttyUSB0:/dev/modem:rw"]"#],
+        &[r#"["dev"]"#, r#"["/dev/a:b:r"]"#, r#"["/dev/a:rx"]"#, r#"["/dev/a:rr"]"#, r#"["/dev/a:"]"#, r#"["/a:/b:/c"]"#]),
     ("colour", ALL, &[], &["1"]),
 ];
 

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_access::{Permission, Principal, Resource, authorize};
 use quorate_core::machine::NodeId;
 use quorate_etcd_admin::Record;
-use quorate_etcd_admin::condition::{Alarm, Condition, Effect, Expected, Start};
+use quorate_etcd_admin::condition::{Alarm, Condition, Effect, Expected, MAX_ALARMS, Start};
 use quorate_etcd_admin::members::{MAX_MEMBERS, Member, Members, Stage};
 use quorate_etcd_admin::users::{Change, Keys, MAX_NAME_BYTES, Mode, ROOT, User, Users};
 use quorate_sim::{Rng, ensure};
 
 use super::{Mark, check_equal};
 
-const KEYS: [&[u8]; 6] = [b"", b"\0", b"a", b"aa", b"b", b"c"];
+const KEYS: [&[u8]; 6] = [b"", b"\0", b"a", b"a\0", b"b", b"c"];
 const NAMES: [&str; 5] = [ROOT, ROOT, "app", "ä", ""];
 
 pub(super) fn check(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
@@ -44,7 +44,9 @@ fn founding(rng: &mut Rng) -> Result<(), String> {
     }
     check_equal("an admitted node starts", members.start(node, &first, &[]), Ok(()))?;
     let former = [&[node][..], &[]].map(|seated| members.predecessor(&first.peer_urls, seated));
-    check_equal("only a node that has lost its seat is replaced", former, [None, Some(node)])
+    check_equal("only a node that has lost its seat is replaced", former, [None, Some(node)])?;
+    let added = members.add(member(0), &[]).map(|()| members.predecessor(&first.peer_urls, &[]));
+    check_equal("a lost member's address can be used again, and replaces it once", added, Ok(None))
 }
 
 /// Returns whether a change must be refused for its names or keys.
@@ -55,6 +57,21 @@ fn is_invalid(change: &Change, users: &Users) -> bool {
         }
         Change::GrantRole(_, role) => role != ROOT && !users.roles.contains_key(role),
         Change::GrantPermission(_, (start, end), _) => start == end && end[..] != [0],
+        _ => false,
+    }
+}
+
+/// Returns whether a change only adds to what exists, so that nothing speaks against it.
+fn is_addition(change: &Change, users: &Users) -> bool {
+    match change {
+        Change::AddUser(name, _) => !users.users.contains_key(name),
+        Change::AddRole(name) => !users.roles.contains_key(name),
+        Change::GrantRole(name, _) | Change::ChangePassword(name, _) => {
+            users.users.contains_key(name)
+        }
+        Change::GrantPermission(role, (start, end), _) => {
+            users.roles.contains_key(role) && !start.is_empty() && (end.is_empty() || start < end)
+        }
         _ => false,
     }
 }
@@ -145,6 +162,9 @@ fn users(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
         let before = users.clone();
         if users.apply(change.clone()).is_err() {
             check_equal("a refused change has no effect", &users, &before)?;
+            let is_valid = is_addition(&change, &users) && !is_invalid(&change, &users);
+            let refused = format_args!("{change:?} is refused");
+            ensure(!is_valid, "a valid change is accepted", "success", refused)?;
             continue;
         }
         users = stored(&users)?;
@@ -192,10 +212,12 @@ fn users(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
     Ok(())
 }
 
+/// The host of each member that the operator has added, and its node once it has started.
+type Added = BTreeMap<u64, (u64, Option<NodeId>)>;
+
 fn members(rng: &mut Rng) -> Result<(), String> {
     let mut members = Members::default();
-    // The host of each member that the operator has added, and its node once it has started.
-    let mut added: BTreeMap<u64, (u64, Option<NodeId>)> = BTreeMap::new();
+    let mut added = Added::new();
     for step in 0..60 {
         let seated: Vec<NodeId> = added.values().filter_map(|(_, node)| *node).collect();
         let host = rng.below(4);
@@ -205,6 +227,13 @@ fn members(rng: &mut Rng) -> Result<(), String> {
         let id = step - rng.below(step.min(12) + 1);
         let new = Member::new(step, urls.clone(), Stage::Added);
         match rng.below(4) {
+            0 if rng.one_in(4) && holder.is_none_or(|id| added[&id].1.is_none()) => {
+                let node = NodeId([step as u8; 32]);
+                let promise = "a node that has joined by other means replaces its announcement";
+                check_equal(promise, members.start(node, &new, &seated), Ok(()))?;
+                added.retain(|id, _| Some(*id) != holder);
+                added.insert(step, (host, Some(node)));
+            }
             0 => {
                 let result = members.add(new, &seated).ok().map(|()| step);
                 check_equal(
@@ -221,11 +250,10 @@ fn members(rng: &mut Rng) -> Result<(), String> {
                     "an empty node becomes the member at its address, unless that has started";
                 check_equal(promise, place, holder.filter(|id| added[id].1.is_none()))?;
                 if let Some(id) = place {
-                    check_equal(
-                        "an admitted node starts",
-                        members.start(node, &new, &seated),
-                        Ok(()),
-                    )?;
+                    let again = members.claim(node, &urls, &[&seated[..], &[node]].concat());
+                    check_equal("a node may repeat its claim", again.map(|it| it.id), Ok(id))?;
+                    let started = members.start(node, &new, &seated);
+                    check_equal("an admitted node starts", started, Ok(()))?;
                     added.insert(id, (host, Some(node)));
                 }
             }
@@ -253,17 +281,21 @@ fn members(rng: &mut Rng) -> Result<(), String> {
             }
         }
         members = stored(&members)?;
-        let seated: Vec<NodeId> = added.values().filter_map(|(_, node)| *node).collect();
-        let listed = Vec::from_iter(members.list(&seated).map(|it| (it.id, it.stage)));
-        let expected =
-            added.iter().map(|(id, it)| (*id, it.1.map_or(Stage::Added, |_| Stage::Started)));
-        check_equal(
-            "`member list` has those that were added and not removed",
-            listed,
-            expected.collect(),
-        )?;
+        check_list(&members, &added)?;
     }
     Ok(())
+}
+
+fn check_list(members: &Members, added: &Added) -> Result<(), String> {
+    let seated: Vec<NodeId> = added.values().filter_map(|(_, node)| *node).collect();
+    let listed = Vec::from_iter(members.list(&seated).map(|it| (it.id, it.stage)));
+    let expected =
+        added.iter().map(|(id, it)| (*id, it.1.map_or(Stage::Added, |_| Stage::Started)));
+    check_equal(
+        "`member list` has those that were added and not removed",
+        listed,
+        expected.collect(),
+    )
 }
 
 fn alarms(rng: &mut Rng) -> Result<(), String> {
@@ -287,7 +319,8 @@ fn alarms(rng: &mut Rng) -> Result<(), String> {
         let promise = "any alarm refuses puts, and only CORRUPT refuses deletions";
         check_equal(promise, refusals, [worst, worst.filter(|it| *it == Alarm::Corrupt)])?;
     }
-    Ok(())
+    (0..=MAX_ALARMS as u64).for_each(|member| _ = condition.raise(member, Alarm::NoSpace));
+    check_equal("the list of alarms is bounded", condition.alarms().len(), MAX_ALARMS)
 }
 
 fn snapshot(rng: &mut Rng) -> Result<(), String> {

@@ -17,6 +17,16 @@ pub(super) fn check(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
     let bytes: Vec<u8> = (0..length).map(|_| rng.any(&[0, 1, b'x'])).collect();
     let sealed = Sealed::new("A", &Value::from(bytes.clone()), [9; 32], &nodes[0], 0);
     let mut sealed = sealed.ok_or("a node must be able to set a secret")?;
+    let size = |length| {
+        let sealed = Sealed::new("A", &Value::from(vec![1; length]), [9; 32], &nodes[0], 0);
+        sealed.map(|it| it.encode().len())
+    };
+    check_equal("a record hides the length of a password", size(rng.below(64) as usize), size(0))?;
+    let text = rng.any(&["", "a\nb", " ä ", "a\0"]);
+    let file = [rng.any(&["", "\u{feff}"]), text, rng.any(&["", "\n", "\r\n"])].concat();
+    let value = Value::from(file.into_bytes());
+    let promise = "a variable has the text of a file, without what editors add";
+    check_equal(promise, value.as_variable(), Some(text).filter(|it| !it.contains('\0')))?;
     let mut readers = BTreeMap::from([(nodes[0].id(), nodes[0].id())]);
     for step in 10..18 {
         let node = &mut nodes[rng.below(3) as usize];

@@ -386,7 +386,8 @@ impl Deployment {
         if let Some(since) = silent_since.filter(|_| self.assumptions.steady_clocks) {
             let ms = view.wall(node).0.saturating_sub(since);
             let promise = "a standby reports the primary zone as silent only after a timeout";
-            quorate_sim::ensure(ms >= SILENT_MS, promise, SILENT_MS, ms)?;
+            let (timeout, after) = (format_args!("{SILENT_MS} ms"), format_args!("{ms} ms"));
+            quorate_sim::ensure(ms >= SILENT_MS, promise, timeout, after)?;
         }
         if site.victim == Some(node) {
             return Ok(());

@@ -14,8 +14,7 @@ use quorate_core::registry::{
 };
 
 use super::bench::{BATCH_MAX, NodeHarness, fits, stranger};
-use super::{FIRST, put};
-use crate::coordination::step_checker::unless;
+use super::{FIRST, put, unless};
 
 /// Largest valid increase of a ballot number.
 const JUMP_MAX: u64 = 1 << 28;

@@ -10,8 +10,7 @@ use quorate_core::machine::{Cx, Input, NodeId};
 use quorate_core::registry::Query;
 
 use super::bench::{BATCH_MAX, NodeHarness, fits, stranger};
-use super::{REQUESTS_MAX, put};
-use crate::coordination::step_checker::unless;
+use super::{REQUESTS_MAX, put, unless};
 
 const MEMBERS_MAX: u8 = 64;
 /// Maximum number of entries by which a learner may lag and still be promoted.

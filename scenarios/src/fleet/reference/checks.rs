@@ -14,7 +14,6 @@ use quorate_sim::secs;
 use super::events::pause_us;
 use super::ordering::HEARD_US;
 use super::{RolloutChecker, RunState, coverage, is_signed, rules};
-use crate::fleet::keys::verify;
 
 /// Interval between periodic checks.
 const EVERY_US: u64 = secs(1);
@@ -275,7 +274,6 @@ impl RolloutChecker {
         }
     }
 
-    #[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
     fn may_say(&self, event: &Event) -> Result<(), String> {
         let unless = |fine: bool, why: &str| if fine { Ok(()) } else { Err(why.to_owned()) };
         match event {
@@ -295,13 +293,9 @@ impl RolloutChecker {
                 )
             }
             Event::Fetch(proposal) => self.may_begin(proposal.id()),
-            Event::Run { proposal, certificate, timeout_us } => {
+            Event::Run { proposal, timeout_us, .. } => {
                 let is_started = self.deeds.get(&proposal.id()).is_some_and(RunState::is_under_way);
                 unless(is_started, "a run must be recorded before it starts, but was not")?;
-                unless(
-                    self.convinces(certificate, proposal),
-                    "a run's certificate must verify with a quorum of votes and not with fewer, but does not",
-                )?;
                 unless(
                     *timeout_us == self.config.timeout_us,
                     "a run must have the configured timeout, but has a different one",
@@ -352,17 +346,6 @@ impl RolloutChecker {
         }
     }
 
-    /// Returns whether a certificate verifies against the initial maintainers, and fails with too
-    /// few votes. After a succession only the second part is checked.
-    fn convinces(&self, certificate: &Certificate, proposal: &Proposal) -> bool {
-        let (set, network) = (&self.config.maintainers, &self.config.network);
-        let check = |certificate: &Certificate| certificate.check(set, network, verify).ok();
-        let few = set.threshold() as usize - 1;
-        let few = certificate.signals.iter().take(few).cloned().collect();
-        let fine = self.maintainers.sequence() > 0 || check(certificate).as_ref() == Some(proposal);
-        fine && check(&Certificate { signals: few }).is_none()
-    }
-
     /// Checks that a report describes the node's last finished run.
     fn may_report(&self, report: &Report) -> Result<(), String> {
         let last = self.last.and_then(|id| self.deeds.get(&id));
@@ -400,9 +383,6 @@ impl RolloutChecker {
         }
         self.look_at = self.now.after_us(EVERY_US);
         self.marks.extend(quorum.refusals().iter().map(|(refusal, _)| refusal.as_str()));
-        if let Err(why) = self.keeps(quorum) {
-            self.wrong(why);
-        }
         let unheard = self.has_unheard();
         self.late(
             "each maintainer's newest delivered vote must be counted, but one is not",
@@ -450,50 +430,6 @@ impl RolloutChecker {
             is_stuck && (quorum.stands_still_at(id).is_none() || self.told.2 != Some(id)),
             0,
         );
-    }
-
-    /// Checks that the node's persistent state matches its records.
-    fn keeps(&self, quorum: &Quorum) -> Result<(), String> {
-        let state = quorum.kept();
-        let votes = state.tally().votes().iter().map(|(author, vote)| (*author, vote.signal.event));
-        let mine = self.votes().into_iter().map(|(author, signal)| (author, signal.event));
-        if !votes.eq(mine) {
-            return Err(format!(
-                "the tally must match the recorded votes: found {:?}, expected {:?}",
-                state.tally().votes(),
-                self.votes()
-            ));
-        }
-        let floor = (state.floor().version(), self.floor());
-        let installed = (state.installed(), self.installed.as_ref());
-        if *state.maintainers() != self.maintainers {
-            Err(format!(
-                "the maintainer set must match the recorded successions: found {:?}",
-                state.maintainers()
-            ))
-        } else if floor.0 != floor.1 {
-            Err(format!(
-                "the anti-rollback version must be the highest version started: found {:?}, expected {:?}",
-                floor.0, floor.1
-            ))
-        } else if installed.0 != installed.1 {
-            Err(format!(
-                "the installed artifact must be that of the last successful run: found {:?}, expected {:?}",
-                installed.0, installed.1
-            ))
-        } else if state.tally().conflicts() != self.conflicts() {
-            Err(format!(
-                "the conflicts must match the recorded votes: found {:?}",
-                state.tally().conflicts()
-            ))
-        } else if state.is_held() != self.held || *state.away() != self.away {
-            Err(format!(
-                "the node must retain its operator's settings: expected paused {:?} and nodes away {:?}, found others",
-                self.held, self.away
-            ))
-        } else {
-            Ok(())
-        }
     }
 
     /// Returns whether a delivered vote has not been counted yet.

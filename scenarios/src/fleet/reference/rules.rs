@@ -1,7 +1,6 @@
 //! The documented rules for votes, versions, failures and rollout order.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{NodeId, Time};
@@ -214,18 +213,6 @@ impl RolloutChecker {
     pub(super) fn successes(&self, id: ProposalId) -> u32 {
         let reports = self.reports.get(&id).into_iter().flat_map(SortedMap::values);
         reports.filter(|(_, report)| is_well(report)).count() as u32
-    }
-
-    /// Returns the versions for which maintainers voted for different proposals.
-    pub(super) fn conflicts(&self) -> BTreeMap<(Action, Version), BTreeSet<ProposalId>> {
-        let mut wanted: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for signal in self.votes().into_values() {
-            let Proposal { action, version, .. } = &signal.proposal;
-            let what = (*action, version.clone());
-            wanted.entry(what).or_default().insert(signal.proposal.id());
-        }
-        wanted.retain(|_, proposals| proposals.len() > 1);
-        wanted
     }
 
     /// Returns the nodes of each wave, excluding those that are away.

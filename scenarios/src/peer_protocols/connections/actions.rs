@@ -117,7 +117,7 @@ impl ConnectionBench {
         env.mark(turned(&turn));
         // Prefer an open peer, because messages from other peers are ignored.
         let anybody = self.cast.any_peer(env);
-        let peer = env.any(self.reference.open()).filter(|_| !env.one_in(8)).unwrap_or(anybody);
+        let peer = env.any(self.observer.open()).filter(|_| !env.one_in(8)).unwrap_or(anybody);
         match turn {
             Turn::Comes => self.come(env, anybody),
             Turn::Knocks => self.connect_silently(env, anybody),
@@ -189,7 +189,7 @@ impl ConnectionBench {
         let mut leaving = vec![peer];
         if env.one_in(3) {
             self.write(env);
-            leaving.extend(self.reference.open());
+            leaving.extend(self.observer.open());
         }
         for peer in leaving {
             self.step(env, Input::Link { peer, up: false });
@@ -215,7 +215,7 @@ impl ConnectionBench {
         let other = self.cast.any_peer(env);
         let guest = env.of(&[Some(peer), Some(peer), Some(other), None]);
         let invitation = guest.map(|guest| self.cast.invitation(guest)).unwrap_or_default();
-        self.reference.shows_own = guest == Some(peer) && !invitation.entries().is_empty();
+        self.observer.shows_own = guest == Some(peer) && !invitation.entries().is_empty();
         let introduction = Introduction {
             version: handshake::PROTOCOL_VERSION,
             min_version: handshake::MIN_PROTOCOL_VERSION,
@@ -226,7 +226,7 @@ impl ConnectionBench {
             // Later versions may append to the extension.
             extension: [invitation.encode(), vec![0xff; env.of(&[0, 0, 9])]].concat(),
         };
-        if self.reference.open().any(|open| open == peer) {
+        if self.observer.open().any(|open| open == peer) {
             let hello = handshake::Message::Hello { nonce: 0, introduction: introduction.clone() };
             self.receive(env, peer, Message::Handshake(hello));
         }
@@ -240,7 +240,7 @@ impl ConnectionBench {
 
     fn gossip(&mut self, env: &mut BenchEnv, peer: NodeId) {
         let mut nodes: Vec<NodeId> = (0..env.below(5)).map(|_| self.cast.any_peer(env)).collect();
-        nodes.extend(env.one_in(4).then_some(self.reference.me));
+        nodes.extend(env.one_in(4).then_some(self.node.id()));
         if env.one_in(3) {
             let limit = env.of(&[SMALL_MESH, MAX_CONTACTS_SENT]);
             let strangers = (100 * env.below(4)..).map(name);
@@ -261,7 +261,7 @@ impl ConnectionBench {
         let (all, author) = (self.cast.history.len(), self.cast.founding.founder);
         let some = 1 + env.below(all as u64) as usize;
         let range = env.of(&[0..all, 0..all, 0..some, all - 1..all]);
-        let shows_gap = self.reference.takes_entries_of(peer)
+        let shows_gap = self.observer.takes_entries_of(peer)
             && self.node.status().orphans + self.node.status().gaps == 0
             && self.height(author) < range.start as u64;
         let entries = self.cast.history[range].iter().map(|entry| entry.bytes().clone()).collect();
@@ -287,7 +287,7 @@ impl ConnectionBench {
             self.receive(env, peer, Message::Full(is_full));
         }
         let author = self.cast.founding.founder;
-        let is_first = self.reference.first_want(peer) && self.height(author) > 0;
+        let is_first = self.observer.first_want(peer) && self.height(author) > 0;
         let sent =
             self.receive(env, peer, Message::Gap(gap::Message::Want { author, from: 1, to: 2 }));
         let is_served = sent.iter().any(|(to, message)| *to == peer && message.is_page());
@@ -309,7 +309,7 @@ impl ConnectionBench {
             sent.iter().filter(|(_, message)| matches!(message, Message::Content(_))).count();
         assert_eq!(
             requests > 0,
-            self.reference.keep_content().next().is_some(),
+            self.observer.has_peer_for_blobs(),
             "a blob must be requested exactly when an open peer supports blobs: sent {sent:?}"
         );
         self.command(env, Command::Content(content::Command::Leave(reader)));
@@ -331,14 +331,14 @@ impl ConnectionBench {
     /// until the penalty expires.
     fn forge(&mut self, env: &mut BenchEnv, peer: NodeId) {
         let [.., forged] = self.cast.refused_entries();
-        if self.floods == 0 || !self.reference.takes_entries_of(peer) {
+        if self.floods == 0 || !self.observer.takes_entries_of(peer) {
             return self.page(env, peer, vec![forged]);
         }
         self.floods -= 1;
         let all = vec![forged.clone(); MAX_FORGERIES as usize - 1];
         all.chunks(PAGE_ENTRIES).for_each(|page| self.page(env, peer, page.to_vec()));
         for _ in 0..30 {
-            if !self.reference.takes_entries_of(peer) && env.one_in(2) {
+            if !self.observer.takes_entries_of(peer) && env.one_in(2) {
                 self.come(env, peer);
             }
             match env.below(8) {
@@ -367,7 +367,7 @@ impl ConnectionBench {
 
     /// Makes the founder change the membership of `node`. Usually `peer` then delivers the entry.
     fn decide(&mut self, env: &mut BenchEnv, node: NodeId, peer: NodeId) {
-        let node = if env.one_in(25) { self.reference.me } else { node };
+        let node = if env.one_in(25) { self.node.id() } else { node };
         if node != self.cast.founding.founder && self.cast.history.len() < MAX_NEWS {
             let removal = Op::Remove { node, height: 0, hash: Hash::ZERO };
             let op =
@@ -389,7 +389,7 @@ impl ConnectionBench {
             nodes.into_iter().map(|node| Contact { node, address: address(env) }).collect();
 
         let founding = Founding { nonce: [mesh; 16], ..self.cast.founding };
-        let invitation = env.of(&[self.cast.invitation(self.reference.me), Invitation::default()]);
+        let invitation = env.of(&[self.cast.invitation(self.node.id()), Invitation::default()]);
         self.tickets += 1;
         self.command(env, Command::Join { ticket: self.tickets, founding, contacts, invitation });
     }
@@ -397,13 +397,13 @@ impl ConnectionBench {
     /// Writes an entry, and checks that an immediate write is pushed to all open peers.
     fn write(&mut self, env: &mut BenchEnv) {
         let changes = vec![Change::Put { key: Bytes::from_static(b"k"), value: Bytes::new() }];
-        let before = self.height(self.reference.me);
+        let before = self.height(self.node.id());
         self.tickets += 1;
         let sent = self.command(env, Command::Write { ticket: self.tickets, changes });
         let pushed = sent.iter().filter(|(_, message)| matches!(message, Message::News(_)));
-        let is_written = self.height(self.reference.me) > before;
+        let is_written = self.height(self.node.id()) > before;
         assert!(
-            !is_written || pushed.map(|(to, _)| *to).eq(self.reference.open()),
+            !is_written || pushed.map(|(to, _)| *to).eq(self.observer.open()),
             "a new entry must be pushed to exactly the open peers: sent {sent:?}"
         );
     }

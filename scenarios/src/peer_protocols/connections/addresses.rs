@@ -1,155 +1,143 @@
-//! Reference model of a node's address book, following `docs/protocols/node.md`: which addresses
-//! are stored, survive restarts, are dialled, shared and forgotten.
+//! The promises of `docs/protocols/node.md` about a node's address book.
+//!
+//! - Addresses survive a restart, and are dialled. One that the operator has removed stays removed.
+//! - A new peer gets the known addresses, and a move is announced and followed.
+//! - A loopback address is exchanged only with peers on the same machine.
 
 use std::collections::BTreeSet;
 
-use quorate_core::handshake::MAX_ADDRESS;
-use quorate_core::machine::NodeId;
-use quorate_core::machine::sorted::{SortedMap, SortedSet};
+use quorate_core::handshake::{self, MAX_ADDRESS};
+use quorate_core::machine::sorted::SortedMap;
+use quorate_core::machine::{Input, NodeId, Recorded};
 use quorate_core::node::{
-    Body, Contact, MAX_CONTACTS, MAX_CONTACTS_SENT, Node, SMALL_MESH, StoreRecord,
+    Body, Command, Contact, Event, MAX_CONTACTS, MAX_CONTACTS_SENT, Message, Node, Notice,
+    StoreRecord,
 };
-use quorate_core::overlay::{LINKS, SPARES};
 
 use crate::peer_protocols::environment::LOOPBACK;
 
-/// A contact that the host must dial, and the peer that supplied it, if any.
-pub(super) type Dial = (Contact, Option<NodeId>);
-
 #[derive(Clone, Debug, Default)]
 pub(super) struct Addresses {
-    pub(super) known: SortedMap<NodeId, String>,
+    /// The node's own address.
+    pub(super) own: Option<String>,
+    /// The address book before this step.
+    known: SortedMap<NodeId, String>,
     /// The peers on this machine.
-    pub(super) near: BTreeSet<NodeId>,
-    /// Peers forgotten without a log record. A restart may recover them from the ticket or the last
-    /// record.
-    dropped: BTreeSet<NodeId>,
-    /// The peers named in the first ticket for a mesh.
-    named: BTreeSet<NodeId>,
-    /// Whether the address book, including `dropped`, was ever full. If so, a restart may recover
-    /// different peers.
+    near: BTreeSet<NodeId>,
+    /// The peers that the operator has removed from the address book.
+    parted: BTreeSet<NodeId>,
+    /// Whether the address book was ever nearly full. A restart may then recover other peers.
     was_full: bool,
-    /// Number of unverified addresses that a joining node has dialled. `later` has those deferred
-    /// until it knows the members.
-    early: usize,
-    later: SortedMap<NodeId, (Contact, NodeId)>,
-    /// The contacts that must be dialled in this step.
-    pub(super) dials: Vec<Dial>,
 }
 
 impl Addresses {
-    pub(super) fn is_usable_by(&self, peer: NodeId, address: &str) -> bool {
-        !LOOPBACK.contains(&address) || self.near.contains(&peer)
+    pub(super) fn has(&self, peer: NodeId) -> bool {
+        self.known.contains_key(&peer)
     }
 
-    /// Records a contact from the first ticket for a mesh.
-    pub(super) fn named(&mut self, contact: &Contact) {
-        self.named.insert(contact.node);
-        self.remember(contact);
+    fn is_usable_by(&self, peer: NodeId, address: &str) -> bool {
+        address.len() <= MAX_ADDRESS && (!LOOPBACK.contains(&address) || self.near.contains(&peer))
     }
 
-    /// Stores a contact if there is room. Returns whether the address book changed.
-    fn remember(&mut self, Contact { node, address }: &Contact) -> bool {
-        let has_room = self.known.len() < MAX_CONTACTS || self.known.contains_key(node);
-        self.was_full |= self.known.len() + self.dropped.len() >= MAX_CONTACTS;
-        has_room && self.known.insert(*node, address.clone()).as_ref() != Some(address)
-    }
-
-    pub(super) fn met(&mut self, contact: &Contact) {
-        if self.remember(contact) {
-            self.named.remove(&contact.node);
-            self.dropped.remove(&contact.node);
-            self.dials.push((contact.clone(), None));
-        }
-    }
-
-    pub(super) fn forget(&mut self, peer: NodeId, is_recorded: bool) {
-        if self.known.remove(&peer).is_some() {
-            self.dropped.retain(|it| *it != peer);
-            self.dropped.extend((!is_recorded).then_some(peer));
-        }
-    }
-
-    /// Returns the contacts that may be shared with `peer`.
-    pub(super) fn of_use_to(&self, peer: NodeId) -> Vec<Contact> {
-        self.all().filter(|it| it.node != peer && self.is_usable_by(peer, &it.address)).collect()
-    }
-
-    fn all(&self) -> impl Iterator<Item = Contact> {
-        self.known.iter().map(|(node, address)| Contact { node: *node, address: address.clone() })
-    }
-
-    /// Handles contacts shared by `from`. `wanted` selects the nodes that may be members and are
-    /// not connected.
-    pub(super) fn on_contacts(
+    /// Checks one step, before which the peers `open` were connected.
+    pub(super) fn check(
         &mut self,
-        from: NodeId,
-        contacts: &[Contact],
-        is_new: bool,
-        wanted: impl Fn(NodeId) -> bool,
+        input: &Input<Node>,
+        did: &Recorded<Node>,
+        node: &Node,
+        open: &[NodeId],
     ) {
-        // A long list indicates a large mesh, in which a joining node needs few peers.
-        let most = if contacts.len() > SMALL_MESH { LINKS / 2 } else { SMALL_MESH };
-        for contact in contacts.iter().take(MAX_CONTACTS_SENT) {
-            let Contact { node, address } = contact;
-            if address.len() > MAX_ADDRESS || !self.is_usable_by(from, address) {
-                continue;
+        let book: SortedMap<_, _> =
+            node.contacts().map(|it| (it.node, it.address.clone())).collect();
+        assert!(book.len() <= MAX_CONTACTS, "the address book is bounded");
+        self.was_full |= book.len() > MAX_CONTACTS / 2;
+        let is_dialled = |it: &Contact| {
+            did.events
+                .iter()
+                .any(|event| matches!(event, Event::Dial { contact, .. } if contact == it))
+        };
+        match input {
+            Input::Start if self.was_full => self.near.clear(),
+            Input::Start => {
+                self.near.clear();
+                let members = node.store().map(|store| store.membership());
+                let is_member = |peer: &NodeId| members.is_some_and(|it| it.may_hold(peer));
+                let mut before = self.known.iter().filter(|(peer, _)| is_member(peer));
+                let lost = before.find(|(peer, address)| book.get(*peer) != Some(address));
+                assert_eq!(lost, None, "a member's address survives a restart");
+                let back = self.parted.iter().find(|peer| book.contains_key(*peer));
+                assert_eq!(back, None, "a removed address stays removed after a restart");
+                assert!(node.contacts().all(is_dialled), "a node dials its contacts at its start");
             }
-            if *node == from && contacts.len() == 1 && !address.is_empty() {
-                self.met(contact);
-            } else if wanted(*node) && self.known.get(node) != Some(address) {
-                if !is_new || self.early < most {
-                    self.early += usize::from(is_new);
-                    self.dials.push((contact.clone(), Some(from)));
-                } else if self.later.len() < SPARES {
-                    self.later.insert(*node, (contact.clone(), from));
+            Input::Link { peer, up: false } => drop(self.near.remove(peer)),
+            Input::Command(Command::Near(peer)) => drop(self.near.insert(*peer)),
+            Input::Command(Command::Part(peer)) => {
+                assert!(!book.contains_key(peer), "the operator can remove an address");
+                self.parted.extend(self.has(*peer).then_some(*peer));
+            }
+            Input::Command(Command::Address(address)) => {
+                self.own.clone_from(address);
+                for (address, peer) in address.iter().flat_map(|it| std::iter::repeat(it).zip(open))
+                {
+                    let moved = vec![Contact { node: node.id(), address: address.clone() }];
+                    let is_told = did.sent.contains(&(*peer, Message::Contacts(moved)));
+                    assert_eq!(is_told, self.is_usable_by(*peer, address), "a move is announced");
                 }
             }
+            Input::Message { from, message: Message::Contacts(contacts) } if !self.was_full => {
+                if let [moved] = &contacts[..]
+                    && moved.node == *from
+                    && !moved.address.is_empty()
+                    && self.known.get(from) != Some(&moved.address)
+                {
+                    let is_valid = open.contains(from) && self.is_usable_by(*from, &moved.address);
+                    assert_eq!(
+                        is_dialled(moved),
+                        is_valid,
+                        "a peer's valid new address is dialled"
+                    );
+                }
+            }
+            _ => {}
+        }
+        self.check_effects(did);
+        self.parted.retain(|peer| !book.contains_key(peer));
+        self.known = book;
+    }
+
+    fn check_effects(&self, did: &Recorded<Node>) {
+        for event in &did.events {
+            if let Event::Dial { contact, told_by: Some(peer) } = event {
+                let is_valid = self.is_usable_by(*peer, &contact.address);
+                assert!(is_valid, "an invalid address is not dialled: {contact:?} is");
+            }
+            let Event::Notice(Notice::Opened(peer)) = *event else { continue };
+            let lists = did.sent.iter().filter_map(|(to, message)| match message {
+                Message::Contacts(contacts) if *to == peer => Some(contacts),
+                _ => None,
+            });
+            let shared: BTreeSet<_> = lists.flatten().map(|it| (&it.node, &it.address)).collect();
+            let known = self.known.iter();
+            let usable = known.filter(|(id, it)| **id != peer && self.is_usable_by(peer, it));
+            let usable: BTreeSet<_> = usable.collect();
+            let is_right =
+                shared.is_subset(&usable) && shared.len() == usable.len().min(MAX_CONTACTS_SENT);
+            assert!(is_right, "a new peer gets the addresses that it can use: it got {shared:?}");
+        }
+        for (to, message) in &did.sent {
+            if let Message::Handshake(handshake::Message::Hello { introduction, .. }) = message {
+                let own = self.own.clone().filter(|it| self.is_usable_by(*to, it));
+                assert_eq!(introduction.address, own, "a handshake has the node's usable address");
+            }
         }
     }
 
-    /// Dials the deferred contacts, now that the members are known.
-    pub(super) fn dial_the_rest(&mut self, wanted: impl Fn(NodeId) -> bool) {
-        self.early = 0;
-        for (contact, from) in std::mem::take(&mut self.later).into_values() {
-            self.on_contacts(from, &[contact], false, &wanted);
-        }
-    }
-
-    /// Handles a start of `node`, which must dial all known contacts.
-    pub(super) fn start(&mut self, node: &Node, is_removed: impl Fn(NodeId) -> bool) {
-        let (dropped, was_full) = (std::mem::take(&mut self.dropped), self.was_full);
-        let mut addresses =
-            if was_full { SortedMap::new() } else { std::mem::take(&mut self.known) };
-        let found = node.contacts().filter(|it| was_full || dropped.contains(&it.node));
-        addresses.extend(found.map(|it| (it.node, it.address.clone())));
-        addresses.retain(|peer, _| !is_removed(*peer));
-        let named = std::mem::take(&mut self.named);
-        *self = Addresses { known: addresses, dropped, named, was_full, ..Addresses::default() };
-        self.dials = self.all().map(|contact| (contact, None)).collect();
-    }
-
-    /// Checks that the node has the same address book. Apart from its last record, the log must
-    /// have at most one record per peer, and no outdated one.
-    pub(super) fn compare(&self, node: &Node, log: &SortedMap<u64, StoreRecord>) {
-        let is = node.contacts().map(|it| (&it.node, &it.address));
-        assert!(
-            is.eq(&self.known),
-            "the node's address book must match the model: found {:?}, expected {:?}",
-            node.contacts().collect::<Vec<_>>(),
-            self.known
-        );
-        let mut recorded = SortedSet::new();
+    /// Checks that the log does not grow with each move of a peer.
+    pub(super) fn check_log(&self, log: &SortedMap<u64, StoreRecord>) {
+        let mut recorded = BTreeSet::new();
         for record in log.values().rev().skip(1).filter(|_| !self.was_full) {
-            if let Body::Contact(Contact { node, address }) = &record.body {
-                // The record that forgets a peer must stay in the log if a later ticket names that
-                // peer.
-                let is_named = address.is_empty() && self.named.contains(node);
-                let holds = is_named || self.known.get(node).map_or("", String::as_str) == address;
-                assert!(
-                    holds && recorded.insert(*node),
-                    "outdated and duplicate contact records must be removed from the log: found {record:?}"
-                );
+            if let Body::Contact(Contact { node, .. }) = &record.body {
+                assert!(recorded.insert(*node), "the log has one address for each peer");
             }
         }
     }

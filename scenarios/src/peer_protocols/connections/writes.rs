@@ -43,11 +43,10 @@ impl Writes {
         }
     }
 
-    /// Refuses all waiting writes. Returns whether there were any.
-    pub(super) fn turn_away(&mut self) -> bool {
+    /// Expects all waiting writes to be refused.
+    pub(super) fn turn_away(&mut self) {
         let waiting = std::mem::take(&mut self.waiting);
         self.refused.extend(waiting.iter().map(|ticket| (*ticket, WriteError::CatchingUp)));
-        !waiting.is_empty()
     }
 
     /// Returns the deadline for waiting writes.

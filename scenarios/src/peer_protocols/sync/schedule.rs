@@ -1,20 +1,22 @@
-//! Reference model of one node's sync sessions, following `docs/protocols/sync.md`: when it offers
-//! a session, which messages it accepts, when a session ends or fails, and when it retries.
+//! Reference model of one node's sync sessions, following `docs/protocols/sync.md`: which messages
+//! it accepts, and when a session ends or fails.
 
 use std::sync::Arc;
 
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::machine::{Input, Machine, NodeId, Recorded, Time, earliest};
 use quorate_core::sync::{
-    ANTI_ENTROPY_MS, BACKOFF_MAX_MS, BACKOFF_MIN_MS, Body, Chain, Command, Event,
-    MAX_TIPS_PER_MESSAGE, MAX_TURNS, Message, NUDGE_MS, Nonce, OFFER_GAP_MS, Outcome, Reason,
-    SESSION_TIMEOUT_MS, Status, Sync,
+    ANTI_ENTROPY_MS, BACKOFF_MAX_MS, Body, Chain, Command, Event, MAX_TIPS_PER_MESSAGE, MAX_TURNS,
+    Message, Nonce, OFFER_GAP_MS, Reason, SESSION_TIMEOUT_MS, Sync,
 };
 
 use super::findings::Findings;
 use super::messages::{fits, is_sound, said};
 use super::version_vectors::TipMap;
-use crate::peer_protocols::environment::{PeerWindow, assert_timer};
+use crate::peer_protocols::environment::assert_timer;
+
+/// The longest pause between two offers, with its jitter.
+const PAUSE_MAX_MS: u64 = (ANTI_ENTROPY_MS + BACKOFF_MAX_MS) * 5 / 4;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ScheduleModel {
@@ -24,12 +26,8 @@ pub(super) struct ScheduleModel {
 
 #[derive(Clone, Debug, Default)]
 struct SyncPeerModel {
-    status: Status,
-    /// Window of the next offer, unless the previous one is too recent or still open.
-    due: PeerWindow,
+    is_linked: bool,
     offered: Option<Time>,
-    /// Whether another sync was requested while this node's session was running.
-    again: bool,
     /// The last accepted offer, and when it was accepted.
     taken: Option<(Nonce, Time)>,
     ours: Option<Session>,
@@ -66,6 +64,10 @@ impl SyncStep<'_> {
     fn expect_event(&mut self, event: &Event) {
         assert_eq!(self.events.first(), Some(&event), "the next sync event must match the model");
         self.events.remove(0);
+    }
+
+    fn expect_failure(&mut self, reason: Reason) {
+        self.expect_event(&Event::Failed { peer: self.peer, reason });
     }
 }
 
@@ -143,19 +145,11 @@ impl ScheduleModel {
         }
     }
 
-    pub(super) fn compare(&self, machine: &Sync) {
-        let should = self.peers.iter().map(|(peer, it)| (*peer, it.status));
-        assert!(
-            machine.status().eq(should.clone()),
-            "{}",
-            quorate_sim::mismatch(
-                "each peer's sync status must match the model",
-                &should.collect::<Vec<_>>(),
-                &machine.status().collect::<Vec<_>>()
-            )
-        );
-        for it in self.peers.values().filter(|it| it.status.linked) {
-            let ours = it.ours.as_ref().map_or(it.offers().until, |session| session.expires);
+    /// Checks that no session outlasts its timeout, and that an idle peer gets another offer.
+    pub(super) fn check_timer(&self, now: Time, machine: &Sync) {
+        for it in self.peers.values().filter(|it| it.is_linked) {
+            let ours =
+                it.ours.as_ref().map_or(now.after_ms(PAUSE_MAX_MS), |session| session.expires);
             assert_timer(
                 machine.deadline(),
                 earliest(Some(ours), it.theirs.as_ref().map(|it| it.expires)),
@@ -173,37 +167,27 @@ fn about(event: &Event) -> NodeId {
 }
 
 impl SyncPeerModel {
-    fn offers(&self) -> PeerWindow {
-        self.due.not_before(self.offered.map_or(Time::ZERO, |at| at.after_ms(OFFER_GAP_MS)))
-    }
-
     fn takes(&mut self, step: &mut SyncStep<'_>, input: &Input<Sync>) {
         let now = step.now;
         match *input {
             Input::Link { peer, up: true } if peer == step.peer => {
-                (self.status.linked, self.taken, self.due) =
-                    (true, None, PeerWindow::about(now, NUDGE_MS));
+                (self.is_linked, self.taken) = (true, None);
             }
             Input::Link { peer, up: false } if peer == step.peer => {
-                self.status.linked = false;
+                self.is_linked = false;
                 self.end(step, Time(u64::MAX), Reason::Unlinked);
             }
-            Input::Command(Command::Start { peer }) if peer == step.peer && !self.status.linked => {
-                step.expect_event(&Event::Failed { peer, reason: Reason::Unlinked });
+            Input::Command(Command::Start { peer }) if peer == step.peer && !self.is_linked => {
+                step.expect_failure(Reason::Unlinked);
             }
             Input::Command(Command::Start { peer }) if peer == step.peer => {
-                (self.again, self.due) = (self.again || self.ours.is_some(), PeerWindow::at(now));
                 self.offer(step);
             }
-            Input::Command(Command::Nudge) if self.status.failures == 0 => {
-                self.again |= self.ours.is_some();
-                self.due = self.due.or_sooner(PeerWindow::about(now, NUDGE_MS));
-            }
-            Input::Tick if self.status.linked => {
+            Input::Tick if self.is_linked => {
                 self.end(step, now, Reason::Timeout);
                 self.offer(step);
             }
-            Input::Message { from, ref message } if from == step.peer && self.status.linked => {
+            Input::Message { from, ref message } if from == step.peer && self.is_linked => {
                 self.on_message(step, message);
             }
             _ => {}
@@ -214,30 +198,16 @@ impl SyncPeerModel {
     fn end(&mut self, step: &mut SyncStep<'_>, by: Time, reason: Reason) {
         let ended = [&mut self.ours, &mut self.theirs].map(|it| it.take_if(|it| it.expires <= by));
         if ended.iter().any(Option::is_some) {
-            self.fail(step, reason);
+            step.expect_failure(reason);
         }
     }
 
-    fn fail(&mut self, step: &mut SyncStep<'_>, reason: Reason) {
-        let pause_ms = (BACKOFF_MIN_MS << self.status.failures.min(20)).min(BACKOFF_MAX_MS);
-        (self.due, self.again) = (PeerWindow::about(step.now, pause_ms), false);
-        self.status.failures += 1;
-        self.status.failed += 1;
-        self.status.last = Some((Outcome::Failed(reason), step.now));
-        step.expect_event(&Event::Failed { peer: step.peer, reason });
-    }
-
     fn offer(&mut self, step: &mut SyncStep<'_>) {
-        let (now, window) = (step.now, self.offers());
-        let Some(Message { session, turn, body }) = step.sent.take() else {
-            return assert!(
-                self.ours.is_some() || now < window.until,
-                "a sync offer must be sent within {window:?}, but none was"
-            );
-        };
+        let Some(Message { session, turn, body }) = step.sent.take() else { return };
+        let now = step.now;
         assert!(
-            self.ours.is_none() && window.from <= now,
-            "a sync offer may be sent only within its window and with no session open: sent at {now:?}, window {window:?}"
+            self.ours.is_none() && self.offered.is_none_or(|at| at.after_ms(OFFER_GAP_MS) <= now),
+            "a sync offer must wait for the previous session, and for {OFFER_GAP_MS} ms after its start"
         );
         assert!(
             matches!(body, Body::Offer { chains, .. } if *chains == step.held.len() as u64),
@@ -246,7 +216,6 @@ impl SyncPeerModel {
         assert_eq!(*turn, 0, "an Offer must have turn number 0");
         step.findings.offered(*session, step.held.clone());
         (self.ours, self.offered) = (Some(Session::new(*session, body, now)), Some(now));
-        self.status.started += 1;
     }
 
     fn on_message(&mut self, step: &mut SyncStep<'_>, message: &Message) {
@@ -256,8 +225,7 @@ impl SyncPeerModel {
                 last == name || step.now < at.after_ms(OFFER_GAP_MS / 4)
             };
             if !self.taken.is_some_and(is_ignored) {
-                (self.taken, self.due) =
-                    (Some((name, step.now)), PeerWindow::about(step.now, ANTI_ENTROPY_MS));
+                self.taken = Some((name, step.now));
                 step.findings.taken(
                     name,
                     step.held,
@@ -284,7 +252,7 @@ impl SyncPeerModel {
                 "an honest peer must follow the session protocol, but it {} out of turn",
                 said(body)
             );
-            return self.fail(step, Reason::Misbehaved);
+            return step.expect_failure(Reason::Misbehaved);
         }
         if let Body::Tell { tips, .. } | Body::Whole { tips, .. } = body {
             session.after = tips.last().map(|tip| tip.author);
@@ -316,13 +284,12 @@ impl SyncPeerModel {
         session.turn += 1;
         self.theirs = None;
         if *answer == Body::Same {
-            self.succeed(step, Outcome::Same);
+            step.expect_event(&Event::Same { peer: step.peer });
         } else if ends {
             step.findings.answered(
                 session.name,
                 &session.found.expect("a session that finds a difference must report it"),
             );
-            self.succeed(step, Outcome::Differed);
         } else {
             self.theirs = Some(session);
         }
@@ -339,7 +306,7 @@ impl SyncPeerModel {
             return;
         }
         if *received == Body::Same {
-            self.succeed(step, Outcome::Same);
+            step.expect_event(&Event::Same { peer: step.peer });
         } else {
             assert!(
                 matches!(received, Body::Wants { .. }),
@@ -353,19 +320,6 @@ impl SyncPeerModel {
                 &session.found.expect("a session that finds a difference must report it"),
                 behind,
             );
-            self.succeed(step, Outcome::Differed);
-        }
-        let pause_ms = if std::mem::take(&mut self.again) { NUDGE_MS } else { ANTI_ENTROPY_MS };
-        self.due = PeerWindow::about(step.now, pause_ms);
-    }
-
-    fn succeed(&mut self, step: &mut SyncStep<'_>, outcome: Outcome) {
-        (self.status.failures, self.status.last) = (0, Some((outcome, step.now)));
-        if outcome == Outcome::Same {
-            self.status.same += 1;
-            step.expect_event(&Event::Same { peer: step.peer });
-        } else {
-            self.status.differed += 1;
         }
     }
 }

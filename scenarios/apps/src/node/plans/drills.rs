@@ -57,7 +57,7 @@ impl Drills<'_> {
         self.op(0, self.primary, Op::Stop);
         self.expect(3, self.primary, Expectation::Stopped);
         self.op(0, self.primary, Op::Start);
-        self.expect(5, self.primary, Expectation::Running);
+        self.expect(5, self.primary, Expectation::Started);
     }
 
     fn switch_over(&mut self) {

@@ -24,6 +24,8 @@ pub(crate) enum Expectation {
     HandedOver,
     /// None of its files is marked as a standby replica.
     Released,
+    /// It runs the program, or still verifies a database for it: slow reads add up.
+    Started,
 }
 
 impl Deployment {
@@ -35,11 +37,10 @@ impl Deployment {
     ) -> Result<(), String> {
         let runs = self.running(view).any(|(node, _)| self.sites.zone_of(node) == zone);
         let members = self.sites.members(zone).filter_map(|node| view.machine(node));
-        // Several slow reads can add up to more than the time that a start is allowed.
         let is_slow = members.clone().flat_map(|it| &it.databases).any(|it| it.is_verifying());
         match expected {
-            Expectation::Running if is_slow => Ok(()),
-            Expectation::Running => {
+            Expectation::Started if is_slow => Ok(()),
+            Expectation::Running | Expectation::Started => {
                 let promise =
                     "after one incident, the program runs in the surviving or promoted zone";
                 ensure(runs, promise, format_args!("it runs in zone {zone} by now"), "it does not")
