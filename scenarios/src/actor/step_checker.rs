@@ -6,7 +6,7 @@
 //! - A checkpoint covers no entry within the retention time, and marks no connected peer as absent.
 //! - A damaged log gets no index snapshot.
 //! - A full node stores nothing that peers send. Otherwise, in a small mesh, it forwards a new entry.
-//! - A node with a suspect disk writes only after it has heard from every member and mirror.
+//! - A node with a suspect disk writes only after every member and mirror has answered.
 
 use quorate_core::checkpoint::{self, Certificate};
 use quorate_core::entry::Entry;

@@ -44,7 +44,7 @@ pub enum Act {
     Scatter(u64),
     /// Requests parts and immediately cancels them, this many times.
     Fidget(u32),
-    /// Removes all of the node's blobs (`true`) or restores them, and asks who has a copy of one.
+    /// Removes all of the node's blobs (`true`) or restores them, and queries one blob's holders.
     Remove(bool),
     /// Makes the node corrupt the parts that it serves; `None` ends the fault.
     Ail(Option<ProviderFault>),

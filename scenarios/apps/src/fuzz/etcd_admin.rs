@@ -61,7 +61,7 @@ fn is_invalid(change: &Change, users: &Users) -> bool {
     }
 }
 
-/// Returns whether a change only adds to what exists, so that nothing speaks against it.
+/// Returns whether a change only adds to what exists, and must therefore be accepted.
 fn is_addition(change: &Change, users: &Users) -> bool {
     match change {
         Change::AddUser(name, _) => !users.users.contains_key(name),

@@ -1,7 +1,7 @@
 //! The promises of `docs/protocols/node.md` about a node's connections.
 //!
-//! - Only members and invitees are admitted, and nobody else gets more than a handshake.
-//! - A peer is disconnected only for a reason that it has given, and a silent one in time.
+//! - Only members and invitees are admitted. Other peers receive only handshake messages.
+//! - A peer is disconnected only for a valid reason, and a silent one within the timeout.
 //! - The status agrees with the events.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,7 +64,7 @@ struct Incarnation {
     /// When each pending handshake began.
     greeted: SortedMap<NodeId, Time>,
     open: SortedMap<NodeId, OpenPeer>,
-    /// When the peer that was closed last had been heard.
+    /// The time of the last message from the most recently disconnected peer.
     closed: Option<Time>,
     /// The number of refused entries from each peer.
     refused: SortedMap<NodeId, u32>,
@@ -215,7 +215,7 @@ impl Observer {
                     handshake::Message::Welcome { introduction, .. } => introduction.features,
                     _ => panic!("a peer is admitted only once it has answered the handshake"),
                 };
-                // A node that lacks the membership trusts those that it has been told of.
+                // A node that lacks the membership trusts the peers that it was given.
                 let knows_little =
                     !self.may_hold(node.id()) || self.life.writes.state == writes::State::Suspect;
                 let is_named = self.named.contains(&peer) || self.addresses.has(peer);
