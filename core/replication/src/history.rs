@@ -71,6 +71,14 @@ impl History {
         self.last = change_id.position;
     }
 
+    /// Returns the token and the number of the last change that was made under a token. Any later
+    /// ones were found in the file, and were never acknowledged.
+    pub(crate) fn last_under_token(&self) -> Option<(u64, u64)> {
+        let turn = self.turns.iter().rposition(|(token, _)| *token > 0)?;
+        let last = self.turns.get(turn + 1).map_or(self.last.txid, |(_, next)| next - 1);
+        Some((self.turns[turn].0, last))
+    }
+
     /// Returns whether this history contains every change of a replica whose last change is
     /// `change_id`.
     #[must_use]

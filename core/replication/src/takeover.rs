@@ -179,8 +179,8 @@ impl Replication {
         self.advance(step);
     }
 
-    /// Handles the result of fetching the furthest member's state. If the fetch failed, the
-    /// takeover continues without that member.
+    /// Handles the result of fetching the furthest member's state. If the fetch failed, or that state
+    /// is older than this replica's, the takeover continues without that member.
     pub(crate) fn on_member_fetched(
         &mut self,
         step: &mut StepContext<'_>,
@@ -195,7 +195,10 @@ impl Replication {
             bug!(fetched_states_are_taken_unseen => return true);
             wanted.is_some_and(|id| history.has(id))
         };
-        match found.filter(|(_, history)| has_it(history)) {
+        // A member whose disk was rolled back is still listed as in sync. Its state may have changes
+        // that this replica lacks, and yet lack later ones that were acknowledged.
+        let own = self.state.history.last_under_token().filter(|_| !self.lost);
+        match found.filter(|(_, history)| has_it(history) && history.last_under_token() >= own) {
             Some((change, history)) => {
                 // Two members may have diverged from each other. To avoid alternating between them,
                 // consider only states further ahead than the fetched one, which may have been
@@ -231,5 +234,73 @@ impl Replication {
         } else {
             self.claim(step);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use bytes::Bytes;
+    use quorate_machine::{Cx, Input, Machine, Time, WallTime, discard};
+
+    use super::*;
+    use crate::{Command, Config, Position, Registered};
+
+    const ME: NodeId = NodeId([1; 32]);
+    const OTHER: NodeId = NodeId([2; 32]);
+
+    /// Returns a history with one change under each of `tokens`.
+    fn history(tokens: &[u64]) -> History {
+        let mut history = History::default();
+        for (txid, &token) in (1..).zip(tokens) {
+            history
+                .push(ChangeId { token, position: Position { txid, checksum: 10 * txid + token } });
+        }
+        history
+    }
+
+    /// Returns the history with which a replica becomes the primary beside one other member.
+    fn take_over(own: &History, theirs: &History) -> History {
+        let mut replica = Replication::new(Config::default());
+        replica.state.history = own.clone();
+        let in_sync = Some(InSync { token: 9, primary: ME, members: [ME, OTHER].into() });
+        let (stand, body) = (theirs.stand(), Bytes::new());
+        let inputs = Vec::from([
+            Input::Link { peer: OTHER, up: true },
+            Input::Command(Command::Registered(Registered { revision: 9, in_sync })),
+            Input::Command(Command::Lead(9)),
+            Input::Message { from: OTHER, message: Message::Stands { token: 9, stand } },
+            Input::Command(Command::Fetched {
+                ticket: 1,
+                found: Some((Change { stand, body }, theirs.clone())),
+            }),
+        ]);
+        let cx = Cx { me: ME, now: Time::ZERO, wall: WallTime::ZERO, entropy: 0 };
+        for input in inputs {
+            replica.handle(cx, input, &mut discard());
+        }
+        assert_eq!(replica.writes_under(), Some(9));
+        replica.state.history
+    }
+
+    #[test]
+    fn the_later_of_two_diverged_members_wins_whichever_takes_over() {
+        let cases: [(&[u64], &[u64]); 4] = [
+            (&[3, 3, 3], &[3, 5]),
+            (&[3, 3, 3], &[5, 5, 0]),
+            (&[3, 0], &[3, 3, 3]),
+            (&[3, 0], &[3, 5, 5, 0]),
+        ];
+        for (stale, current) in cases.map(|(stale, current)| (history(stale), history(current))) {
+            assert_eq!(take_over(&current, &stale), current);
+            assert_eq!(take_over(&stale, &current), current);
+        }
+    }
+
+    #[test]
+    fn a_change_that_a_member_found_in_its_file_is_adopted() {
+        let migrated = history(&[3, 3, 0]);
+        assert_eq!(take_over(&history(&[3, 3]), &migrated), migrated);
     }
 }
