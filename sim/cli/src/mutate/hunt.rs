@@ -1,15 +1,16 @@
 //! Tests which mutants the scenarios detect.
 //!
 //! First, a few seeds of each scenario run unmutated. These baseline runs record the mutants that
-//! they reach and their trace hash. Each mutant is then tested in the runs that reach it, starting
-//! with short runs and with scenarios that detected other mutants in the same file. More seeds of
-//! those scenarios follow, until the mutant's seed or time budget is spent.
+//! they reach and their trace hash. Each mutant is then tested in the scenarios that reach it:
+//! first in those runs, then in further seeds, until its seed or time budget is spent. The scenarios
+//! share that time, with larger shares for those in which the mutant changes a trace and for those
+//! that detected other mutants in the same file.
 //!
 //! A mutant is *found* if a run fails. If every trace equals its baseline, the mutant either has no
 //! observable effect or the scenarios never exercise that effect. If a trace differs but no run
 //! fails, the mutant is *unseen*: it changed behaviour and no check detected it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -26,12 +27,18 @@ const GRACE: Duration = Duration::from_secs(3);
 /// A run that timed out is retried with a longer limit if its baseline took more than 1/`SLOW` of
 /// the limit.
 const SLOW: u32 = 10;
+/// The least time that a run counts for, in microseconds.
+const MIN_RUN_US: u64 = 100;
 /// Maximum number of characters shown of a trace event.
 const EVENT_CHARS: usize = 160;
 /// Time limit for an unmutated run.
 pub(super) const BASELINE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of baseline runs recorded per mutant.
-const RUNS_PER_MUTANT_MAX: usize = 200;
+const RUNS_PER_MUTANT_MAX: usize = 1_000;
+/// A scenario gets this many times as much time once the mutant has changed one of its traces.
+const CHANGED_SHARE: u32 = 4;
+/// Maximum factor by which the detections in the same file raise a scenario's share.
+const CREDIT_MAX: u32 = 4;
 
 /// The budget for mutation testing.
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +83,35 @@ struct BaselineRun {
     seed: u64,
     trace_hash: u64,
     took: Duration,
+}
+
+/// One scenario's part in the test of a mutant.
+#[derive(Debug)]
+struct Lane<'a> {
+    scenario: usize,
+    /// The baseline runs that reach the mutant and have not been repeated with it, shortest first.
+    baseline: VecDeque<&'a BaselineRun>,
+    next_seed: u64,
+    spent: Duration,
+    share: u32,
+    has_changed: bool,
+}
+
+impl Lane<'_> {
+    /// The lane with the lowest value runs next. Counting its next run lets short ones go first.
+    fn virtual_time(&self) -> Duration {
+        let next = self.baseline.front().map_or(Duration::ZERO, |run| run.took);
+        (self.spent + next) / (self.share * if self.has_changed { CHANGED_SHARE } else { 1 })
+    }
+
+    /// Returns the next seed, with its unmutated result if it is a baseline run.
+    fn next(&mut self) -> (u64, Option<Control>) {
+        if let Some(&BaselineRun { seed, trace_hash, took, .. }) = self.baseline.pop_front() {
+            return (seed, Some(Control { trace_hash: Some(trace_hash), took }));
+        }
+        self.next_seed += 1;
+        (self.next_seed - 1, None)
+    }
 }
 
 /// The unmutated runs, and for each mutant the runs that reach it.
@@ -224,21 +260,10 @@ impl Shared<'_> {
         let Harness { baseline: listened, tests, .. } = self.tries;
         let mut tested_at = Some(tests.duration(mutant));
         let by = listened.by.get(&mutant).map(Vec::as_slice).unwrap_or_default();
-        let baseline = self.in_order(by.iter().map(|run| &listened.runs[*run]).collect(), file);
-        let mut scenarios: Vec<usize> = Vec::new();
-        for run in &baseline {
-            if !scenarios.contains(&run.scenario) {
-                scenarios.push(run.scenario);
-            }
-        }
+        let mut lanes = self.lanes(by, file);
         let (mut runs, mut other, mut spent) = (0, None, Duration::ZERO);
-        let extra = (self.effort.baseline_seeds..).take_while(|_| !scenarios.is_empty());
-        let extra =
-            extra.flat_map(|seed| scenarios.iter().map(move |scenario| (*scenario, seed, None)));
-        let baseline = baseline.iter().map(|&&BaselineRun { scenario, seed, trace_hash, took }| {
-            (scenario, seed, Some(Control { trace_hash: Some(trace_hash), took }))
-        });
-        for (scenario, seed, mut control) in baseline.chain(extra) {
+        while let Some(lane) = lanes.iter_mut().min_by_key(|lane| lane.virtual_time()) {
+            let (scenario, (seed, mut control)) = (lane.scenario, lane.next());
             if self.stop.load(Ordering::Relaxed) {
                 return Ok(None);
             }
@@ -255,7 +280,10 @@ impl Shared<'_> {
                 + control.map_or(Duration::ZERO, |it| it.took) * SLOWDOWN_MAX;
             let mut answer = worker.request(order, limit)?;
             runs += 1;
-            spent += Duration::from_micros(answer.took_us);
+            // CPU time is counted in ticks, so a short run may seem to take none.
+            let took = Duration::from_micros(answer.took_us.max(MIN_RUN_US));
+            spent += took;
+            lane.spent += took;
             // Once one trace is known to differ, only a failing run needs an unmutated run for
             // comparison.
             if control.is_none() && (other.is_none() || answer.failure.is_some()) {
@@ -270,6 +298,7 @@ impl Shared<'_> {
                 *credit.entry((file, scenario)).or_default() += 1;
                 return Ok(Some(Verdict::Found { scenario, seed, runs, how: failure }));
             }
+            lane.has_changed |= before != answer.trace_hash;
             other = other.or((before != answer.trace_hash).then_some(order));
         }
         if tested_at.is_some()
@@ -303,26 +332,21 @@ impl Shared<'_> {
         Ok(control)
     }
 
-    /// Orders the baseline runs for a mutant in `file`: round-robin over the scenarios, and within
-    /// a round by the number of mutants detected in this file per unit of run time.
-    fn in_order<'a>(&self, mut runs: Vec<&'a BaselineRun>, file: usize) -> Vec<&'a BaselineRun> {
+    /// Returns a lane for each scenario of the baseline runs `by`, which reach a mutant in `file`.
+    fn lanes(&self, by: &[usize], file: usize) -> Vec<Lane<'_>> {
         let credit = self.credit.lock().unwrap_or_else(PoisonError::into_inner);
-        let credited = |run: &BaselineRun| credit.get(&(file, run.scenario)).copied().unwrap_or(0);
-        let mut before: BTreeMap<usize, u32> = BTreeMap::new();
-        runs.sort_by_key(|run| (run.took, run.seed, run.scenario));
-        let mut ranked: Vec<_> = runs
-            .into_iter()
-            .map(|run| {
-                let round = before.entry(run.scenario).or_default();
-                *round += 1;
-                // A run that takes twice as long must detect twice as many mutants to rank equally.
-                let worth = f64::from(1 + credited(run)) / run.took.as_secs_f64().max(1e-6);
-                (*round, worth, run)
-            })
-            .collect();
-        ranked
-            .sort_by(|(a, worth_a, _), (b, worth_b, _)| a.cmp(b).then(worth_b.total_cmp(worth_a)));
-        ranked.into_iter().map(|(.., run)| run).collect()
+        let mut runs: Vec<_> = by.iter().map(|run| &self.tries.baseline.runs[*run]).collect();
+        runs.sort_by_key(|run| (run.scenario, run.took, run.seed));
+        let scenarios = runs.chunk_by(|one, other| one.scenario == other.scenario);
+        let lanes = scenarios.map(|runs| Lane {
+            scenario: runs[0].scenario,
+            baseline: runs.iter().copied().collect(),
+            next_seed: self.effort.baseline_seeds,
+            spent: Duration::ZERO,
+            share: credit.get(&(file, runs[0].scenario)).map_or(1, |n| CREDIT_MAX.min(1 + n)),
+            has_changed: false,
+        });
+        lanes.collect()
     }
 }
 
@@ -370,6 +394,24 @@ mod tests {
     fn a_saved_seed_of_a_chosen_scenario_runs_once() {
         let orders = baseline_orders(&[3], &[(3, 0), (3, 70), (3, 70), (4, 80)], 2);
         assert_eq!(Vec::from_iter(orders.iter().map(|it| it.seed)), [0, 1, 70]);
+    }
+
+    #[test]
+    fn a_scenario_with_a_changed_trace_gets_more_time() {
+        let mut lanes = [false, true].map(|has_changed| Lane {
+            scenario: 0,
+            baseline: VecDeque::new(),
+            next_seed: 0,
+            spent: Duration::ZERO,
+            share: 1,
+            has_changed,
+        });
+        for _ in 0..50 {
+            let lane = lanes.iter_mut().min_by_key(|lane| lane.virtual_time()).unwrap();
+            lane.next();
+            lane.spent += Duration::from_millis(4);
+        }
+        assert_eq!(lanes.map(|lane| lane.next_seed), [10, 40]);
     }
 
     #[test]
