@@ -367,6 +367,11 @@ impl Fleet {
         let at = START_S.saturating_add_signed(at_s);
         let until = lasts_s.map(|lasts_s| at.saturating_add(u64::from(lasts_s)));
         let event = maintainer(who).sign(Signal::draft(&what.proposal(), at, until));
+        let read = Signal::parse(&event).map(|it| it.expires_at);
+        assert!(
+            read.is_err() || read == Ok(until),
+            "a vote must expire at {until:?}, not {read:?}"
+        );
         if !self.signed.contains(&event) {
             self.signed.push(event.clone());
         }

@@ -269,6 +269,9 @@ impl System for SecondaryStore {
             })?;
             self.check_keys(store)?;
             self.check_mirror(store, view)?;
+            let mut stores = view.machine(node).into_iter().flat_map(|it| &it.nodes).flatten();
+            let doubted = stores.find_map(|it| it.mirrors_missing_expulsions().next());
+            quorate_sim::require("every mirror confirms an expulsion", &None, &doubted)?;
             let mut promised = self.promised.iter().filter(|it| !self.revoked.contains(&it.author));
             if let Some(lost) = promised.find(|write| !has(store, write)) {
                 return Err(format!(

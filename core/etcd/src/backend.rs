@@ -334,4 +334,8 @@ impl Machine for Backend {
         let timers = [self.tasks.deadline(), self.handovers.deadline(), expected, refused];
         timers.into_iter().fold(Some(self.connection.deadline), earliest)
     }
+
+    fn check(&self) {
+        self.mirror.check();
+    }
 }

@@ -170,6 +170,15 @@ impl Mirror {
         locks
     }
 
+    pub(crate) fn check(&self) {
+        let bytes: u64 = self.history.values().map(|(_, bytes)| bytes).sum();
+        assert_eq!(self.history_bytes, bytes, "the size of the history is miscounted");
+        assert!(
+            self.history.len() <= MAX_HISTORY::get() && bytes <= MAX_HISTORY_BYTES::get(),
+            "the history exceeds its limits"
+        );
+    }
+
     /// Returns the changes from revision `from` on, or `None` if some are no longer known.
     pub(crate) fn changes(&self, from: u64) -> Option<impl Iterator<Item = (u64, &[Change])>> {
         let changes = self.history.range(from..).map(|(revision, (all, _))| (*revision, &all[..]));

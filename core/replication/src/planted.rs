@@ -35,6 +35,7 @@ quorate_machine::bugs! {
     initial_state_has_no_token in replication: "a replica that has only the initial database is quarantined if the first commit is large"
     restored_replica_never_leads in replication: "a lost replica does not take over even as the only member of the in-sync set"
     fetch_is_repeated_at_once in replication: "a primary floods a replica that is still reading its file with instructions to compare pages"
+    restore_ignores_its_token in replication: "a restore discards what another node has committed since it was requested"
     restore_points_span_outages in replication: "a restore to a time at which the node was down or out of sync uses its last state from before"
     restore_trusts_timestamps in replication: "a restore uses a later state whose timestamp is earlier, because the clock was stepped back"
     repeated_time_is_missed in replication: "a restore to the last few seconds uses an old state from when the clock was ahead"

@@ -11,6 +11,7 @@
 //! - `application` holds the state of one application: its `election`, its `databases` with a
 //!   `probe` of each, and its [`zones`].
 //! - [`Promotion`] is the separate machine behind `quorate zone promote`, which needs no supervisor.
+//! - [`restore`] chooses the times for `quorate app restore`.
 //!
 //! **Procedures.** Most parts are sequences of requests. Each is a value with a `poll` method, like
 //! the [lease client](quorate_cluster::client): it takes the responses that it waits for, makes its
@@ -40,6 +41,7 @@ pub mod planted;
 mod probe;
 pub mod protocol;
 pub mod registry;
+pub mod restore;
 pub mod ring;
 mod supervisor;
 mod trial;

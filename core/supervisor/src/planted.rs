@@ -12,5 +12,6 @@ quorate_machine::bugs! {
     handover_ignores_the_lock in supervisor: "a zone hands over once no node reports the program, although one still holds the lock"
     trial_passes_unobserved in supervisor: "an update passes its trial as soon as the new instances are stable"
     abandoned_switchover_never_expires in supervisor: "a switchover that cannot complete stays pending after its command was interrupted"
+    exact_restore_gets_a_margin in supervisor: "a restore to just before a release loses the last seconds of an application with files"
     stalled_primary_keeps_its_lock in supervisor: "a node whose disk hangs keeps renewing the application's lease, so no other takes over"
 }

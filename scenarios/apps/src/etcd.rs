@@ -8,7 +8,7 @@
 //!   unknown outcome does not take effect after a later write of its node.
 //! - A lease lasts for its TTL. A lock goes to its best candidate, and is taken from a holder only
 //!   a TTL after it was asked to step down. One such request concerns one holder.
-//! - A watch reports each change once and in order, or ends as compacted.
+//! - A watch reports each change once and in order, or ends as compacted. A cancelled one is silent.
 //! - A node does not use an etcd that has lost an acknowledged write.
 //! - In the end every request is answered, every lock with candidates has a holder, and every local
 //!   copy and watch is current.
@@ -84,6 +84,7 @@ pub(crate) struct Etcd {
     client: Client,
     /// Whether nothing fails in this run.
     is_healthy: bool,
+    cancels_watches: bool,
     /// By node and id, each watch and the next revision that it must report.
     watches: SortedMap<(usize, u64), (Target, Option<u64>)>,
     tokens: [[u64; LOCKS.len()]; NODES],
@@ -116,6 +117,10 @@ impl Etcd {
 
     fn watch(&mut self, watch: u64, cx: &mut HostCx<'_, Self>) {
         if self.watches.contains_key(&(cx.node(), watch)) {
+            if self.cancels_watches {
+                cx.command(Command::Client(Call::Unwatch(watch)));
+                self.watches.remove(&(cx.node(), watch));
+            }
             return;
         }
         let target: Target = self.client.any(cx.rng());
@@ -403,6 +408,7 @@ fn etcd_backend(seed: u64) -> (Etcd, Plan<Op>) {
             asked,
             client,
             is_healthy,
+            cancels_watches: seed % 8 == 3,
             watches,
             tokens,
         },

@@ -21,6 +21,7 @@ mod jobs;
 mod mirrored;
 mod placer;
 mod records;
+mod restore_times;
 mod retention;
 mod scrubbing;
 mod secrets;
@@ -35,7 +36,7 @@ use quorate_sim::trial::Named;
 use quorate_sim::{HostCx, Plan, Rng, SimTime, System, View, joined, scenarios};
 use serde::{Deserialize, Serialize};
 
-pub(crate) static OF_APPS: [Named; 16] = scenarios! { "apps", Functions;
+pub(crate) static OF_APPS: [Named; 17] = scenarios! { "apps", Functions;
     app_definitions "definitions with every option, at and beyond its limits, are accepted or rejected as documented" ["read", "refused"];
     app_grammar "definitions that are generated from their type are checked, stored and kept from older nodes" ["new setting"];
     mirror_deletions "members that lag list blobs at mirrors that share a bucket, and logs are rolled back and uploaded" ["blob unlisted", "upload skipped"];
@@ -49,6 +50,7 @@ pub(crate) static OF_APPS: [Named; 16] = scenarios! { "apps", Functions;
     app_jobs "a job runs for a month, while its primary fails and clocks are set back" [];
     app_versions "versions are deployed in any order, while release commands fail and trials are cut short" [];
     app_backups "an application is restored with or without its databases and zones, on any node" [];
+    app_restore_times "an application with files is restored to any time around a release" [];
     app_traffic "an observer follows a singleton that moves, fails its checks and changes its host name" [];
     app_secrets "nodes pass a secret on, while they rotate their keys and are removed" [];
     etcd_administration "etcd's users, roles, members and alarms are changed at random" ["authentication enabled"];
@@ -180,6 +182,10 @@ fn app_versions(seed: u64) -> (Functions, Plan<Case>) {
 
 fn app_backups(seed: u64) -> (Functions, Plan<Case>) {
     repeated(seed, backups::check, 200)
+}
+
+fn app_restore_times(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, restore_times::check, 100)
 }
 
 fn app_traffic(seed: u64) -> (Functions, Plan<Case>) {

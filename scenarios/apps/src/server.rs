@@ -535,6 +535,10 @@ impl Machine for Server {
     fn deadline(&self) -> Option<Time> {
         self.nodes.iter().flatten().map(Node::deadline).fold(self.poll_at, earliest)
     }
+
+    fn check(&self) {
+        self.nodes.iter().flatten().for_each(Machine::check);
+    }
 }
 
 /// Forwards the records and messages of one store's node, and collects its events.

@@ -489,6 +489,8 @@ impl System for Ranges {
             if stored > own.snapshot_files().0 + 1 {
                 return Err(format!("unused files must be deleted: node {node} has {stored}"));
             }
+            let entries = own.registry().index() - own.log().base().index;
+            quorate_sim::ensure(entries <= 100, "a long log is compacted", "at most 100", entries)?;
         }
         let expected = self.model.items(&Keys::prefix(""), u64::MAX);
         let found = first.registry().items().collect();

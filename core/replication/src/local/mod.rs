@@ -35,7 +35,7 @@ pub use machine::{MachineStatus, ReplicaCommand, ReplicaEvent, ReplicaMachine};
 pub use offline::{
     expected_checksum, inspect, note_still_in_use, note_stop_after_failure, record_closed,
 };
-pub use operation::{FileJob, Operation, Query, Step, Wait};
+pub use operation::{FileJob, Operation, Query, Step, Wait, may_restore};
 pub use progress::{LeadOutcome, ReplicaProgress};
 pub use standby::{StandbyDisk, StandbyFile, replay_log};
 pub use state::{Loaded, discard_damaged_log, distrust_if_new, install, load};

@@ -52,8 +52,8 @@ pub enum Step {
     Sleep(Box<Step>),
     /// End with the first result of [`Wait::poll`].
     Wait(Wait),
-    /// Perform the pending restore, if any, with [`ReplicaFile::put`](super::ReplicaFile::put).
-    /// The operation then succeeds, whatever the restore's result.
+    /// Perform the pending restore, if any, with [`ReplicaFile::put`](super::ReplicaFile::put),
+    /// unless [`may_restore`] forbids it. The operation then succeeds, whatever the restore's result.
     Restore,
     /// End with this result.
     Done(Result<(), String>),
@@ -99,6 +99,15 @@ pub enum Wait {
     Commit(u64),
     /// Until this transaction is durable, or the replica is no longer the primary.
     Flush(u64),
+}
+
+/// Returns whether a primary that writes under the fencing token `current` may perform a restore that
+/// was requested under `requested`. Under another token, other nodes may have committed since the
+/// request, and the restore would discard their commits.
+#[must_use]
+pub fn may_restore(requested: Option<u64>, current: Option<u64>) -> bool {
+    bug!(restore_ignores_its_token => return true);
+    requested.is_none() || requested == current
 }
 
 impl Operation {

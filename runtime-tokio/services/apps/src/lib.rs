@@ -95,6 +95,7 @@ pub mod zones;
 pub use databases::Database;
 pub use databases::damage::Damage;
 pub use databases::ownership::apply_ownership;
+pub use databases::pending_restore::{PreparedRestore, ReplaceError};
 pub use databases::restore::{RestoreError, Source};
 pub use databases::snapshot::SnapshotFile;
 pub use handle::{Apps, promote_zone};

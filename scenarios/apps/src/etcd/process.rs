@@ -237,4 +237,8 @@ impl Machine for Process {
     fn deadline(&self) -> Option<Time> {
         self.node.as_ref().and_then(|node| earliest(node.backend.deadline(), node.port.deadline()))
     }
+
+    fn check(&self) {
+        self.node.iter().for_each(|node| node.backend.check());
+    }
 }

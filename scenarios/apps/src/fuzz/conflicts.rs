@@ -11,7 +11,7 @@ use super::generators::{node, zone};
 
 /// The settings of `shop`, with `?` for a value; one that is accepted; one that is not; and what the refusal names.
 #[rustfmt::skip]
-const CONFLICTS: [[&str; 4]; 17] = [
+const CONFLICTS: [[&str; 4]; 22] = [
     [r#""name":"?","run":["./a"],"artifact":"<64:a>""#, "shop", "zoned", "not copied"],
     [r#""mode":"?""#, "pool", "poll", "poll"],
     [r#""mode":"pool","count":3,"update":{"strategy":"canary","canaries":?}"#, "2", "3", "`count`"],
@@ -25,6 +25,11 @@ const CONFLICTS: [[&str; 4]; 17] = [
     [r#""files":["/a"],"snapshots":{"to":"?"}"#, "/b", "/a/b", "inside `files`"],
     [r#""files":["/a"],"snapshots":{"to":"/b","passphrase_file":"?"}"#, "/c", "c", "absolute"],
     [r#""place":{"prefer":[<64,"a%">],"weights":{<64,"a%":?>}}"#, "1", "255", "add up"],
+    [r#""files":["/a"],"exclude":["?"]"#, "*.tmp", "[ab].tmp", "only `*` is special"],
+    [r#""files":["/a"],"exclude":["?"]"#, "/a/b/*", "/a/**", "only `*` is special"],
+    [r#""files":["/a"],"exclude":["?"]"#, "b!", "!b", "cannot include"],
+    [r#""files":["/a"],"exclude":["?"]"#, "/a/b*", "/a/*", "leaves nothing"],
+    [r#""files":["/a"],"exclude":["?"]"#, "/a/b", "/ab/c", "not inside"],
     [r#""secrets":["A_FILE"],"secret_files":["?"]"#, "B", "A", "A_FILE"],
     [r#""http":{"host":"?.example.org","port":81}"#, "a", "*", "`certificate`"],
     [r#""http":{"host":"a.example.org","port":?}"#, "81", "80", "an ingress listens"],

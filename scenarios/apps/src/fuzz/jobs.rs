@@ -15,12 +15,13 @@ const MINUTE_MS: u64 = 60_000;
 /// Whether a schedule includes a day of that January, counted from 1, and a minute of that day.
 type Occurs = fn(u64, u64) -> bool;
 
-const SCHEDULES: [(&str, Occurs); 4] = [
+const SCHEDULES: [(&str, Occurs); 5] = [
     ("*/20 * * * *", |_, minute| minute % 20 == 0),
     ("30 3 * jan mon-fri", |day, minute| minute == 210 && (1..=5).contains(&(day % 7))),
     ("0 9-17/4 3,13 * sun", |day, minute| {
         [540, 780, 1_020].contains(&minute) && (day == 3 || day == 13 || day % 7 == 0)
     }),
+    ("0 0 * * 6-7", |day, minute| minute == 0 && matches!(day % 7, 6 | 0)),
     ("@daily", |_, minute| minute == 0),
 ];
 

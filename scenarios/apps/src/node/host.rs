@@ -77,6 +77,7 @@ pub(crate) struct Node {
     has_power: bool,
     cut: Cut,
     hang: Option<Hang>,
+    has_slow_disk: bool,
     /// The result of `next_deadline` after the last step.
     deadline: Option<Time>,
     pub(super) databases: Vec<SimulatedDatabase>,
@@ -155,6 +156,7 @@ impl Node {
             has_power: true,
             cut: Cut::Until(Time::ZERO),
             hang: None,
+            has_slow_disk: false,
             deadline: None,
             databases: sites
                 .databases
@@ -303,6 +305,10 @@ impl Node {
             NodeCommand::Crash(pid) => self.crash_process(pid, fx),
             NodeCommand::Interrupt => self.promotion = None,
             NodeCommand::Restore(database, pages) => self.start_restore(database, pages, fx),
+            NodeCommand::PrepareRestore(index, pages, token) => {
+                self.tell_database(index, DatabaseCommand::PrepareRestore(pages, token), fx);
+            }
+            NodeCommand::SlowDisk => self.has_slow_disk = true,
             NodeCommand::Damage(index, fault) => self.damage(index, fault, fx),
             NodeCommand::HangDisk(ms) => self.hang_disk(ms),
             NodeCommand::FailPower => self.tell_databases(&DatabaseCommand::FailPower, fx),
@@ -560,6 +566,7 @@ impl Machine for Node {
     }
 
     fn check(&self) {
+        self.cluster().check_cheap();
         self.databases.iter().for_each(Machine::check);
     }
 }

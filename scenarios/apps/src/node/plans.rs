@@ -19,9 +19,9 @@ mod updates;
 
 use drills::node_drills;
 use storage::{node_io_errors, node_media, node_storage};
-use updates::{node_moves, node_updates};
+use updates::{node_handoffs, node_moves, node_updates};
 
-pub(crate) static SCENARIOS: [Named; 12] = scenarios! { "whole nodes", Deployment;
+pub(crate) static SCENARIOS: [Named; 14] = scenarios! { "whole nodes", Deployment;
     node_cluster "a singleton with databases and a pool on three whole nodes, with an operator, damaged files and all faults" ["started on another node", "damaged", "replica failed", "shut down", "program killed on stop", "power failed during a write", "remedy: backup restored"];
     node_zones "two zones of whole nodes, with promotions, site outages and all faults" ["handed over", "forced promotion", "lossless promotion refused", "standby report checked", "lost rows are quarantined", "standby damaged"];
     node_witness "two zones of whole nodes and a zone witness, with promotions, site outages and all faults" ["elected", "zone lease ended", "handed over"];
@@ -37,6 +37,8 @@ pub(crate) static SCENARIOS: [Named; 12] = scenarios! { "whole nodes", Deploymen
         ["promotion refused"];
     node_updates "rolling, canary and blue-green updates on four whole nodes, some to versions that crash" ["update passed", "update rolled back"];
     node_moves "a singleton is moved back and forth, while its hooks take time and fail" ["started on another node"];
+    node_handoffs "a singleton with a long lease leaves a node that is shut down, or whose disk is slow or hangs" ["started on another node"];
+    node_restores "databases are restored from a backup while their program runs or moves, with all faults" ["restored at a restart"];
 };
 
 /// Number of clients' writes to stores in a run.
@@ -68,6 +70,22 @@ fn node_removal(seed: u64) -> (Deployment, Plan<Op>) {
     let removed = at.after_us(rng.below(secs(6)) >> rng.below(12));
     let node = rng.below(system.nodes() as u64) as usize;
     (system, plan.op(at, 1, promote).op(removed, node, Op::Remove))
+}
+
+fn node_restores(seed: u64) -> (Deployment, Plan<Op>) {
+    let (system, mut plan) = draw(seed, &[&[3], &[3], &[3, 1], &[1, 1]], SimTime::secs(30));
+    let rng = &mut Rng::stream(seed, "restores", 0);
+    for _ in 0..=rng.below(4) {
+        let at = SET_UP.after_us(rng.below(secs(18)));
+        let restore = Op::PrepareRestore(rng.below(system.databases() as u64) as usize);
+        plan = (0..system.nodes()).fold(plan, |plan, node| plan.op(at, node, restore));
+        let after_us = [1 + rng.below(ms(100)), secs(4) + rng.below(secs(4))];
+        for at in after_us.map(|us| at.after_us(us)) {
+            let op = rng.any(&[Op::Apply, Op::Move, Op::Move, Op::Backup]);
+            plan = plan.op(at, rng.below(system.nodes() as u64) as usize, op);
+        }
+    }
+    (system, plan)
 }
 
 fn node_stores(seed: u64) -> (Deployment, Plan<Op>) {

@@ -88,6 +88,7 @@ pub(crate) struct SimulatedDatabase {
     is_stopped: bool,
     /// Whether a restore keeps the replica closed.
     is_paused: bool,
+    pending_restore: Option<(Pages, u64)>,
     power: Power,
     open: Option<OpenReplica>,
     openings: u64,
@@ -117,6 +118,7 @@ impl SimulatedDatabase {
             copies: None,
             is_stopped: false,
             is_paused: false,
+            pending_restore: None,
             power: Power::On,
             open: None,
             openings: 0,
@@ -260,6 +262,9 @@ impl SimulatedDatabase {
                 self.is_paused = true;
                 self.deferred.push_back(command);
                 self.request_close();
+            }
+            DatabaseCommand::PrepareRestore(new, token) => {
+                self.pending_restore = Some((new, token));
             }
             DatabaseCommand::Resume => self.is_paused = false,
             DatabaseCommand::Fault(fault) => self.inject(fault),

@@ -112,6 +112,8 @@ pub(crate) struct Deployment {
     promotions: SortedMap<u64, PendingPromotion>,
     last_promotion: u64,
     backups: SortedMap<usize, Pages>,
+    /// For each node and database with a requested restore, the last row that it may discard.
+    restorable: SortedMap<(usize, usize), u32>,
     /// Damage to the files of nodes that are down.
     offline_damage: SortedMap<usize, (usize, Damage)>,
     /// The nodes on which someone else has written to a database.
@@ -161,6 +163,7 @@ impl Deployment {
             promotions: SortedMap::new(),
             last_promotion: 0,
             backups: SortedMap::new(),
+            restorable: SortedMap::new(),
             offline_damage: SortedMap::new(),
             tampered: SortedSet::new(),
             flaky: SortedSet::new(),
@@ -172,6 +175,10 @@ impl Deployment {
             healed_at: None,
             applied_at: SimTime::ZERO,
         }
+    }
+
+    pub(super) fn databases(&self) -> usize {
+        self.sites.databases.len()
     }
 
     fn app(&self, zone: usize) -> Option<&App> {
@@ -303,6 +310,10 @@ impl Deployment {
         if self.clients.keys().any(|other| *other != node && self.sites.zone_of(*other) == zone) {
             view.mark("started on another node");
         }
+        let is_replaced = |other: usize| other != node && self.sites.zone_of(other) == zone;
+        for (_, last) in self.restorable.iter_mut().filter(|((at, _), _)| is_replaced(*at)) {
+            *last = self.last_row.min(*last);
+        }
         self.clients.insert(node, Client { pid, claim, final_commits: 0 });
         self.write(pid, cx);
         Ok(())
@@ -381,8 +392,8 @@ impl Deployment {
         if report.why == VOID_TICKET {
             return Err("a standby must not report that a valid ticket was revoked".to_owned());
         }
-        // A reopened standby counts the silence from its last copy.
-        let silent_since = report.silent_ms.filter(|since| *since != report.at_ms);
+        // A reopened standby counts the silence from its last copy, even after it has lost that.
+        let silent_since = report.silent_ms.filter(|since| ![0, *since].contains(&report.at_ms));
         if let Some(since) = silent_since.filter(|_| self.assumptions.steady_clocks) {
             let ms = view.wall(node).0.saturating_sub(since);
             let promise = "a standby reports the primary zone as silent only after a timeout";
@@ -448,10 +459,15 @@ impl Deployment {
             NodeEvent::LostPower => cx.mark("power failed during a write"),
             NodeEvent::Installed(index, pages) => {
                 cx.mark("remedy: backup restored");
-                let (count, kept) = (self.sites.databases.len(), pages.rows());
                 if self.has_lost_all {
-                    self.ledger.forget(|row| row as usize % count == index && !kept.contains(&row));
+                    self.on_restored(index, &pages, u32::MAX);
                 }
+            }
+            NodeEvent::Restoring(index, pages) => {
+                cx.mark("restored at a restart");
+                // After a crash during the swap, the node does not know the new file.
+                self.tampered.insert(node);
+                self.on_restored(index, &pages, self.restorable[&(node, index)]);
             }
             // An error can keep a rebuilt replica from replacing its outdated file.
             NodeEvent::ReplicaFailed(_, why)

@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_app_host::{Database, RestoreError, Source};
+use quorate_app_host::{Database, PreparedRestore, RestoreError, Source};
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::deployment::release_key;
 use quorate_core::apps::record::{App, Moved, State, View};
@@ -16,6 +16,7 @@ use quorate_core::apps::replicas::{Replicas, better_node_for_restore};
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::machine::bug;
 use quorate_core::replication::timeline::resolution_ms;
+use quorate_core::supervisor::restore::RestoreTimes;
 use tokio::time::timeout;
 
 use super::status::NodeNames;
@@ -45,22 +46,6 @@ pub(super) fn source(at_ms: Option<u64>, from: Option<String>) -> Result<Source,
     }
 }
 
-/// Cancels prepared restores. Otherwise those of an interrupted command would replace the databases at
-/// some later restart.
-struct CancelOnDrop<'a>(&'a [(Database, Source)]);
-
-impl CancelOnDrop<'_> {
-    fn disarm(&mut self) {
-        self.0 = &[];
-    }
-}
-
-impl Drop for CancelOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|(copy, _)| copy.forget_wish());
-    }
-}
-
 impl Apps<'_> {
     pub(super) async fn restore(
         &self,
@@ -78,11 +63,9 @@ impl Apps<'_> {
         self.check_has_exact_state(&view, &names, name, requested_ms)?;
         let token = self.token_here(&view, &names, name, app)?;
         let (me, mut plan, mut docs) = (self.hosted.node.id(), Vec::new(), Vec::new());
-        let mut complete_ms = requested_ms;
         let releases = view.deployments().releases.get(name);
-        // Nothing ran while the states before a release were recorded, so they belong together.
-        let is_exact = releases.and_then(|all| all.node_at(requested_ms)) == Some(me);
-        bug!(exact_restore_follows_the_files => let is_exact = false);
+        bug!(exact_restore_follows_the_files => let releases = None);
+        let mut times = RestoreTimes::new(releases, me, requested_ms, now_ms());
         for database in databases {
             bug!(restore_leaves_the_files => if app.definition.is_archive(database) {
                 continue;
@@ -99,14 +82,10 @@ impl Apps<'_> {
             let others: Vec<String> = others.map(|node| names.node(node)).collect();
             let doc = document(name, &copy, &source, &others).await?;
             plan.push((copy.clone(), source.clone()));
-            if let (Source::Time(at_ms), Some(state_ms)) = (&mut source, doc.at_ms)
-                && !is_exact
-            {
-                let until_ms = unchanged_until(&copy, *at_ms).await.max(state_ms);
-                complete_ms = complete_ms.min(until_ms);
-                if app.definition.is_archive(database) {
-                    *at_ms = until_ms;
-                }
+            if let Some(point_ms) = doc.at_ms {
+                let later_point_ms = copy.kept_at(times.recorded_by_ms()).await.ok();
+                times.on_points(app.definition.is_archive(database), point_ms, later_point_ms);
+                source = Source::Time(times.next_ms());
             }
             docs.push(doc);
         }
@@ -119,11 +98,7 @@ impl Apps<'_> {
             return self.send(AppAnswer::Restores(doc)).await;
         }
         // This comes first, because a release that runs twice does less harm than one that is skipped.
-        let undo = |all: &mut Releases| {
-            all.undo_since(requested_ms, app.build);
-            all.repeat_unfinished_at(complete_ms);
-        };
-        self.update_releases(&view, name, undo).await?;
+        self.update_releases(&view, name, |all| times.undo_releases(all, app.build)).await?;
         // Restore points are seconds apart, so this is usually before the requested time.
         let point = doc.at_ms.map(|at_ms| format!("the restored state is from {}", utc(at_ms)));
         let note = match token {
@@ -202,38 +177,31 @@ impl Apps<'_> {
         plan: &[(Database, Source)],
     ) -> Result<(), Failure> {
         let name = &app.definition.name;
-        let swapped = async {
-            let mut pending = Vec::new();
-            let mut unconfirmed = CancelOnDrop(plan);
-            let token = Some(token);
-            bug!(restore_outlives_a_move => let token = None);
-            for (copy, source) in plan {
-                pending.push((
-                    copy.name(),
-                    copy.restore_at_next_start(source.clone(), token)
-                        .await
-                        .map_err(Failure::refused)?,
-                ));
-            }
-            self.write(name, |existing, build| {
-                Ok(App { build, ..existing.ok_or_else(|| missing(name))? })
-            })
-            .await?;
-            // The program restarts now, and all databases are replaced even if the client leaves.
-            unconfirmed.disarm();
-            let limit = WAIT_MAX + Duration::from_millis(app.definition.stop_within.0);
-            let late = format!(
-                "the program did not restart on this node in time; `quorate app status {name}` shows why"
-            );
-            for (database, ended) in pending {
-                let result = timeout(limit, ended).await.ok().and_then(Result::ok);
-                result.unwrap_or_else(|| Err(late.clone())).map_err(|why| {
-                    Failure::refused(format!("`{database}` was not restored: {why}"))
-                })?;
-            }
-            Ok::<(), Failure>(())
-        };
-        swapped.await.inspect_err(|_| plan.iter().for_each(|(copy, _)| copy.forget_wish()))?;
+        let token = Some(token);
+        bug!(restore_outlives_a_move => let token = None);
+        let mut prepared = Vec::new();
+        for (copy, source) in plan {
+            let restore = copy.restore_at_next_start(source.clone(), token).await;
+            prepared.push(restore.map_err(|error| Failure::refused(error.to_string()))?);
+        }
+        self.write(name, |existing, build| {
+            Ok(App { build, ..existing.ok_or_else(|| missing(name))? })
+        })
+        .await?;
+        // The program restarts now, and all databases are replaced even if the client leaves.
+        prepared.iter_mut().for_each(PreparedRestore::detach);
+        let limit = WAIT_MAX + Duration::from_millis(app.definition.stop_within.0);
+        for (index, (copy, _)) in plan.iter().enumerate() {
+            let why = match timeout(limit, prepared[index].wait()).await {
+                Ok(Ok(())) => continue,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => format!(
+                    "the program did not restart on this node in time; `quorate app status {name}` shows why"
+                ),
+            };
+            prepared.into_iter().for_each(PreparedRestore::cancel);
+            return Err(Failure::refused(format!("`{}` was not restored: {why}", copy.name())));
+        }
         for (copy, _) in plan {
             self.wait_until_replicated(name, copy).await?;
         }
@@ -345,15 +313,6 @@ impl Apps<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns the time up to which the restore point for `at_ms` is known to be complete. A database
-/// that is restored to the archive's time refers to no newer file.
-async fn unchanged_until(copy: &Database, at_ms: u64) -> u64 {
-    let resolution_ms = resolution_ms(now_ms().saturating_sub(at_ms));
-    let later_ms = now_ms().min(at_ms + resolution_ms);
-    let is_same = copy.kept_at(later_ms).await == copy.kept_at(at_ms).await;
-    if is_same { later_ms } else { at_ms }.saturating_sub(resolution_ms)
 }
 
 /// Returns the databases to restore: the requested one, or the only one. An application with `files`

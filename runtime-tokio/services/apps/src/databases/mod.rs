@@ -38,6 +38,7 @@ pub(crate) mod log_check;
 mod mark;
 pub(crate) mod ownership;
 pub(crate) mod pages;
+pub(crate) mod pending_restore;
 mod probe;
 mod quarantine;
 mod report;
@@ -84,7 +85,7 @@ use damage::{DamageLog, DamageReporter};
 use disk::DatabaseDisk;
 use host::ReplicaEdge;
 use job::{Job, Reply};
-use restore::PendingRestore;
+use pending_restore::PendingRestore;
 use serve::ReplicaTask;
 pub(crate) use serve::until_closed;
 

@@ -10,7 +10,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::apps::files::ARCHIVE;
@@ -30,6 +30,7 @@ use tracing::warn;
 
 use super::damage::DamageReporter;
 use super::job::Job;
+use super::pending_restore::{PreparedRestore, ReplaceError, Replacement, remove};
 use super::{
     Database, DatabaseSpec, blocking, error_text, history, ownership, quarantine, restored,
     run_job, serve,
@@ -38,34 +39,6 @@ use crate::registry::Registry;
 
 /// Timeout for closing a replica, which may have to finish reading a large database first.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
-
-type RestoreReply = oneshot::Sender<Result<(), String>>;
-
-/// A file that will replace a database.
-#[derive(Debug)]
-struct Replacement {
-    file: PathBuf,
-    /// The fencing token under which the program must restart, if that matters.
-    token: Option<u64>,
-    done: RestoreReply,
-}
-
-/// The restore that waits for the program's next start, if any.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct PendingRestore {
-    pending: Arc<Mutex<Option<Replacement>>>,
-    /// Locked while the file is written or moved, because all restores use the same file name.
-    busy: Arc<tokio::sync::Mutex<()>>,
-}
-
-impl PendingRestore {
-    fn replace(&self, request: Option<Replacement>) -> Option<Replacement> {
-        std::mem::replace(
-            &mut *self.pending.lock().unwrap_or_else(PoisonError::into_inner),
-            request,
-        )
-    }
-}
 
 /// The source of a database restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,8 +88,8 @@ impl Database {
     }
 
     /// Requests a restore: prepares the new database, which replaces the current one when the
-    /// program is next started. The returned channel receives the result. With a fencing `token`, the
-    /// restore fails if the program starts under another: it may have run on other nodes meanwhile.
+    /// program is next started. With a fencing `token`, the restore fails if the program starts under
+    /// another: it may have run on other nodes meanwhile.
     ///
     /// # Errors
     ///
@@ -125,15 +98,18 @@ impl Database {
         &self,
         source: Source,
         token: Option<u64>,
-    ) -> Result<oneshot::Receiver<Result<(), String>>, String> {
-        let _busy = self.pending_restore.busy.lock().await;
-        self.forget_wish();
-        let spec = Arc::clone(&self.spec);
+    ) -> Result<PreparedRestore, ReplaceError> {
+        let busy = Arc::clone(&self.pending_restore.busy).lock_owned().await;
+        self.pending_restore.cancel();
+        let (spec, pending) = (Arc::clone(&self.spec), self.pending_restore.clone());
         let damage = spec.history_damage(&self.node_context);
-        let file = blocking(move || prepare(&spec, &source, &damage)).await?;
-        let (done, ended) = oneshot::channel();
-        self.pending_restore.replace(Some(Replacement { file, token, done }));
-        Ok(ended)
+        // The thread outlives an interrupted caller, so it holds the lock and creates the handle.
+        let request = move || {
+            let restore = prepare(&spec, &source, &damage).map(|file| pending.insert(file, token));
+            drop(busy);
+            Ok(restore)
+        };
+        blocking(request).await.map_err(ReplaceError::Replica)?
     }
 
     /// Requests a restore at the program's next start on this node, whenever that is.
@@ -146,7 +122,17 @@ impl Database {
         &self,
         source: Source,
     ) -> Result<oneshot::Receiver<Result<(), String>>, String> {
-        self.restore_at_next_start(source, None).await
+        let mut restore = self.restore_at_next_start(source, None).await.map_err(error_text)?;
+        restore.detach();
+        let (done, result) = oneshot::channel();
+        task::spawn(async move {
+            match restore.wait().await {
+                Err(ReplaceError::Cancelled) => drop(done),
+                // The requester may have disconnected.
+                ended => drop(done.send(ended.map_err(error_text))),
+            }
+        });
+        Ok(result)
     }
 
     /// Restores the database while the application is not running anywhere, and makes this node its
@@ -207,7 +193,8 @@ impl Database {
         let _closed = closed.map_err(|error| unchanged(error_text(error)))?;
         let from = source.clone();
         let damage = spec.history_damage(&self.node_context);
-        let prepared = blocking(move || prepare(&spec, &from, &damage)).await.map_err(unchanged)?;
+        let prepared = blocking(move || prepare(&spec, &from, &damage).map_err(error_text));
+        let prepared = prepared.await.map_err(unchanged)?;
         if guard.check().is_err() {
             remove(&prepared);
             return Err(unchanged("this node has lost the application's lock".to_owned()));
@@ -235,30 +222,27 @@ impl Database {
 
     /// Returns whether a restore is being prepared, or waits for the program's next start.
     pub(crate) fn has_pending_restore(&self) -> bool {
-        let PendingRestore { pending, busy } = &self.pending_restore;
-        busy.try_lock().is_err() || pending.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.pending_restore.exists()
     }
 
     /// Cancels a pending restore and deletes its prepared file.
     pub fn forget_wish(&self) {
-        if let Some(Replacement { file, .. }) = self.pending_restore.replace(None) {
-            remove(&file);
-        }
+        self.pending_restore.cancel();
     }
 
     /// Performs the pending restore, if any, as the primary under the fencing token `current`. No
     /// program may be using the database.
     pub(super) async fn apply_pending_restore(&self, jobs: &Sender<Job>, current: Option<u64>) {
         let busy = Arc::clone(&self.pending_restore.busy).lock_owned().await;
-        let Some(Replacement { file, token, done }) = self.pending_restore.replace(None) else {
+        let Some(Replacement { file, token, done }) = self.pending_restore.take() else {
             return;
         };
-        if token.is_some() && token != current {
+        if !local::may_restore(token, current) {
             remove(&file);
-            let why = "the application has left this node meanwhile: run the command again";
-            warn!(app = %self.spec.app, database = %self.spec.name, why, "a restore was cancelled");
+            let why = ReplaceError::Moved;
+            warn!(app = %self.spec.app, database = %self.spec.name, %why, "a restore was cancelled");
             // The requester may have disconnected.
-            let _ = done.send(Err(why.to_owned()));
+            let _ = done.send(Err(why));
             return;
         }
         let jobs = jobs.clone();
@@ -268,7 +252,7 @@ impl Database {
             let put = run_job(&jobs, |reply| Job::Put(file, reply)).await;
             drop(busy);
             // The requester may have disconnected.
-            let _ = done.send(put);
+            let _ = done.send(put.map_err(ReplaceError::Replica));
         });
         let _ = putting.await;
     }
@@ -315,33 +299,33 @@ fn prepare(
     spec: &DatabaseSpec,
     source: &Source,
     damage: &DamageReporter,
-) -> Result<PathBuf, String> {
-    ownership::create_directories(&spec.folder, &spec.path).map_err(error_text)?;
+) -> Result<PathBuf, ReplaceError> {
+    ownership::create_directories(&spec.folder, &spec.path)
+        .map_err(|error| ReplaceError::Replica(error_text(error)))?;
     let file = quarantine::with_suffix(&spec.path, ".restoring");
     match source {
         Source::Time(at_ms) => {
             // Remove any file left by an earlier attempt.
             remove(&file);
-            let state = state_at(&spec.history_dir, *at_ms)?;
-            let (state, _) = state.ok_or("this node no longer has the state at that time")?;
-            let restored =
-                Folder::beside_its_writer(&spec.history_dir).restore(To::Txid(state), &file);
-            if let Err(error @ Error::BadChange { path, what }) = &restored {
+            let state = state_at(&spec.history_dir, *at_ms).map_err(ReplaceError::Replica)?;
+            let (state, _) = state.ok_or(ReplaceError::NoState)?;
+            let history = Folder::beside_its_writer(&spec.history_dir);
+            history.restore(To::Txid(state), &file).map_err(|error| {
+                let Error::BadChange { path, what } = &error else { return error.into() };
                 damage.found(path, what);
-                return Err(format!(
-                    "{error}. Each node has its own history: stop the application, and restore on another"
-                ));
-            }
-            restored.map_err(error_text)?;
+                ReplaceError::DamagedHistory(error)
+            })?;
         }
         Source::File(from) => {
-            copy_backup(from, &file).map_err(error_text)?;
+            copy_backup(from, &file)?;
             // An empty database has no header.
             let is_archive = quorate_files::is_archive(&file).unwrap_or(false);
             if is_archive != (spec.name.as_str() == ARCHIVE) {
                 remove(&file);
-                let kind = if is_archive { "a file archive" } else { "not a file archive" };
-                return Err(format!("{} is {kind}: check `--database`", from.display()));
+                return Err(match is_archive {
+                    true => ReplaceError::UnexpectedArchive(from.clone()),
+                    false => ReplaceError::NotAnArchive(from.clone()),
+                });
             }
         }
     }
@@ -367,10 +351,4 @@ fn install(
         Source::Time(_) => {}
     }
     local::install(&mut spec.disk(), &prepared.to_owned(), token).map_err(std::io::Error::other)
-}
-
-fn remove(file: &Path) {
-    for end in ["", "-wal", "-shm"] {
-        let _ = fs::remove_file(quarantine::with_suffix(file, end));
-    }
 }

@@ -67,6 +67,10 @@ pub(crate) enum NodeCommand {
     CutAtHandover(u64),
     Shutdown,
     Stores(Box<server::Request>),
+    /// Restores a database at the program's next start, if that is under this fencing token.
+    PrepareRestore(usize, Pages, u64),
+    /// From now on, the disk takes seconds for each probe.
+    SlowDisk,
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -96,4 +100,6 @@ pub(crate) enum NodeEvent {
     Stores(Box<server::Event>),
     /// The node has told the witness that it has every commit of this claim up to this time.
     Campaigned(Claim, Time),
+    /// A prepared restore is about to replace this database's file.
+    Restoring(usize, Pages),
 }

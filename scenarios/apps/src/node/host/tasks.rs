@@ -9,6 +9,8 @@ use quorate_core::supervisor::{Command, Output, Task};
 use super::{Fx, Node, NodeEvent};
 use crate::node::replica::{DatabaseCommand, DatabaseEvent};
 
+const SLOW_PROBE_MS: u64 = 2_500;
+
 /// A task that needs an answer from several databases.
 #[derive(Clone, Debug)]
 pub(super) struct Gathering {
@@ -31,6 +33,9 @@ impl Node {
                 return self.tell_database(self.sites.database_index(&name), perform, fx);
             }
             Task::Probe(name) => {
+                if self.has_slow_disk {
+                    self.hang_disk(SLOW_PROBE_MS);
+                }
                 self.tasks.insert(ticket, Gathering { remaining: 1, result: Ok(Output::Done) });
                 let index = self.sites.database_index(&name);
                 return self.tell_database(index, DatabaseCommand::Probe { ticket }, fx);
@@ -146,6 +151,7 @@ impl Node {
             }
             DatabaseEvent::Committed { ticket, ok } => self.on_committed(ticket as u32, ok, fx),
             DatabaseEvent::Installed => self.on_installed(fx),
+            DatabaseEvent::Restoring(pages) => fx.emit_now(NodeEvent::Restoring(index, pages)),
             DatabaseEvent::Failed(why) => fx.emit_now(NodeEvent::ReplicaFailed(index, why)),
         }
     }

@@ -3,11 +3,11 @@
 use quorate_core::apps::hooks::Hooks;
 use quorate_core::apps::strategy::Strategy;
 use quorate_core::apps::words::Span;
-use quorate_sim::{Plan, Ratio, Rng, SimTime, ms, secs};
+use quorate_sim::{Fault, Plan, Ratio, Rng, SimTime, ms, secs};
 
 use super::{Incident, Script, swarm};
 use crate::node::sites::{Sites, TERMS, name};
-use crate::node::system::{Assumptions, Deployment, Op, Release};
+use crate::node::system::{Assumptions, Damage, Deployment, Expectation, Op, Release};
 
 const INCIDENTS: [Incident; 7] = [
     Incident::Command(Op::Apply),
@@ -50,6 +50,31 @@ pub(super) fn node_moves(seed: u64) -> (Deployment, Plan<Op>) {
         at = at.after_us(rng.below(secs(12)) >> rng.below(6));
     }
     (Deployment::new(sites(true), Assumptions { is_calm: true, ..Assumptions::default() }), plan)
+}
+
+/// The lease outlasts every expectation, so the program moves in time only if its lock is released.
+pub(super) fn node_handoffs(seed: u64) -> (Deployment, Plan<Op>) {
+    let sites =
+        Sites { ttl: Span(120_000), hooks: None, pool: None, sizes: vec![3], ..sites(false) };
+    let rng = &mut Rng::stream(seed, "handoffs", 0);
+    let node = rng.below(3) as usize;
+    let (incident, within_s) = rng.any(&[
+        (Op::Shutdown, 14),
+        (Op::SlowDisk, 55),
+        (Op::Damage(0, Damage::Hang(40_000)), 30),
+    ]);
+    let (at, end) = (SimTime::secs(20).after_us(rng.below(secs(3))), SimTime::secs(23 + within_s));
+    let mut plan =
+        Plan { settle_us: secs(180), poll_us: ms(250), ..Plan::calm(end.after_us(secs(1))) }
+            .op(SimTime::secs(6), node, Op::Move)
+            .op(SimTime::secs(19), node, Op::Expect(Expectation::Here))
+            .op(at, node, incident)
+            .op(end, node, Op::Expect(Expectation::Elsewhere))
+            .fault(end.after_us(1), Fault::crash(node).lasting(ms(1)));
+    if incident == Op::Shutdown {
+        plan = plan.op(at.after_us(secs(4)), node, Op::Expect(Expectation::Departed));
+    }
+    (Deployment::new(sites, Assumptions { is_calm: true, ..Assumptions::default() }), plan)
 }
 
 pub(super) fn node_updates(seed: u64) -> (Deployment, Plan<Op>) {

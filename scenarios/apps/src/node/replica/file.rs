@@ -40,6 +40,7 @@ pub(super) enum Job {
         transfer: u64,
         sums: Sums,
     },
+    Put(Caller, Pages),
     Poll,
     Close {
         stopped: bool,
@@ -148,6 +149,10 @@ impl SimulatedDatabase {
             Job::Serve { to, transfer, sums } => {
                 let pages = file.complete(self, |disk, _| disk.gather(&sums));
                 self.send_pages(to, transfer, pages.ok());
+            }
+            // The program starts even if the file could not be replaced.
+            Job::Put(caller, new) => {
+                return file.put(self, &new).map(|_| Some((caller, Step::Done(Ok(())))));
             }
             Job::Poll => {
                 file.poll(self, self.cx.now)?;

@@ -90,6 +90,8 @@ pub(crate) enum DatabaseCommand {
     Fault(FileFault),
     /// Makes the power fail in the middle of one of the next sequences of writes.
     FailPower,
+    /// Replaces the file at the program's next start, if that is under this fencing token.
+    PrepareRestore(Pages, u64),
 }
 
 /// An event from a simulated database. Everything that it reveals is already durable, so a parent
@@ -129,6 +131,8 @@ pub(crate) enum DatabaseEvent {
     Full {
         ticket: u64,
     },
+    /// A prepared restore is about to replace the file.
+    Restoring(Pages),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

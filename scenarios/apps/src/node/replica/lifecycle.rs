@@ -167,7 +167,7 @@ impl SimulatedDatabase {
     }
 
     pub(super) fn close(&mut self, stopped: bool) {
-        (self.copies, self.is_stopped) = (None, stopped);
+        (self.copies, self.is_stopped, self.pending_restore) = (None, stopped, None);
         self.request_close();
         if self.reopen_at.take().is_some() {
             self.give_up();

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use quorate_core::machine::Time;
-use quorate_core::replication::local::{Operation, Step, Wait};
+use quorate_core::replication::local::{Operation, Step, Wait, may_restore};
 
 use super::file::Job;
 use super::interface::{Caller, DatabaseEvent, Held};
@@ -75,8 +75,17 @@ impl SimulatedDatabase {
                 }
                 Step::Sleep(next) => break Pending::Sleep(self.cx.now.after_ms(SLEEP_MS), *next),
                 Step::Wait(wait) => break Pending::Progress(wait),
-                // The simulated operator requests no restores.
-                Step::Restore => Step::Done(Ok(())),
+                Step::Restore => {
+                    let current = self.replica().machine.replication().writes_under();
+                    match self.pending_restore.take() {
+                        Some((new, token)) if may_restore(Some(token), current) => {
+                            self.outputs.push(Output::Emit(DatabaseEvent::Restoring(new.clone())));
+                            self.replica().jobs.push_back(Job::Put(caller, new));
+                            break Pending::Reply;
+                        }
+                        _ => Step::Done(Ok(())),
+                    }
+                }
                 Step::Done(result) => return self.finish(caller, result),
             };
         };

@@ -6,7 +6,7 @@ use quorate_core::apps::service::catalog::{Catalog, Filter};
 use quorate_core::apps::zone::Zone;
 use quorate_core::cluster::Health;
 use quorate_core::registry::{Query, Reply};
-use quorate_sim::{View, violated};
+use quorate_sim::{View, require, violated};
 
 use super::{Deployment, FINAL_COMMITS, rows};
 use crate::node::host::Node;
@@ -26,6 +26,9 @@ impl Deployment {
         if client.final_commits < FINAL_COMMITS {
             return Err("the program's commits must succeed".to_owned());
         }
+        let moved = self.app(0).and_then(|app| app.moved).filter(|_| self.sites.only_moves);
+        let target = moved.map_or(primary, |it| self.sites.index(it.to.0));
+        require("a planned move ends on the chosen node", &target, &primary)?;
         // The program's lease outlasts an election.
         if view.machines().any(|(_, node)| node.cluster().status().health == Health::Leaderless) {
             return Err("every member must know a leader".to_owned());
@@ -141,6 +144,7 @@ impl Deployment {
             && self.ledger.epochs.values().all(is_lossless)
             && self.zones.iter().all(|zone| zone.victim.is_none())
             && !self.has_unmounted
+            && self.restorable.is_empty()
             && (0..view.nodes()).all(|node| view.deaths(node) == 0);
         let databases = view.machine(node).into_iter().flat_map(|it| &it.databases);
         let mut files = databases.flat_map(SimulatedDatabase::quarantined_rows);

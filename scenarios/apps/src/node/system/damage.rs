@@ -158,6 +158,25 @@ impl Deployment {
         self.backups.get(&database).cloned().unwrap_or_else(|| Pages::new(database as u32))
     }
 
+    pub(super) fn prepare_restore(&mut self, database: usize, cx: &mut HostCx<'_, Self>) {
+        let (node, app) = (cx.node(), &self.sites.singleton);
+        let report = self.zones[self.sites.zone_of(node)].records.report(app, self.sites.id(node));
+        if let Some(token) = report.and_then(|it| it.token)
+            && self.running(&cx.view()).any(|(at, _)| at == node)
+        {
+            self.restorable.insert((node, database), u32::MAX);
+            self.migration.iter_mut().for_each(|migration| migration.is_promised = false);
+            cx.command(NodeCommand::PrepareRestore(database, self.backup(database), token));
+        }
+    }
+
+    /// Withdraws the promise for the rows up to `last` that a restored database lacks.
+    pub(super) fn on_restored(&mut self, database: usize, pages: &Pages, last: u32) {
+        let (count, kept) = (self.sites.databases.len(), pages.rows());
+        let is_lost = |row| row <= last && row as usize % count == database && !kept.contains(&row);
+        self.ledger.forget(is_lost);
+    }
+
     /// Checks that the node can still notice any file that was overwritten under it.
     pub(super) fn check_noticed(&self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         let mut databases = view.machine(node).into_iter().flat_map(|it| &it.databases);

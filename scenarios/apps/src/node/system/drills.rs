@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Deployment, rows};
 use crate::node::disk::FileFault;
-use crate::node::host::NodeCommand;
+use crate::node::host::{Node, NodeCommand};
 use crate::node::ledger::Origin;
 
-/// What holds in a zone.
+/// What holds on a node, or in its zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Expectation {
     Running,
@@ -26,15 +26,22 @@ pub(crate) enum Expectation {
     Released,
     /// It runs the program, or still verifies a database for it: slow reads add up.
     Started,
+    /// The node runs the program.
+    Here,
+    /// Another node runs the program.
+    Elsewhere,
+    /// The node has shut down, and the registry has none of its reports.
+    Departed,
 }
 
 impl Deployment {
     pub(super) fn check_expectation(
         &self,
-        zone: usize,
+        node: usize,
         expected: Expectation,
         view: &View<'_, Self>,
     ) -> Result<(), String> {
+        let zone = self.sites.zone_of(node);
         let runs = self.running(view).any(|(node, _)| self.sites.zone_of(node) == zone);
         let members = self.sites.members(zone).filter_map(|node| view.machine(node));
         let is_slow = members.clone().flat_map(|it| &it.databases).any(|it| it.is_verifying());
@@ -44,6 +51,18 @@ impl Deployment {
                 let promise =
                     "after one incident, the program runs in the surviving or promoted zone";
                 ensure(runs, promise, format_args!("it runs in zone {zone} by now"), "it does not")
+            }
+            Expectation::Here | Expectation::Elsewhere => {
+                let is_here = self.running(view).next().map(|(at, _)| at == node);
+                let found =
+                    is_here.map(|it| if it { Expectation::Here } else { Expectation::Elsewhere });
+                require("a program moves without waiting for its lease", &Some(expected), &found)
+            }
+            Expectation::Departed => {
+                let is_up = self.zones[zone].records.is_up(self.sites.id(node));
+                let has_ended = view.machine(node).is_some_and(Node::is_shut_down);
+                ensure(has_ended, "a node shuts down in time", "it has ended", "it still runs")?;
+                ensure(!is_up, "a node that shuts down says so", "it is down", "it is listed as up")
             }
             Expectation::Stopped => {
                 let promise = "a program that is stopped, replaced or without a lease does not run";
@@ -56,7 +75,7 @@ impl Deployment {
                 require("the instances of an unreachable zone are withdrawn", &None, &listed)
             }
             Expectation::HandedOver => {
-                self.check_expectation(zone, Expectation::Running, view)?;
+                self.check_expectation(node, Expectation::Running, view)?;
                 let origin = self.zones[zone].claim.map(|claim| self.ledger.epochs[&claim].origin);
                 require(
                     "a promotion beside a healthy primary is a switchover",

@@ -73,6 +73,9 @@ pub(crate) enum Op {
         skipped: u8,
         count: u8,
     },
+    /// Prepares a restore of this database from its backup, if the node runs the program.
+    PrepareRestore(usize),
+    SlowDisk,
 }
 
 /// A promotion that may still take effect.
@@ -158,11 +161,12 @@ impl Deployment {
             Op::Remove => self.remove(cx),
             Op::FailDisk(deleted) => self.fail_disk(deleted, cx),
             Op::Expect(expected) => {
-                let checked =
-                    self.check_expectation(self.sites.zone_of(node), expected, &cx.view());
+                let checked = self.check_expectation(node, expected, &cx.view());
                 checked.unwrap_or_else(|why| cx.fail(why));
             }
             Op::FailIo { skipped, count } => self.fail_io(skipped, count, cx),
+            Op::PrepareRestore(database) => self.prepare_restore(database, cx),
+            Op::SlowDisk => drop(cx.command(NodeCommand::SlowDisk)),
             Op::Migrate => self.migrate(cx),
             Op::WriteByHand => self.write_by_hand(cx),
             Op::Interrupt => drop(cx.command(NodeCommand::Interrupt)),

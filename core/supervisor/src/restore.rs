@@ -1,0 +1,71 @@
+//! Decides to which time each database of an application is restored.
+//!
+//! A node records restore points some seconds apart, and for each database separately. The file
+//! archive is therefore restored first, and the databases then go back to the time up to which it is
+//! complete, so that no row refers to a missing file. The points from just before a release need no
+//! such margin: no program ran while they were recorded.
+
+use quorate_apps::release::Releases;
+use quorate_machine::NodeId;
+use quorate_replication::timeline::resolution_ms;
+
+/// The times of one restore, in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug)]
+pub struct RestoreTimes {
+    requested_ms: u64,
+    now_ms: u64,
+    next_ms: u64,
+    /// Every restore point so far has all changes up to this time.
+    complete_ms: u64,
+    is_exact: bool,
+}
+
+impl RestoreTimes {
+    /// Begins a restore to `requested_ms` from the history of `node`.
+    #[must_use]
+    pub fn new(releases: Option<&Releases>, node: NodeId, requested_ms: u64, now_ms: u64) -> Self {
+        let is_exact = releases.and_then(|all| all.node_at(requested_ms)) == Some(node);
+        bug!(exact_restore_gets_a_margin => let is_exact = false);
+        let (next_ms, complete_ms) = (requested_ms, requested_ms);
+        RestoreTimes { requested_ms, now_ms, next_ms, complete_ms, is_exact }
+    }
+
+    /// Returns the time to which the next database is restored.
+    #[must_use]
+    pub fn next_ms(&self) -> u64 {
+        self.next_ms
+    }
+
+    fn resolution_ms(&self) -> u64 {
+        resolution_ms(self.now_ms.saturating_sub(self.next_ms))
+    }
+
+    /// Returns the time by which any change up to [`next_ms`](Self::next_ms) has been recorded, or the
+    /// present if that is earlier.
+    #[must_use]
+    pub fn recorded_by_ms(&self) -> u64 {
+        self.now_ms.min(self.next_ms + self.resolution_ms())
+    }
+
+    /// Notes the times of the next database's restore points for [`next_ms`](Self::next_ms) and, if it
+    /// has one, for [`recorded_by_ms`](Self::recorded_by_ms).
+    pub fn on_points(&mut self, is_archive: bool, point_ms: u64, later_point_ms: Option<u64>) {
+        if self.is_exact {
+            return;
+        }
+        let is_latest = later_point_ms == Some(point_ms);
+        let checked_ms = if is_latest { self.recorded_by_ms() } else { self.next_ms };
+        let complete_ms = checked_ms.saturating_sub(self.resolution_ms()).max(point_ms);
+        self.complete_ms = self.complete_ms.min(complete_ms);
+        if is_archive {
+            self.next_ms = complete_ms;
+        }
+    }
+
+    /// Makes the releases run again whose changes a restored database may lack. `build` is the
+    /// application's current one.
+    pub fn undo_releases(&self, releases: &mut Releases, build: u64) {
+        releases.undo_since(self.requested_ms, build);
+        releases.repeat_unfinished_at(self.complete_ms);
+    }
+}
