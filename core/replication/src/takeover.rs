@@ -188,17 +188,15 @@ impl Replication {
         found: Option<(Change, History)>,
     ) {
         let Role::Leading(Takeover { fetch_target: wants, .. }) = &mut self.role else { return };
-        // The member may have lost its data since it reported its position, in which case the local
-        // replica has more.
         let wanted = wants.take();
-        let has_it = |history: &History| {
-            bug!(fetched_states_are_taken_unseen => return true);
-            wanted.is_some_and(|id| history.has(id))
-        };
-        // A member whose disk was rolled back is still listed as in sync. Its state may have changes
-        // that this replica lacks, and yet lack later ones that were acknowledged.
         let own = self.state.history.last_under_token().filter(|_| !self.lost);
-        match found.filter(|(_, history)| has_it(history) && history.last_under_token() >= own) {
+        // The member may have lost its data since it reported its position, or its disk may have
+        // been rolled back. Either way it is still listed as in sync, but lacks acknowledged commits.
+        let is_current = |history: &History| {
+            bug!(fetched_states_are_taken_unseen => return true);
+            wanted.is_some_and(|id| history.has(id)) && history.last_under_token() >= own
+        };
+        match found.filter(|(_, history)| is_current(history)) {
             Some((change, history)) => {
                 // Two members may have diverged from each other. To avoid alternating between them,
                 // consider only states further ahead than the fetched one, which may have been
