@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_platform::fs;
+use tokio::sync::OwnedMutexGuard;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::quarantine::with_suffix;
@@ -38,6 +39,25 @@ pub enum ReplaceError {
     Replica(String),
 }
 
+/// A new database that nobody has asked to apply yet. Dropping it deletes the file.
+#[derive(Debug)]
+pub(super) struct Staged {
+    file: Option<PathBuf>,
+    _busy: OwnedMutexGuard<()>,
+}
+
+impl Staged {
+    pub(super) fn new(file: PathBuf, busy: OwnedMutexGuard<()>) -> Staged {
+        Staged { file: Some(file), _busy: busy }
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        self.file.iter().for_each(|file| remove(file));
+    }
+}
+
 /// A file that will replace a database.
 #[derive(Debug)]
 pub(super) struct Replacement {
@@ -65,7 +85,8 @@ impl PendingRestore {
         self.busy.try_lock().is_err() || self.slot().is_some()
     }
 
-    pub(super) fn insert(&self, file: PathBuf, token: Option<u64>) -> PreparedRestore {
+    pub(super) fn insert(&self, mut staged: Staged, token: Option<u64>) -> PreparedRestore {
+        let file = staged.file.take().expect("a staged file is inserted once");
         let (done, result) = oneshot::channel();
         *self.slot() = Some(Replacement { file, token, done });
         PreparedRestore { pending: self.clone(), result, is_detached: false }
@@ -143,10 +164,26 @@ pub(super) fn remove(file: &Path) {
 mod tests {
     use super::*;
 
-    fn prepare(pending: &PendingRestore, file: &Path) -> PreparedRestore {
+    fn stage(pending: &PendingRestore, file: &Path) -> Staged {
+        let busy = Arc::clone(&pending.busy).try_lock_owned().unwrap();
         pending.cancel();
         std::fs::write(file, "restored").unwrap();
-        pending.insert(file.to_owned(), Some(7))
+        Staged::new(file.to_owned(), busy)
+    }
+
+    fn prepare(pending: &PendingRestore, file: &Path) -> PreparedRestore {
+        pending.insert(stage(pending, file), Some(7))
+    }
+
+    #[test]
+    fn a_request_that_is_interrupted_while_its_file_is_written_is_never_applied() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("main.db.restoring");
+        let pending = PendingRestore::default();
+        let staged = stage(&pending, &file);
+        assert!(pending.take().is_none());
+        drop(staged);
+        assert!(!pending.exists() && !file.exists());
     }
 
     #[test]

@@ -30,7 +30,7 @@ use tracing::warn;
 
 use super::damage::DamageReporter;
 use super::job::Job;
-use super::pending_restore::{PreparedRestore, ReplaceError, Replacement, remove};
+use super::pending_restore::{PreparedRestore, ReplaceError, Replacement, Staged, remove};
 use super::{
     Database, DatabaseSpec, blocking, error_text, history, ownership, quarantine, restored,
     run_job, serve,
@@ -39,6 +39,10 @@ use crate::registry::Registry;
 
 /// Timeout for closing a replica, which may have to finish reading a large database first.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The suffixes of a new database. They differ because an interrupted online restore may still be
+/// writing its file when an offline one begins.
+const ONLINE_SUFFIX: &str = ".restoring";
+const OFFLINE_SUFFIX: &str = ".restoring-offline";
 
 /// The source of a database restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,15 +105,15 @@ impl Database {
     ) -> Result<PreparedRestore, ReplaceError> {
         let busy = Arc::clone(&self.pending_restore.busy).lock_owned().await;
         self.pending_restore.cancel();
-        let (spec, pending) = (Arc::clone(&self.spec), self.pending_restore.clone());
+        let spec = Arc::clone(&self.spec);
         let damage = spec.history_damage(&self.node_context);
-        // The thread outlives an interrupted caller, so it holds the lock and creates the handle.
-        let request = move || {
-            let restore = prepare(&spec, &source, &damage).map(|file| pending.insert(file, token));
-            drop(busy);
-            Ok(restore)
+        // The thread outlives an interrupted caller, so it holds the lock, and does not fill the slot.
+        let stage = move || {
+            let file = prepare(&spec, &source, ONLINE_SUFFIX, &damage);
+            Ok(file.map(|file| Staged::new(file, busy)))
         };
-        blocking(request).await.map_err(ReplaceError::Replica)?
+        let staged = blocking(stage).await.map_err(ReplaceError::Replica)??;
+        Ok(self.pending_restore.insert(staged, token))
     }
 
     /// Requests a restore at the program's next start on this node, whenever that is.
@@ -193,7 +197,8 @@ impl Database {
         let _closed = closed.map_err(|error| unchanged(error_text(error)))?;
         let from = source.clone();
         let damage = spec.history_damage(&self.node_context);
-        let prepared = blocking(move || prepare(&spec, &from, &damage).map_err(error_text));
+        let prepared =
+            blocking(move || prepare(&spec, &from, OFFLINE_SUFFIX, &damage).map_err(error_text));
         let prepared = prepared.await.map_err(unchanged)?;
         if guard.check().is_err() {
             remove(&prepared);
@@ -298,11 +303,12 @@ fn state_at(folder: &Path, at_ms: u64) -> Result<Option<(u64, u64)>, String> {
 fn prepare(
     spec: &DatabaseSpec,
     source: &Source,
+    suffix: &str,
     damage: &DamageReporter,
 ) -> Result<PathBuf, ReplaceError> {
     ownership::create_directories(&spec.folder, &spec.path)
         .map_err(|error| ReplaceError::Replica(error_text(error)))?;
-    let file = quarantine::with_suffix(&spec.path, ".restoring");
+    let file = quarantine::with_suffix(&spec.path, suffix);
     match source {
         Source::Time(at_ms) => {
             // Remove any file left by an earlier attempt.
