@@ -633,6 +633,8 @@ impl Machine for Content {
     fn check(&self) {
         assert!(self.fetches.len() <= MAX_FETCHES::get());
         self.fetches.values().for_each(Fetch::check);
+        let is_stored = |content| self.stored.contains(content);
+        assert!(self.copies.keys().all(is_stored), "the copies of a removed blob are tracked");
         assert!(self.peers.values().all(|peer| peer.served <= MAX_SERVED::get()));
     }
 }

@@ -416,7 +416,7 @@ impl Spread {
             self.peers.values().all(|peer| peer.ahead.len() <= MAX_AHEAD::get()),
             "a peer has more than MAX_AHEAD tracked chains"
         );
-        self.trees.check();
+        self.trees.check(|peer| self.peers.contains_key(peer));
     }
 
     /// Returns when to send the IHAVE for an entry, depending on how it arrived.

@@ -469,6 +469,7 @@ impl Machine for Replication {
         {
             assert_eq!(*token, self.state.promised, "the node leads under a token that it rejects");
         }
+        self.check_takeover();
     }
 }
 

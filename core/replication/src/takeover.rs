@@ -221,6 +221,18 @@ impl Replication {
         self.fetch_or_become_primary(step);
     }
 
+    /// Asserts that a takeover waits for its timeout only while a member has not answered.
+    pub(crate) fn check_takeover(&self) {
+        if let Role::Leading(takeover) = &self.role
+            && let (Some(positions), Some(_)) = (&takeover.member_positions, takeover.until)
+            && let Some(entry) = &self.registered.in_sync
+            && entry.token == takeover.token
+        {
+            let lacks = |it: &NodeId| *it != entry.primary && !positions.contains_key(it);
+            assert!(entry.members.iter().any(lacks), "a takeover waits although all have answered");
+        }
+    }
+
     pub(crate) fn takeover_tick(&mut self, step: &mut StepContext<'_>) {
         let Role::Leading(leading) = &mut self.role else { return };
         if leading.until.is_none_or(|until| until > step.cx.now) {

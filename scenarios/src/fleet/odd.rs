@@ -114,7 +114,8 @@ pub(super) fn odd(fleet: &Fleet, node: usize, why: Refusal, now: u64) -> Vec<Com
         Refusal::Superseded | Refusal::Duplicate => Vec::new(),
         Refusal::WrongId => {
             let mut event = signal(&upgrade, &|_| {});
-            event.id.0[0] ^= 1;
+            // The id and its signature still match each other.
+            event.created_at ^= 1;
             vec![carried(&event)]
         }
         Refusal::BadSignature => {

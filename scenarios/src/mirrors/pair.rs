@@ -239,12 +239,9 @@ fn check_selection(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
     }
     let owner = &pair.machines[0];
     for (of, side) in owner.sides().map(|side| (store(0), side)).chain(owner.secondary_sides()) {
-        let failure = side.verdict.filter(|it| *it == Verdict::Failed);
-        require(
-            "missing blobs fail only the audit of their store",
-            &(of == lost).then_some(Verdict::Failed),
-            &failure,
-        )?;
+        let failures = (side.verdict == Some(Verdict::Failed), side.audits.get(&Verdict::Failed));
+        let expected = (of == lost, (of == lost).then_some(&1));
+        require("missing blobs fail only the audit of their store", &expected, &failures)?;
     }
     // The journal is lost, but the stores are still on the disk.
     let mut emptied = Pair::new();
@@ -253,13 +250,37 @@ fn check_selection(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
     require("a mirror keeps the stores that it finds", &Some(UNIT), &kept)?;
     let admitted = [pair.ids[1], NodeId([9; 32])].into_iter().filter(|it| owner.admits(it));
     require("an owner admits only its mirrors", &vec![pair.ids[1]], &admitted.collect())?;
+    check_leaving(pair, rng)
+}
+
+fn check_leaving(mut pair: Pair, rng: &mut Rng) -> Result<(), String> {
+    let is_reachable = rng.one_in(2);
+    if !is_reachable {
+        pair.link(false);
+        pair.command(0, Command::Leave(pair.ids[1]));
+        let mirrors = pair.machines[0].sides().count();
+        require("an unreachable mirror is given up only by a second command", &1, &mirrors)?;
+    }
     pair.command(0, Command::Leave(pair.ids[1]));
-    require("leaving a mirror ends every lease", &SortedMap::new(), &pair.leased())?;
-    require(
-        "an owner forgets a mirror that it has left",
-        &0,
-        &pair.machines[0].secondary_sides().count(),
-    )
+    if is_reachable {
+        require("leaving a mirror ends every lease", &SortedMap::new(), &pair.leased())?;
+    }
+    let listed = pair.machines[0].sides().count() + pair.machines[0].secondary_sides().count();
+    require("an owner forgets a mirror that it has left", &0, &listed)
+}
+
+fn check_promptness(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
+    let mut pair = Pair::trusted();
+    pair.select(rng);
+    let priorities = pair.select(rng);
+    require("a new selection takes effect at once", &priorities, &pair.leased())?;
+    // This mirror refuses the owner.
+    let mut pair = Pair::new();
+    pair.use_mirror(None);
+    pair.link(false);
+    pair.command(0, Command::Leave(pair.ids[1]));
+    let mirrors = pair.machines[0].sides().count();
+    require("an owner does not wait for a mirror that never had its store", &0, &mirrors)
 }
 
 fn check_quota(rng: &mut Rng, mark: Mark<'_>) -> Result<(), String> {
@@ -313,6 +334,7 @@ fn mirror_stores(seed: u64) -> (Functions, Plan<Case>) {
             admission::check_grants,
             admission::check_eviction,
             evidence::check,
+            check_promptness,
         ];
         all.into_iter().try_for_each(|check| check(rng, mark))
     };

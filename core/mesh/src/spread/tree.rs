@@ -255,8 +255,10 @@ impl Trees {
         }
     }
 
-    pub(super) fn check(&self) {
+    pub(super) fn check(&self, is_open: impl Fn(&NodeId) -> bool) {
         assert!(self.trees.len() <= MAX_TREES::get(), "{} trees", self.trees.len());
+        let mut children = self.trees.values().flat_map(|tree| &tree.children);
+        assert!(children.all(is_open), "a tree has a child that is not connected");
         for (until, author) in &self.waits {
             let awaited = self.trees.get(author).and_then(|tree| tree.awaited);
             assert_eq!(

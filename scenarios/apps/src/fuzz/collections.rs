@@ -1,11 +1,11 @@
 //! The collections of `core` behave like those of `std`, at sizes that no protocol reaches in a run,
 //! and a change to one never shows in its clones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use quorate_core::cow::{CowMap, CowVec};
-use quorate_core::machine::sorted::SortedMap;
+use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_sim::Rng;
 use quorate_sim::trace::TraceHasher;
 
@@ -14,7 +14,8 @@ use super::{Mark, check_equal};
 pub(super) fn check(rng: &mut Rng, _: Mark<'_>) -> Result<(), String> {
     maps(rng)?;
     vectors(rng)?;
-    hashes(rng)
+    hashes(rng)?;
+    sets(rng)
 }
 
 fn listed<'a>(pairs: impl IntoIterator<Item = (&'a u64, &'a u64)>) -> Vec<(u64, u64)> {
@@ -88,13 +89,32 @@ fn vectors(rng: &mut Rng) -> Result<(), String> {
     Ok(())
 }
 
+fn sets(rng: &mut Rng) -> Result<(), String> {
+    let items = [(); 2].map(|()| Vec::from_iter((0..rng.below(6)).map(|_| rng.below(6))));
+    let [mut one, other] = items.each_ref().map(|it| SortedSet::from_iter(it.iter().copied()));
+    let [mut left, right] = items.each_ref().map(|it| BTreeSet::from_iter(it.iter().copied()));
+    let found = (one.cmp(&other), one.is_subset(&other), hash(&one) == hash(&other));
+    let expected = (left.cmp(&right), left.is_subset(&right), left == right);
+    check_equal("sets compare and hash by their items", found, expected)?;
+    let found = [Vec::from_iter(one.difference(&other)), one.intersection(&other).collect()];
+    let expected = [Vec::from_iter(left.difference(&right)), left.intersection(&right).collect()];
+    check_equal("a difference and an intersection have exactly their items", found, expected)?;
+    one.extend(&items[1]);
+    left.extend(&items[1]);
+    check_equal("a set has what was added", Vec::from_iter(one), Vec::from_iter(left))
+}
+
+fn hash(value: &impl Hash) -> u64 {
+    let mut hasher = TraceHasher::new(0);
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
 /// Nondeterminism is detected only if it changes the hash of a trace.
 fn hashes(rng: &mut Rng) -> Result<(), String> {
     let hash = |(n, bytes): &([u8; 7], Vec<u8>)| {
-        let mut hasher = TraceHasher::new(0);
-        (n[0], u16::from(n[1]), u32::from(n[2]), u64::from(n[3]), bytes).hash(&mut hasher);
-        (u128::from(n[4]), usize::from(n[5]), isize::from(n[6])).hash(&mut hasher);
-        hasher.finish()
+        let narrow = (n[0], u16::from(n[1]), u32::from(n[2]), u64::from(n[3]), bytes);
+        hash(&(narrow, u128::from(n[4]), usize::from(n[5]), isize::from(n[6])))
     };
     let one = ([0; 7], vec![0; rng.below(40) as usize]);
     let mut other = one.clone();
