@@ -137,7 +137,7 @@ pub struct Gate {
 /// A cluster's record of an application's zones.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Zone {
-    /// The ID of this cluster.
+    /// The ID that this cluster had when it was linked. A recovery of the cluster does not change it.
     pub own: ZoneId,
     /// The shared secret with which the zones authenticate each other.
     pub secret: String,

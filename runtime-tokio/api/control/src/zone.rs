@@ -124,7 +124,8 @@ impl Zones<'_> {
                 "no node of this cluster runs applications: start one with `quorate up --apps`",
             ));
         }
-        let pass = ZoneTicket { app: name.clone(), secret: zone.secret, zone: own, gates };
+        // A zone keeps its ID when `cluster recover` gives its cluster a new one.
+        let pass = ZoneTicket { app: name.clone(), secret: zone.secret, zone: zone.own, gates };
         self.send(ZoneAnswer::Ticket { ticket: pass.to_string() }).await
     }
 
@@ -231,7 +232,8 @@ impl Zones<'_> {
         supported.map_err(|wrong| Failure::refused(wrong.to_string()))?;
         let mut zone = Zone::new(own, pass.secret);
         (zone.claim, zone.began) = (met.said.claim, met.said.began);
-        zone.gates.insert(pass.zone, pass.gates);
+        // An older version's ticket may have the ID of a recovered cluster instead of its zone's.
+        zone.gates.insert(met.said.zone, pass.gates);
         if let Some(terms) = witnesses {
             zone = zone.witnessing(terms);
         }

@@ -150,8 +150,12 @@ impl Calls {
             .flat_map(|it| it.peers().map(|(id, _)| (*id, Some(*id))).chain([(it.own, None)]));
         let mut found: BTreeMap<_, _> =
             zones.filter(|(id, _)| id.to_string().starts_with(name)).collect();
-        let only = found.pop_first().filter(|_| found.is_empty());
-        only.map(|(_, zone)| Whom::InZone(zone)).ok_or_else(|| {
+        if found.len() > 1 {
+            return Err(format!(
+                "`{name}` matches several zones: use a complete ID from `quorate zone status --json`"
+            ));
+        }
+        found.pop_first().map(|(_, zone)| Whom::InZone(zone)).ok_or_else(|| {
             format!("`{name}` does not identify a zone: use `local`, or an ID from `quorate zone status`")
         })
     }
