@@ -101,7 +101,7 @@ fn sets(rng: &mut Rng) -> Result<(), String> {
     check_equal("a difference and an intersection have exactly their items", found, expected)?;
     one.extend(&items[1]);
     left.extend(&items[1]);
-    check_equal("a set has what was added", Vec::from_iter(one), Vec::from_iter(left))
+    check_equal("a set contains every added item", Vec::from_iter(one), Vec::from_iter(left))
 }
 
 fn hash(value: &impl Hash) -> u64 {
