@@ -124,8 +124,7 @@ impl Zones<'_> {
                 "no node of this cluster runs applications: start one with `quorate up --apps`",
             ));
         }
-        // A zone keeps its ID when `cluster recover` gives its cluster a new one.
-        let pass = ZoneTicket { app: name.clone(), secret: zone.secret, zone: zone.own, gates };
+        let pass = ZoneTicket { app: name.clone(), secret: zone.secret, zone: own, gates };
         self.send(ZoneAnswer::Ticket { ticket: pass.to_string() }).await
     }
 
@@ -232,7 +231,7 @@ impl Zones<'_> {
         supported.map_err(|wrong| Failure::refused(wrong.to_string()))?;
         let mut zone = Zone::new(own, pass.secret);
         (zone.claim, zone.began) = (met.said.claim, met.said.began);
-        // An older version's ticket may have the ID of a recovered cluster instead of its zone's.
+        // The ticket has the cluster's ID, which `cluster recover` changes. The zone keeps its own.
         zone.gates.insert(met.said.zone, pass.gates);
         if let Some(terms) = witnesses {
             zone = zone.witnessing(terms);

@@ -20,7 +20,7 @@ pub struct ZoneTicket {
     pub app: Name,
     /// See [`quorate_core::apps::zone::Zone::secret`].
     pub secret: String,
-    /// The zone that issued the ticket.
+    /// The cluster that issued the ticket.
     pub zone: ZoneId,
     /// The issuing zone's endpoints.
     pub gates: Vec<Gate>,
