@@ -40,8 +40,8 @@
 //! exists, or when the node is removed from its cluster and added again. Confirming that the record
 //! log is complete does not remove it.
 //!
-//! **Secondary stores are restored with the directory**: if it is a copy, each of them is suspect
-//! too.
+//! **Secondary stores and database replicas are restored with the directory**: if it is a copy,
+//! each of them is suspect too.
 //!
 //! Some file systems do not record birth times. The file system's ID is used instead, which differs
 //! for a copy on another disk. The device number is unsuitable, because it depends on the order in
@@ -74,12 +74,14 @@ use crate::keys::file::{KeyFile, KeyFileError};
 use crate::keys::spare;
 use crate::node::content::shelf::{self, BlobStore};
 pub use old_journal::{OldJournal, has_lost_journal};
+pub use old_replicas::{OLD_REPLICA_FILE, trust_replicas};
 #[doc(hidden)]
 pub use rebuild::awaits_rebuild;
 pub use secondary::home_of;
 use sources::Sources;
 
 mod old_journal;
+mod old_replicas;
 mod ownership;
 pub(crate) mod rebuild;
 pub(crate) mod secondary;
@@ -258,6 +260,7 @@ impl DataDir {
             Instance::Other => {
                 if role == Role::Main {
                     old_journal.note()?;
+                    old_replicas::mark(path)?;
                     secondary::mark_restored(path, &[])?;
                 }
                 // Do this last: until it is written, the next startup repeats the steps above.
@@ -662,6 +665,12 @@ fn replace_with(
     bytes: impl FnOnce(&File) -> io::Result<Vec<u8>>,
 ) -> Result<(), DataDirError> {
     files::replace(path, bytes).map_err(|error| io_at(path, error))
+}
+
+fn remove_durably(file: &Path) -> Result<(), DataDirError> {
+    files::remove(file)
+        .and_then(|()| files::sync_parent_dir(file))
+        .map_err(|error| io_at(file, error))
 }
 
 fn exists(path: &Path) -> Result<bool, DataDirError> {

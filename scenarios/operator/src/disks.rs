@@ -47,9 +47,8 @@ pub async fn perform(world: &World, host: Host, action: DiskAction) {
             fs::remove_dir_all(name).expect("the data directory exists");
             copy_tree(Path::new(&copy), Path::new(name));
             if matches!(action, DiskAction::RestoreImage) {
-                say(format_args!("{name}$ rm -r {name}/instance {name}/apps/shop/database"));
+                say(format_args!("{name}$ rm {name}/instance"));
                 let _ = fs::remove_file(format!("{name}/instance"));
-                let _ = fs::remove_dir_all(format!("{name}/apps/shop/database"));
             }
         }
         DiskAction::LoseJournal => {

@@ -67,7 +67,7 @@ KINDS = {
 OTHERS = [
     r"(.*/)?[^/]+\.(new|tmp|part|image-new)",
     r"(.*/)?log\.(creating|unsynced|rebuild|damaged|salvage/.+)",
-    REPLICA + "restored",
+    REPLICA + "(restored|old-copy)",
     r"(.*/)?content/new-\d+",
     r"(reception|rollout)/(spare/)?log\.wal",
     f"({SECONDARY}|{MIRRORED})" + r"log\.image",

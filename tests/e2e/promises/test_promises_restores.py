@@ -1,11 +1,12 @@
 """Restores, backups and drains beside data that is newer than they know."""
 
 import re
+import shutil
 import sqlite3
 from contextlib import closing
 
-from promise_case import Case, status
-from quorate_harness import until
+from promise_case import Case, paused, shell, status
+from quorate_harness import form_cluster, until
 
 
 class Restores(Case):
@@ -79,3 +80,53 @@ class Restores(Case):
         self.assertIn(b"the only current copy", second.attempt("node", "drain", first.id).stderr)
         first.run("app", "start", "shop")
         until("the status advises", lambda: b"node uncordon" in first.attempt("app", "status", "shop").stdout)
+
+
+class OldCopies(Case):
+    def start_counting(self):
+        """Starts two replicas, a third voter, and a program that commits the number of its starts."""
+        a, b, c = self.node("a", "--apps"), self.node("b", "--apps"), self.node("c")
+        form_cluster([a, b, c])
+        count = "CREATE TABLE IF NOT EXISTS starts (id); INSERT INTO starts VALUES (0); SELECT count(*) FROM starts"
+        script = f'sqlite3 "$QUORATE_DATABASE_MAIN" "{count}" >> {self.events}; exec sleep infinity'
+        self.apply(a, "run = " + shell(script), 'database.main.path = "main.db"')
+        self.await_event("1")
+        return a, b, c
+
+    def copy(self, node):
+        with paused(node):
+            copy = node.data.with_suffix(".copy")
+            return shutil.copytree(node.data, copy, symlinks=True, ignore=shutil.ignore_patterns("*.sock"))
+
+    def put_back(self, node, copy):
+        node.kill()
+        shutil.rmtree(node.data)
+        copy.rename(node.data)
+
+    def test_an_old_copy_waits_for_a_newer_replica(self) -> None:
+        a, b, c = self.start_counting()
+        copy = self.copy(a)
+        c.retry("app", "restart", "shop")
+        self.await_event("2")
+        b.kill()
+        self.put_back(a, copy)
+        b.flags = ()
+        b.start()
+        a.start()
+        until("it has heard the leader", lambda: re.search(b"[^,] have a member remove", a.attempt("doctor").stdout))
+        c.retry("cluster", "remove", a.id)
+        c.retry("cluster", "add", a.id)
+        until("it waits", lambda: b"is not the file that was replicated" in c.attempt("app", "status", "shop").stdout)
+        b.stop()
+        b.start("--apps")
+        self.assertEqual(self.await_event("3"), ["1", "2", "3"])
+
+    def test_trusted_copies_keep_their_databases(self) -> None:
+        nodes = self.start_counting()
+        for node, copy in [(node, self.copy(node)) for node in nodes]:
+            self.put_back(node, copy)
+        for node in nodes:
+            node.start()
+        for node in nodes:
+            node.attempt("doctor", "--trust-disk")
+        self.assertEqual(self.await_event("2"), ["1", "2"])

@@ -88,6 +88,20 @@ pub fn discard_damaged_log(disk: &mut impl Disk) -> Result<(), String> {
     reset(disk, promised, Reset::Lost(None))
 }
 
+/// Marks a replica that was restored from an old copy as lost, so that it is rebuilt from another
+/// one. Its file matches its log, but may lack commits that it has acknowledged. Must be called
+/// before [`load`].
+///
+/// # Errors
+///
+/// Fails if a state file cannot be read or written.
+pub fn discard_outdated_log(disk: &mut impl Disk) -> Result<(), String> {
+    // With either history, the replica would be trusted again.
+    disk.remove(StateFile::Recovered)?;
+    disk.remove(StateFile::BeforeLoss)?;
+    discard_damaged_log(disk)
+}
+
 /// Returns whether a lost replica still has the very file that its program had. Nobody has put
 /// that there, so it is damaged, and is not used even if there is no other.
 fn is_damaged(disk: &impl Disk) -> Result<bool, String> {

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use quorate_cluster::cluster::{Record, Seal};
 use tracing::warn;
 
-use super::{DataDirError, JOURNAL_DIR, OLD_JOURNAL_FILE, exists, io_at, replace};
+use super::{DataDirError, JOURNAL_DIR, OLD_JOURNAL_FILE, exists, io_at, remove_durably, replace};
 use crate::disk::files;
 use crate::disk::journal::{Directory, Found, Journal, Monitor, SealFile, salvage};
 use crate::disk::snapshot_files::SnapshotFiles;
@@ -140,10 +140,7 @@ impl OldJournal {
     /// Marks the journal as up to date again.
     pub(crate) fn clear(&mut self) -> Result<(), DataDirError> {
         self.note = None;
-        let Some(file) = &self.file else { return Ok(()) };
-        files::remove(file)
-            .and_then(|()| files::sync_parent_dir(file))
-            .map_err(|error| io_at(file, error))
+        self.file.as_deref().map_or(Ok(()), remove_durably)
     }
 
     /// Opens the journal of the directory at `path`. The record log notes that a journal exists, so
@@ -195,9 +192,7 @@ impl OldJournal {
             _ => {}
         }
         if is_marked {
-            files::remove(&marker)
-                .and_then(|()| files::sync_parent_dir(&marker))
-                .map_err(|error| io_at(&marker, error))?;
+            remove_durably(&marker)?;
         }
         if journal.segments() == 0 {
             journal.mark_next_append(marker);

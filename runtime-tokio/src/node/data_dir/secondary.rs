@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::sources::Sources;
 use super::{
     DataDir, DataDirError, IDENTITY_FILE, INSTANCE_FILE, Instance, Role, Unlocked, exists,
-    instance, io_at, replace,
+    instance, io_at, remove_durably, replace,
 };
 use crate::disk::storage::{FILE_NAME, StorageError};
 use crate::disk::{damage, files};
@@ -90,12 +90,6 @@ pub(crate) fn is_restored(home: &Path) -> Result<bool, DataDirError> {
 /// Records that the node knows again of every store that it may have written to.
 pub(crate) fn clear_restored(home: &Path) -> Result<(), DataDirError> {
     remove_durably(&home.join(RESTORED_FILE))
-}
-
-fn remove_durably(file: &Path) -> Result<(), DataDirError> {
-    files::remove(file)
-        .and_then(|()| files::sync_parent_dir(file))
-        .map_err(|error| io_at(file, error))
 }
 
 /// Links the node's key into the directory of a secondary store, unless it is there. Some backup tools drop links.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::node::secondary::Recovery;
-use quorate_runtime_tokio::node::data_dir::{trust_journal, trust_log};
+use quorate_runtime_tokio::node::data_dir::{trust_journal, trust_log, trust_replicas};
 
 use super::{Store, visit_all};
 use crate::failures::data_dir_failure;
@@ -32,6 +32,8 @@ async fn trust(store: Store) -> Result<bool, Failure> {
         // interrupted.
         return Ok(true);
     }
+    // The replicas open as soon as the node takes part in its cluster.
+    trust_replicas(data).map_err(|error| data_dir_failure(&error))?;
     node.trust_disk().await?;
     trust_log(data).and_then(|()| trust_journal(data)).map_err(|error| data_dir_failure(&error))?;
     Ok(true)

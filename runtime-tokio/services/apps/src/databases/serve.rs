@@ -20,6 +20,7 @@ use quorate_platform::sys::{channel, spawn_thread};
 use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage, StorageError};
 use quorate_runtime_tokio::host::{Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
+use quorate_runtime_tokio::node::data_dir::OLD_REPLICA_FILE;
 use quorate_runtime_tokio::task;
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -211,7 +212,11 @@ impl ReplicaTask {
         let is_in_data_directory = path.starts_with(&self.node_context.folder);
         blocking(move || {
             disk.check_state_files(&damage)?;
-            if found.is_some() {
+            if fs::lookup(disk.folder.join(OLD_REPLICA_FILE)).map_err(error_text)?.is_some() {
+                let database = disk.path.display();
+                warn!(%database, "the replica may be an old copy, and is compared with the others");
+                local::discard_outdated_log(&mut disk)?;
+            } else if found.is_some() {
                 local::discard_damaged_log(&mut disk)?;
             }
             local::load(&mut disk, config, is_in_data_directory)
