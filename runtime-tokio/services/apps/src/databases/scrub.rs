@@ -227,12 +227,16 @@ fn scrub_closed_log(spec: &DatabaseSpec, is_relied_on: bool, damage: &DamageRepo
 }
 
 impl ClosedReplica {
-    /// Returns the parts for the databases of an application whose replicas are not open here.
+    /// Returns the parts for the databases of a stopped application. The closed replicas of any other are
+    /// leftovers, which nothing relies on or repairs.
     pub(crate) fn parts(
         node_context: &NodeContext,
         view: &View,
         App { definition, stopped, zone, .. }: &App,
     ) -> Vec<(String, DatabasePart)> {
+        if !(*stopped && zone.as_ref().is_none_or(Zone::runs)) {
+            return Vec::new();
+        }
         let specs = definition
             .database
             .keys()
@@ -240,9 +244,8 @@ impl ClosedReplica {
         let mut parts = Vec::new();
         for spec in specs {
             let synced = view.synced(&spec.app, &spec.name);
-            let is_relied_on = *stopped
-                && zone.as_ref().is_none_or(Zone::runs)
-                && synced.is_some_and(|it| it.members.contains(&Id(node_context.node.id())));
+            let is_relied_on =
+                synced.is_some_and(|it| it.members.contains(&Id(node_context.node.id())));
             if !is_relied_on && !spec.folder.exists() {
                 continue;
             }
