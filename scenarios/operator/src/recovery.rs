@@ -279,6 +279,9 @@ async fn restore_shop(world: &World, is_last_resort: bool) -> Vec<String> {
         let file = write_definition(world, primary, Definition::Correct);
         let applied = world.run(primary, &format!("app apply {file}")).await;
         world.notes.borrow_mut().may_lack_artifact &= !applied.is_ok();
+        if applied.stderr.contains("quorate secret set") {
+            deploys::set_secret(world, primary).await;
+        }
     } else if status["state"] == "stopped" || status["state"] == "failed" {
         world.run(primary, "app start shop").await;
     } else if (advice.contains("put the file back") || advice.contains("from the previous path"))
