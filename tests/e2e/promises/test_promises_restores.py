@@ -103,6 +103,12 @@ class OldCopies(Case):
         shutil.rmtree(node.data)
         copy.rename(node.data)
 
+    def add_again(self, node, member):
+        until("it has heard the leader", lambda: re.search(b"[^,] have a member remove", node.attempt("doctor").stdout))
+        member.retry("cluster", "remove", node.id)
+        member.retry("cluster", "add", node.id)
+        node.retry("reg", "put", "ready", "yes")
+
     def test_an_old_copy_waits_for_a_newer_replica(self) -> None:
         a, b, c = self.start_counting()
         copy = self.copy(a)
@@ -113,13 +119,23 @@ class OldCopies(Case):
         b.flags = ()
         b.start()
         a.start()
-        until("it has heard the leader", lambda: re.search(b"[^,] have a member remove", a.attempt("doctor").stdout))
-        c.retry("cluster", "remove", a.id)
-        c.retry("cluster", "add", a.id)
+        self.add_again(a, c)
         until("it waits", lambda: b"is not the file that was replicated" in c.attempt("app", "status", "shop").stdout)
         b.stop()
         b.start("--apps")
         self.assertEqual(self.await_event("3"), ["1", "2", "3"])
+
+    def test_the_replicas_of_a_stopped_application_can_be_moved(self) -> None:
+        a, b, c = self.start_counting()
+        c.retry("app", "stop", "shop")
+        until("it has stopped", lambda: status(c)["state"] == "stopped")
+        for node in (a, b):
+            node.stop()
+            self.put_back(node, self.copy(node))
+            node.start()
+            self.add_again(node, c)
+        c.retry("app", "start", "shop")
+        self.assertEqual(self.await_event("2"), ["1", "2"])
 
     def test_trusted_copies_keep_their_databases(self) -> None:
         nodes = self.start_counting()

@@ -38,7 +38,5 @@ pub use offline::{
 pub use operation::{FileJob, Operation, Query, Step, Wait, may_restore};
 pub use progress::{LeadOutcome, ReplicaProgress};
 pub use standby::{StandbyDisk, StandbyFile, replay_log};
-pub use state::{
-    Loaded, discard_damaged_log, discard_outdated_log, distrust_if_new, install, load,
-};
+pub use state::{Loaded, discard_damaged_log, discard_if_outdated, distrust_if_new, install, load};
 pub use status::{FileStatus, ReportFlags, Status};

@@ -7,8 +7,8 @@ use super::disk::{AppliedMark, Disk, OfflineChange, Probe, State, StateFile, has
 use super::log::ReplicaLog;
 use super::machine::ReplicaMachine;
 use super::offline;
-use crate::{Config, History, Record, ReplicaState, Replication};
-use quorate_machine::Machine;
+use crate::{Config, History, InSync, Record, ReplicaState, Replication};
+use quorate_machine::{Machine, NodeId};
 
 /// The state files that survive a reset of the replica.
 const SURVIVE_RESET: [StateFile; 6] = [
@@ -88,18 +88,32 @@ pub fn discard_damaged_log(disk: &mut impl Disk) -> Result<(), String> {
     reset(disk, promised, Reset::Lost(None))
 }
 
-/// Marks a replica that was restored from an old copy as lost, so that it is rebuilt from another
-/// one. Its file matches its log, but may lack commits that it has acknowledged. Must be called
-/// before [`load`].
+/// Marks a replica in a copied data directory as lost if it may lack commits that it has acknowledged,
+/// and returns whether it did. `promised` is the highest fencing token in its log, and `set` must be
+/// from a linearizable read. Must be called before [`load`].
 ///
 /// # Errors
 ///
 /// Fails if a state file cannot be read or written.
-pub fn discard_outdated_log(disk: &mut impl Disk) -> Result<(), String> {
+pub fn discard_if_outdated(
+    disk: &mut impl Disk,
+    me: NodeId,
+    promised: u64,
+    set: Option<&InSync>,
+) -> Result<bool, String> {
+    // Without another in-sync replica, there is nothing to rebuild it from.
+    let Some(set) = set.filter(|set| !set.members.iter().eq([&me])) else { return Ok(false) };
+    // A token is used only once, so nothing is acknowledged under it after its program has stopped.
+    if let Some(State::Closed(closed)) = disk.read(StateFile::Closed)?
+        && (closed.stopped || set.primary == me)
+        && promised >= set.token
+    {
+        return Ok(false);
+    }
     // With either history, the replica would be trusted again.
     disk.remove(StateFile::Recovered)?;
     disk.remove(StateFile::BeforeLoss)?;
-    discard_damaged_log(disk)
+    discard_damaged_log(disk).map(|()| true)
 }
 
 /// Returns whether a lost replica still has the very file that its program had. Nobody has put

@@ -1,13 +1,13 @@
 //! Marks the database replicas of a directory that may be an old copy.
 //!
 //! The registry may list such a replica as in sync although it lacks acknowledged commits. The
-//! application host rebuilds a marked replica from another one, which also removes the marker.
+//! application host checks a marked replica when it next opens it, and removes the marker.
 
 use std::fs;
 use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::path::{Path, PathBuf};
 
-use super::{DataDirError, exists, io_at, remove_durably, replace};
+use super::{DataDirError, OLD_JOURNAL_FILE, exists, io_at, remove_durably, replace};
 
 /// Name of the marker file in a replica's directory, `apps/NAME/database/DB`.
 pub const OLD_REPLICA_FILE: &str = "old-copy";
@@ -18,13 +18,16 @@ pub(super) fn mark(path: &Path) -> Result<(), DataDirError> {
     markers(path)?.iter().try_for_each(|marker| replace(marker, NOTE))
 }
 
-/// Trusts the database replicas in the directory at `path` that have not been opened since it was
-/// copied. Call it before the node takes part in its cluster again.
+/// Trusts the database replicas in the directory at `path` together with its journal. Does nothing
+/// once the node takes part in its cluster again, so call it before [`trust_journal`](super::trust_journal).
 ///
 /// # Errors
 ///
 /// Fails on a file system error.
 pub fn trust_replicas(path: &Path) -> Result<(), DataDirError> {
+    if !exists(&path.join(OLD_JOURNAL_FILE))? {
+        return Ok(());
+    }
     for marker in markers(path)? {
         if exists(&marker)? {
             remove_durably(&marker)?;

@@ -3,8 +3,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use quorate_core::replication::Record;
+use quorate_core::machine::Machine;
 use quorate_core::replication::local::{Disk, Probe, StateFile};
+use quorate_core::replication::{Config, Record, Replication};
 use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::{Storage, StorageError};
 use quorate_runtime_tokio::net::frame::decode;
@@ -22,6 +23,19 @@ pub(super) fn is_missing(disk: &impl Disk) -> Result<bool, String> {
 /// Returns whether a replica has no log, and is not about to discard it.
 pub(super) fn is_absent(disk: &impl Disk) -> Result<bool, String> {
     Ok(!disk.probe(Probe::Log)? && !disk.probe(StateFile::Reset.into())?)
+}
+
+/// Returns the highest fencing token in the intact log in `folder`.
+pub(super) fn promised(folder: &Path) -> Result<u64, StorageError> {
+    let mut replica = Replication::new(Config::default());
+    let storage = Storage::open(folder)?;
+    for record in storage.records()? {
+        let (position, bytes) = record?;
+        let record = bytes.ok().and_then(|bytes| decode(&bytes).ok());
+        let corrupt = || StorageError::Damaged(format!("record {position} is corrupt"));
+        replica.restore(record.ok_or_else(corrupt)?);
+    }
+    Ok(replica.promised())
 }
 
 /// Reads the whole log in `folder`, and describes its damage, if it has any. The error is a failure

@@ -14,6 +14,7 @@
 //! - `create`: a new, empty database.
 //! - `pages`: comparing pages with another node; `staged`: what an unfinished transfer has received.
 //! - `scrub`, `log_check`: finding damage; `damage`: what was found; `probe`: finding a hung disk.
+//! - `old_copy`: replicas in a data directory that was copied or restored.
 //! - `quarantine`: quarantined databases, which diverged from the other replicas.
 //! - `ownership`: the owner and mode of the files.
 //! - `history`: point-in-time history; `restore` restores one of its states.
@@ -36,6 +37,7 @@ mod host;
 mod job;
 pub(crate) mod log_check;
 mod mark;
+mod old_copy;
 pub(crate) mod ownership;
 pub(crate) mod pages;
 pub(crate) mod pending_restore;

@@ -20,7 +20,6 @@ use quorate_platform::sys::{channel, spawn_thread};
 use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage, StorageError};
 use quorate_runtime_tokio::host::{Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
-use quorate_runtime_tokio::node::data_dir::OLD_REPLICA_FILE;
 use quorate_runtime_tokio::task;
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -34,7 +33,9 @@ use super::host::{ReplicaCodec, ReplicaEdge};
 use super::job::Job;
 use super::probe::has_less_space;
 use super::scrub::verify_stopped;
-use super::{DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, log_check, restored};
+use super::{
+    DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, log_check, old_copy, restored,
+};
 use crate::RETRY;
 use crate::presence::EphemeralKeys;
 
@@ -79,7 +80,7 @@ pub(super) async fn lock(folder: &Path) -> io::Result<File> {
 }
 
 /// Opens a replica's log, once its previous host has stopped.
-async fn open_log<T: Send + 'static>(
+pub(super) async fn open_log<T: Send + 'static>(
     folder: &Path,
     open: fn(&Path) -> Result<T, StorageError>,
 ) -> Result<T, String> {
@@ -208,15 +209,12 @@ impl ReplicaTask {
         if let Some(what) = found.as_deref().or(is_missing.then_some(log_check::MISSING)) {
             damage.found(&folder.join(FILE_NAME), what);
         }
+        old_copy::resolve(&self.node_context, &self.spec, found.is_some()).await?;
         let config = Config { copies: *copies, ..Config::default() };
         let is_in_data_directory = path.starts_with(&self.node_context.folder);
         blocking(move || {
             disk.check_state_files(&damage)?;
-            if fs::lookup(disk.folder.join(OLD_REPLICA_FILE)).map_err(error_text)?.is_some() {
-                let database = disk.path.display();
-                warn!(%database, "the replica may be an old copy, and is compared with the others");
-                local::discard_outdated_log(&mut disk)?;
-            } else if found.is_some() {
+            if found.is_some() {
                 local::discard_damaged_log(&mut disk)?;
             }
             local::load(&mut disk, config, is_in_data_directory)
