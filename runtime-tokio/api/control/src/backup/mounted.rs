@@ -23,6 +23,15 @@ fn file(data: &Path, app: &Name) -> PathBuf {
     data.join(quorate_app_host::DIR).join(app.as_str()).join(FILE)
 }
 
+fn has_snapshots(app: &Name, folder: &Path) -> Result<bool, Failure> {
+    // A write that an unmount has interrupted may leave empty directories.
+    let manifests = folder.join(app.as_str()).join("backups");
+    match manifests.read_dir() {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        entries => Ok(entries.map_err(at(&manifests))?.next().is_some()),
+    }
+}
+
 /// Fails if the folder was replaced since the last snapshot, and has no snapshots of the application.
 pub(super) fn check(data: &Path, app: &Name, folder: &Path) -> Result<(), Failure> {
     let file = file(data, app);
@@ -35,7 +44,7 @@ pub(super) fn check(data: &Path, app: &Name, folder: &Path) -> Result<(), Failur
     let (path, inode) = identify(folder)?;
     let is_replaced = last.is_some_and(|last| last.0 == path && last.1 != inode);
     bug!(snapshots_go_to_an_empty_mount_point => return Ok(()));
-    if !is_replaced || folder.join(app.as_str()).exists() {
+    if !is_replaced || has_snapshots(app, folder)? {
         return Ok(());
     }
     let message = format!(
@@ -46,10 +55,15 @@ pub(super) fn check(data: &Path, app: &Name, folder: &Path) -> Result<(), Failur
     Err(Failure::new(Code::Storage, message))
 }
 
-/// Records the folder, if this node has a directory for the application.
+/// Records the folder that has just got a snapshot, if this node has a directory for the application.
 pub(super) fn remember(data: &Path, app: &Name, folder: &Path) -> Result<(), Failure> {
     let file = file(data, app);
-    match write_json(&file, &identify(folder)?) {
+    let identity = identify(folder)?;
+    // The disk may have been unmounted since.
+    if !has_snapshots(app, folder)? {
+        return Ok(());
+    }
+    match write_json(&file, &identity) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(at(&file)(error)),
         _ => Ok(()),
     }
@@ -70,12 +84,15 @@ mod tests {
         fs::create_dir_all(data.join("apps/shop")).unwrap();
         fs::create_dir(&folder).unwrap();
         check(data, &app, &folder).unwrap();
+        fs::create_dir_all(folder.join("shop/backups/1")).unwrap();
         remember(data, &app, &folder).unwrap();
         check(data, &app, &folder).unwrap();
         fs::rename(&folder, data.join("disk")).unwrap();
-        fs::create_dir(&folder).unwrap();
+        // A snapshot that was in progress ends, and the next one begins.
+        fs::create_dir_all(folder.join("shop/backups")).unwrap();
+        remember(data, &app, &folder).unwrap();
         assert!(check(data, &app, &folder).unwrap_err().message.contains("mount its disk"));
-        fs::create_dir(folder.join("shop")).unwrap();
+        fs::create_dir(folder.join("shop/backups/1")).unwrap();
         check(data, &app, &folder).unwrap();
     }
 }

@@ -185,6 +185,10 @@ pub(super) async fn store(
     }
     let writer = Writer::create(&destination.location, destination.passphrase.clone(), false).await;
     let (mut saver, found) = (Saver::new(writer.map_err(failure)?), &mut checksums);
+    // From here on, the writer notices an unmount itself.
+    if scheduled {
+        in_folder(mounted::check).await?;
+    }
     let export = |replies| async move {
         *found = contents(hosted, view, name, &replies).await?;
         Ok(())
