@@ -12,7 +12,7 @@ use crate::disks::{FOUNDER, copy_tree, restore_cluster, wipe};
 use crate::plan::{CLUSTER, Drill, Fault, HOSTS, Host, SPARE, StoreAction};
 use crate::report::{require, say};
 use crate::world::{PATIENCE, World, address, eventually, insist};
-use crate::{apps, audit, damage, deploys, locks, mirror, ring, snapshots, stores};
+use crate::{apps, audit, damage, deploys, locks, mirror, recovery, ring, snapshots, stores};
 
 /// Time for a node's background work after a change.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -132,6 +132,10 @@ async fn restore_everything(world: &World, origin: Host, has_limits: bool) {
     world.backup.take();
     insist(async || {
         stores::perform(world, origin, StoreAction::Backup).await;
+        if world.backup.borrow().is_none() {
+            // `doctor` reports a lost blob only after a fetch has failed.
+            recovery::perform(world).await;
+        }
         world.backup.borrow().as_ref().map(drop).ok_or("a healthy node must make a backup".into())
     })
     .await;

@@ -158,9 +158,13 @@ async fn store_checks(
         Writability::Pending(why) => CheckDoc::warn("writes", why),
         Writability::Refused(_, why) => CheckDoc::fail("writes", why),
     });
-    if let Some(LongValuesDoc { nowhere, .. }) = report::long_values(&hosted.node) {
+    if let Some(LongValuesDoc { elsewhere, nowhere, .. }) = report::long_values(&hosted.node) {
         checks.push(match nowhere {
-            0 => CheckDoc::pass("long values", "every blob is stored on this node or on a peer"),
+            0 if elsewhere == 0 => CheckDoc::pass("long values", "every blob is on this node"),
+            0 => CheckDoc::pass(
+                "long values",
+                format!("{elsewhere} blobs are not on this node, and no fetch of them has failed"),
+            ),
             count => CheckDoc::fail("long values", missing_blobs(hosted, count).await?),
         });
     }
