@@ -158,6 +158,8 @@ pub async fn perform(world: &World, host: Host, action: AppAction) {
     };
     let has_effect = |shop: &Shop| match action {
         A::Stop | A::Remove => !runs_here(shop) || world.notes.borrow().has_lost_redundancy,
+        // An application that can run nowhere else stays.
+        A::Drain(_) if is_mistake => true,
         A::Drain(node) => {
             !shop.running.contains_key(&node) && (!was_running || !can_run() || runs_here(shop))
         }
