@@ -103,7 +103,7 @@ impl State {
         let known = self.status.unrepaired().find(|it| it.file == file)?;
         let remedy = match (outcome, known.state) {
             (Outcome::ApplicationRemoved, _) => {
-                "no longer needed, because its application was removed"
+                "no longer needed, because its application was removed or has left this node"
             }
             (Outcome::LossAccepted, _) => {
                 "in use again, without what it has lost: `--trust-disk` accepted that"

@@ -251,7 +251,7 @@ impl Runner {
             self.steps.offers.reconcile(view);
             self.steps.serving.reconcile(view, &self.node_context.node, &self.steps.provisions);
             self.steps.tokens.retain_users(|app| view.app(app).is_some());
-            self.node_context.damage.abandon(|app| view.app(app).is_some());
+            self.databases.abandon_leftovers(view);
             let reports = self.local.reports.borrow();
             let standbys = reports.iter().filter(|(_, it)| it.state == State::StandingBy);
             let standbys = standbys.filter_map(|(name, _)| Some(&view.app(name)?.definition));

@@ -149,7 +149,7 @@ impl Units {
         }
     }
 
-    /// Returns whether `file` was last found damaged in an application that has been removed.
+    /// Returns whether `file` was last found damaged in an application that no longer needs it.
     pub(super) fn is_abandoned(&self, file: &str) -> bool {
         let path = self.hosted.data.join(file);
         self.app_damage().iter().rfind(|it| it.file == path).is_some_and(|it| it.is_abandoned)

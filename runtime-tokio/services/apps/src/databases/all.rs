@@ -1,6 +1,7 @@
 //! The set of replicas that are open on this node.
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_core::replication::Registered;
@@ -99,6 +100,16 @@ impl Databases {
         };
         self.all.insert(app.clone(), specs.map(open).collect());
         self.published.send_modify(|all| drop(all.insert(app.clone(), self.of(app))));
+    }
+
+    /// Ends the repairs for removed applications, and those of replicas that will not be opened again.
+    pub(crate) fn abandon_leftovers(&self, view: &View) {
+        self.node_context.damage.abandon(|name, folder| {
+            let own = self.node_context.folder.join(name.as_str());
+            let is_replica = ["database", "past"].iter().any(|it| folder.starts_with(own.join(it)));
+            let is_open = self.all.contains_key(name);
+            view.app(name).is_some_and(|app| !is_replica || is_open || app.rests())
+        });
     }
 
     pub(crate) fn close(&mut self, app: &Name, stopped: bool) {

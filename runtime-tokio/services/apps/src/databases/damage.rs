@@ -27,7 +27,7 @@ pub struct Damage {
     pub what: String,
     /// Whether it has been repaired since.
     pub is_repaired: bool,
-    /// Whether the application was removed before that.
+    /// Whether the application was removed before that, or has left its replica on this node behind.
     pub is_abandoned: bool,
 }
 
@@ -40,11 +40,11 @@ impl DamageLog {
         self.0.borrow().iter().map(|(_, damage)| damage.clone()).collect()
     }
 
-    /// Ends the repairs of the applications that no longer exist.
-    pub(crate) fn abandon(&self, exists: impl Fn(&Name) -> bool) {
+    /// Ends the repairs in the directories that their applications no longer need.
+    pub(crate) fn abandon(&self, is_needed: impl Fn(&Name, &Path) -> bool) {
         self.0.send_modify(|all| {
-            for (_, damage) in all.iter_mut().filter(|(_, it)| !it.is_repaired) {
-                damage.is_abandoned |= !exists(&damage.app);
+            for (folder, damage) in all.iter_mut().filter(|(_, it)| !it.is_repaired) {
+                damage.is_abandoned |= !is_needed(&damage.app, folder);
             }
         });
     }
