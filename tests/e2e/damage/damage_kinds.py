@@ -67,7 +67,7 @@ KINDS = {
 OTHERS = [
     r"(.*/)?[^/]+\.(new|tmp|part|image-new)",
     r"(.*/)?log\.(creating|unsynced|rebuild|damaged|salvage/.+)",
-    REPLICA + "(restored|old-copy)",
+    REPLICA + "(restored|old-copy|last-path)",
     r"(.*/)?content/new-\d+",
     r"(reception|rollout)/(spare/)?log\.wal",
     f"({SECONDARY}|{MIRRORED})" + r"log\.image",

@@ -5,8 +5,14 @@ import shutil
 import sqlite3
 from contextlib import closing
 
-from promise_case import Case, paused, shell, status
+from promise_case import Case, paused, shell, status, words
 from quorate_harness import form_cluster, until
+
+
+def counter(events):
+    """Returns a program that commits a row at each start, and reports how many there are."""
+    count = "CREATE TABLE IF NOT EXISTS starts (id); INSERT INTO starts VALUES (0); SELECT count(*) FROM starts"
+    return "run = " + shell(f'sqlite3 "$QUORATE_DATABASE_MAIN" "{count}" >> {events}; exec sleep infinity')
 
 
 class Restores(Case):
@@ -81,15 +87,46 @@ class Restores(Case):
         first.run("app", "start", "shop")
         until("the status advises", lambda: b"node uncordon" in first.attempt("app", "status", "shop").stdout)
 
+    def test_an_older_file_at_a_new_path_is_not_used(self) -> None:
+        (node,) = self.cluster("a", "--apps")
+        files = node.data / "apps/shop/files"
+
+        def apply(path):
+            self.apply(node, counter(self.events), f'database.main = {{ path = "{path}", copies = 1 }}')
+
+        apply("old.db")
+        self.await_event("1")
+        node.run("app", "stop", "shop")
+        until("its replica has closed", (files / "../database/main/closed").exists)
+        shutil.copy(files / "old.db", files / "new.db")
+        apply("new.db")
+        node.run("app", "start", "shop")
+        self.await_event("2")
+
+        apply("old.db")
+        until("it waits", lambda: b"correct `path`" in node.attempt("app", "status", "shop").stdout)
+        apply("new.db")
+        self.assertEqual(self.await_event("3"), ["1", "2", "3"])
+
+        node.run("app", "stop", "shop")
+        node.run("app", "restore", "shop", "--from", shutil.copy(files / "old.db", self.directory), "--yes")
+        apply("old.db")
+        node.attempt("app", "start", "shop")
+        until("it waits again", lambda: b"`path`" in node.attempt("app", "status", "shop").stdout)
+        self.assertEqual(words(self.events), ["1", "2", "3"])
+
+        # Another application of that name may have any path.
+        node.run("app", "remove", "shop")
+        apply("old.db")
+        self.await_event("2", count=2)
+
 
 class OldCopies(Case):
     def start_counting(self):
-        """Starts two replicas, a third voter, and a program that commits the number of its starts."""
+        """Starts two replicas, a third voter, and the program."""
         a, b, c = self.node("a", "--apps"), self.node("b", "--apps"), self.node("c")
         form_cluster([a, b, c])
-        count = "CREATE TABLE IF NOT EXISTS starts (id); INSERT INTO starts VALUES (0); SELECT count(*) FROM starts"
-        script = f'sqlite3 "$QUORATE_DATABASE_MAIN" "{count}" >> {self.events}; exec sleep infinity'
-        self.apply(a, "run = " + shell(script), 'database.main.path = "main.db"')
+        self.apply(a, counter(self.events), 'database.main.path = "main.db"')
         self.await_event("1")
         return a, b, c
 

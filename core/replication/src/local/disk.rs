@@ -174,6 +174,8 @@ pub enum Probe {
     Sentinel,
     /// See [`Disk::was_written_after_close`].
     WriteAfterClose,
+    /// Whether the database had another path when it was last restored or given to a program.
+    OtherPath,
 }
 
 impl From<StateFile> for Probe {
@@ -193,6 +195,7 @@ impl Probe {
             Probe::Wal => disk.has_wal(),
             Probe::Sentinel => disk.has_sentinel(),
             Probe::WriteAfterClose => disk.was_written_after_close(),
+            Probe::OtherPath => false,
         }
     }
 }

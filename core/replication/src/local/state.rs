@@ -116,9 +116,13 @@ pub fn discard_if_outdated(
     discard_damaged_log(disk).map(|()| true)
 }
 
-/// Returns whether a lost replica still has the very file that its program had. Nobody has put
-/// that there, so it is damaged, and is not used even if there is no other.
+/// Returns whether a lost replica's file must not be used even if there is no other, because nobody has
+/// put it in place of the program's. Either it is that very file, and damaged, or `path` has changed.
 fn is_damaged(disk: &impl Disk) -> Result<bool, String> {
+    if has(disk, Probe::OtherPath)? {
+        // A restored file has no history. One that has, and is not lent, has passed `clear_damage`.
+        return Ok(!has(disk, StateFile::BeforeLoss)? || has(disk, StateFile::Lent)?);
+    }
     let Some(State::Lent(lent)) = disk.read(StateFile::Lent)? else { return Ok(false) };
     Ok(has(disk, StateFile::BeforeLoss)?
         && disk.read(StateFile::Offline)? != Some(State::Offline(OfflineChange::Replaced))

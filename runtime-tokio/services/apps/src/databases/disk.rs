@@ -18,7 +18,7 @@ use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::FILE_NAME;
 
 use super::damage::{DamageReporter, is_damage};
-use super::{error_text, mark, ownership, quarantine, staged};
+use super::{error_text, last_path, mark, ownership, quarantine, staged};
 
 /// Maximum size of a change that is sent in a message, in bytes. For a larger one, replicas compare
 /// pages instead.
@@ -206,6 +206,7 @@ impl DatabaseDisk {
                 fs::lookup(self.beside("-wal"))?.is_none()
                     && modified(&self.path)? > modified(directory)?
             }
+            Probe::OtherPath => last_path::differs(&self.folder, &self.path)?,
             other => return Err(io::Error::other(format!("{other:?} is not supported"))),
         })
     }
@@ -247,6 +248,9 @@ impl Disk for DatabaseDisk {
     }
 
     fn write(&mut self, state: State) -> Result<(), String> {
+        if state.file() == StateFile::Lent {
+            last_path::record(&self.folder, &self.path).map_err(error_text)?;
+        }
         mark::write(&self.folder, &state).map_err(error_text)?;
         self.remember(state.file(), Some(state));
         Ok(())

@@ -10,6 +10,7 @@
 //! before-loss          the history that a lost replica had, in case its file comes back
 //! recovered            that history after the file has come back; the log continues it
 //! lent, closed         fingerprints of the file as given to a program and as closed
+//! last-path            where the file was when it was last restored or given to a program (see `last_path`)
 //! offline              how the file was changed while the replica was closed
 //! unlogged             checksums before and after the commits that a crash kept out of the log
 //! ownership, created   owner and mode on the primary, and directories created here (see `ownership`)
@@ -42,6 +43,7 @@ pub(super) const STATE_FILES: [StateFile; 10] = [
 ];
 
 pub(super) const OWNERSHIP: &str = "ownership";
+pub(super) const LAST_PATH: &str = "last-path";
 pub(super) const CREATED: &str = "created";
 
 /// The warning for commits that bypassed the commit gate.
@@ -195,11 +197,11 @@ fn parse_mark(text: &str) -> Option<AppliedMark> {
     Some(AppliedMark { applied: next()?, page_size: next()? as u32, checksum: next()? })
 }
 
-/// Removes all files other than `keep` and those about ownership, and completes a reset.
+/// Removes all files other than `keep` and those about ownership and the path, and completes a reset.
 pub(super) fn discard_log(folder: &Path, keep: &[StateFile]) -> io::Result<()> {
     for file in fs::read_dir(folder)? {
         let file = file?;
-        let mut kept = keep.iter().copied().map(name).chain([OWNERSHIP, CREATED]);
+        let mut kept = keep.iter().copied().map(name).chain([OWNERSHIP, CREATED, LAST_PATH]);
         if kept.all(|name| file.file_name() != name) {
             remove(&file.path())?;
         }

@@ -14,7 +14,7 @@
 //! - `create`: a new, empty database.
 //! - `pages`: comparing pages with another node; `staged`: what an unfinished transfer has received.
 //! - `scrub`, `log_check`: finding damage; `damage`: what was found; `probe`: finding a hung disk.
-//! - `old_copy`: replicas in a data directory that was copied or restored.
+//! - `old_copy`: replicas in a data directory that was copied or restored; `last_path`: changes of `path`.
 //! - `quarantine`: quarantined databases, which diverged from the other replicas.
 //! - `ownership`: the owner and mode of the files.
 //! - `history`: point-in-time history; `restore` restores one of its states.
@@ -35,6 +35,7 @@ mod file;
 pub(crate) mod history;
 mod host;
 mod job;
+mod last_path;
 pub(crate) mod log_check;
 mod mark;
 mod old_copy;

@@ -32,8 +32,8 @@ use super::damage::DamageReporter;
 use super::job::Job;
 use super::pending_restore::{PreparedRestore, ReplaceError, Replacement, Staged, remove};
 use super::{
-    Database, DatabaseSpec, blocking, error_text, history, ownership, quarantine, restored,
-    run_job, serve,
+    Database, DatabaseSpec, blocking, error_text, history, last_path, ownership, quarantine,
+    restored, run_job, serve,
 };
 use crate::registry::Registry;
 
@@ -356,5 +356,6 @@ fn install(
         }
         Source::Time(_) => {}
     }
-    local::install(&mut spec.disk(), &prepared.to_owned(), token).map_err(std::io::Error::other)
+    local::install(&mut spec.disk(), &prepared.to_owned(), token).map_err(std::io::Error::other)?;
+    last_path::record(&spec.folder, path)
 }

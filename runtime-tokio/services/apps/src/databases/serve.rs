@@ -34,7 +34,8 @@ use super::job::Job;
 use super::probe::has_less_space;
 use super::scrub::verify_stopped;
 use super::{
-    DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, log_check, old_copy, restored,
+    DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, last_path, log_check, old_copy,
+    restored,
 };
 use crate::RETRY;
 use crate::presence::EphemeralKeys;
@@ -210,6 +211,7 @@ impl ReplicaTask {
             damage.found(&folder.join(FILE_NAME), what);
         }
         old_copy::resolve(&self.node_context, &self.spec, found.is_some()).await?;
+        last_path::forget_if_left_over(&self.node_context, &self.spec).await?;
         let config = Config { copies: *copies, ..Config::default() };
         let is_in_data_directory = path.starts_with(&self.node_context.folder);
         blocking(move || {
