@@ -4,12 +4,13 @@ import re
 import shutil
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 
 from promise_case import Case, paused, shell, status, words
-from quorate_harness import form_cluster, until
+from quorate_harness import Node, form_cluster, until
 
 
-def counter(events):
+def counter(events: Path) -> str:
     """Returns a program that commits a row at each start, and reports how many there are."""
     count = "CREATE TABLE IF NOT EXISTS starts (id); INSERT INTO starts VALUES (0); SELECT count(*) FROM starts"
     return "run = " + shell(f'sqlite3 "$QUORATE_DATABASE_MAIN" "{count}" >> {events}; exec sleep infinity')
@@ -91,7 +92,7 @@ class Restores(Case):
         (node,) = self.cluster("a", "--apps")
         files = node.data / "apps/shop/files"
 
-        def apply(path):
+        def apply(path: str) -> None:
             self.apply(node, counter(self.events), f'database.main = {{ path = "{path}", copies = 1 }}')
 
         apply("old.db")
@@ -122,7 +123,7 @@ class Restores(Case):
 
 
 class OldCopies(Case):
-    def start_counting(self):
+    def start_counting(self) -> tuple[Node, Node, Node]:
         """Starts two replicas, a third voter, and the program."""
         a, b, c = self.node("a", "--apps"), self.node("b", "--apps"), self.node("c")
         form_cluster([a, b, c])
@@ -130,17 +131,18 @@ class OldCopies(Case):
         self.await_event("1")
         return a, b, c
 
-    def copy(self, node):
+    def copy(self, node: Node) -> Path:
         with paused(node):
             copy = node.data.with_suffix(".copy")
-            return shutil.copytree(node.data, copy, symlinks=True, ignore=shutil.ignore_patterns("*.sock"))
+            shutil.copytree(node.data, copy, symlinks=True, ignore=shutil.ignore_patterns("*.sock"))
+        return copy
 
-    def put_back(self, node, copy):
+    def put_back(self, node: Node, copy: Path) -> None:
         node.kill()
         shutil.rmtree(node.data)
         copy.rename(node.data)
 
-    def add_again(self, node, member):
+    def add_again(self, node: Node, member: Node) -> None:
         until("it has heard the leader", lambda: re.search(b"[^,] have a member remove", node.attempt("doctor").stdout))
         member.retry("cluster", "remove", node.id)
         member.retry("cluster", "add", node.id)
