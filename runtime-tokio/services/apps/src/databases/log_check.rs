@@ -1,4 +1,4 @@
-//! Verifies a replica's log before it is replayed.
+//! Opens and verifies a replica's log before it is replayed.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -9,8 +9,12 @@ use quorate_core::replication::{Config, Record, Replication};
 use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::{Storage, StorageError};
 use quorate_runtime_tokio::net::frame::decode;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
 use super::damage::is_damage;
+use super::error_text;
+use crate::RETRY;
 
 pub(super) const MISSING: &str = "it is missing or empty";
 
@@ -23,6 +27,21 @@ pub(super) fn is_missing(disk: &impl Disk) -> Result<bool, String> {
 /// Returns whether a replica has no log, and is not about to discard it.
 pub(super) fn is_absent(disk: &impl Disk) -> Result<bool, String> {
     Ok(!disk.probe(Probe::Log)? && !disk.probe(StateFile::Reset.into())?)
+}
+
+/// Opens a replica's log, once its previous host has stopped.
+pub(super) async fn open_log<T: Send + 'static>(
+    folder: &Path,
+    open: fn(&Path) -> Result<T, StorageError>,
+) -> Result<T, String> {
+    loop {
+        let folder = folder.to_owned();
+        // A disk that hangs must not block the runtime's threads.
+        match spawn_blocking(move || open(&folder)).await {
+            Ok(Err(StorageError::Locked { .. })) => sleep(RETRY).await,
+            opened => return opened.map_err(error_text)?.map_err(error_text),
+        }
+    }
 }
 
 /// Returns the highest fencing token in the intact log in `folder`.

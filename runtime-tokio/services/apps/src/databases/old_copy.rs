@@ -9,7 +9,6 @@ use quorate_runtime_tokio::node::cluster::Read;
 use quorate_runtime_tokio::node::data_dir::OLD_REPLICA_FILE;
 use tracing::warn;
 
-use super::serve::open_log;
 use super::{DatabaseSpec, NodeContext, blocking, error_text, log_check, mark};
 
 /// Arranges for a marked replica to be rebuilt, unless it is known to be current. Discarding its log
@@ -35,7 +34,7 @@ pub(super) async fn resolve(
     });
     let promised = match has_damaged_log {
         true => 0,
-        false => open_log(&spec.folder, log_check::promised).await?,
+        false => log_check::open_log(&spec.folder, log_check::promised).await?,
     };
     let me = node.id();
     let mut disk = spec.disk();

@@ -17,12 +17,11 @@ use quorate_core::replication::local::{
 use quorate_core::replication::{Config, Registered};
 use quorate_platform::fs::{self, File, TryLockError};
 use quorate_platform::sys::{channel, spawn_thread};
-use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage, StorageError};
+use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage};
 use quorate_runtime_tokio::host::{Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
 use quorate_runtime_tokio::task;
 use tokio::sync::{oneshot, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
@@ -31,13 +30,13 @@ use super::background::BackgroundTasks;
 use super::file::{FileReport, FileThread};
 use super::host::{ReplicaCodec, ReplicaEdge};
 use super::job::Job;
+use super::log_check::open_log;
 use super::probe::has_less_space;
 use super::scrub::verify_stopped;
 use super::{
     DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, last_path, log_check, old_copy,
     restored,
 };
-use crate::RETRY;
 use crate::presence::EphemeralKeys;
 
 /// Delay before a failed replica is reopened.
@@ -76,21 +75,6 @@ pub(super) async fn lock(folder: &Path) -> io::Result<File> {
             Ok(()) => return Ok(lock),
             Err(TryLockError::WouldBlock) => sleep(LOCK_POLL).await,
             Err(TryLockError::Error(error)) => return Err(error),
-        }
-    }
-}
-
-/// Opens a replica's log, once its previous host has stopped.
-pub(super) async fn open_log<T: Send + 'static>(
-    folder: &Path,
-    open: fn(&Path) -> Result<T, StorageError>,
-) -> Result<T, String> {
-    loop {
-        let folder = folder.to_owned();
-        // A disk that hangs must not block the runtime's threads.
-        match spawn_blocking(move || open(&folder)).await {
-            Ok(Err(StorageError::Locked { .. })) => sleep(RETRY).await,
-            opened => return opened.map_err(error_text)?.map_err(error_text),
         }
     }
 }
