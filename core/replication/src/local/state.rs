@@ -88,7 +88,7 @@ pub fn discard_damaged_log(disk: &mut impl Disk) -> Result<(), String> {
     reset(disk, promised, Reset::Lost(None))
 }
 
-/// Marks a replica in a copied data directory as lost if it may lack commits that it has acknowledged,
+/// Marks a replica in a copied data directory as lost if it may be missing acknowledged commits,
 /// and returns whether it did. `promised` is the highest fencing token in its log, and `set` must be
 /// from a linearizable read. Must be called before [`load`].
 ///
@@ -116,11 +116,11 @@ pub fn discard_if_outdated(
     discard_damaged_log(disk).map(|()| true)
 }
 
-/// Returns whether a lost replica's file must not be used even if there is no other, because nobody has
-/// put it in place of the program's. Either it is that very file, and damaged, or `path` has changed.
+/// Returns whether a lost replica's file must not be used, even if there is no other replica. That is
+/// so if it is the file that the program had, and therefore damaged, or if `path` has changed.
 fn is_damaged(disk: &impl Disk) -> Result<bool, String> {
     if has(disk, Probe::OtherPath)? {
-        // A restored file has no history. One that has, and is not lent, has passed `clear_damage`.
+        // The exception is a file that `clear_damage` has accepted: it has a history, but no `Lent`.
         return Ok(!has(disk, StateFile::BeforeLoss)? || has(disk, StateFile::Lent)?);
     }
     let Some(State::Lent(lent)) = disk.read(StateFile::Lent)? else { return Ok(false) };

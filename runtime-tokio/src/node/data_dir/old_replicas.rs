@@ -1,6 +1,6 @@
 //! Marks the database replicas of a directory that may be an old copy.
 //!
-//! The registry may list such a replica as in sync although it lacks acknowledged commits. The
+//! The registry may list such a replica as in sync although acknowledged commits are missing. The
 //! application host checks a marked replica when it next opens it, and removes the marker.
 
 use std::fs;
