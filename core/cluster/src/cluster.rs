@@ -598,7 +598,7 @@ impl Machine for Cluster {
             self.peer_clusters.remove(peer);
         }
         if let Input::Message { from, message } = &input {
-            self.note_cluster_of(*from, message);
+            self.note_cluster_of(&mut step, *from, message);
         }
         match input {
             input if self.suspension.is_some() => self.handle_suspended(&mut step, input),

@@ -50,10 +50,15 @@ impl Cluster {
     }
 
     /// Records what a message reveals about its sender's cluster.
-    pub(super) fn note_cluster_of(&mut self, from: NodeId, message: &Message) {
+    pub(super) fn note_cluster_of(&mut self, step: &mut Step<'_>, from: NodeId, message: &Message) {
         match message.body {
             Body::Hello | Body::Call | Body::Log(_) if self.links.contains_key(&from) => {
-                self.peer_clusters.insert(from, message.cluster);
+                let cluster = Some(message.cluster);
+                let is_new = self.peer_clusters.insert(from, message.cluster) != cluster;
+                // The peer has dropped our Hello if that arrived before the end of its handshake.
+                if is_new && self.announces && self.id != cluster {
+                    self.send_hello(step, from);
+                }
             }
             Body::Stranger => drop(self.peer_clusters.remove(&from)),
             // Other replies may carry the recipient's cluster id.

@@ -176,8 +176,7 @@ fn a_newcomer_recovers_a_partial_log_once_its_leader_is_listed() {
 }
 
 /// Two survivors recover without hearing of each other.
-#[test]
-fn diverged_clusters_are_reported_until_one_dissolves() {
+fn diverged() -> Net {
     let mut net = Net::cluster(5);
     net.hosts.iter_mut().for_each(|host| host.cluster.announce_changes());
     (2..5).for_each(|n| net.crash(n));
@@ -185,12 +184,32 @@ fn diverged_clusters_are_reported_until_one_dissolves() {
     net.run_ms(4_000);
     assert!(recover(&mut net, 0, &[1, 2, 3, 4]).is_ok());
     assert!(recover(&mut net, 1, &[0, 2, 3, 4]).is_ok());
+    net
+}
+
+fn foreign(net: &Net, n: usize) -> Vec<(NodeId, bool)> {
+    let peers = net.hosts[n].cluster.foreign_peers();
+    peers.iter().map(|peer| (peer.node, peer.diverged)).collect()
+}
+
+#[test]
+fn both_ends_report_a_split_if_one_opens_the_link_first() {
+    let mut net = diverged();
+    net.run_ms(4_000);
+    // The other end drops what arrives before its handshake is complete.
+    net.step(0, Input::Link { peer: id(1), up: true });
+    net.run_ms(100);
+    net.cut.clear();
+    net.step(1, Input::Link { peer: id(0), up: true });
+    net.run_ms(100);
+    assert_eq!((foreign(&net, 0), foreign(&net, 1)), (vec![(id(1), true)], vec![(id(0), true)]));
+}
+
+#[test]
+fn diverged_clusters_are_reported_until_one_dissolves() {
+    let mut net = diverged();
     net.cut(0, 1, false);
     net.run_ms(100);
-    let foreign = |net: &Net, n: usize| -> Vec<(NodeId, bool)> {
-        let peers = net.hosts[n].cluster.foreign_peers();
-        peers.iter().map(|peer| (peer.node, peer.diverged)).collect()
-    };
     assert_eq!((foreign(&net, 0), foreign(&net, 1)), (vec![(id(1), true)], vec![(id(0), true)]));
     let _ = net.ask(1, 5_000, Request::Dissolve);
     net.run_ms(100);
