@@ -18,7 +18,7 @@ use quorate_replication::{InSync, Registered};
 use crate::io::{Io, Shared};
 use crate::message::{Event, Notice, ReplicaContext};
 use crate::probe::Probe;
-use crate::registry::Get;
+use crate::registry::{Get, in_sync, is_left_over};
 
 /// Interval between attempts to replace a leftover in-sync set, in milliseconds.
 const START_OVER_MS: u64 = 500;
@@ -29,12 +29,7 @@ const HEAD_START_MS: u64 = 5_000;
 /// Converts the registry's item for an in-sync set.
 pub(crate) fn registered(item: Option<&Item>) -> Registered {
     let synced = item.and_then(|item| serde_json::from_slice(&item.value).ok());
-    let in_sync = synced.map(|Synced { token, primary, members }| InSync {
-        token,
-        primary: primary.0,
-        members: members.into_iter().map(|id| id.0).collect(),
-    });
-    Registered { revision: item.map_or(0, |item| item.mod_revision), in_sync }
+    Registered { revision: item.map_or(0, |item| item.mod_revision), in_sync: synced.map(in_sync) }
 }
 
 /// Returns whether the replicas of application `name` belong on node `me`.
@@ -395,7 +390,7 @@ impl Replica {
             }
             StartOver::ReadingSet { get, app_created } => {
                 let Some(set) = get.poll(io.port) else { return };
-                let leftover = set.ok().flatten().filter(|set| set.mod_revision < app_created);
+                let leftover = set.ok().flatten().filter(|set| is_left_over(set, app_created));
                 let Registered { revision, in_sync } = registered(leftover.as_ref());
                 in_sync.map(|InSync { token, .. }| {
                     let me = Id(io.port.me());

@@ -14,11 +14,25 @@ use quorate_cluster::registry::{
     Command, Compare, Item, Op, Query, Refusal, Relation, Reply, Subject,
 };
 use quorate_machine::NodeId;
+use quorate_replication::InSync;
 
 use crate::io::Io;
 
 /// Maximum attempts to update a record when concurrent writes conflict.
 const MAX_ATTEMPTS: u32 = 5;
+
+/// Converts the record of an in-sync set to the form that the replication machine uses.
+#[must_use]
+pub fn in_sync(Synced { token, primary, members }: Synced) -> InSync {
+    InSync { token, primary: primary.0, members: members.into_iter().map(|id| id.0).collect() }
+}
+
+/// Returns whether the in-sync set `set` belongs to a removed application, whose name was used again
+/// at the revision `app_created`.
+#[must_use]
+pub fn is_left_over(set: &Item, app_created: u64) -> bool {
+    set.mod_revision < app_created
+}
 
 /// Returns the transaction that writes `app` if its revision is still `previous`. With `first`,
 /// this zone takes the application over from another: that node, which alone has the databases,

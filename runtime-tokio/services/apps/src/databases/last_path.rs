@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use quorate_core::apps::record::Key;
+use quorate_core::supervisor::registry::is_left_over;
 use quorate_runtime_tokio::node::cluster::Read;
 
 use super::{DatabaseSpec, NodeContext, blocking, error_text, mark};
@@ -43,7 +44,7 @@ pub(super) async fn forget_if_left_over(
     let app = Key::App(spec.app.clone()).text();
     let (_, app) = cluster.get(app, Read::Local).await.map_err(error_text)?;
     let (_, set) = cluster.get(spec.key(), Read::Local).await.map_err(error_text)?;
-    if app.is_none_or(|app| set.is_some_and(|set| set.mod_revision >= app.create_revision)) {
+    if app.is_none_or(|app| set.is_some_and(|set| !is_left_over(&set, app.create_revision))) {
         return Ok(());
     }
     let file = spec.folder.join(mark::LAST_PATH);

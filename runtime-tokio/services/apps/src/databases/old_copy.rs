@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::apps::record::Synced;
-use quorate_core::replication::{InSync, local};
+use quorate_core::replication::local;
+use quorate_core::supervisor::registry::in_sync;
 use quorate_platform::fs;
 use quorate_runtime_tokio::node::cluster::Read;
 use quorate_runtime_tokio::node::data_dir::OLD_REPLICA_FILE;
@@ -27,11 +27,7 @@ pub(super) async fn resolve(
     let read = node.cluster().get(spec.key(), Read::Linearizable).await;
     let (_, item) = read.map_err(|error| format!("it may be an old copy, and {error}"))?;
     let synced = item.map(|item| serde_json::from_slice(&item.value)).transpose();
-    let set = synced.map_err(error_text)?.map(|Synced { token, primary, members }| InSync {
-        token,
-        primary: primary.0,
-        members: members.into_iter().map(|id| id.0).collect(),
-    });
+    let set = synced.map_err(error_text)?.map(in_sync);
     let promised = match has_damaged_log {
         true => 0,
         false => log_check::open_log(&spec.folder, log_check::promised).await?,
