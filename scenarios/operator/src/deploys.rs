@@ -4,6 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, SystemTime};
 
+use quorate_core::replication::timeline::CHECK_INTERVAL_MS;
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -73,6 +74,10 @@ pub async fn hold(world: &World, host: Host, env: &Value, gate: &mut Gate) -> Re
             is_own,
             "version {schema} must start with its artifact: it has {script:?}"
         );
+    }
+    // In a slow start, the periodic restore point of the files may precede the database's.
+    if schema == BROKEN && world.features.uploads && host == 1 {
+        sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
     }
     gate.send("held".into()).await;
     loop {
