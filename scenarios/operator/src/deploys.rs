@@ -76,6 +76,7 @@ pub async fn hold(world: &World, host: Host, env: &Value, gate: &mut Gate) -> Re
         );
     }
     // In a slow start, the periodic restore point of the files may precede the database's.
+    // Only one host is slow, so that fast starts are tested too.
     if schema == BROKEN && world.features.uploads && host == 1 {
         sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
     }

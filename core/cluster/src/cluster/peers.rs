@@ -49,13 +49,14 @@ impl Cluster {
         self.peer_clusters.iter().filter(is_foreign).map(describe).collect()
     }
 
-    /// Records what a message reveals about its sender's cluster.
+    /// Records what a message reveals about its sender's cluster, and answers the first message
+    /// from another cluster.
     pub(super) fn note_cluster_of(&mut self, step: &mut Step<'_>, from: NodeId, message: &Message) {
         match message.body {
             Body::Hello | Body::Call | Body::Log(_) if self.links.contains_key(&from) => {
                 let cluster = Some(message.cluster);
                 let is_new = self.peer_clusters.insert(from, message.cluster) != cluster;
-                // The peer has dropped our Hello if that arrived before the end of its handshake.
+                // The peer may have dropped the first Hello, which can overtake the handshake.
                 if is_new && self.announces && self.id != cluster {
                     self.send_hello(step, from);
                 }
