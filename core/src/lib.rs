@@ -18,6 +18,8 @@ pub use quorate_mirror as mirror;
 pub use quorate_node as node;
 pub use quorate_quorum as quorum;
 pub use quorate_replication as replication;
+#[doc(hidden)]
+pub use quorate_repository as repository;
 pub use quorate_store::{
     bookmark, checkpoint, dag, entry, frontier, hash, hlc, identity, image, invitation, keys,
     membership, orphans, reference, seal, sigchain, store, tree, value, watch,

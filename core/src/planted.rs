@@ -16,6 +16,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
         quorate_content::planted::ALL,
         quorate_supervisor::planted::ALL,
         quorate_etcd_backend::planted::ALL,
+        quorate_repository::planted::ALL,
     ];
     packages.into_iter().flatten()
 }
