@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 /// Source directories included in the fingerprint.
-const SOURCES: [&str; 16] = [
+const SOURCES: [&str; 17] = [
     "core/machine/src",
     "core/store/src",
     "core/mesh/src",
@@ -18,6 +18,7 @@ const SOURCES: [&str; 16] = [
     "core/replication/src",
     "core/supervisor/src",
     "core/etcd/src",
+    "core/repository/src",
     "core/src",
     "sim/src",
     "scenarios/src",

@@ -6,12 +6,12 @@ use quorate_sim::Origin;
 
 use crate::scenario::Named;
 use crate::{
-    blobs, bootstrap, consensus_faults, coordination, fleet, key_rotation, lans, large_mesh,
-    meshes, mirrors, overload, peer_protocols, registry, secondary, stores, streams,
+    backups, blobs, bootstrap, consensus_faults, coordination, fleet, key_rotation, lans,
+    large_mesh, meshes, mirrors, overload, peer_protocols, registry, secondary, stores, streams,
 };
 
 /// The scenario tables. Each is defined in its system's own file.
-static SYSTEMS: [&[Named]; 29] = [
+static SYSTEMS: [&[Named]; 30] = [
     &meshes::SCENARIOS,
     &consensus_faults::SCENARIOS,
     &overload::SCENARIOS,
@@ -41,6 +41,7 @@ static SYSTEMS: [&[Named]; 29] = [
     &bootstrap::SCENARIOS,
     &secondary::SCENARIOS,
     &key_rotation::SCENARIOS,
+    &backups::SCENARIOS,
 ];
 
 /// The scenarios that also run as `NAME+limits`. The others time their steps or fill a limit
@@ -51,7 +52,8 @@ const SMALL_LIMITS: &str = "swarm prune prune_sealed long_absence equivocation m
     cluster_files_recovery cluster_damage fleet mirrors mirror_notices mirror_deletions crowd providers content \
     content_reads streams_thin apps ring ring_data services databases database_operators \
     directory_captures ranges_alone node_cluster node_zones node_witness node_federation \
-    node_stores node_storage node_updates zone_switchover events etcd_backend collections";
+    node_stores node_storage node_updates zone_switchover events etcd_backend collections \
+    backup_pauses";
 
 /// Returns all scenarios.
 pub fn catalogue() -> impl Iterator<Item = &'static Named> {

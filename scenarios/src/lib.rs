@@ -19,6 +19,7 @@
 #![warn(clippy::print_stdout, clippy::print_stderr, clippy::missing_assert_message)]
 
 mod actor;
+mod backups;
 mod blobs;
 mod bootstrap;
 mod catalogue;

@@ -43,6 +43,7 @@ fn main_system(bug: &Bug) -> &'static str {
         "capture" => "log",
         "content" => "content",
         "lan" => "lan",
+        "repository" => "repository",
         "bootstrap" => "bootstrap",
         "overlay" | "providers" => "crowd",
         "streams" => "streams",
