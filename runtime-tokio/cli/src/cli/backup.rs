@@ -19,7 +19,7 @@ use quorate_backup::{Error, Location, Passphrase, Repository, Retention, Writer}
 use quorate_runtime_tokio::rollout::settings::parse_duration;
 
 use super::input;
-use super::output::{Output, Show};
+use super::output::{Output, Show, note};
 use super::signals::{listen_unless_ignored, next};
 use super::text::size;
 use progress::Progress;
@@ -38,7 +38,7 @@ const MAX_PASSPHRASE_FILE_BYTES: u64 = 8 << 10;
 const LOCATIONS: &str = "\
 LOCATION is a file (one backup), a folder (many, incremental), or s3://BUCKET/PREFIX (like a \
 folder). A new path is a file if its name has an extension. S3 is configured by AWS_ACCESS_KEY_ID, \
-AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.";
+AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL, or by AWS_PROFILE.";
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum BackupCommand {
@@ -221,7 +221,8 @@ async fn create(
     act_as_scheduler(data, location, &mut session).await?;
     let mut export =
         if passphrase.is_some() { BackupAsk::ExportWithSecrets } else { BackupAsk::Export };
-    let mut saver = Saver::new(Writer::create(location, passphrase, full).await.map_err(failure)?);
+    let writer = Writer::create_notifying(location, passphrase, full, note).await;
+    let mut saver = Saver::new(writer.map_err(failure)?);
     let mut progress = Progress::new(output.is_json());
     session.ask(Request::Backup { ask: export.clone() }).await?;
     loop {
@@ -363,6 +364,9 @@ impl Show for BackupAnswer {
         )?;
         if !deleted.is_empty() {
             writeln!(output, "deleted   {}", deleted.join(", "))?;
+        }
+        if !backup.left_out.is_empty() {
+            writeln!(output, "left out  {}", backup.left_out.join("; "))?;
         }
         backup.notes.iter().try_for_each(|note| writeln!(output, "note      {note}"))?;
         backup.missing.iter().try_for_each(|what| writeln!(output, "MISSING   {what}"))

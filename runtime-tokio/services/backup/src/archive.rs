@@ -10,16 +10,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use quorate_repository::sequence;
 
 use crate::error::Error;
 use crate::folder::{create_directories, sync_directory};
 use crate::layout::{BACKUPS, Object};
-use crate::manifest::sequence;
+use crate::nonce;
 
 const MAGIC: &[u8] = b"quorate backup 1\n";
 
@@ -37,6 +38,11 @@ impl ArchiveReader {
             ErrorKind::NotFound => Error::NotFound(format!("{} does not exist", path.display())),
             _ => Error::at(&path)(error),
         })?;
+        ArchiveReader::new(file, path)
+    }
+
+    /// `path` is only for messages.
+    pub(crate) fn new(file: File, path: PathBuf) -> Result<ArchiveReader, Error> {
         if !has_magic(&file).map_err(Error::at(&path))? {
             return Err(Error::Refused(format!(
                 "{} is not a Quorate backup, or its start is damaged. If it was compressed, unpack it first",
@@ -189,18 +195,42 @@ impl PartialFile {
             true => with_suffix(&self.target, ".incomplete"),
             false => self.target.clone(),
         };
+        self.file.sync_all().map_err(Error::at(&target))?;
+        // Without file locks, another backup can take the name over at any moment. Under a name of
+        // our own, the file that is examined is also the one that is published.
         let partial = self.partial.clone().expect("the file is published only once");
-        let renamed = self.file.sync_all().and_then(|()| fs::rename(partial, &target));
-        renamed.map_err(Error::at(&target))?;
+        let own = with_suffix(&self.target, &format!(".{}", nonce()));
+        let taken_over = || {
+            let target = target.display();
+            Error::Refused(format!(
+                "another backup to {target} has begun meanwhile: run one at a time"
+            ))
+        };
+        if !self.is_at(&partial) {
+            return Err(taken_over());
+        }
+        fs::rename(&partial, &own).map_err(Error::at(&target))?;
+        if !self.is_at(&own) {
+            fs::remove_file(&own).map_err(Error::at(&own))?;
+            return Err(taken_over());
+        }
+        self.partial = Some(own.clone());
+        fs::rename(own, &target).map_err(Error::at(&target))?;
         self.partial = None;
         sync_directory(target.parent().unwrap_or(Path::new("/"))).map_err(Error::at(&target))?;
         Ok(target)
+    }
+
+    fn is_at(&self, path: &Path) -> bool {
+        let identity = |it: fs::Metadata| (it.dev(), it.ino());
+        let own = self.file.metadata().map(identity);
+        own.is_ok_and(|own| path.metadata().is_ok_and(|it| identity(it) == own))
     }
 }
 
 impl Drop for PartialFile {
     fn drop(&mut self) {
-        if let Some(partial) = &self.partial {
+        if let Some(partial) = self.partial.as_ref().filter(|it| self.is_at(it)) {
             // If this fails, the next backup to the same name removes the file.
             let _ = fs::remove_file(partial);
         }

@@ -76,6 +76,15 @@ impl Backend {
         }
     }
 
+    /// Returns the number of attempts to delete an object that may still take effect.
+    pub(crate) fn unanswered_deletions(&self) -> u64 {
+        match self {
+            #[cfg(feature = "s3")]
+            Backend::Bucket(bucket) => bucket.unanswered_deletions(),
+            _ => 0,
+        }
+    }
+
     pub(crate) async fn list(&self, directory: &'static str) -> Result<Vec<Object>, Error> {
         match self.clone() {
             Backend::Folder(folder) => blocking(move || folder.list(directory)).await,

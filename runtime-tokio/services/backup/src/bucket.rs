@@ -1,19 +1,22 @@
-//! A repository in an S3-compatible object store, configured by the standard `AWS_` environment variables.
+//! A repository in an S3-compatible object store, configured by the standard `AWS_` environment variables and files.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
+use object_store::aws::{AmazonS3, AmazonS3ConfigKey as Key, Checksum};
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 
 mod http;
+mod profile;
+mod settings;
 
 use crate::error::Error;
 use crate::layout::Object;
+use settings::{configure, without_credentials};
 
 /// Maximum number of retries of a failed request, and the total time allowed for them.
 const RETRIES: (usize, Duration) = (8, Duration::from_secs(60));
@@ -26,7 +29,7 @@ pub struct Bucket {
     client: Arc<AmazonS3>,
     /// A bucket with Object Lock needs a checksum with each upload, and some servers refuse one.
     checksummed: Arc<AmazonS3>,
-    needs_checksum: Arc<AtomicBool>,
+    observed: Arc<http::Observed>,
     url: String,
     prefix: Path,
 }
@@ -43,56 +46,6 @@ fn without_xml(text: &str) -> String {
         (Some(start), Some(code), None) => format!("{}{code}", &text[..start]),
         _ => text.to_owned(),
     }
-}
-
-/// Removes the user and the password from a URL. Requests are signed instead, and errors quote it.
-fn without_credentials(url: &str) -> String {
-    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + 3));
-    format!("{scheme}{}", rest.rsplit('@').next().unwrap_or(rest))
-}
-
-/// Reads the `AWS_` variables. Secrets from files often end with a line break, and the library panics
-/// on a value that cannot be in a header.
-fn from_env() -> Result<AmazonS3Builder, String> {
-    let mut builder = AmazonS3Builder::new();
-    for (name, value) in std::env::vars_os() {
-        let name = name.to_string_lossy();
-        let key =
-            name.to_ascii_lowercase().parse::<Key>().ok().filter(|_| name.starts_with("AWS_"));
-        let value = value.to_string_lossy();
-        let value = value.trim_start_matches('\u{feff}').trim();
-        let Some(key) = key.filter(|_| !value.is_empty()) else { continue };
-        if value.contains(char::is_control) && !name.contains("CERTIFICATE") {
-            return Err(format!("{name} contains a line break or another control character"));
-        }
-        check_part_of_url(key, value).map_err(|what| format!("{name} is not {what}"))?;
-        builder = builder.with_config(key, value);
-    }
-    if builder.get_config_value(&Key::ContainerCredentialsFullUri).is_some() {
-        // The library insists on a file. `http` adds the real token.
-        builder = builder.with_config(Key::ContainerAuthorizationTokenFile, "/dev/null");
-    }
-    Ok(builder)
-}
-
-/// The library also panics on a request whose URL is invalid. Returns what the value should be.
-fn check_part_of_url(key: Key, value: &str) -> Result<(), &'static str> {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
-    let (url, what) = match key {
-        Key::Region | Key::DefaultRegion if !value.chars().all(is_plain) => {
-            return Err("the name of a region");
-        }
-        Key::ContainerCredentialsRelativeUri => (format!("http://host{value}"), "a path"),
-        Key::Endpoint | Key::S3Endpoint if value.contains("://") => {
-            (without_credentials(value), "a URL")
-        }
-        Key::StsEndpoint | Key::MetadataEndpoint | Key::ContainerCredentialsFullUri => {
-            (value.to_owned(), "a URL")
-        }
-        _ => return Ok(()),
-    };
-    let is_valid = url.chars().all(|it| is_plain(it) || ":/[]%~?=&+,;".contains(it));
-    if is_valid && reqwest::Url::parse(&url).is_ok() { Ok(()) } else { Err(what) }
 }
 
 impl Bucket {
@@ -113,30 +66,14 @@ impl Bucket {
             retry_timeout: patience,
             ..RetryConfig::default()
         };
-        let needs_checksum = Arc::<AtomicBool>::default();
+        let observed = Arc::<http::Observed>::default();
+        let (builder, authorities) = configure().map_err(|why| usage(&why))?;
         // Not every S3-compatible server implements bulk deletion.
-        let mut builder = from_env()
-            .map_err(|why| usage(&why))?
+        let mut builder = builder
             .with_bucket_name(bucket)
             .with_retry(retry)
-            .with_http_connector(http::Connector(Arc::clone(&needs_checksum)))
+            .with_http_connector(http::Connector { observed: Arc::clone(&observed), authorities })
             .with_config(Key::DisableBulkDelete, "true");
-        let is_set = |key| builder.get_config_value(&key).is_some_and(|value| !value.is_empty());
-        // The library falls back to the EC2 metadata service, which hangs for minutes on other machines.
-        let instance_role =
-            std::env::var("AWS_EC2_METADATA_DISABLED").is_ok_and(|is| is == "false");
-        let sources =
-            [Key::AccessKeyId, Key::WebIdentityTokenFile, Key::ContainerCredentialsRelativeUri];
-        let pod_identity = is_set(Key::ContainerCredentialsFullUri);
-        let half_web_identity = is_set(Key::WebIdentityTokenFile) && !is_set(Key::RoleArn);
-        let has_source =
-            sources.into_iter().any(is_set) && (is_set(Key::AccessKeyId) || !half_web_identity);
-        if !has_source && !pod_identity && !instance_role {
-            return Err(usage(
-                &"no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
-                  AWS_EC2_METADATA_DISABLED=false for an EC2 instance role",
-            ));
-        }
         for key in [Key::S3Endpoint, Key::Endpoint] {
             let Some(endpoint) = builder.get_config_value(&key) else { continue };
             let endpoint = without_credentials(&endpoint);
@@ -154,7 +91,11 @@ impl Bucket {
         let checksummed = Arc::new(checksummed.map_err(|error| usage(&error))?);
         let client = Arc::new(builder.build().map_err(|error| usage(&error))?);
         let prefix = Path::parse(prefix).map_err(|error| usage(&error))?;
-        Ok(Bucket { client, checksummed, needs_checksum, url, prefix })
+        Ok(Bucket { client, checksummed, observed, url, prefix })
+    }
+
+    pub(crate) fn unanswered_deletions(&self) -> u64 {
+        self.observed.unanswered_deletions.load(Ordering::Relaxed)
     }
 
     fn path(&self, name: &str) -> Path {
@@ -200,9 +141,9 @@ impl Bucket {
     pub async fn put(&self, name: &str, object: Vec<u8>) -> Result<(), Error> {
         let path = self.path(name);
         let payload = PutPayload::from(object);
-        if !self.needs_checksum.load(Ordering::Relaxed) {
+        if !self.observed.needs_checksum.load(Ordering::Relaxed) {
             match self.client.put(&path, payload.clone()).await {
-                Err(_) if self.needs_checksum.load(Ordering::Relaxed) => {}
+                Err(_) if self.observed.needs_checksum.load(Ordering::Relaxed) => {}
                 put => return put.map(drop).map_err(|error| self.failed(&error)),
             }
         }
@@ -250,22 +191,6 @@ impl Bucket {
 
 #[cfg(test)]
 mod tests {
-    #[test]
-    fn a_value_that_cannot_be_in_a_url_is_refused() {
-        use super::{Key, check_part_of_url as check};
-        for url in ["http://h:9000 # minio", "http://h:9000\"", "http://h:99999", "http://"] {
-            assert!(check(Key::Endpoint, url).is_err(), "{url}");
-        }
-        assert!(check(Key::Region, "eu west").is_err());
-        assert_eq!(check(Key::Endpoint, "https://me:p#w@[::1]:9000/s3"), Ok(()));
-    }
-
-    #[test]
-    fn an_endpoint_loses_its_password() {
-        assert_eq!(super::without_credentials("https://me:a@b/c@s3.example"), "https://s3.example");
-        assert_eq!(super::without_credentials("me:secret@host:9000"), "host:9000");
-    }
-
     #[test]
     fn an_error_document_is_reduced_to_its_code_and_message() {
         let xml = "403: <?xml?>\n<Error><Code>Denied</Code><Message>No</Message><Id>7</Id></Error>";

@@ -31,6 +31,8 @@ const VERSION: u8 = 1;
 const ENCRYPTED: u8 = 1;
 const COMPRESSED: u8 = 2;
 const CHECKSUM_BYTES: usize = 16;
+/// What encryption adds: the salt, the nonce and the tag.
+const SEALING_BYTES: usize = 16 + 24 + 16;
 /// Argon2id's memory in KiB and its passes: the second recommendation of RFC 9106, with one lane.
 const ARGON2: (u32, u32) = (64 << 10, 3);
 
@@ -133,6 +135,12 @@ impl Codec {
             None => blake3::hash(plain),
         };
         hash.to_hex().to_string()
+    }
+
+    /// Returns the length of an object that holds one byte.
+    pub(crate) fn single_byte_length(&self) -> u64 {
+        let sealing = if self.passphrase.is_some() { SEALING_BYTES } else { 0 };
+        (MAGIC.len() + 2 + sealing + 1 + CHECKSUM_BYTES) as u64
     }
 
     pub(crate) fn encode(&self, name: &str, salt: Option<&Salt>, plain: &[u8]) -> Vec<u8> {

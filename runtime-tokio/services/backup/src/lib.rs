@@ -8,10 +8,12 @@
 //! backups/ID       a manifest: the parts of one backup, and their chunks
 //! increments/ID.N  the Nth change to the databases of backup ID
 //! locks/KIND-NONCE a backup or a garbage collection that is in progress
+//! locks/condemned-… chunks that a garbage collection may be deleting
 //! ```
 //!
 //! **The manifest is written last**, once all its chunks are durable. An interrupted backup therefore does not exist, and
 //! has changed no earlier one. A single-file backup holds the same objects in sequence and is renamed into place.
+//! `quorate_repository` decides when a backup is whole, and when a chunk may be deleted.
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
@@ -28,6 +30,7 @@ mod bucket;
 mod envelope;
 mod error;
 mod folder;
+mod host;
 mod increments;
 mod layout;
 mod location;

@@ -1,41 +1,33 @@
-//! Repository locks, which keep garbage collection from deleting chunks that a running backup
-//! relies on.
-//!
-//! Each side writes its lock and then lists the others, so at least one sees the other. A collector
-//! that sees any lock gives up; a backup that sees a collector waits. Holders refresh their locks
-//! by rewriting them. Ages are measured only by the storage's clock, so the lock of a killed
-//! process expires regardless of the machines' clocks.
+//! Repository locks, which announce a running backup or prune. They only avoid conflicts: see
+//! `quorate_repository`. Holders refresh their locks by rewriting them.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use quorate_repository::{LOCK_EXPIRES_MS, Role};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::backend::Backend;
 use crate::error::Error;
-use crate::layout::LOCKS;
+use crate::layout::{LOCKS, Object};
 use crate::nonce;
 
-pub(crate) const WRITE: &str = "write-";
-pub(crate) const COLLECT: &str = "collect-";
-
 const REFRESH_EVERY: Duration = Duration::from_secs(15);
-const EXPIRES_AFTER: Duration = Duration::from_secs(120);
-const POLL_EVERY: Duration = Duration::from_millis(500);
+const EXPIRES_AFTER: Duration = Duration::from_millis(LOCK_EXPIRES_MS);
 
 #[derive(Debug)]
 pub(crate) struct Lock {
     backend: Backend,
-    name: String,
+    pub(crate) name: String,
     /// When the last successful refresh began; `None` once the lock may have expired.
     refreshed: Arc<Mutex<Option<SystemTime>>>,
     refresher: AbortOnDropHandle<()>,
 }
 
 impl Lock {
-    pub(crate) async fn take(backend: &Backend, kind: &str) -> Result<Lock, Error> {
-        let name = format!("{kind}{}", nonce());
+    pub(crate) async fn take(backend: &Backend, role: Role) -> Result<Lock, Error> {
+        let name = role.lock(&nonce());
         let refreshed = Arc::new(Mutex::new(Some(SystemTime::now())));
         write(backend, &name).await?;
         let refresher =
@@ -50,40 +42,14 @@ impl Lock {
         self.refreshed.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(is_recent)
     }
 
-    /// Returns the names of the other live locks, and removes expired ones.
-    pub(crate) async fn others(&self) -> Result<Vec<String>, Error> {
+    /// Rewrites the lock, and then lists all of them.
+    pub(crate) async fn survey(&self) -> Result<Vec<Object>, Error> {
         write(&self.backend, &self.name).await?;
-        let locks = self.backend.list(LOCKS).await?;
-        let own = locks.iter().find(|lock| lock.name == self.name);
-        let now_ms = own.map(|own| own.modified_ms).ok_or_else(|| {
-            Error::Storage("the storage does not list an object that was just written".into())
-        })?;
-        let mut live = Vec::new();
-        for lock in locks {
-            if lock.name == self.name
-                || ![WRITE, COLLECT].iter().any(|kind| lock.name.starts_with(kind))
-            {
-                continue;
-            }
-            if Duration::from_millis(now_ms.abs_diff(lock.modified_ms)) < EXPIRES_AFTER {
-                live.push(lock.name);
-            } else {
-                // The credentials may not allow deletions.
-                let _ = self.backend.delete(&format!("{LOCKS}/{}", lock.name)).await;
-            }
-        }
-        Ok(live)
+        self.backend.list(LOCKS).await
     }
 
     pub(crate) async fn exists(&self) -> Result<bool, Error> {
         Ok(self.backend.get(&format!("{LOCKS}/{}", self.name)).await?.is_some())
-    }
-
-    pub(crate) async fn wait_for_collectors(&self) -> Result<(), Error> {
-        while self.others().await?.iter().any(|name| name.starts_with(COLLECT)) {
-            sleep(POLL_EVERY).await;
-        }
-        Ok(())
     }
 
     /// Removes the lock. If that fails, the lock expires later.

@@ -118,16 +118,9 @@ impl Manifest {
     pub fn bytes(&self) -> u64 {
         self.parts.iter().map(|part| part.bytes).sum()
     }
-}
 
-/// Returns the sequence number of a backup id, or `None` if the name is not that of a manifest.
-pub(crate) fn sequence(id: &str) -> Option<u64> {
-    let (number, nonce) = id.split_once('-')?;
-    let is_nonce = nonce.len() == 8 && nonce.bytes().all(|byte| byte.is_ascii_hexdigit());
-    number.parse().ok().filter(|_| is_nonce)
-}
-
-/// Returns whether `name` has the form of a chunk's hash.
-pub(crate) fn is_chunk(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+    /// Iterates over the hashes of the chunks of all parts.
+    pub(crate) fn chunks(&self) -> impl Iterator<Item = &String> {
+        self.parts.iter().flat_map(|part| &part.chunks)
+    }
 }

@@ -4,14 +4,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_repository::{is_chunk, sequence};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::archive::ArchiveReader;
 use crate::backend::Backend;
 use crate::envelope::{Codec, Passphrase, Salt};
 use crate::error::Error;
 use crate::layout::{BACKUPS, CHUNKS};
 use crate::location::Location;
-use crate::manifest::{Manifest, Part, is_chunk, sequence};
+use crate::manifest::{Manifest, Part};
 use crate::{IN_FLIGHT, blocking};
 
 /// A file, folder or bucket with backups.
@@ -19,6 +21,8 @@ use crate::{IN_FLIGHT, blocking};
 pub struct Repository {
     pub(crate) backend: Backend,
     pub(crate) codec: Arc<Codec>,
+    /// If it was opened for a backup, the last sequence number at that time.
+    pub(crate) began_after: Option<u64>,
 }
 
 /// The backups of a repository.
@@ -51,7 +55,20 @@ impl Repository {
         passphrase: Option<Passphrase>,
     ) -> Result<Repository, Error> {
         let backend = Backend::open(location).await?;
-        Ok(Repository { backend, codec: Arc::new(Codec::new(passphrase)) })
+        Ok(Repository { backend, codec: Arc::new(Codec::new(passphrase)), began_after: None })
+    }
+
+    /// Reads an unencrypted backup file that is already open. Error messages refer to it as `label`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is not a backup.
+    #[doc(hidden)]
+    pub async fn from_file(file: std::fs::File, label: &str) -> Result<Repository, Error> {
+        let label = label.into();
+        let backend =
+            Backend::Archive(Arc::new(blocking(move || ArchiveReader::new(file, label)).await?));
+        Ok(Repository { backend, codec: Arc::new(Codec::new(None)), began_after: None })
     }
 
     /// Returns the ids of all backups, oldest first.
@@ -106,10 +123,10 @@ impl Repository {
             let manifest: Manifest = serde_json::from_slice(&json).map_err(|error| {
                 Error::Refused(format!("{name} was written by a newer Quorate ({error}): upgrade"))
             })?;
-            match manifest.parts.iter().flat_map(|part| &part.chunks).all(|hash| is_chunk(hash)) {
-                true => Ok((manifest, salt)),
-                false => Err(Error::Damaged(format!("{name} has an invalid chunk name"))),
+            if !manifest.chunks().all(|hash| is_chunk(hash)) {
+                return Err(Error::Damaged(format!("{name} has an invalid chunk name")));
             }
+            Ok((manifest, salt))
         })
         .await
     }

@@ -1,15 +1,14 @@
 //! Deletion of old backups, and of the chunks that no backup uses.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use quorate_repository::{Prune, Pruned, Role, Standing, TakeInventory, sequence};
 
-use crate::IN_FLIGHT;
 use crate::error::Error;
-use crate::layout::{BACKUPS, CHUNKS};
-use crate::lock::{COLLECT, Lock};
-use crate::manifest::{Contents, Manifest, is_chunk};
+use crate::host::Host;
+use crate::layout::BACKUPS;
+use crate::lock::Lock;
+use crate::manifest::{Contents, Manifest};
 use crate::repository::Repository;
 
 /// Minimum number of backups that retention by age keeps, so that one wrong clock reading cannot
@@ -53,8 +52,12 @@ impl Retention {
     /// registry never displaces one that has it.
     #[must_use]
     pub fn expired<'a>(self, all: &'a [Manifest], latest: &Manifest) -> Vec<&'a Manifest> {
+        self.expired_among(all.iter().collect(), latest)
+    }
+
+    fn expired_among<'a>(self, all: Vec<&'a Manifest>, latest: &Manifest) -> Vec<&'a Manifest> {
         let new = &latest.origin;
-        let series = all.iter().rev().filter(|old| {
+        let series = all.into_iter().rev().filter(|old| {
             (&old.origin.mesh, &old.origin.node, old.origin.scheduled)
                 == (&new.mesh, &new.node, new.scheduled)
         });
@@ -96,7 +99,8 @@ fn has_registry(backup: &Manifest) -> bool {
 }
 
 impl Repository {
-    /// Deletes the backups that [expire](Retention::expired) now that `latest` exists.
+    /// Deletes the backups that [expire](Retention::expired) now that `latest` exists. Only
+    /// backups that are whole count, and only those that `latest` can replace are deleted.
     ///
     /// # Errors
     ///
@@ -107,8 +111,40 @@ impl Repository {
         latest: &Manifest,
     ) -> Result<Collected, Error> {
         let all = self.list().await?.backups;
-        let expired = retention.expired(&all, latest);
-        self.delete(expired.into_iter().map(|old| old.id.clone()).collect()).await
+        let policy = |some: &[usize]| {
+            let expired =
+                retention.expired_among(some.iter().map(|at| &all[*at]).collect(), latest);
+            expired.iter().filter_map(|old| all.iter().position(|it| it.id == old.id)).collect()
+        };
+        let mut ids = Vec::new();
+        if let Some(own) = all.iter().position(|it| it.id == latest.id) {
+            let standings = self.standings(&all, latest).await?;
+            let expired = quorate_repository::expired(&standings, own, policy);
+            ids.extend(expired.into_iter().map(|at| all[at].id.clone()));
+        }
+        self.delete(ids).await
+    }
+
+    /// Compares the backups that were just listed with `latest`, which the caller has committed.
+    ///
+    /// # Errors
+    ///
+    /// The storage fails.
+    #[doc(hidden)]
+    pub async fn standings(
+        &self,
+        all: &[Manifest],
+        latest: &Manifest,
+    ) -> Result<Vec<Standing>, Error> {
+        let inventory = Host::new(self, None).run(&mut TakeInventory::default()).await?;
+        let standing = |old: &Manifest| Standing {
+            is_whole: inventory.has_all(old.chunks()),
+            is_replaced: (latest.is_complete() || !old.is_complete())
+                && (has_registry(latest) || !has_registry(old))
+                // One that was made while `latest` was paused has newer data.
+                && self.began_after.is_none_or(|last| sequence(&old.id) <= Some(last)),
+        };
+        Ok(all.iter().map(standing).collect())
     }
 
     /// Deletes backups, and then all chunks that no backup uses.
@@ -121,48 +157,22 @@ impl Repository {
         for id in &ids {
             self.backend.delete(&format!("{BACKUPS}/{id}")).await?;
         }
-        // Otherwise a power failure could bring back a manifest without its chunks.
         self.backend.sync(BACKUPS).await?;
-        let mut collected = Collected { deleted: ids, ..Collected::default() };
-        let lock = Lock::take(&self.backend, COLLECT).await?;
-        let postponed = self.collect(&lock, &mut collected).await;
+        let lock = Lock::take(&self.backend, Role::Prune).await?;
+        let mut prune = Prune::new(&lock.name, self.codec.single_byte_length());
+        let pruned = Host::new(self, Some(&lock)).run(&mut prune).await;
         lock.release().await;
-        Ok(Collected { postponed: postponed?, ..collected })
-    }
-
-    async fn collect(
-        &self,
-        lock: &Lock,
-        collected: &mut Collected,
-    ) -> Result<Option<String>, Error> {
-        if !lock.others().await?.is_empty() {
-            return Ok(Some("another backup or cleanup is in progress".into()));
-        }
-        let listing = self.list().await?;
-        if let Some(id) = listing.damaged.first() {
-            collected.is_blocked = true;
-            return Ok(Some(format!(
+        let pruned = pruned?;
+        let is_blocked = matches!(pruned, Pruned::Blocked(_));
+        let postponed = match pruned {
+            Pruned::All => None,
+            Pruned::Busy => Some("another backup or cleanup is in progress".into()),
+            Pruned::Lapsed => Some("the repository's lock could not be renewed".into()),
+            Pruned::Blocked(id) => Some(format!(
                 "the manifest of backup {id} is damaged, so no space is freed until you run \
                  `quorate backup delete LOCATION --id {id}`"
-            )));
-        }
-        let parts = listing.backups.iter().flat_map(|backup| &backup.parts);
-        let used: BTreeSet<&String> = parts.flat_map(|part| &part.chunks).collect();
-        let mut unused = self.backend.list(CHUNKS).await?;
-        unused.retain(|chunk| is_chunk(&chunk.name) && !used.contains(&chunk.name));
-        for batch in unused.chunks(IN_FLIGHT) {
-            if !lock.is_held() {
-                return Ok(Some("the repository's lock could not be renewed".into()));
-            }
-            let names: Vec<String> =
-                batch.iter().map(|chunk| format!("{CHUNKS}/{}", chunk.name)).collect();
-            let mut deletions = Vec::new();
-            for name in &names {
-                deletions.push(self.backend.delete(name));
-            }
-            try_join_all(deletions).await?;
-            collected.freed_bytes += batch.iter().map(|chunk| chunk.bytes).sum::<u64>();
-        }
-        Ok(None)
+            )),
+        };
+        Ok(Collected { deleted: ids, freed_bytes: prune.freed_bytes(), postponed, is_blocked })
     }
 }

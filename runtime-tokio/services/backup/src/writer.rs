@@ -1,23 +1,25 @@
 //! Writes a backup: first its chunks, then the manifest that commits it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io::Write;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use fastcdc::v2020::FastCDC;
+use quorate_repository::{Begin, Commit, Reuse, Role, sequence};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::archive::{ArchiveWriter, PartialFile};
 use crate::backend::Backend;
-use crate::envelope::{Codec, MAX_OBJECT_BYTES, Passphrase, Salt};
+use crate::envelope::{Codec, Passphrase, Salt};
 use crate::error::Error;
-use crate::layout::{BACKUPS, CHUNKS};
+use crate::host::{Draft, Host};
+use crate::layout::CHUNKS;
 use crate::location::Location;
-use crate::lock::{Lock, WRITE};
-use crate::manifest::{Contents, Manifest, Origin, Part, sequence};
+use crate::lock::Lock;
+use crate::manifest::{Contents, Manifest, Origin, Part};
 use crate::repository::Repository;
-use crate::{IN_FLIGHT, blocking, nonce};
+use crate::{IN_FLIGHT, blocking};
 
 /// The minimum, average and maximum chunk size, in bytes. Smaller chunks deduplicate better between
 /// backups but need more requests.
@@ -29,12 +31,13 @@ pub struct Writer {
     chunks: Arc<ChunkStore>,
     location: Option<Location>,
     lock: Option<Lock>,
+    notify: fn(&str),
     file: Option<PartialFile>,
     parts: Vec<Part>,
     /// Bytes of the current part that are not yet cut into chunks. The next three fields are that
     /// part's chunks in flight, stored chunks and length.
     buffer: BytesMut,
-    storing: VecDeque<AbortOnDropHandle<Result<(String, u64), Error>>>,
+    storing: VecDeque<AbortOnDropHandle<Result<Stored, Error>>>,
     hashes: Vec<String>,
     part_bytes: u64,
     stored_bytes: u64,
@@ -57,10 +60,18 @@ pub struct Committed {
 struct ChunkStore {
     repository: Repository,
     salt: Option<Salt>,
-    /// The stored length of each chunk that may be reused.
-    existing: BTreeMap<String, u64>,
+    reuse: Reuse,
+    /// Whether existing chunks are written again.
+    is_full: bool,
     /// The chunks of this backup.
     seen: Mutex<BTreeSet<String>>,
+}
+
+/// The hashes under which some bytes are stored, and the number of bytes that this has written.
+type Stored = (Vec<String>, u64);
+
+fn log(message: &str) {
+    tracing::warn!("{message}");
 }
 
 impl Writer {
@@ -75,6 +86,21 @@ impl Writer {
         passphrase: Option<Passphrase>,
         full: bool,
     ) -> Result<Writer, Error> {
+        Writer::create_notifying(location, passphrase, full, log).await
+    }
+
+    /// Like [`create`](Self::create), but tells `notify` and not the log why it waits.
+    ///
+    /// # Errors
+    ///
+    /// As for `create`.
+    #[doc(hidden)]
+    pub async fn create_notifying(
+        location: &Location,
+        passphrase: Option<Passphrase>,
+        full: bool,
+        notify: fn(&str),
+    ) -> Result<Writer, Error> {
         let as_new = passphrase.as_ref().map_or(Ok(()), Passphrase::check_new);
         if let Location::File(path) = location {
             as_new?;
@@ -84,9 +110,10 @@ impl Writer {
             let writer = Writer::archive(ArchiveWriter::new(path.clone(), output), passphrase);
             return Ok(Writer { file: Some(file), ..writer });
         }
-        let repository = Repository::open(location, passphrase).await?;
+        let mut repository = Repository::open(location, passphrase).await?;
         let mut salt = repository.codec.new_salt();
         let ids = repository.ids().await?;
+        repository.began_after = Some(ids.last().and_then(|id| sequence(id)).unwrap_or(0));
         if ids.is_empty() {
             as_new?;
         }
@@ -103,12 +130,13 @@ impl Writer {
         if let Backend::Folder(folder) = repository.backend.clone() {
             blocking(move || folder.prepare()).await?;
         }
-        let lock = Lock::take(&repository.backend, WRITE).await?;
-        lock.wait_for_collectors().await?;
-        let existing = if full { Vec::new() } else { repository.backend.list(CHUNKS).await? };
-        let existing = existing.into_iter().map(|chunk| (chunk.name, chunk.bytes)).collect();
-        let writer = Writer::new(ChunkStore { repository, salt, existing, seen: Mutex::default() });
-        Ok(Writer { lock: Some(lock), location: Some(location.clone()), ..writer })
+        let lock = Lock::take(&repository.backend, Role::Backup).await?;
+        let mut host = Host::new(&repository, Some(&lock));
+        host.notify = Some(notify);
+        let reuse = host.run(&mut Begin::new(&lock.name)).await?;
+        let chunks = ChunkStore { repository, salt, reuse, is_full: full, seen: Mutex::default() };
+        let location = Some(location.clone());
+        Ok(Writer { lock: Some(lock), location, notify, ..Writer::new(chunks) })
     }
 
     /// Starts a backup in the single-file format on `output`, which may block. Error messages refer
@@ -125,11 +153,12 @@ impl Writer {
     fn archive(archive: ArchiveWriter, passphrase: Option<Passphrase>) -> Writer {
         let codec = Arc::new(Codec::new(passphrase));
         let salt = codec.new_salt();
-        let repository = Repository { backend: Backend::NewArchive(Arc::new(archive)), codec };
+        let backend = Backend::NewArchive(Arc::new(archive));
         Writer::new(ChunkStore {
-            repository,
+            repository: Repository { backend, codec, began_after: None },
             salt,
-            existing: BTreeMap::new(),
+            reuse: Reuse::default(),
+            is_full: true,
             seen: Mutex::default(),
         })
     }
@@ -139,6 +168,7 @@ impl Writer {
             chunks: Arc::new(chunks),
             location: None,
             lock: None,
+            notify: log,
             file: None,
             parts: Vec::new(),
             buffer: BytesMut::new(),
@@ -166,7 +196,7 @@ impl Writer {
         let Ok(backend) = Backend::open(&Location::File(target.clone())).await else {
             return Ok(());
         };
-        let earlier = Repository { backend, codec: Arc::clone(&self.chunks.repository.codec) };
+        let earlier = Repository { backend, ..self.chunks.repository.clone() };
         let differs = match earlier.list().await {
             Ok(listing) if listing.backups.iter().any(|old| old.origin.mesh != origin.mesh) => {
                 "of another mesh"
@@ -262,7 +292,7 @@ impl Writer {
         while self.storing.len() > left
             && let Some(store) = self.storing.pop_front()
         {
-            let (hash, stored) = match store.await.map_err(|_| Error::Interrupted)? {
+            let (hashes, stored) = match store.await.map_err(|_| Error::Interrupted)? {
                 Ok(stored) => stored,
                 Err(error) => {
                     while let Some(store) = self.storing.pop_front() {
@@ -272,13 +302,13 @@ impl Writer {
                     return Err(abandon(&self.chunks.repository, self.lock.take(), error).await);
                 }
             };
-            self.hashes.push(hash);
+            self.hashes.extend(hashes);
             self.stored_bytes += stored;
         }
         Ok(())
     }
 
-    /// Writes the manifest. The backup is durable when this returns.
+    /// Writes the manifest. The backup is whole and durable when this returns.
     ///
     /// # Errors
     ///
@@ -294,74 +324,67 @@ impl Writer {
         notes: Vec<String>,
     ) -> Result<Committed, Error> {
         assert_eq!(self.part_bytes, 0, "a part is unfinished");
-        let Writer { chunks, mut location, lock, file, parts, stored_bytes, .. } = self;
+        let Writer { chunks, mut location, lock, notify, file, parts, stored_bytes, .. } = self;
         let repository = chunks.repository.clone();
-        let backend = &repository.backend;
-        backend.sync(CHUNKS).await?;
-        if let Some(lock) = &lock {
-            // The lock may have expired while this process was suspended.
-            lock.wait_for_collectors().await?;
-            let stored: BTreeSet<String> =
-                backend.list(CHUNKS).await?.into_iter().map(|chunk| chunk.name).collect();
-            if !parts.iter().flat_map(|part| &part.chunks).all(|hash| stored.contains(hash)) {
-                let why = "chunks were deleted while the backup was written: run it again";
-                return Err(Error::Storage(why.into()));
+        repository.backend.sync(CHUNKS).await?;
+        let manifest = Manifest { id: String::new(), origin, parts, missing, notes };
+        let mut draft = Draft { manifest, salt: chunks.salt, stored_bytes: 0 };
+        if let Some(lock) = lock {
+            if let Err(error) = commit_shared(&repository, &lock, &mut draft, notify).await {
+                return Err(abandon(&repository, Some(lock), error).await);
             }
-        }
-        let last = repository.ids().await?.last().and_then(|id| sequence(id)).unwrap_or(0);
-        let id = format!("{:06}-{}", last.saturating_add(1), nonce());
-        let name = format!("{BACKUPS}/{id}");
-        let manifest = Manifest { id, origin, parts, missing, notes };
-        let json = serde_json::to_vec(&manifest).expect("a manifest is text and numbers");
-        if json.len() >= MAX_OBJECT_BYTES {
-            let why = format!("the backup's manifest would exceed {MAX_OBJECT_BYTES} bytes");
-            return Err(Error::Refused(why));
-        }
-        let named = name.clone();
-        let object = blocking(move || {
-            Ok(chunks.repository.codec.encode(&named, chunks.salt.as_ref(), &json))
-        });
-        let object = object.await?;
-        let stored_bytes = stored_bytes + object.len() as u64;
-        if let Err(error) = backend.put(&name, object).await {
-            return Err(abandon(&repository, lock, error).await);
-        }
-        backend.sync(BACKUPS).await?;
-        if let (Some(lock), Backend::Folder(_)) = (&lock, backend)
-            && !lock.exists().await?
-        {
-            // Its number would not follow those of the backups that are there now.
-            backend.delete(&name).await?;
-            let why =
-                "the folder was mounted or unmounted while the backup was written: run it again";
-            return Err(Error::Storage(why.into()));
-        }
-        if lock.is_some()
-            && let Err(Error::Passphrase(_)) = repository.list().await
-        {
-            // Two first backups have raced. Each checks after writing, so at most one remains.
-            backend.delete(&name).await?;
-            backend.sync(BACKUPS).await?;
-            let why = "another backup to this location has a different passphrase, or none: use the \
-                       same one, or another location";
-            return Err(Error::Passphrase(why));
+            lock.release().await;
+        } else {
+            draft.publish(&repository, 1).await?;
         }
         if let Some(file) = file {
-            let complete = manifest.is_complete();
+            let complete = draft.manifest.is_complete();
             location = Some(Location::File(blocking(move || file.publish(complete)).await?));
         }
-        if let Some(lock) = lock {
-            lock.release().await;
-        }
-        Ok(Committed { manifest, location, stored_bytes, repository })
+        let stored_bytes = stored_bytes + draft.stored_bytes;
+        Ok(Committed { manifest: draft.manifest, location, stored_bytes, repository })
     }
+}
+
+/// Commits a backup to a folder or a bucket, where others may be at work.
+async fn commit_shared(
+    repository: &Repository,
+    lock: &Lock,
+    draft: &mut Draft,
+    notify: fn(&str),
+) -> Result<(), Error> {
+    let mut commit = Commit::new(&lock.name, draft.manifest.chunks().cloned().collect());
+    let mut host = Host::new(repository, Some(lock));
+    host.draft = Some(&mut *draft);
+    host.notify = Some(notify);
+    host.run(&mut commit).await?;
+    let error = if matches!(repository.backend, Backend::Folder(_)) && !lock.exists().await? {
+        // Its number would not follow those of the backups that are there now.
+        let why = "the folder was mounted or unmounted while the backup was written, or the backup was \
+                   paused for minutes: run it again";
+        Error::Storage(why.into())
+    } else if let Err(Error::Passphrase(_)) = repository.list().await {
+        // Two first backups have raced. Each checks after writing, so at most one remains.
+        Error::Passphrase(
+            "another backup to this location has a different passphrase, or none: use the same one, or \
+             another location",
+        )
+    } else {
+        return Ok(());
+    };
+    draft.withdraw(repository).await?;
+    Err(error)
 }
 
 /// Deletes the chunks of a failed backup from a folder, whose disk they may have filled. In a bucket
 /// they stay for the next attempt.
 async fn abandon(repository: &Repository, lock: Option<Lock>, error: Error) -> Error {
-    let (Some(lock), Backend::Folder(_)) = (lock, &repository.backend) else { return error };
+    let Some(lock) = lock else { return error };
     lock.release().await;
+    // With another passphrase, it cannot tell which chunks are in use.
+    if !matches!(repository.backend, Backend::Folder(_)) || matches!(error, Error::Passphrase(_)) {
+        return error;
+    }
     match repository.delete(Vec::new()).await {
         Ok(_) => error,
         Err(cause) => Error::Storage(format!("{error}. Its chunks could not be deleted: {cause}")),
@@ -369,21 +392,38 @@ async fn abandon(repository: &Repository, lock: Option<Lock>, error: Error) -> E
 }
 
 impl ChunkStore {
-    /// Stores a chunk unless an intact copy exists. Returns its hash and the bytes written.
-    async fn store(self: Arc<Self>, plain: Bytes) -> Result<(String, u64), Error> {
-        let (this, bytes) = (Arc::clone(&self), plain.clone());
-        let hash =
-            blocking(move || Ok(this.repository.codec.chunk_hash(this.salt.as_ref(), &bytes)));
-        let hash = hash.await?;
+    /// Stores a chunk, in pieces if a prune may delete it.
+    async fn store(self: Arc<Self>, plain: Bytes) -> Result<Stored, Error> {
+        let mut pieces = vec![plain];
+        let mut hashes = Vec::new();
+        let mut written = 0;
+        while let Some(piece) = pieces.pop() {
+            let this = Arc::clone(&self);
+            let bytes = piece.clone();
+            let hash =
+                blocking(move || Ok(this.repository.codec.chunk_hash(this.salt.as_ref(), &bytes)));
+            let hash = hash.await?;
+            if let Some(at) = self.reuse.split_at(&hash, piece.len()) {
+                pieces.extend([piece.slice(at..), piece.slice(..at)]);
+            } else {
+                written += Arc::clone(&self).store_whole(hash.clone(), piece).await?;
+                hashes.push(hash);
+            }
+        }
+        Ok((hashes, written))
+    }
+
+    /// Stores a chunk unless an intact copy exists. Returns the bytes written.
+    async fn store_whole(self: Arc<Self>, hash: String, plain: Bytes) -> Result<u64, Error> {
         if !self.seen.lock().unwrap_or_else(PoisonError::into_inner).insert(hash.clone()) {
-            return Ok((hash, 0));
+            return Ok(0);
         }
         // Reusing a damaged chunk would damage every later backup. A local one is cheap to read back; in a bucket, only
         // the length is compared.
-        let existing = self.existing.get(&hash).copied();
+        let existing = self.reuse.stored_bytes(&hash).filter(|_| !self.is_full);
         let is_local = matches!(self.repository.backend, Backend::Folder(_));
         if is_local && existing.is_some() && self.repository.chunk(hash.clone()).await.is_ok() {
-            return Ok((hash, 0));
+            return Ok(0);
         }
         let (this, name) = (Arc::clone(&self), format!("{CHUNKS}/{hash}"));
         let named = name.clone();
@@ -392,9 +432,9 @@ impl ChunkStore {
         let object = object.await?;
         let length = object.len() as u64;
         if !is_local && existing == Some(length) {
-            return Ok((hash, 0));
+            return Ok(0);
         }
         self.repository.backend.put(&name, object).await?;
-        Ok((hash, length))
+        Ok(length)
     }
 }

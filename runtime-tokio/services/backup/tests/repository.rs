@@ -174,10 +174,94 @@ async fn retention_frees_space_but_never_under_a_running_backup() {
     assert!(!collected.is_blocked);
     let latest = running.commit(origin(), Vec::new(), Vec::new()).await.unwrap();
     assert_eq!(read_all(&location, None).await.unwrap(), [b"new", b"old"]);
+    let collected = latest.repository.retain(keep(1), &latest.manifest).await.unwrap();
+    assert!(collected.deleted.is_empty(), "a slow backup does not displace newer data");
     fs::write(chunks.join("README"), "not ours").unwrap();
+    let latest = back_up(&location, b"old").await;
     latest.repository.retain(keep(1), &latest.manifest).await.unwrap();
     assert_eq!(read_all(&location, None).await.unwrap(), [b"old"]);
     assert_eq!(files(&chunks).len(), 2);
+}
+
+/// Leaves what a prune does that is paused just before it deletes the chunk with this hash.
+fn condemn(folder: &Path, hash: &str) {
+    fs::write(folder.join("locks/collect-2-0badf00d"), "").unwrap();
+    fs::write(folder.join(format!("locks/condemned-0badf00d-{}", &hash[..14])), "").unwrap();
+}
+
+#[tokio::test]
+async fn a_backup_avoids_condemned_chunks_without_waiting_and_still_deduplicates() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = Location::Folder(directory.path().into());
+    let data = noise(5, 50_001);
+    let first = back_up(&location, &data).await.manifest;
+    let hash = &first.parts[0].chunks[0];
+    fs::remove_file(directory.path().join("backups").join(&first.id)).unwrap();
+    condemn(directory.path(), hash);
+    assert!(back_up(&location, &data).await.stored_bytes > 50_000);
+    assert!(back_up(&location, &data).await.stored_bytes < 1_000);
+    fs::remove_file(directory.path().join("chunks").join(hash)).unwrap();
+    assert!(read_all(&location, None).await.unwrap() == [data.clone(), data]);
+}
+
+#[tokio::test]
+async fn a_backup_fails_if_its_chunk_is_condemned_meanwhile() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = Location::Folder(directory.path().into());
+    back_up(&location, b"earlier").await;
+    let paused = start(&location, None, b"later").await;
+    condemn(directory.path(), &blake3::hash(b"later").to_hex());
+    let committed = paused.commit(origin(), Vec::new(), Vec::new()).await;
+    assert!(matches!(committed, Err(Error::Storage(_))));
+    assert_eq!(read_all(&location, None).await.unwrap(), [b"earlier"]);
+}
+
+#[tokio::test]
+async fn a_chunk_that_cannot_be_split_is_never_deleted() {
+    for passphrase in [None, Some(secret("right"))] {
+        let directory = tempfile::tempdir().unwrap();
+        let location = Location::Folder(directory.path().into());
+        let mut writer = start(&location, passphrase, b"1").await;
+        writer.write(b"12").await.unwrap();
+        writer.finish_part(Contents::Audit, 0).await.unwrap();
+        let made = writer.commit(origin(), Vec::new(), Vec::new()).await.unwrap();
+        let chunks = directory.path().join("chunks");
+        let single = chunks.join(&made.manifest.parts[0].chunks[0]);
+        made.repository.delete(vec![made.manifest.id]).await.unwrap();
+        assert_eq!(files(&chunks), [single]);
+        assert!(files(&directory.path().join("locks")).is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_backup_without_its_chunks_displaces_no_whole_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = Location::Folder(directory.path().into());
+    back_up(&location, b"whole").await;
+    let broken = back_up(&location, b"broken").await;
+    let chunk = directory.path().join("chunks").join(&broken.manifest.parts[0].chunks[0]);
+    fs::remove_file(chunk).unwrap();
+    assert!(broken.repository.retain(keep(1), &broken.manifest).await.unwrap().deleted.is_empty());
+    let third = back_up(&location, b"third").await;
+    assert!(third.repository.retain(keep(2), &third.manifest).await.unwrap().deleted.is_empty());
+    let fourth = back_up(&location, b"fourth").await;
+    fourth.repository.retain(keep(2), &fourth.manifest).await.unwrap();
+    assert_eq!(read_all(&location, None).await.unwrap(), [&b"third"[..], b"fourth"]);
+}
+
+#[tokio::test]
+async fn a_paused_backup_does_not_publish_the_unfinished_file_of_another() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = Location::File(directory.path().join("one.backup"));
+    back_up(&location, b"earlier").await;
+    let paused = start(&location, None, b"paused").await;
+    // The second backup does this itself on a file system without locks.
+    fs::remove_file(directory.path().join("one.backup.partial")).unwrap();
+    let second = start(&location, None, b"second").await;
+    assert!(paused.commit(origin(), Vec::new(), Vec::new()).await.is_err());
+    assert_eq!(read_all(&location, None).await.unwrap(), [b"earlier"]);
+    second.commit(origin(), Vec::new(), Vec::new()).await.unwrap();
+    assert_eq!(read_all(&location, None).await.unwrap(), [b"second"]);
 }
 
 #[tokio::test]

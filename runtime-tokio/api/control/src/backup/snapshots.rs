@@ -9,6 +9,7 @@ use quorate_backup::{Contents, Listing, Location, Origin, Passphrase, Repository
 use quorate_core::apps::record::{Key, View};
 use quorate_core::apps::snapshots::{Pruning, Snapshots, Stored};
 use quorate_core::apps::words::Name;
+use quorate_core::repository::expired;
 use quorate_runtime_tokio::node::cluster::Read;
 
 use super::databases::from_any_replica;
@@ -91,8 +92,23 @@ impl Destination {
         let shipped = repository.last_increments().await.map_err(failure)?;
         let Listing { backups, damaged } = repository.list().await.map_err(failure)?;
         let all: Vec<_> = backups.iter().map(|it| Stored::from(&BackupDoc::from(it))).collect();
-        let Pruning { increments, snapshots: expired } =
-            self.settings.prune(&latest, shipped.into_keys(), (&all, &damaged));
+        // A later snapshot's retention may have deleted it.
+        let Some(own) = all.iter().position(|it| it.id == latest.id) else { return Ok(()) };
+        let standings = repository.standings(&backups, &backups[own]).await.map_err(failure)?;
+        let position = |id: &String| all.iter().position(|it| it.id == *id);
+        let select = |kind: fn(Pruning) -> Vec<String>| -> Vec<String> {
+            let policy = |some: &[usize]| {
+                let some: Vec<Stored> = some.iter().map(|at| all[*at].clone()).collect();
+                let ids = kind(self.settings.prune(&latest, [], (&some, &[])));
+                ids.iter().filter_map(position).collect()
+            };
+            expired(&standings, own, policy).into_iter().map(|at| all[at].id.clone()).collect()
+        };
+        let mut increments =
+            self.settings.prune(&latest, shipped.into_keys(), (&all, &damaged)).increments;
+        increments.retain(|id| position(id).is_none());
+        increments.extend(select(|it| it.increments));
+        let expired = select(|it| it.snapshots);
         repository.delete_increments(&increments).await.map_err(failure)?;
         if !expired.is_empty() {
             let collected = repository.delete(expired).await.map_err(failure)?;

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
-use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
     ReqwestConnector,
 };
+use object_store::{Certificate, ClientOptions};
 use reqwest::header::{AUTHORIZATION, HeaderValue};
 use reqwest::{Method, StatusCode};
 use tokio::time::timeout;
@@ -28,23 +29,38 @@ const TRANSIENT: [&str; 4] = ["RequestTimeout", "IncompleteBody", "BadDigest", "
 /// The bytes of all uploads in progress, which share the uplink.
 static UPLOADING: AtomicU64 = AtomicU64::new(0);
 
-/// Sets its flag once the server has refused an upload that lacks a checksum.
+/// What the library's retries hide from their caller.
+#[derive(Debug, Default)]
+pub(super) struct Observed {
+    /// Whether the server has refused an upload that lacks a checksum.
+    pub(super) needs_checksum: AtomicBool,
+    /// The attempts to delete an object that may still take effect.
+    pub(super) unanswered_deletions: AtomicU64,
+}
+
 #[derive(Debug)]
-pub(super) struct Connector(pub(super) Arc<AtomicBool>);
+pub(super) struct Connector {
+    pub(super) observed: Arc<Observed>,
+    /// If there are any, they replace those of the system.
+    pub(super) authorities: Vec<Certificate>,
+}
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         // A limit on a whole request would abandon transfers that make progress.
-        let client =
-            ReqwestConnector::default().connect(&options.clone().with_timeout_disabled())?;
-        Ok(HttpClient::new(Service { client, needs_checksum: Arc::clone(&self.0) }))
+        let mut options = options.clone().with_timeout_disabled();
+        for authority in self.authorities.iter().cloned() {
+            options = options.with_no_system_certificates(true).with_root_certificate(authority);
+        }
+        let client = ReqwestConnector::default().connect(&options)?;
+        Ok(HttpClient::new(Service { client, observed: Arc::clone(&self.observed) }))
     }
 }
 
 #[derive(Debug)]
 struct Service {
     client: HttpClient,
-    needs_checksum: Arc<AtomicBool>,
+    observed: Arc<Observed>,
 }
 
 struct Upload(u64);
@@ -65,7 +81,24 @@ fn silent() -> HttpError {
 
 #[async_trait::async_trait]
 impl HttpService for Service {
-    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let is_deletion = request.method() == Method::DELETE;
+        let response = self.exchange(request).await;
+        let is_settled = match &response {
+            // After any other error of a server or a proxy, the request may still be queued.
+            Ok((it, body)) => !it.status().is_server_error() || has_code(body, "SlowDown"),
+            Err(error) => error.kind() == HttpErrorKind::Connect,
+        };
+        if is_deletion && !is_settled {
+            self.observed.unanswered_deletions.fetch_add(1, Ordering::Relaxed);
+        }
+        response.map(|(response, _)| response)
+    }
+}
+
+impl Service {
+    /// Makes one attempt. Returns the response, and a copy of its body.
+    async fn exchange(&self, mut request: HttpRequest) -> Result<(HttpResponse, Bytes), HttpError> {
         // Only the request for container credentials has an empty one.
         if request.headers().get(AUTHORIZATION).is_some_and(HeaderValue::is_empty) {
             match container_token()? {
@@ -91,7 +124,7 @@ impl HttpService for Service {
             if TRANSIENT.iter().any(|code| has_code(&bytes, code)) {
                 parts.status = StatusCode::REQUEST_TIMEOUT;
             } else if is_upload && has_code(&bytes, "InvalidRequest") {
-                self.needs_checksum.store(true, Ordering::Relaxed);
+                self.observed.needs_checksum.store(true, Ordering::Relaxed);
             }
         }
         // Garbage collection would delete the chunks of the backups that it does not see.
@@ -99,11 +132,10 @@ impl HttpService for Service {
             let message = "the server has truncated a listing without a continuation token";
             return Err(failure(HttpErrorKind::Decode, message));
         }
-        Ok(HttpResponse::from_parts(parts, bytes.into()))
+        let body = Bytes::from(bytes);
+        Ok((HttpResponse::from_parts(parts, body.clone().into()), body))
     }
-}
 
-impl Service {
     /// Waits for the response's headers, for as long as the uploads in progress may take.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let upload = Upload(request.body().content_length() as u64);
