@@ -37,7 +37,8 @@ pub struct Schedule {
     fields: [u64; 5],
     /// Whether either field of days suffices. As in cron, that is so if neither begins with `*`.
     either_day: bool,
-    is_hourly: bool,
+    /// Whether it runs in every hour, or its minute or hour begins with `*`.
+    follows_clock: bool,
 }
 
 as_text! { Schedule }
@@ -47,11 +48,11 @@ impl Schedule {
     /// minutes by which local time is ahead at a given minute.
     ///
     /// As in cron, a time that a change of the clocks skips occurs right after it, and a time that it
-    /// repeats occurs once. A schedule for every hour just follows the clock.
+    /// repeats occurs once. A schedule with `*` for its minute or hour just follows the clock.
     #[must_use]
     pub fn occurs_at(&self, minute: i64, offset: &dyn Fn(i64) -> i64) -> bool {
         let local = minute + offset(minute);
-        if self.is_hourly {
+        if self.follows_clock {
             return self.matches(local);
         }
         let set_back = offset(minute - MAX_SHIFT) - offset(minute);
@@ -92,7 +93,9 @@ fn parse_field(text: &str, range: RangeInclusive<u32>, names: &[&str]) -> Option
         let (span, step) = part.split_once('/').unwrap_or((part, "1"));
         let step = step.parse::<u32>().ok().filter(|step| (1..=range.end() + 1).contains(step))?;
         let values = match span.split_once('-') {
-            Some((first, last)) if last.eq_ignore_ascii_case("sun") => value(first)?..=value("7")?,
+            Some((first, last)) if last.eq_ignore_ascii_case("sun") && value(first)? > 0 => {
+                value(first)?..=value("7")?
+            }
             Some((first, last)) => value(first)?..=value(last)?,
             None if span == "*" => range.clone(),
             None if span != part => value(span)?..=*range.end(),
@@ -118,11 +121,25 @@ impl FromStr for Schedule {
             ));
         };
         let field = |name: &str, text: &str, range: RangeInclusive<u32>, names: &[&str]| {
-            let why = format!(
-                "the {name} and its step must be in {} to {}, and a range must ascend",
-                range.start(),
-                range.end()
-            );
+            let is_known = |word: &str| {
+                word.bytes().all(|byte| byte.is_ascii_digit())
+                    || names.iter().any(|name| name.eq_ignore_ascii_case(word))
+            };
+            let why = match text.split(['*', ',', '-', '/']).find(|word| !is_known(word)) {
+                Some(word) => format!(
+                    "`{}` is not supported for the {name}: use `*` or numbers{}",
+                    word.escape_debug(),
+                    names
+                        .get(1)
+                        .map(|it| format!(", or three letters as in `{it}`"))
+                        .unwrap_or_default()
+                ),
+                None => format!(
+                    "the {name} and its step must be in {} to {}, and a range must ascend",
+                    range.start(),
+                    range.end()
+                ),
+            };
             parse_field(text, range, names).ok_or_else(|| wrong(&why))
         };
         let mut fields = [
@@ -139,8 +156,9 @@ impl FromStr for Schedule {
         if !either_day && !months.any(|(_, days): (u32, _)| fields[2].trailing_zeros() <= days) {
             return Err(wrong("that month has no such day"));
         }
-        let is_hourly = fields[1].count_ones() == 24;
-        Ok(Schedule { text: text.trim().into(), fields, either_day, is_hourly })
+        let follows_clock =
+            fields[1].count_ones() == 24 || minute.starts_with('*') || hour.starts_with('*');
+        Ok(Schedule { text: text.trim().into(), fields, either_day, follows_clock })
     }
 }
 
@@ -173,6 +191,7 @@ mod tests {
         assert_eq!(days("0 12 29 FEB *"), [59]);
         assert_eq!(days("0 0 * 1 sat-sun")[..3], [5, 6, 12]);
         assert_eq!(days("0 0 * * 7"), days("@weekly"));
+        assert_eq!(days("0 0 * * SUN-sun"), days("@weekly"));
         assert_eq!(days("0 0 2 1 fri"), [1, 4, 11, 18, 25]);
         assert_eq!(occurrences("5/20 1-3/2 * * *", 1, &|_| 0), [65, 85, 105, 185, 205, 225]);
     }
@@ -184,6 +203,16 @@ mod tests {
         let back = |minute| if minute < NEW_YEAR + 60 { 120 } else { 60 };
         assert_eq!(occurrences("30 2 * * *", 1, &back), [30]);
         assert_eq!(occurrences("30 * * * *", 1, &back).len(), 24);
+        assert_eq!(occurrences("*/30 2 * * *", 1, &back), [0, 30, 60, 90]);
+    }
+
+    #[test]
+    fn a_word_of_another_dialect_is_named() {
+        for (text, word) in
+            [("0 0 ? * *", "`?`"), ("0 0 L * *", "`L`"), ("0 0 * * friday", "`mon`")]
+        {
+            assert!(text.parse::<Schedule>().unwrap_err().0.contains(word), "{text}");
+        }
     }
 
     #[test]
