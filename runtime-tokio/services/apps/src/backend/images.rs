@@ -118,9 +118,60 @@ fn credentials(image: &str) -> Option<HeaderValue> {
 
 fn login(image: &str, config: &Json) -> Option<Json> {
     let host = image.split_once('/').map(|(first, _)| first);
-    let is_host = |it: &&str| *it != "docker.io" && (it.contains(['.', ':']) || *it == "localhost");
-    let registry = host.filter(is_host).unwrap_or(DOCKER_HUB);
-    let pair = BASE64_STANDARD.decode(config["auths"][registry]["auth"].as_str()?).ok()?;
-    let (user, password) = str::from_utf8(&pair).ok()?.split_once(':')?;
-    Some(json!({ "username": user, "password": password, "serveraddress": registry }))
+    let is_host = |it: &&str| it.contains(['.', ':']) || *it == "localhost";
+    let registry = host.filter(is_host).map_or(DOCKER_HUB, registry_of);
+    let all = config["auths"].as_object()?;
+    let others = all.iter().filter(|(key, _)| registry_of(key) == registry).map(|(_, it)| it);
+    let mut login = all.get(registry).into_iter().chain(others).find_map(read_entry)?;
+    login["serveraddress"] = json!(registry);
+    Some(login)
+}
+
+/// Normalizes a host, or a key of `auths`, which may be a URL.
+fn registry_of(address: &str) -> &str {
+    let address = address.split_once("://").map_or(address, |(_, rest)| rest);
+    match address.split_once('/').map_or(address, |(host, _)| host) {
+        "docker.io" | "index.docker.io" | "registry-1.docker.io" => DOCKER_HUB,
+        host => host,
+    }
+}
+
+/// Converts an entry of `auths` for the engine. Returns `None` if it has no credential.
+fn read_entry(entry: &Json) -> Option<Json> {
+    let mut login = serde_json::Map::new();
+    for field in ["username", "password", "identitytoken", "registrytoken"] {
+        let value = entry[field].as_str().filter(|it| !it.is_empty());
+        login.extend(value.map(|it| (field.to_owned(), json!(it))));
+    }
+    let pair = entry["auth"].as_str().and_then(|it| BASE64_STANDARD.decode(it).ok());
+    let pair = pair.and_then(|it| String::from_utf8(it).ok()).unwrap_or_default();
+    if let Some((user, password)) = pair.split_once(':') {
+        login.insert("username".to_owned(), json!(user));
+        login.insert("password".to_owned(), json!(password));
+    }
+    (!login.is_empty()).then_some(login.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_form_of_login_goes_to_its_own_registry_only() {
+        let config = json!({ "auths": {
+            DOCKER_HUB: { "auth": BASE64_STANDARD.encode("hub:a:b") },
+            "token.example": { "auth": BASE64_STANDARD.encode("id:"), "identitytoken": "t" },
+            "url.example:5000": {},
+            "https://url.example:5000/v2/": { "username": "u", "password": "p" },
+        }});
+        let sent = |image, field: &str| login(image, &config).map(|it| it[field].clone());
+        for image in ["shop", "acme/shop", "docker.io/acme/shop", "index.docker.io/acme/shop"] {
+            assert_eq!(sent(image, "password").unwrap(), "a:b", "{image}");
+        }
+        assert_eq!(sent("token.example/shop", "identitytoken").unwrap(), "t");
+        assert_eq!(sent("url.example:5000/shop", "password").unwrap(), "p");
+        for image in ["url.example/shop", "token.example.net/shop", "localhost/shop"] {
+            assert_eq!(login(image, &config), None, "{image}");
+        }
+    }
 }
