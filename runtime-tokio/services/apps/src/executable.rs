@@ -91,6 +91,28 @@ pub(crate) fn system_loader(program: &Path) -> io::Result<Option<String>> {
     Ok(head.starts_with(b"\x7fELF").then(|| loader(&head)).flatten().filter(is_of_system))
 }
 
+/// Returns the interpreter that a script's `#!/usr/bin/env` looks for in `PATH`.
+pub(crate) fn searched_interpreter(script: &Path) -> Option<String> {
+    let head = read_head(script).ok()?;
+    let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
+    argument_of_env(str::from_utf8(line).ok()?).map(str::to_owned)
+}
+
+/// Returns `None` if an option, a variable or quoting could change what is looked for, or where.
+fn argument_of_env(line: &str) -> Option<&str> {
+    let (program, argument) = line.trim().split_once([' ', '\t'])?;
+    let argument = argument.trim_start();
+    let is_setting =
+        |word: &&str| word.contains('=') && !word.starts_with('-') && !word.starts_with("PATH=");
+    let name = match argument.strip_prefix("-S").or(argument.strip_prefix("--split-string=")) {
+        // Linux passes the rest of the line as one argument.
+        None if OS == "linux" => argument,
+        words => words.unwrap_or(argument).split_whitespace().find(|word| !is_setting(word))?,
+    };
+    let is_plain = !name.starts_with('-') && !name.contains(['=', '$', '\\', '"', '\'']);
+    (program.ends_with("/env") && is_plain).then_some(name)
+}
+
 fn script_interpreter(script: &[u8]) -> Result<Option<String>, Defect> {
     let line = script.split(|byte| *byte == b'\n').next().unwrap_or_default();
     if line.ends_with(b"\r") {
@@ -141,6 +163,22 @@ mod tests {
     use std::fs::{self, Permissions};
 
     use super::*;
+
+    #[test]
+    fn the_interpreter_behind_env_is_found_unless_it_is_uncertain() {
+        for (line, name) in [
+            ("/usr/bin/env ruby", Some("ruby")),
+            (" /bin/env\t ruby ", Some("ruby")),
+            ("/usr/bin/env ruby -w", Some("ruby -w")),
+            ("/usr/bin/env -S LANG=C ruby -w", Some("ruby")),
+            ("/usr/bin/env -S PATH=/opt/bin ruby", None),
+            ("/usr/bin/env -S -i ruby", None),
+            ("/usr/bin/env -S ${HOME}/ruby", None),
+            ("/bin/sh -e", None),
+        ] {
+            assert_eq!(argument_of_env(line), name, "{line}");
+        }
+    }
 
     #[test]
     fn files_that_cannot_start_are_recognised() {

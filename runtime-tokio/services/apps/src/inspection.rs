@@ -214,6 +214,19 @@ impl Inspector {
         })
     }
 
+    fn lacks_interpreter(&self, name: &str) -> bool {
+        let Definition { env, secrets, .. } = &self.definition;
+        // Such a `PATH` is known only at the start.
+        let is_unknown = env.get("PATH").is_some_and(|it| it.contains("${"))
+            || secrets.iter().any(|it| it.as_str() == "PATH");
+        let is_usable = |it: &PathBuf| {
+            self.is_replicated(it) || (is_program(it) && self.check_access(it).is_ok())
+        };
+        // A relative entry of `PATH` begins in the working directory.
+        let mut candidates = self.candidates(name).into_iter().map(|it| self.locate(".").join(it));
+        !is_unknown && !candidates.any(|it| is_usable(&it))
+    }
+
     fn check_program(&self, program: &str) -> Result<(), String> {
         let candidates = self.candidates(program);
         if candidates.iter().any(|it| self.is_replicated(it)) {
@@ -223,6 +236,14 @@ impl Inspector {
         let programs = candidates.iter().filter(|it| is_program(it));
         let found = programs.min_by_key(|path| self.check_access(path).is_err());
         found.map_or(Ok(()), |path| self.check_access(path))?;
+        if let Some(name) = found.and_then(|it| executable::searched_interpreter(it))
+            && self.lacks_interpreter(&name)
+        {
+            return Err(format!(
+                "`{program}` needs `{}`, which is not in its `PATH`: install it, or set `env.PATH`",
+                name.escape_debug()
+            ));
+        }
         match found.map(|it| executable::check(it)) {
             None => Err(format!("`{program}` is missing or not executable: install it")),
             // A shell runs a script without `#!`, and the kernel may emulate another processor.
