@@ -3,9 +3,15 @@
 //! TCP carries no peer credentials, but the kernel knows each socket's user, and a `sock_diag(7)`
 //! query returns it in microseconds. The fallback is the kernel's table of all connections, which
 //! takes milliseconds to read even when it is nearly empty.
+//!
+//! The query also returns the socket's type of service, with which a node marks the connections that it
+//! opens for others. Every node on the machine sees that mark, whatever its user or sandbox.
 
 use std::fmt::Write;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::socket::sock_diag;
 
@@ -18,6 +24,15 @@ const HEADER: usize = 16;
 const ENDS_AT: usize = HEADER + 4;
 const USER_AT: usize = ENDS_AT + 48 + 12;
 const INODE_AT: usize = USER_AT + 4;
+const ATTRIBUTES_AT: usize = INODE_AT + 4;
+/// `INET_DIAG_TOS`: the attribute that has the type of service.
+const TOS_ATTRIBUTE: u16 = 5;
+/// The type of service of a relayed connection: a code point that RFC 2474 reserves for local use.
+const RELAYED: u8 = 0b00_0011 << 2;
+
+/// For each local port, the port to which this process has last relayed from it. It stands in for a mark
+/// that cannot be read.
+static RELAYED_TO: [AtomicU16; 1 << 16] = [const { AtomicU16::new(0) }; 1 << 16];
 
 /// The client's end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +43,47 @@ pub struct Socket {
     /// The socket's inode, or zero once the client has closed it. The kernel may then report user 0
     /// regardless of who opened it.
     pub inode: u64,
+    /// Its type of service, if the kernel has reported that.
+    tos: Option<u8>,
+}
+
+/// Marks a connection that this process has opened for somebody else, if it stays on this machine. Call
+/// it before anything is sent.
+///
+/// # Errors
+///
+/// Fails if the mark cannot be set.
+pub fn mark_relayed(socket: &impl AsFd, local: SocketAddr, remote: SocketAddr) -> io::Result<()> {
+    if !is_local(local, remote) {
+        return Ok(());
+    }
+    RELAYED_TO[usize::from(local.port())].store(remote.port(), Ordering::SeqCst);
+    // An IPv6 socket has this option too.
+    #[cfg(target_os = "linux")]
+    nix::sys::socket::setsockopt(socket, nix::sys::socket::sockopt::Ipv4Tos, &RELAYED.into())?;
+    #[cfg(not(target_os = "linux"))]
+    let _ = socket;
+    Ok(())
+}
+
+/// Returns whether a node may have [relayed](mark_relayed) the connection from `peer` that was accepted
+/// at `here`. Call it after something has arrived. The portable variant knows only this process's.
+#[must_use]
+pub fn is_relayed(peer: SocketAddr, here: SocketAddr) -> bool {
+    if cfg!(madsim) || !is_local(peer, here) {
+        return false;
+    }
+    match query_sock_diag(peer, here) {
+        // A closed socket may have lost its mark.
+        Some(Socket { inode: 0, .. }) => true,
+        Some(Socket { tos: Some(tos), .. }) => tos == RELAYED,
+        _ => RELAYED_TO[usize::from(peer.port())].load(Ordering::SeqCst) == here.port(),
+    }
+}
+
+fn is_local(client: SocketAddr, server: SocketAddr) -> bool {
+    let ip = client.ip().to_canonical();
+    ip.is_loopback() || ip == server.ip().to_canonical()
 }
 
 /// Returns the socket at the `local` end of a connection to `remote`, if a process has it open.
@@ -51,7 +107,21 @@ fn query_sock_diag(local: SocketAddr, remote: SocketAddr) -> Option<Socket> {
     let is_it = answer.get(4..6)? == BY_FAMILY.to_ne_bytes()
         && answer.get(ENDS_AT..ENDS_AT + ends.len())? == ends;
     let number = |at: usize| Some(u32::from_ne_bytes(*answer.get(at..)?.first_chunk()?));
-    is_it.then_some(Socket { user: number(USER_AT)?, inode: number(INODE_AT)?.into() })
+    let tos = answer.get(ATTRIBUTES_AT..).and_then(type_of_service);
+    is_it.then_some(Socket { user: number(USER_AT)?, inode: number(INODE_AT)?.into(), tos })
+}
+
+/// Searches netlink attributes, each of which has a length, a type and a value, padded to four bytes.
+fn type_of_service(mut attributes: &[u8]) -> Option<u8> {
+    loop {
+        let [a, b, c, d, value] = *attributes.first_chunk()?;
+        if u16::from_ne_bytes([c, d]) == TOS_ATTRIBUTE {
+            // The lowest two bits are for congestion notices.
+            return Some(value & !0b11);
+        }
+        let length = usize::from(u16::from_ne_bytes([a, b])).max(4);
+        attributes = attributes.get(length.next_multiple_of(4)..)?;
+    }
 }
 
 /// Builds a `struct inet_diag_req_v2` request with its netlink header.
@@ -63,7 +133,7 @@ fn diag_request(is_v4: bool, ends: &[u8]) -> Vec<u8> {
     message.extend([BY_FAMILY.to_ne_bytes(), NLM_F_REQUEST.to_ne_bytes()].concat());
     // The sequence number and the sender's port id.
     message.extend([0; 8]);
-    message.extend([if is_v4 { inet } else { inet6 }, TCP, 0, 0]);
+    message.extend([if is_v4 { inet } else { inet6 }, TCP, 1 << (TOS_ATTRIBUTE - 1), 0]);
     message.extend(ANY_STATE.to_ne_bytes());
     message.extend(ends);
     // Match any interface and any socket cookie.
@@ -107,7 +177,8 @@ fn parse_line(line: &str, ends: &[Vec<String>; 2]) -> Option<Socket> {
     let same = ends[0].iter().any(|end| end == local) && ends[1].iter().any(|end| end == remote);
     // Skipped: state, queues, timer and retransmissions; then the timeout.
     same.then(|| {
-        Some(Socket { user: fields.nth(4)?.parse().ok()?, inode: fields.nth(1)?.parse().ok()? })
+        let user = fields.nth(4)?.parse().ok()?;
+        Some(Socket { user, inode: fields.nth(1)?.parse().ok()?, tos: None })
     })?
 }
 
@@ -140,6 +211,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_marked_connection_is_relayed() {
+        let _no_children = crate::tests::exclude_children();
+        for at in ["127.0.0.1:0", "[::1]:0"] {
+            let Ok(listener) = TcpListener::bind(at) else { continue };
+            let here = listener.local_addr().unwrap();
+            let [direct, relay] = [(); 2].map(|()| TcpStream::connect(here).unwrap());
+            let peer = relay.local_addr().unwrap();
+            mark_relayed(&relay, peer, here).unwrap();
+            assert!(is_relayed(peer, here) && !is_relayed(direct.local_addr().unwrap(), here));
+            // This is all that another process can see.
+            assert!(query_sock_diag(peer, here).is_none_or(|found| found.tos == Some(RELAYED)));
+            drop(relay);
+            assert!(is_relayed(peer, here), "its request may still be unread");
+        }
+    }
+
+    #[test]
     fn both_lookups_find_an_open_socket_only() {
         let _no_children = crate::tests::exclude_children();
         for at in ["127.0.0.1:0", "[::1]:0"].into_iter().filter(|_| !crate::is_portable()) {
@@ -150,7 +238,8 @@ mod tests {
             let socket = search_proc_net(peer, here).unwrap();
             assert_eq!(socket.user, nix::unistd::geteuid().as_raw());
             // The kernel may not support `sock_diag`. If it does, both lookups must agree.
-            assert!(query_sock_diag(peer, here).is_none_or(|found| found == socket));
+            let queried = query_sock_diag(peer, here);
+            assert!(queried.is_none_or(|found| Socket { tos: None, ..found } == socket));
             // This connection does not exist, although its local port has a listener.
             assert_eq!(query_sock_diag(here, "127.0.0.1:9".parse().unwrap()), None);
             drop(client);

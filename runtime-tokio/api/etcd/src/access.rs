@@ -15,13 +15,12 @@ use quorate_control::access::{
     resource,
 };
 use quorate_control::audit::{self, Initiator};
-use quorate_control::date::now_ms;
 use quorate_control::protocol::cluster::Ask;
 use quorate_control::protocol::properties::Audit;
 use quorate_control::protocol::{Code, Failure};
 use quorate_core::machine::sorted::SortedSet;
 use quorate_etcd_admin::users::{User, Users};
-use quorate_platform::peer::open_socket;
+use quorate_platform::peer::{is_relayed, open_socket};
 use quorate_runtime_tokio::node::cluster::{Read, kv};
 use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
@@ -42,24 +41,42 @@ pub(crate) struct Client {
     pub(crate) place: Connection,
     /// The uid of a local client. It is looked up once, and only if the node has confined programs.
     user: OnceCell<Option<u32>>,
+    is_relayed: OnceLock<bool>,
     /// The common name of its certificate, if certificates name users. It may be empty.
     pub(crate) certified_name: OnceLock<String>,
 }
 
 impl Client {
     pub(crate) fn new(peer: SocketAddr, here: SocketAddr, place: Connection) -> Client {
-        Client { peer, here, place, user: OnceCell::new(), certified_name: OnceLock::new() }
+        Client {
+            peer,
+            here,
+            place,
+            user: OnceCell::new(),
+            is_relayed: OnceLock::new(),
+            certified_name: OnceLock::new(),
+        }
     }
 
     /// Identifies the client of a listener that needs no tokens. It may do everything, unless it is a
-    /// confined program.
+    /// confined program, or has come through a node to a listener that is meant for this machine.
     async fn identify(&self, backend: &Backend) -> Result<Caller, Status> {
         let confined =
             backend.hosted.apps.as_ref().map(|it| it.confined_users()).unwrap_or_default();
+        let Client { peer, here, .. } = *self;
+        let options = &backend.options;
+        let is_for_anyone = options.needs_tokens.is_some() || options.tls.authorities.is_some();
+        if is_for_anyone && confined.is_empty() {
+            return Ok(Caller::OWNER);
+        }
+        if *self.is_relayed.get_or_init(|| is_relayed(peer, here)) {
+            return Err(Status::permission_denied(
+                "quorate: a client of the ingress or of a call must log in: set `etcd_auth = \"token\"`",
+            ));
+        }
         if confined.is_empty() {
             return Ok(Caller::OWNER);
         }
-        let Client { peer, here, .. } = *self;
         let look_up = || async move {
             spawn_blocking(move || open_socket(peer, here)).await.ok()?.map(|it| it.user)
         };
@@ -133,7 +150,7 @@ async fn identify_user(
     name: Option<&str>,
 ) -> Result<(Rights, Option<[u8; 32]>), Status> {
     let find = |users: &Users| {
-        let name = token.map_or(name, |token| users.bearer(token, now_ms()))?;
+        let name = token.map_or(name, |token| backend.bearer(users, token))?;
         Some((users.rights(name)?, Some(users.users.get(name)?.credential())))
     };
     // A change that another member has acknowledged must apply here.

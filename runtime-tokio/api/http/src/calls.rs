@@ -20,6 +20,7 @@ use futures_util::stream;
 use hyper::client::conn::http1::Builder;
 use hyper_util::rt::TokioIo;
 use quorate_app_host::registry::Registry;
+use quorate_app_host::relay;
 use quorate_app_host::services::prometheus::host_and_port;
 use quorate_app_host::services::{Known, Services};
 use quorate_core::apps::record::APPS;
@@ -37,7 +38,6 @@ use quorate_runtime_tokio::node::cluster::Read;
 use quorate_runtime_tokio::task;
 use quorate_runtime_tokio::trace::{self, SpanKind};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::debug;
 
@@ -317,7 +317,7 @@ impl Calls {
                 return Ok(Box::new(zones.connect(service, instance.node, origin).await?)
                     as Box<dyn Connection>);
             }
-            let stream = TcpStream::connect(&address).await.map_err(|error| error.to_string())?;
+            let stream = relay::connect(&address).await.map_err(|error| error.to_string())?;
             let _ = stream.set_nodelay(true);
             Ok::<_, String>(Box::new(stream))
         };

@@ -7,15 +7,19 @@ use std::net::SocketAddr;
 
 use nix::unistd::geteuid;
 use quorate_platform::is_portable;
-use quorate_platform::peer::{Socket, open_socket};
+use quorate_platform::peer::{Socket, is_relayed, open_socket};
 use quorate_platform::socket::{Holder, holders};
 
 use super::proxies::{Process, process_named, process_of};
 
 /// Returns the process at the `peer` end of a connection accepted at `here`, if it runs on this
-/// machine as this process's user or as root. Blocks during the lookup.
+/// machine as this process's user or as root, and has not connected for a node's client. Blocks during
+/// the lookup.
 pub(super) fn owners_process(peer: SocketAddr, here: SocketAddr) -> Option<Process> {
     if !peer.ip().to_canonical().is_loopback() || !here.ip().to_canonical().is_loopback() {
+        return None;
+    }
+    if is_relayed(peer, here) {
         return None;
     }
     if is_portable() {

@@ -51,6 +51,8 @@ const RELAYS: &[&str] = &[
     "pasta.avx2",
     "pound",
     "privoxy",
+    // A node of an earlier version, or of the portable variant, does not mark its connections.
+    "quorate",
     "rathole",
     "redir",
     "rinetd",

@@ -21,11 +21,13 @@ const REAL_IP: &str = "x-real-ip";
 pub(crate) struct Client {
     pub(crate) ip: IpAddr,
     pub(crate) is_tls: bool,
+    /// Whether a node has opened the connection for somebody else, who is then no trusted proxy.
+    pub(crate) is_relayed: bool,
 }
 
 impl Client {
     fn is_among(self, proxies: &[IpNet]) -> bool {
-        proxies.iter().any(|network| network.contains(&self.ip))
+        !self.is_relayed && proxies.iter().any(|network| network.contains(&self.ip))
     }
 
     /// Returns whether the request was encrypted up to this node, or up to a trusted proxy.
@@ -140,7 +142,7 @@ mod tests {
             .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
         let mut headers: HeaderMap = pairs.collect();
         remove_hop_by_hop(&mut headers);
-        let client = Client { ip: from.parse().unwrap(), is_tls: false };
+        let client = Client { ip: from.parse().unwrap(), is_tls: false, is_relayed: false };
         describe_client(
             &mut headers,
             HeaderValue::from_static("a.example"),

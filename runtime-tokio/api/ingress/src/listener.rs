@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use nix::sys::resource::{Resource, getrlimit};
+use quorate_platform::peer::is_relayed;
 use quorate_runtime_tokio::net::BACKLOG;
 use quorate_runtime_tokio::task;
 use rustls::ServerConfig;
@@ -178,8 +179,7 @@ pub(crate) async fn serve_http(shared: Arc<Shared>, socket: TcpSocket, tls: Opti
         None => return,
     };
     while let Some((stream, from)) = accept(&shared, &socket).await {
-        let client = Client { ip: from.ip().to_canonical(), is_tls: tls.is_some() };
-        let serve = serve_connection(Arc::clone(&shared), stream, client, tls.clone());
+        let serve = serve_connection(Arc::clone(&shared), stream, from, tls.clone());
         shared.tasks.spawn(task::boxed(async move {
             if let Err(error) = serve.await {
                 debug!(%from, %error, "a connection to the ingress has failed");
@@ -191,9 +191,18 @@ pub(crate) async fn serve_http(shared: Arc<Shared>, socket: TcpSocket, tls: Opti
 async fn serve_connection(
     shared: Arc<Shared>,
     stream: Accepted,
-    client: Client,
+    from: SocketAddr,
     tls: Option<TlsAcceptor>,
 ) -> io::Result<()> {
+    let here = stream.stream.local_addr()?;
+    let has_proxies = !shared.proxies.is_empty();
+    let is_tls = tls.is_some();
+    // The mark is certain only once a request has arrived.
+    let client = LazyLock::new(move || Client {
+        ip: from.ip().to_canonical(),
+        is_tls,
+        is_relayed: has_proxies && is_relayed(from, here),
+    });
     let (stream, is_http2) = match tls {
         Some(tls) => {
             let stream = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
@@ -207,6 +216,7 @@ async fn serve_connection(
     let service = service_fn(move |request| {
         own.1.store(true, Ordering::Relaxed);
         let shared = Arc::clone(&own.0);
+        let client = *client;
         async move { Ok::<_, Infallible>(respond(&shared, client, request).await) }
     });
     let stream = TokioIo::new(stream);
@@ -214,7 +224,7 @@ async fn serve_connection(
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).title_case_headers(true);
         builder.max_buf_size(MAX_HEADER_BYTES as usize).max_headers(MAX_HEADERS);
-        builder.preserve_header_case(true);
+        builder.max_header_size(MAX_HEADER_BYTES as usize).preserve_header_case(true);
         let mut connection = pin!(builder.serve_connection(stream, service).with_upgrades());
         if let Some(ended) = shared.closing.run_until_cancelled(&mut connection).await {
             return ended.map_err(io::Error::other);

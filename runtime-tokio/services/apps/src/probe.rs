@@ -252,7 +252,7 @@ async fn read_response(
 async fn connect_any(addresses: &[IpAddr], port: u16) -> io::Result<TcpStream> {
     let mut first = None;
     for ip in addresses {
-        match TcpStream::connect((*ip, port)).await {
+        match crate::relay::connect((*ip, port)).await {
             Ok(stream) => return Ok(stream),
             Err(error) => drop(first.get_or_insert(error)),
         }

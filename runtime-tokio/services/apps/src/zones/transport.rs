@@ -16,7 +16,6 @@ use quorate_core::supervisor::protocol::{
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use quorate_runtime_tokio::task;
 use tokio::io::{AsyncWriteExt, copy, split};
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -24,6 +23,7 @@ use tracing::debug;
 
 use crate::databases::Database;
 use crate::framing::{read_message, read_with_trailer, write_messages};
+use crate::relay;
 
 /// The endpoint for requests between zones.
 const ROOM: &str = "zones";
@@ -103,7 +103,7 @@ impl IncomingRequest {
     pub(crate) fn tunnel(self, address: String) {
         spawn_logged(async move {
             let IncomingRequest { mut stream, permit: _permit } = self;
-            let program = match timeout(REQUEST_TIMEOUT, TcpStream::connect(&address)).await? {
+            let program = match timeout(REQUEST_TIMEOUT, relay::connect(&address)).await? {
                 Ok(program) => program,
                 Err(error) => {
                     return write_messages(
