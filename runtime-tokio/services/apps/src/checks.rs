@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::probe::Probe;
-use crate::provision::Provisions;
+use crate::redaction::Redactor;
 use crate::{backend, command};
 
 /// Maximum interval between attempts while the program is starting, in milliseconds.
@@ -25,7 +25,7 @@ pub(crate) struct Checker {
     definition: Arc<Definition>,
     binary: PathBuf,
     probe: Option<Probe>,
-    provisions: Provisions,
+    secrets: Redactor,
 }
 
 impl Checker {
@@ -34,7 +34,7 @@ impl Checker {
         definition: Definition,
         binary: &Path,
         node: Option<&str>,
-        provisions: &Provisions,
+        secrets: &Redactor,
     ) -> Vec<Checker> {
         let definition = Arc::new(definition);
         let probe = |ready| Probe::of_app(&Definition { ready, ..(*definition).clone() }, node);
@@ -43,7 +43,7 @@ impl Checker {
             definition: Arc::clone(&definition),
             binary: binary.to_owned(),
             probe: check.probe.clone().map(probe),
-            provisions: provisions.clone(),
+            secrets: secrets.clone(),
         });
         let mut all: Vec<Checker> = all.collect();
         all.sort_by_key(|it| dependencies(&definition.health, &it.name).len());
@@ -51,24 +51,19 @@ impl Checker {
     }
 
     async fn check(&mut self) -> Result<(), String> {
-        let result = self.run().await;
-        result.map_err(|why| self.provisions.redact(&self.definition.name, why))
-    }
-
-    async fn run(&mut self) -> Result<(), String> {
         let check = &self.definition.health[&self.name];
         let within = Duration::from_millis(check.within.0);
         if let Some(probe) = &mut self.probe {
             return probe.check(within).await;
         }
         if self.definition.image.is_some() {
-            let result =
-                timeout(within, backend::exec_in_container(&self.definition, &check.run)).await;
+            let exec = backend::exec_in_container(&self.definition, &check.run, &self.secrets);
+            let result = timeout(within, exec).await;
             return result
                 .unwrap_or_else(|_| Err(format!("it did not finish within {}", check.within)));
         }
         let command = command::prepare(&self.binary, &self.definition, &check.run);
-        command::run(command, check.within).await.map_err(|failure| failure.message)
+        command::run(command, check.within, &self.secrets).await.map_err(|failure| failure.message)
     }
 
     /// Waits until the check passes, unless the program is ready without it.

@@ -15,12 +15,11 @@ use quorate_runtime_tokio::disk::open_files::with_the_usual_limit;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
 
+use crate::redaction::{Redactor, Tail};
 use crate::{environment, quoted};
 
 /// First argument of the process that switches to the user and executes the command.
 pub(crate) const RUNNER: &str = "--as-user";
-/// Maximum length of the output in an error, in bytes.
-pub(crate) const TAIL_BYTES: usize = 200;
 /// Time to wait for the output of a command that has exited.
 const DRAIN_TIME: Duration = Duration::from_millis(100);
 
@@ -61,24 +60,29 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    pub(crate) fn exited(code: Option<i32>, output: &[u8]) -> Failure {
+    pub(crate) fn exited(code: Option<i32>, output: &Tail, secrets: &Redactor) -> Failure {
         let how =
             code.map_or("it was killed".to_owned(), |code| format!("it exited with code {code}"));
-        let output = String::from_utf8_lossy(output);
-        let line =
-            output.trim().lines().next_back().map(|line| format!(": {}", quoted::mark(line)));
+        let line = Some(secrets.last_line(output)).filter(|line| !line.is_empty());
+        let line = line.map(|line| format!(": {}", quoted::mark(&line)));
         Failure { code, message: how + &line.unwrap_or_default() }
     }
 }
 
 /// Runs a command, and kills whatever it leaves in its process group.
-pub(crate) async fn run(mut command: Command, within: Span) -> Result<(), Failure> {
+pub(crate) async fn run(
+    mut command: Command,
+    within: Span,
+    secrets: &Redactor,
+) -> Result<(), Failure> {
     let failed = |message| Failure { code: None, message };
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut command = tokio::process::Command::from(command);
     let mut child = with_the_usual_limit(|| command.spawn())
         .map_err(|error| failed(format!("it cannot be started: {error}")))?;
-    let (group, mut out, mut err) = (Group(child.id()), Vec::new(), Vec::new());
+    let group = Group(child.id());
+    let mut out = Tail::default();
+    let mut err = Tail::default();
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
     let status = {
         let mut output =
@@ -98,14 +102,13 @@ pub(crate) async fn run(mut command: Command, within: Span) -> Result<(), Failur
     if status.success() {
         Ok(())
     } else {
-        Err(Failure::exited(status.code(), if err.is_empty() { &out } else { &err }))
+        Err(Failure::exited(status.code(), if err.is_empty() { &out } else { &err }, secrets))
     }
 }
 
-async fn tail(stream: Option<impl AsyncRead + Unpin>, last: &mut Vec<u8>) {
+async fn tail(stream: Option<impl AsyncRead + Unpin>, last: &mut Tail) {
     let (Some(mut stream), mut buffer) = (stream, vec![0; 16 << 10]) else { return };
     while let Ok(length @ 1..) = stream.read(&mut buffer).await {
-        last.extend(&buffer[..length]);
-        last.drain(..last.len().saturating_sub(TAIL_BYTES));
+        last.push(&buffer[..length]);
     }
 }

@@ -11,10 +11,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
+use crate::redaction::{Redactor, Tail};
+
 /// Maximum size of each of the two output files, in bytes.
 pub const MAX_BYTES: u64 = 4 << 20;
-/// Maximum length of the last output line that is quoted when a program exits, in characters.
-const MAX_LAST_LINE_CHARS: usize = 300;
 
 /// Size of the buffer for reading a program's output, in bytes.
 const READ_BYTES: usize = 16 << 10;
@@ -106,23 +106,34 @@ impl ProgramOutput {
 }
 
 /// Writes everything read from the pipe to the output files in the working directory. At the end of
-/// the output, sends the last line to the returned channel.
+/// the output, sends the last line to the returned channel, without the `secrets`.
 ///
 /// This runs on its own thread, so that a hung disk blocks nothing else. Output that cannot be
 /// written is dropped and the program keeps running. A line in the output reports the loss once
 /// writing works again.
-pub(crate) fn record(pipe: PipeReader) -> Receiver<String> {
-    record_in(PathBuf::from("."), pipe)
+pub(crate) fn record_program(pipe: PipeReader, secrets: Redactor) -> Receiver<String> {
+    let (sender, last) = channel();
+    // The receiver may have stopped waiting.
+    spawn_recorder(".".into(), pipe, move |tail| drop(sender.send(secrets.last_line(&tail))));
+    last
 }
 
-/// Like [`record`], in another directory.
-pub(crate) fn record_in(folder: PathBuf, mut pipe: PipeReader) -> Receiver<String> {
-    let (sender, last) = channel();
+/// Like [`record_program`], for a command whose output is kept in `folder` and is not quoted.
+pub(crate) fn record_in(folder: PathBuf, pipe: PipeReader) {
+    spawn_recorder(folder, pipe, drop);
+}
+
+fn spawn_recorder(
+    folder: PathBuf,
+    mut pipe: PipeReader,
+    on_end: impl FnOnce(Tail) + Send + 'static,
+) {
     thread::spawn(move || {
         // A failure is reported in the output, once that can be written.
         let _ = quorate_platform::fs::create_private_dir_all(&folder);
         let (mut file, mut size) = open(&folder);
-        let (mut buffer, mut end) = (vec![0; READ_BYTES], Vec::new());
+        let mut buffer = vec![0; READ_BYTES];
+        let mut tail = Tail::default();
         let (mut stamped, mut begins) = (Vec::new(), true);
         let mut dropped = 0;
         loop {
@@ -154,17 +165,10 @@ pub(crate) fn record_in(folder: PathBuf, mut pipe: PipeReader) -> Receiver<Strin
             if length == 0 {
                 break;
             }
-            end.extend_from_slice(bytes);
-            end.drain(..end.len().saturating_sub(4 * MAX_LAST_LINE_CHARS));
+            tail.push(bytes);
         }
-        let text = String::from_utf8_lossy(&end);
-        let line = text.lines().rev().map(str::trim).find(|line| !line.is_empty()).unwrap_or("");
-        // The receiver may have stopped waiting.
-        let _ = sender.send(
-            line.chars().filter(|char| !char.is_control()).take(MAX_LAST_LINE_CHARS).collect(),
-        );
+        on_end(tail);
     });
-    last
 }
 
 /// Appends `bytes` to `out`, with a timestamp at the start of each line.

@@ -7,9 +7,6 @@
 const START: char = '\u{2068}';
 const END: char = '\u{2069}';
 const CONCEALED: &str = "[output hidden]";
-const REDACTED: &str = "[secret]";
-/// A shorter part of a secret would also match ordinary words and numbers.
-const MIN_SECRET_BYTES: usize = 4;
 
 /// Marks `output` for inclusion in a message.
 #[must_use]
@@ -42,52 +39,13 @@ pub fn conceal(message: &str) -> String {
     text
 }
 
-/// Removes one line of a secret from a message, and what is left of it where the output was cut.
-pub(crate) fn redact(message: &str, secret: &str) -> String {
-    if secret.len() < MIN_SECRET_BYTES {
-        return message.to_owned();
-    }
-    let message = message.replace(secret, REDACTED);
-    let mut parts = message.split(START);
-    let mut text = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let (output, rest) = part.split_at(part.find(END).unwrap_or(part.len()));
-        text.push(START);
-        text.push_str(&redact_ends(output, secret));
-        text.push_str(rest);
-    }
-    text
-}
-
-fn redact_ends(output: &str, secret: &str) -> String {
-    // The cut may have split a character.
-    let output = output.trim_start_matches(char::REPLACEMENT_CHARACTER);
-    if output.len() >= MIN_SECRET_BYTES && secret.contains(output) {
-        return REDACTED.to_owned();
-    }
-    let lengths = |text: &str| (MIN_SECRET_BYTES..text.len()).rev();
-    let first = lengths(output).find(|it| output.get(..*it).is_some_and(|it| secret.ends_with(it)));
-    let output = first.map_or(output.to_owned(), |it| format!("{REDACTED}{}", &output[it..]));
-    let mut starts = lengths(&output).map(|length| output.len() - length);
-    let last = starts.find(|it| output.get(*it..).is_some_and(|it| secret.starts_with(it)));
-    last.map_or(output.clone(), |it| format!("{}{REDACTED}", &output[..it]))
+pub(crate) fn is_mark(character: char) -> bool {
+    [START, END].contains(&character)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_secret_is_removed_wherever_the_output_was_cut() {
-        let secret = "0123456789abcdef";
-        let line = format!("no login with {secret} today");
-        for (start, end) in (0..line.len()).flat_map(|a| (a..=line.len()).map(move |b| (a, b))) {
-            let message = redact(&format!("it failed: {}.", mark(&line[start..end])), secret);
-            let mut parts = (0..=secret.len() - MIN_SECRET_BYTES).map(|at| &secret[at..at + 4]);
-            assert!(!parts.any(|part| message.contains(part)), "{message}");
-            assert!(message.starts_with("it failed: ") && message.ends_with('.'));
-        }
-    }
 
     #[test]
     fn output_cannot_escape_its_marks() {

@@ -160,7 +160,8 @@ impl RingSession {
             match message {
                 Ok(message) => self.forward(message).await,
                 Err(why) => {
-                    warn!(app = %self.app, why, "a program sent a malformed line on its ring socket");
+                    // The reason quotes the line, which may have a secret.
+                    warn!(app = %self.app, "a program sent a malformed line on its ring socket, and was told why");
                     let _ = self.replies.try_send(format!("error {why}"));
                 }
             }

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use super::{ExternalWorkload, TASK, wrapper};
 use crate::command::{self, Failure};
+use crate::redaction::{Redactor, Tail};
 
 /// Interval between queries while the workload starts or stops.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,7 +34,15 @@ impl Custom<'_> {
     }
 
     async fn run(&self, words: &[String], within: Span) -> Result<(), Failure> {
-        command::run(self.command(words), within).await
+        command::run(self.command(words), within, &self.secrets()).await
+    }
+
+    /// Returns the secrets that the commands can read. A file that is gone is not among them.
+    fn secrets(&self) -> Redactor {
+        let Definition { env, secrets, secret_files, .. } = self.0;
+        let values = secrets.iter().filter_map(|name| env.get(name.as_str()));
+        let files = secret_files.iter().filter_map(|name| env.get(&name.file_variable()));
+        values.map(|it| it.clone().into_bytes()).chain(files.flat_map(std::fs::read)).collect()
     }
 
     /// A query that hangs or cannot be executed proves nothing.
@@ -83,7 +92,7 @@ impl ExternalWorkload for Custom<'_> {
         if !status.success() {
             return Err(format!(
                 "`backend.start` has failed: {}",
-                Failure::exited(status.code(), &[]).message
+                Failure::exited(status.code(), &Tail::default(), &Redactor::default()).message
             ));
         }
         self.until_running_is(true, POLL_INTERVAL).await;
@@ -99,7 +108,7 @@ impl ExternalWorkload for Custom<'_> {
     }
 
     async fn stop(&mut self) -> Result<(), String> {
-        self.run(&self.1.stop, self.0.stop_within)
+        self.run(&self.1.stop, super::stop_limit(self.0))
             .await
             .map_err(|failure| failure.message)
             .inspect_err(|why| log(&format!("`backend.stop` has failed: {why}")))?;
