@@ -155,6 +155,9 @@ pub struct Definition {
     /// The user that runs the program, by name or ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
+    /// The host name that the program sees on every node, instead of the machine's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<String>,
     /// Restricts the program to its own keys, locks and events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confine: Option<Confinement>,
@@ -388,6 +391,7 @@ impl Definition {
             env: BTreeMap::new(),
             dir: None,
             user: None,
+            hostname: None,
             limits: Limits::default(),
             stop_signal: None,
             ready: Ready::Started,

@@ -17,10 +17,43 @@ use crate::words::{Mode, Span, Wrong};
 
 /// Maximum `max_lag`, in milliseconds.
 pub const MAX_LAG_MS: u64 = 60_000;
-/// Maximum length of a user's or a network's name, in bytes.
+/// Maximum length of a user's, a network's or a host's name, in bytes.
 pub const MAX_NAME_BYTES: usize = 64;
+/// The feature of a node that can decode `hostname`.
+#[doc(hidden)]
+pub const HOST_NAMES: &str = "hostname";
 
 impl Definition {
+    /// Returns the network that a container joins.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn container_network(&self) -> &str {
+        self.network.as_deref().unwrap_or(if self.ports.is_empty() { "host" } else { "bridge" })
+    }
+
+    /// Returns the host name that the program has on every node, if it has one. An engine would give a
+    /// container with its own network another name at each start, so a singleton gets the application's.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fixed_host_name(&self) -> Option<&str> {
+        let has_network = self.image.is_some() && self.container_network() != "host";
+        let default = (has_network && self.mode == Mode::Singleton).then(|| self.name.as_str());
+        self.hostname.as_deref().or(default)
+    }
+
+    /// Returns whether the node itself must give a command the `hostname`, and not only systemd or a
+    /// container engine.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_namespaces(&self) -> bool {
+        let has_commands = match self.backend() {
+            Backend::Process(_) => true,
+            Backend::Unit(_) => self.health.values().any(|check| !check.run.is_empty()),
+            Backend::Container(_) => false,
+        };
+        self.hostname.is_some() && (has_commands || self.hooks.is_some())
+    }
+
     pub(crate) fn check_settings(&self) -> Result<(), Wrong> {
         let wrong = |why: &str| Err(Wrong(why.to_string()));
         let is_container = matches!(self.backend(), Backend::Container(_));
@@ -37,6 +70,7 @@ impl Definition {
                 );
             }
         }
+        self.hostname.as_deref().map_or(Ok(()), check_host_name)?;
         if let Some(network) = &self.network {
             check_name("network", network, b"_-.")?;
             if !is_container {
@@ -151,6 +185,9 @@ impl Definition {
         self.check_feature(view, unreachable, SETTINGS, Definition::new_setting)?;
         self.check_feature(view, unreachable, DEPLOYS, Definition::deploy_key)?;
         self.check_feature(view, unreachable, SERVICE_CHECKS, checks_services)?;
+        self.check_feature(view, unreachable, HOST_NAMES, |it| {
+            it.hostname.as_ref().and(Some("hostname"))
+        })?;
         self.check_feature(view, unreachable, EXCLUSIONS, excludes)
     }
 
@@ -180,6 +217,22 @@ impl Definition {
             causes.join(", ")
         )))
     }
+}
+
+fn check_host_name(name: &str) -> Result<(), Wrong> {
+    let is_label = |label: &str| {
+        label.starts_with(|char: char| char.is_ascii_alphanumeric())
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    // A resolver would take it for an address.
+    let is_number = name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    if name.len() <= MAX_NAME_BYTES && name.split('.').all(is_label) && !is_number {
+        return Ok(());
+    }
+    Err(Wrong(format!(
+        "`hostname`: `{}` is not a valid host name of up to {MAX_NAME_BYTES} bytes, such as \"shop\"",
+        name.escape_debug()
+    )))
 }
 
 fn check_name(key: &str, name: &str, punctuation: &[u8]) -> Result<(), Wrong> {
@@ -236,6 +289,32 @@ mod tests {
             view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, EXCLUSIONS])));
             assert_eq!(definition.check_supported(&view, &[]), Ok(()));
         }
+    }
+
+    #[test]
+    fn a_host_name_is_validated_and_needs_a_feature_of_its_own() {
+        let with = |name: &str| read(PROCESS, &format!(r#""hostname":"{name}""#));
+        for wrong in ["", "a b", "a..b", "a.", "-a", "10.0.0.1", "7", "a\\nb", &"a".repeat(65)] {
+            assert!(with(wrong).unwrap_err().contains("`hostname`"), "{wrong}");
+        }
+        let definition = with("Queue_1.example").unwrap();
+        let node = NodeId([1; 32]);
+        let mut view = View::default();
+        view.take(Key::Up(node).text().as_bytes(), Some(b"{}"));
+        view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, DEPLOYS])));
+        assert!(definition.check_readable(&view, &[]).unwrap_err().0.contains("older version"));
+        view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, HOST_NAMES])));
+        assert_eq!(definition.check_supported(&view, &[]), Ok(()));
+    }
+
+    #[test]
+    fn a_singleton_in_its_own_network_is_named_after_the_application() {
+        let name = |base, setting| read(base, setting).unwrap().fixed_host_name().map(String::from);
+        assert_eq!(name(CONTAINER, r#""size":1"#).unwrap(), "shop");
+        assert_eq!(name(CONTAINER, r#""hostname":"mq""#).unwrap(), "mq");
+        assert_eq!(name(CONTAINER, r#""mode":"pool""#), None);
+        assert_eq!(name(r#""image":"x""#, r#""size":1"#), None);
+        assert_eq!(name(PROCESS, r#""size":1"#), None);
     }
 
     #[test]

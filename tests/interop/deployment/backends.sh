@@ -108,6 +108,28 @@ fi
 quorate app stop shop >/dev/null
 until_ "it is stopped" says stopped
 
+step "a unit reads its secret's file and has its host name, whoever chooses its user"
+chmod o+x "$QUORATE_DATA"
+echo open-sesame | quorate secret set WORD >/dev/null
+while read -r name in_unit in_definition; do
+    cat >/etc/systemd/system/worker.service <<UNIT
+[Service]
+$in_unit
+ExecStart=/bin/sh -c 'echo \$\$(uname -n) \$\$(getent hosts $name) \$\$(cat \$\$WORD_FILE); exec sleep 1000'
+UNIT
+    systemctl daemon-reload
+    apply_worker "$(printf 'hostname = "%s"\nsecret_files = ["WORD"]\n%s' "$name" "$in_definition")"
+    quorate app start shop >/dev/null 2>&1
+    until_ "$name has both" has_said "$name 127.0.0.1 $name open-sesame"
+done <<'CASES'
+as-root User=root
+of-definition User=root user="nobody"
+of-unit User=daemon
+dynamic DynamicUser=yes
+CASES
+quorate app stop shop >/dev/null
+until_ "it is stopped" says stopped
+
 # Commits without an fsync, and records the rows that it finds and each that is acknowledged.
 cat >/srv/writer.sh <<'SCRIPT'
 sql() { sqlite3 -cmd '.timeout 5000' "$QUORATE_DATABASE_MAIN" "PRAGMA synchronous=OFF; $1"; }
@@ -197,6 +219,18 @@ quorate app restart shop >/dev/null
 until_ "the container is ready" is_ready
 runs || fail "it does not run"
 until_ "its output is there" has_said "hello blue from inside"
+
+step "a container on the host's network has its host name"
+cat >/srv/worker.toml <<'FILE'
+name = "shop"
+image = "shop:7"
+hostname = "queue"
+args = ["/bin/sh", "-c", "trap exit TERM; read -r name </proc/sys/kernel/hostname; while read -r line; do echo $name has $line; done </etc/hosts; sleep 1000 & wait"]
+FILE
+quorate app apply /srv/worker.toml >/dev/null
+until_ "the name resolves" has_said "queue has 127.0.0.1 queue"
+quorate app apply /srv/shop.toml >/dev/null
+until_ "it is ready again" is_ready
 
 step "it ends though its node hangs"
 process=$(systemctl show --property MainPID --value node)

@@ -36,6 +36,11 @@ pub(crate) fn pass<K: AsRef<str>, V: AsRef<OsStr>>(
     }
 }
 
+/// Returns a variable that was passed to this process.
+pub(crate) fn passed(name: &str) -> Option<String> {
+    env::var(format!("{PREFIX}{name}")).ok()
+}
+
 /// Gives `command` the variables that were passed to this process. With `is_isolated`, it inherits
 /// only a fixed list of the others.
 pub(crate) fn apply(command: &mut Command, is_isolated: bool) {

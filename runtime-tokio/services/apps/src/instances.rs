@@ -55,6 +55,8 @@ enum Request {
     /// Look up this image, after pulling it if the flag is set. Its [`Presence`] follows the verdict.
     Image(String, bool),
     Usage(Name),
+    /// Check that a program can have a host name. Only nodes with that feature are asked.
+    HostNames,
 }
 
 /// Why a request to a node failed. Nothing was sent to the program, so a retry is safe.
@@ -131,6 +133,15 @@ impl Instances {
         self.request(node, Request::Stage(encode(definition)), within).await.map(drop)
     }
 
+    /// Checks that `node` can give a program a host name.
+    #[doc(hidden)]
+    pub async fn check_host_names(&self, node: NodeId) -> Result<(), Refusal> {
+        if node == self.node.id() {
+            return check_host_names(self.apps.as_ref().ok_or(Refusal::NotReady)?).await;
+        }
+        self.request(node, Request::HostNames, 3 * TIMEOUT).await.map(drop)
+    }
+
     /// Returns what `node` has under the name `image`. With `pulls` it first pulls a tag, or a digest
     /// that it lacks.
     pub async fn image(&self, node: NodeId, image: &str, pulls: bool) -> Result<Presence, Refusal> {
@@ -193,6 +204,9 @@ impl Instances {
             }
             Request::Exec(app, run) => exec::serve(apps, &app, run, stream).await,
             Request::Usage(app) => usage::serve(apps, &app, stream).await,
+            Request::HostNames => {
+                send_verdict(&mut stream, check_host_names(apps).await.as_ref().copied()).await
+            }
             Request::Image(image, pulls) => {
                 let found = find_image(&image, pulls).await;
                 send_verdict(&mut stream, found.as_ref().map(drop)).await?;
@@ -231,6 +245,11 @@ async fn stage(apps: &Apps, definition: &Definition) -> Result<(), Refusal> {
     };
     let checked = spawn_blocking(move || inspector.check_own_commands()).await;
     checked.unwrap_or_else(|error| Err(error.to_string())).map_err(Refusal::Failed)
+}
+
+async fn check_host_names(apps: &Apps) -> Result<(), Refusal> {
+    let checked = apps.local.provisions.check_host_names().await;
+    checked.map_err(|error| Refusal::Failed(error.to_string()))
 }
 
 async fn find_image(image: &str, pulls: bool) -> Result<Presence, Refusal> {

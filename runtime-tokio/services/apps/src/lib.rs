@@ -60,6 +60,8 @@ mod follow;
 mod framing;
 pub mod guard;
 mod handle;
+#[doc(hidden)]
+pub mod host_name;
 mod inspection;
 pub mod instances;
 pub mod jobs;
@@ -77,7 +79,10 @@ mod program;
 mod provision;
 #[doc(hidden)]
 pub mod quoted;
+mod redaction;
 pub mod registry;
+#[doc(hidden)]
+pub mod relay;
 mod ring;
 mod runner;
 mod scrub;

@@ -18,11 +18,12 @@ use quorate_core::apps::artifact::key_prefix;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::secrets::SecretName;
 use quorate_core::apps::words::Name;
+use quorate_platform::users;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::NodeError;
 use quorate_runtime_tokio::task;
 use quorate_secrets::Value;
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -32,10 +33,12 @@ use crate::backend::find_user;
 use crate::databases::damage::DamageReporter;
 use crate::databases::path_of;
 use crate::executable::{self, Defect};
+use crate::host_name::{self, HostNameError};
 use crate::libraries::Libraries;
 use crate::private::SECRETS;
+use crate::redaction::Redactor;
 use crate::secrets::{SecretError, Secrets};
-use crate::{RETRY, artifact, private, quoted};
+use crate::{RETRY, artifact, private};
 
 /// The directory of the extracted artifacts, in an application's directory.
 const ARTIFACTS: &str = "artifacts";
@@ -86,6 +89,8 @@ pub(crate) enum ProvisionError {
     Closed(String, String),
     #[error(transparent)]
     Secret(#[from] SecretError),
+    #[error(transparent)]
+    HostName(#[from] HostNameError),
 }
 
 impl From<NodeError> for ProvisionError {
@@ -150,6 +155,9 @@ pub(crate) struct Provisions {
     /// The directory of all applications.
     pub(crate) folder: PathBuf,
     pub(crate) libraries: Libraries,
+    guard: PathBuf,
+    /// Set once a trial of a host name has succeeded.
+    has_host_names: Arc<OnceCell<()>>,
     artifacts: Arc<Mutex<BTreeMap<Name, Arc<tokio::sync::Mutex<Extracted>>>>>,
     /// The directories in which the scrubber has found damage.
     damaged: watch::Sender<BTreeMap<Name, (PathBuf, DamageReporter)>>,
@@ -158,11 +166,13 @@ pub(crate) struct Provisions {
 }
 
 impl Provisions {
-    pub(crate) fn new(node: Node, folder: PathBuf) -> Provisions {
+    pub(crate) fn new(node: Node, folder: PathBuf, guard: PathBuf) -> Provisions {
         Provisions {
             node,
             folder,
             libraries: Libraries::default(),
+            guard,
+            has_host_names: Arc::default(),
             artifacts: Arc::default(),
             damaged: watch::Sender::default(),
             secrets: Arc::default(),
@@ -191,6 +201,9 @@ impl Provisions {
     /// Checks that `prepare` would succeed, and extracts the artifact in advance.
     pub(crate) async fn check(&self, definition: &Definition) -> Result<(), ProvisionError> {
         self.stage(definition, Purpose::Standby).await?;
+        if definition.needs_namespaces() {
+            self.check_host_names().await?;
+        }
         self.open_secrets(definition).await.map(drop)
     }
 
@@ -230,7 +243,14 @@ impl Provisions {
         }
         let directory = self.secrets_directory(&definition.name);
         remove(&directory)?;
-        private::create(&self.folder.join(definition.name.as_str()))?;
+        let own = self.folder.join(definition.name.as_str());
+        private::create(&own)?;
+        // The watchdog admits only the user of a plain process. A missing user is reported later.
+        let is_outside = definition.unit.is_some() || definition.backend.is_some();
+        let user = definition.user.as_ref().filter(|_| is_outside && geteuid().is_root());
+        if let Some(user) = user.and_then(|it| find_user(it).ok()).filter(|it| it.uid != 0) {
+            users::admit(&File::open(&own)?, user.uid, user.gid)?;
+        }
         create_open_directory(&directory)?;
         // Programs such as PostgreSQL and OpenSSH refuse a key that others could read.
         let mode = if definition.run.is_empty() { 0o444 } else { 0o400 };
@@ -260,13 +280,20 @@ impl Provisions {
         }
     }
 
-    /// Removes the program's secrets from a message that quotes its output, before that is stored.
-    pub(crate) fn redact(&self, app: &Name, message: String) -> String {
+    /// Returns what must not be quoted from the output of the program and its commands.
+    pub(crate) fn redactor(&self, app: &Name) -> Redactor {
         let secrets = lock(&self.secrets);
-        let values =
-            secrets.get(app).into_iter().flat_map(BTreeMap::values).filter_map(Value::as_variable);
-        let lines = values.flat_map(str::lines).map(str::trim);
-        lines.fold(message, |message, line| quoted::redact(&message, line))
+        let values = secrets.get(app).into_iter().flat_map(BTreeMap::values);
+        values.map(|value| value.expose().to_vec()).collect()
+    }
+
+    /// Checks that this node can give a program a host name.
+    pub(crate) async fn check_host_names(&self) -> Result<(), HostNameError> {
+        let guard = self.guard.clone();
+        let trial = async || {
+            spawn_blocking(move || host_name::check(&guard)).await.map_err(io::Error::other)?
+        };
+        self.has_host_names.get_or_try_init(trial).await.copied()
     }
 
     fn secrets_directory(&self, app: &Name) -> PathBuf {

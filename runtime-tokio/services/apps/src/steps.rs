@@ -45,7 +45,7 @@ use crate::serving::Serving;
 use crate::standby_files::keep_extracted;
 use crate::support::check_platform;
 use crate::tokens::Tokens;
-use crate::{backend, command, environment, jobs, quoted};
+use crate::{backend, command, environment, host_name, jobs, quoted};
 
 /// Interval between readiness checks while a program is starting.
 const READINESS_INTERVAL: Duration = Duration::from_millis(50);
@@ -107,7 +107,7 @@ impl Steps {
         let (programs, runs, waits) = (SortedMap::new(), SortedMap::new(), SortedMap::new());
         let (lines, addresses) = (SortedMap::new(), SortedMap::new());
         Steps {
-            provisions: Provisions::new(node.clone(), folder.clone()),
+            provisions: Provisions::new(node.clone(), folder.clone(), guard.clone()),
             serving: Serving::default(),
             started: SortedMap::new(),
             node,
@@ -322,7 +322,10 @@ impl Steps {
         let provisions = self.provisions.clone();
         let version = crate::jobs::release_version(definition);
         let artifact = self.provisions.directory(definition).filter(|_| !cfg!(madsim));
-        let search = artifact.clone().map(|it| writes::report(app.clone(), it, self.tell.clone()));
+        let with_target = |it: &str| (it.into(), path_of(&self.folder, app, it));
+        let links = definition.linked_paths().map(with_target).collect();
+        let search =
+            artifact.clone().map(|it| writes::report(app.clone(), it, links, self.tell.clone()));
         let wait = async move {
             let _search = search.map(|it| AbortOnDropHandle::new(task::spawn(it)));
             let start = async {
@@ -337,13 +340,13 @@ impl Steps {
                 }
                 program.started().await
             };
-            let result = start.await.map_err(|why| provisions.redact(&name, why));
+            let result = start.await;
             let runs = result.is_ok();
             let _ = command_tx.send(Command::Ended { app: name.clone(), run, result }).await;
             if runs {
                 let why = tokio::select! {
                     biased;
-                    why = program.ended() => provisions.redact(&name, why),
+                    why = program.ended() => why,
                     () = provisions.until_damaged(artifact) => "its artifact is damaged".to_owned(),
                 };
                 let _ = command_tx.send(Command::Broke { app: name, run, why }).await;
@@ -358,6 +361,11 @@ impl Steps {
         let mut set = |name: &str, value: String| drop(env.insert(name.to_owned(), value));
         set("QUORATE_APP", app.to_string());
         set("QUORATE_NODE", self.node.id().to_string());
+        if let Some(name) = &definition.hostname {
+            set(host_name::VARIABLE, name.clone());
+            // Scripts prefer this variable, and would inherit the node's.
+            set("HOSTNAME", definition.env.get("HOSTNAME").unwrap_or(name).clone());
+        }
         if let Some(data) = self.data.to_str() {
             set("QUORATE_DATA", data.to_owned());
         }
@@ -411,10 +419,10 @@ impl Steps {
         ];
         environment::pass(&mut command, details);
         let (app, agent) = (definition.name.clone(), self.tell.clone());
-        let provisions = self.provisions.clone();
+        let secrets = self.provisions.redactor(&app);
         let work = async move {
-            let result = command::run(command, hooks.within).await;
-            let result = result.map_err(|failure| provisions.redact(&app, failure.message));
+            let result = command::run(command, hooks.within, &secrets).await;
+            let result = result.map_err(|failure| failure.message);
             info!(%app, hook = hook.key(), error = result.as_ref().err().map(|why| quoted::conceal(why)), "a hook has run");
             let _ = agent.send(Command::HookEnded { app, invocation, result }).await;
         };
@@ -439,6 +447,7 @@ impl Steps {
             user: definition.user.clone().filter(|_| !outside),
             limits: if outside { Limits::default() } else { definition.limits },
             stop_signal: definition.stop_signal.filter(|_| !outside),
+            secrets: self.provisions.redactor(&definition.name),
             ..Spec::default()
         }
     }
@@ -460,8 +469,8 @@ impl Steps {
             env: self.environment(token, &definition),
             ..self.provisions.locate(&definition)
         };
-        let mut checkers =
-            Checker::all(complete, &self.guard, self.node.address(), &self.provisions);
+        let secrets = self.provisions.redactor(app);
+        let mut checkers = Checker::all(complete, &self.guard, self.node.address(), &secrets);
         let services = self.offers.checks(app);
         let care = async move {
             let checked =
@@ -561,6 +570,7 @@ impl Steps {
         let line = if step == Step::Start { self.ring_sockets.remove(app) } else { None };
         let (tokens, name) = (self.tokens.clone(), app.clone());
         let drained = self.serving.drain(app);
+        let agent = self.tell.clone();
         let provisions = self.provisions.clone();
         self.spawn(app, run, async move {
             withdrawn.await;
@@ -569,8 +579,7 @@ impl Steps {
                 addresses.leave().await;
             }
             if let Some((_, program)) = program {
-                program.stop();
-                program.ended().await;
+                program.stop_and_report(&name, run, &agent).await;
                 provisions.remove_secret_files(&name);
                 bug!(token_outlives_its_program => return Ok(()));
                 tokens.revoke(&name);

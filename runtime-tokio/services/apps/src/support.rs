@@ -5,13 +5,15 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{
     DEPLOYS, EXCLUSIONS, SERVICE_CHECKS, SETTINGS, encode, features_key,
 };
+use quorate_core::apps::settings::HOST_NAMES;
 use quorate_core::machine::NodeId;
 
 use crate::presence::EphemeralKeys;
 
 /// Advertises this version's features for as long as the node is up.
 pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
-    keys.set(features_key(me), Some(encode(&[SETTINGS, EXCLUSIONS, DEPLOYS, SERVICE_CHECKS])));
+    let features = [SETTINGS, EXCLUSIONS, DEPLOYS, SERVICE_CHECKS, HOST_NAMES];
+    keys.set(features_key(me), Some(encode(&features)));
 }
 
 /// Checks that this node's platform has everything that an application needs.
@@ -29,6 +31,7 @@ pub fn check_platform(definition: &Definition) -> Result<(), String> {
         _ if !definition.job.is_empty() => "`job`",
         _ if !definition.release.is_empty() => "`release`",
         _ if definition.user.is_some() => "`user`",
+        _ if definition.hostname.is_some() => "`hostname`",
         _ if !definition.limits.is_empty() => "`limits`",
         Backend::Unit(_) => "a systemd unit",
         Backend::Container(_) => "a container",

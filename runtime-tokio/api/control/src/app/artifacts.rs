@@ -22,7 +22,7 @@ impl Apps<'_> {
         self.hosted.instances.as_ref().ok_or_else(|| Failure::refused(message))
     }
 
-    /// Refuses an artifact or a new command that an eligible node cannot run. The old version is not touched
+    /// Refuses an artifact, a new command or a host name that an eligible node cannot run. The old version is not touched
     /// before this has succeeded, and the new one then starts without waiting for its files.
     pub(super) async fn stage(&self, definition: &Definition) -> Result<(), Failure> {
         if let Some(artifact) = &definition.artifact
@@ -35,7 +35,10 @@ impl Apps<'_> {
         }
         let name = &definition.name;
         let view = self.view().await?;
-        if !definition.needs_staging(view.app(name)) {
+        let needs_staging = definition.needs_staging(view.app(name));
+        let had_namespaces = view.app(name).is_some_and(|app| app.definition.needs_namespaces());
+        let needs_trial = definition.needs_namespaces() && !had_namespaces;
+        if !needs_staging && !needs_trial {
             return Ok(());
         }
         let unverified =
@@ -47,12 +50,19 @@ impl Apps<'_> {
         for node in eligible_nodes(view, definition) {
             let instances = self.instances()?.clone();
             let definition = definition.clone();
-            all.spawn(task::boxed(async move { (node, instances.stage(node, &definition).await) }));
+            let check = async move {
+                if needs_trial {
+                    instances.check_host_names(node).await?;
+                }
+                if needs_staging { instances.stage(node, &definition).await } else { Ok(()) }
+            };
+            all.spawn(task::boxed(async move { (node, check.await) }));
         }
         let results = all.join_all().await;
         // A node that has just failed fetches it when it returns.
         let has_one = results.iter().any(|(_, result)| result.is_ok());
-        let is_fatal = |why: &&Refusal| !has_one || matches!(why, Refusal::Failed(_));
+        let is_fatal =
+            |why: &&Refusal| (needs_staging && !has_one) || matches!(why, Refusal::Failed(_));
         let failure = results
             .iter()
             .find_map(|(node, result)| Some((node, result.as_ref().err().filter(is_fatal)?)));

@@ -4,9 +4,12 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use quorate_app_host::host_name;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Name;
+use quorate_platform::process::own_executable;
 use serde_json::json;
 
 use crate::cli::output::Output;
@@ -38,7 +41,7 @@ pub(in crate::cli) fn run(init: &Init, output: &mut Output) -> Result<(), Failur
     let dir = std::env::current_dir().map_err(|error| {
         Failure::storage(format!("cannot determine the current directory: {error}"))
     })?;
-    let text = render(init, &dir)?;
+    let text = render(init, &dir, allows_host_names())?;
     let path = init.output.clone().unwrap_or_else(|| format!("{}.toml", init.name).into());
     if path == Path::new("-") {
         let text = if output.is_json() { format!("{}\n", json!({ "text": text })) } else { text };
@@ -60,9 +63,20 @@ pub(in crate::cli) fn run(init: &Init, output: &mut Output) -> Result<(), Failur
     output.raw(message.as_bytes())
 }
 
+/// Returns whether a node on this machine could give the program a host name. One that runs under the
+/// packaged unit has fewer rights than this command.
+fn allows_host_names() -> bool {
+    let mut query = Command::new("systemctl");
+    query.args(["show", "--property=ProtectHostname,RestrictNamespaces", "quorate.service"]);
+    let is_sandboxed = query.output().is_ok_and(|shown| {
+        String::from_utf8_lossy(&shown.stdout).lines().any(|line| line.ends_with("=yes"))
+    });
+    !is_sandboxed && host_name::check(own_executable()).is_ok()
+}
+
 /// Returns the definition's text. Paths become absolute, relative to `dir`: in a definition, a
 /// relative database path would name a different file than the one that the program opens.
-fn render(init: &Init, dir: &Path) -> Result<String, Failure> {
+fn render(init: &Init, dir: &Path, has_host_name: bool) -> Result<String, Failure> {
     let Init { name, port, database, command, .. } = init;
     let absolute = |path: &Path| {
         let path: PathBuf = dir.join(path).components().collect();
@@ -81,10 +95,18 @@ fn render(init: &Init, dir: &Path) -> Result<String, Failure> {
     let number = port.map_or(8080, NonZeroU16::get);
     let (has_port, has_database) = (port.is_some(), database.is_some());
     let address = "address = { ip = \"10.0.0.100/32\", interface = \"eth0\" }";
+    // A name of digits would be an address.
+    let is_number = name.as_str().bytes().all(|byte| byte.is_ascii_digit());
+    let host = format!("hostname = \"{}{name}\"", if is_number { "app-" } else { "" });
+    let about_host = match has_host_name {
+        true => "its host name, on every node",
+        false => "fixed host name; needs root or user namespaces, and no sandbox",
+    };
     let settings = [
         (true, format!("name = \"{name}\""), "runs on one node at a time"),
         (true, format!("run = {run}"), "install the program on every node"),
         (true, format!("dir = {cwd}"), "working directory, on every node"),
+        (has_host_name, host, about_host),
         (has_port, format!("ready = \"tcp:{number}\""), "health check; or an http:// URL"),
         (has_port, format!("service.{name} = {{ port = {number} }}"), "service discovery"),
         (
@@ -119,14 +141,15 @@ mod tests {
             output: None,
             command: command.iter().map(ToString::to_string).collect(),
         };
-        render(&init, Path::new("/opt/shop"))
+        render(&init, Path::new("/opt/shop"), true)
     }
 
     #[test]
-    fn the_definition_has_ten_lines_and_absolute_paths() {
+    fn the_definition_is_short_and_has_a_host_name_and_absolute_paths() {
         let text = init(80, Some("./data/shop.db"), &["./server", "-v"]).unwrap();
         let definition: Definition = toml::from_str(&text).unwrap();
-        assert_eq!(text.lines().count(), 10);
+        assert_eq!(text.lines().count(), 11);
+        assert_eq!(definition.hostname.as_deref(), Some("shop"));
         assert_eq!(definition.run, ["/opt/shop/server", "-v"]);
         assert_eq!(definition.ready.to_string(), "tcp:80");
         assert_eq!(definition.database.values().next().unwrap().path, "/opt/shop/data/shop.db");

@@ -8,6 +8,7 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use quorate_core::apps::backend::{Device, Port};
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::process::Limits;
 use quorate_runtime_tokio::task;
 use serde_json::{Value as Json, json};
 use tokio::time::{sleep, timeout};
@@ -17,7 +18,8 @@ use super::engine::{Engine, EngineResponse};
 use super::images::{self, engine_name};
 use super::limits::CPU_PERIOD_US;
 use super::{ExternalWorkload, container_gate};
-use crate::command::{Failure, TAIL_BYTES};
+use crate::command::Failure;
+use crate::redaction::{Redactor, Tail};
 
 /// Delay before a request is retried when the engine does not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -54,7 +56,7 @@ impl<'a> Container<'a> {
 
     /// Builds the JSON body of the request that creates the container.
     fn create_request(&self) -> Json {
-        let Definition { args, env, dir, mounts, ports, network, limits, .. } = self.definition;
+        let Definition { args, env, dir, mounts, ports, limits, .. } = self.definition;
         // The node's data directory is not visible inside the container.
         let env = env.iter().filter(|(name, _)| *name != "QUORATE_DATA");
         let env: Vec<String> = env.map(|(name, value)| format!("{name}={value}")).collect();
@@ -69,8 +71,7 @@ impl<'a> Container<'a> {
                 None => bound[&inside] = json!([binding]),
             }
         }
-        let network =
-            network.as_deref().unwrap_or(if ports.is_empty() { "host" } else { "bridge" });
+        let network = self.definition.container_network();
         let mut document = json!({
             "Image": engine_name(self.image),
             "Env": env,
@@ -109,12 +110,9 @@ impl<'a> Container<'a> {
         if let Some(signal) = self.definition.stop_signal {
             document["StopSignal"] = json!(signal);
         }
-        if let Some(memory) = limits.memory {
-            document["HostConfig"]["Memory"] = json!(memory.bytes());
-        }
-        if let Some(cpu) = limits.cpu {
-            document["HostConfig"]["CpuPeriod"] = json!(CPU_PERIOD_US);
-            document["HostConfig"]["CpuQuota"] = json!(cpu.percent() * CPU_PERIOD_US / 100);
+        set_limits(&mut document["HostConfig"], *limits);
+        if let Some(name) = self.definition.fixed_host_name() {
+            set_host_name(&mut document, name, network);
         }
         if !BUILT_IN_NETWORKS.contains(&network) {
             // The container's own name differs from node to node.
@@ -225,7 +223,7 @@ impl<'a> Container<'a> {
     }
 
     /// Runs a health check in the container: `command`, or else the image's own.
-    pub(super) async fn exec(&self, command: &[String]) -> Result<(), String> {
+    pub(super) async fn exec(&self, command: &[String], secrets: &Redactor) -> Result<(), String> {
         let call = async |method, path: String, body: Option<Json>| {
             let response = self.engine.request(method, &path, body.as_ref()).await?;
             if response.status.is_success() {
@@ -244,17 +242,21 @@ impl<'a> Container<'a> {
         let exec = call(Method::POST, self.path("/exec"), Some(exec)).await?.json().await?;
         let id = exec["Id"].as_str().unwrap_or_default();
         let mut stream = call(Method::POST, format!("/exec/{id}/start"), Some(json!({}))).await?;
-        let (mut left, mut output) = (Vec::new(), Vec::new());
+        let mut left = Vec::new();
+        let mut tail = Tail::default();
         while let Ok(Some(piece)) = stream.next_chunk().await {
             left.extend_from_slice(&piece);
+            let mut output = Vec::new();
             left.drain(..forward_frames(&left, &mut output));
-            output.drain(..output.len().saturating_sub(TAIL_BYTES));
+            tail.push(&output);
         }
         loop {
             let state = call(Method::GET, format!("/exec/{id}/json"), None).await?.json().await?;
             match state["ExitCode"].as_i64().filter(|_| state["Running"] != true) {
                 Some(0) => return Ok(()),
-                Some(code) => return Err(Failure::exited(Some(code as i32), &output).message),
+                Some(code) => {
+                    return Err(Failure::exited(Some(code as i32), &tail, secrets).message);
+                }
                 None => sleep(REMOVE_RETRY_DELAY).await,
             }
         }
@@ -328,7 +330,7 @@ impl ExternalWorkload for Container<'_> {
     }
 
     async fn stop(&mut self) -> Result<(), String> {
-        let limit_s = self.definition.stop_within.0.div_ceil(1_000);
+        let limit_s = super::stop_limit(self.definition).0.div_ceil(1_000);
         let path = self.path(&format!("/stop?t={limit_s}"));
         let stopped = self.engine.request(Method::POST, &path, None).await?;
         // The container may already have exited or been removed.
@@ -344,6 +346,27 @@ impl ExternalWorkload for Container<'_> {
         // Kill first, because a removal may wait for the container to stop.
         let _ = self.engine.request(Method::POST, &self.path("/kill?signal=KILL"), None).await;
         self.remove().await;
+    }
+}
+
+fn set_limits(host_config: &mut Json, limits: Limits) {
+    if let Some(memory) = limits.memory {
+        host_config["Memory"] = json!(memory.bytes());
+        // This is the sum of memory and swap.
+        host_config["MemorySwap"] = json!(memory.bytes());
+    }
+    if let Some(cpu) = limits.cpu {
+        host_config["CpuPeriod"] = json!(CPU_PERIOD_US);
+        host_config["CpuQuota"] = json!(cpu.percent() * CPU_PERIOD_US / 100);
+    }
+}
+
+fn set_host_name(request: &mut Json, name: &str, network: &str) {
+    request["Hostname"] = json!(name);
+    // An engine lists the name in `/etc/hosts` only if the container has an address of its own.
+    if ["host", "none"].contains(&network) {
+        let names = [name].into_iter().chain(name.split_once('.').map(|(short, _)| short));
+        request["HostConfig"]["ExtraHosts"] = names.map(|it| format!("{it}:127.0.0.1")).collect();
     }
 }
 
@@ -411,6 +434,18 @@ fn forward_frames(bytes: &[u8], out: &mut impl Write) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_host_name_resolves_without_an_address_and_memory_includes_swap() {
+        let mut request = json!({});
+        set_host_name(&mut request, "mq.lan", "bridge");
+        assert_eq!(request, json!({ "Hostname": "mq.lan" }));
+        set_host_name(&mut request, "mq.lan", "host");
+        let config = &mut request["HostConfig"];
+        assert_eq!(config["ExtraHosts"], json!(["mq.lan:127.0.0.1", "mq:127.0.0.1"]));
+        set_limits(config, Limits { memory: "8M".parse().ok(), cpu: None });
+        assert_eq!([&config["Memory"], &config["MemorySwap"]], [8 << 20; 2]);
+    }
 
     #[test]
     fn only_complete_frames_are_forwarded() {

@@ -80,6 +80,11 @@ fn enable(parent: &Path, limits: Limits) -> io::Result<()> {
 pub(crate) fn apply(group: &Path, limits: Limits) -> io::Result<()> {
     if let Some(memory) = limits.memory {
         fs::write(group.join("memory.max"), memory.bytes().to_string())?;
+        // A kernel that does not account for swap has no such file.
+        let swap = group.join("memory.swap.max");
+        if swap.exists() {
+            fs::write(swap, "0")?;
+        }
     }
     if let Some(cpu) = limits.cpu {
         let quota_us = cpu.percent() * CPU_PERIOD_US / 100;

@@ -52,10 +52,13 @@ use nix::sys::signal::Signal;
 use nix::unistd::{dup2_stdin, getppid};
 use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::words::Span;
 use quorate_platform::process::{set_name, signal_on_parent_death};
 use quorate_platform::users::{self, Account};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
+
+use crate::redaction::Redactor;
 
 pub(crate) use process::refuse;
 
@@ -118,9 +121,26 @@ pub(crate) fn kill_margin_ns(env: &BTreeMap<String, String>) -> u64 {
     if uses_proxy(env) { 200_000_000 } else { 0 }
 }
 
+/// Returns the time after which an engine or a command may give up a graceful stop. With replicated
+/// data only the watchdog can tell, because waiting for the replicas does not count.
+fn stop_limit(definition: &Definition) -> Span {
+    const TWENTY_DAYS_MS: u64 = 20 * 24 * 3_600_000;
+    match definition.database.is_empty() {
+        true => definition.stop_within,
+        false => Span(TWENTY_DAYS_MS),
+    }
+}
+
 /// Returns whether the program with this environment runs through a proxy process.
 pub(crate) fn uses_proxy(env: &BTreeMap<String, String>) -> bool {
     env.contains_key(TASK)
+}
+
+/// Returns whether the program with this environment runs through a proxy process, and does not get
+/// the machine's host name.
+pub(crate) fn has_host_name(env: &BTreeMap<String, String>) -> bool {
+    let task = env.get(TASK).and_then(|task| serde_json::from_str::<Task>(task).ok());
+    task.is_some_and(|task| task.definition.fixed_host_name().is_some())
 }
 
 /// Returns whether `process` is the proxy for a unit or container, which that proxy must stop
@@ -148,8 +168,9 @@ pub(crate) fn run(program: Command, guard: i32) -> ExitCode {
 pub(crate) async fn exec_in_container(
     definition: &Definition,
     command: &[String],
+    secrets: &Redactor,
 ) -> Result<(), String> {
-    container::Container::new(definition)?.exec(command).await
+    container::Container::new(definition)?.exec(command, secrets).await
 }
 
 /// Checks, without starting it, that this machine has a program's unit or image.

@@ -12,6 +12,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::secrets::SecretName;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
@@ -22,6 +23,8 @@ use super::{ExternalWorkload, find_user, unit_gate, wrapper};
 const VARIABLES: &str = "/run/quorate";
 /// systemd's directory for runtime drop-ins, which last until the next reboot.
 const UNITS: &str = "/run/systemd/system";
+/// The first version of systemd that has `LoadCredential=`.
+const CREDENTIALS_SINCE: u32 = 247;
 /// Interval between checks that the unit's main process exists. A check is cheap.
 const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between queries to systemd. Each query spawns a process.
@@ -64,6 +67,27 @@ impl<'a> Unit<'a> {
         Path::new(VARIABLES).join(format!("{}.env", self.name))
     }
 
+    /// Returns whether the unit has secret files and chooses its own user, who may not even exist yet, and
+    /// so is not admitted to the application's directory.
+    async fn needs_credentials(&self) -> Result<bool, String> {
+        if self.definition.secret_files.is_empty() || self.definition.user.is_some() {
+            return Ok(false);
+        }
+        let found = systemctl(&["show", "--property=User,DynamicUser", "--", self.name]).await?;
+        let is_root = ["User=", "User=root", "User=0", "DynamicUser=no"];
+        if found.lines().all(|line| is_root.contains(&line)) {
+            return Ok(false);
+        }
+        let version = systemctl(&["show", "--property=Version", "--value"]).await?;
+        let major = version.split(|it: char| !it.is_ascii_digit()).find_map(|it| it.parse().ok());
+        if major.is_some_and(|major: u32| major < CREDENTIALS_SINCE) {
+            return Err(format!(
+                "before systemd {CREDENTIALS_SINCE}, `secret_files` needs the unit's user in the definition: set `user`"
+            ));
+        }
+        Ok(true)
+    }
+
     /// Writes the unit's environment file and installs the drop-in that loads it.
     async fn prepare(&self) -> Result<(), String> {
         let (file, folder) = (self.variables(), Path::new(UNITS).join(format!("{}.d", self.name)));
@@ -73,7 +97,12 @@ impl<'a> Unit<'a> {
             settings(self.definition)
         );
         let path = folder.join("quorate.conf");
-        let wrapper = (!self.definition.database.is_empty()).then(wrapper::binary).transpose()?;
+        let mut env = self.definition.env.clone();
+        if self.needs_credentials().await? {
+            drop_in += &load_credentials(self.name, &self.definition.secret_files, &mut env);
+        }
+        let is_wrapped = !self.definition.database.is_empty() || self.definition.hostname.is_some();
+        let wrapper = is_wrapped.then(wrapper::binary).transpose()?;
         if let Some(binary) = &wrapper {
             let unit = systemctl(&["cat", "--", self.name]).await?;
             drop_in += &unit_gate::wrap(&unit, &path.to_string_lossy(), binary)?;
@@ -84,7 +113,7 @@ impl<'a> Unit<'a> {
             let mut options = fs::File::options();
             let mut file =
                 options.create(true).truncate(true).write(true).mode(0o600).open(&file)?;
-            io::Write::write_all(&mut file, quoted(&self.definition.env).as_bytes())?;
+            io::Write::write_all(&mut file, quoted(&env).as_bytes())?;
             if !known {
                 fs::create_dir_all(&folder)?;
                 fs::write(&path, &drop_in)?;
@@ -187,10 +216,30 @@ fn settings(definition: &Definition) -> String {
     let lines = [
         user.as_ref().map(|user| format!("User={user}\n")),
         stop_signal.map(|signal| format!("KillSignal={signal}\n")),
-        limits.memory.map(|memory| format!("MemoryMax={}\n", memory.bytes())),
+        (!definition.database.is_empty())
+            .then(|| format!("TimeoutStopSec={}ms\n", super::stop_limit(definition).0)),
+        limits.memory.map(|memory| format!("MemoryMax={}\nMemorySwapMax=0\n", memory.bytes())),
         limits.cpu.map(|cpu| format!("CPUQuota={cpu}\n")),
     ];
     lines.into_iter().flatten().collect()
+}
+
+/// Returns the lines with which systemd copies the files of `secrets` for the unit's user, and points the
+/// variables in `env` to those copies.
+fn load_credentials(
+    unit: &str,
+    secrets: &[SecretName],
+    env: &mut BTreeMap<String, String>,
+) -> String {
+    let mut lines = String::new();
+    for name in secrets {
+        if let Some(path) =
+            env.insert(name.file_variable(), format!("/run/credentials/{unit}/{name}"))
+        {
+            lines += &format!("LoadCredential={name}:{}\n", path.replace('%', "%%"));
+        }
+    }
+    lines
 }
 
 /// Refuses a unit with these properties if systemd would start it without a lease. Static and generated units are never

@@ -1,4 +1,4 @@
-//! Wraps the commands of a systemd unit, so that they run behind the commit gate.
+//! Wraps the commands of a systemd unit, so that they run behind the commit gate and with its host name.
 
 use std::fmt::Write;
 
@@ -26,7 +26,7 @@ pub(super) fn wrap(unit: &str, own: &str, binary: &str) -> Result<String, String
             let command = line.trim_start_matches(['-', ':', '+', '!']);
             if command.starts_with(['@', '|']) {
                 return Err(format!(
-                    "`{directive}={line}` cannot run behind the commit gate: remove its `@` or `|`"
+                    "`{directive}={line}` cannot get the commit gate or a `hostname`: remove its `@` or `|`"
                 ));
             }
             let prefixes = &line[..line.len() - command.len()];
@@ -70,7 +70,7 @@ pub(super) fn check(shown: &str, binary: &str) -> Result<(), String> {
     match shown.lines().find(|line| line.contains("={") && !line.contains(&wrapped)) {
         None => Ok(()),
         Some(line) => Err(format!(
-            "a command of the unit's `{}=` would bypass the commit gate: give each command a line of \
+            "a command of the unit's `{}=` would bypass the commit gate or `hostname`: give each command a line of \
              its own, and do not set it in a drop-in whose name sorts after `quorate.conf`",
             line.split('=').next().unwrap_or_default()
         )),

@@ -5,6 +5,8 @@
 //! The wrapper sends a secret from its environment. The watchdog replies with a line that is empty
 //! or gives the reason for a refusal, and [`quorate_gate::enter`] follows. A package upgrade can make
 //! the wrapper newer than the watchdog, so this exchange must stay compatible.
+//!
+//! The wrapper also gives a unit its host name, for which systemd has no setting before version 257.
 
 use std::env;
 use std::ffi::{CString, OsStr, OsString};
@@ -15,6 +17,8 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use nix::unistd::execvp;
+
+use crate::host_name;
 
 /// First argument of the wrapper. The command follows it.
 pub(crate) const WRAPPER: &str = "--gated";
@@ -33,17 +37,25 @@ pub(super) fn binary() -> Result<String, String> {
 /// Runs this process as the wrapper. Returns only if the command is not executed.
 pub(crate) fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let Some(program) = args.next() else { return ExitCode::FAILURE };
-    // Without the variable, a person has started the unit.
-    let why = match env::var_os(SOCKET).map(enter).transpose() {
-        Err(error) => format!("its commits cannot wait for replication: {error}"),
-        Ok(_) => exec(&program, args).to_string(),
+    // Without the variables, a person has started the unit. Other backends have their name already.
+    let name = env::var(host_name::VARIABLE).ok().filter(|_| is_unit());
+    let why = if let Some(Err(error)) = name.as_deref().map(host_name::enter) {
+        error.to_string()
+    } else if let Some(Err(error)) = env::var_os(SOCKET).map(enter) {
+        format!("its commits cannot wait for replication: {error}")
+    } else {
+        exec(&program, args).to_string()
     };
     let _ = writeln!(io::stderr(), "cannot run `{}`: {why}", program.display());
     ExitCode::from(127)
 }
 
+fn is_unit() -> bool {
+    env::var_os("INVOCATION_ID").is_some()
+}
+
 fn exec(program: &OsStr, args: impl Iterator<Item = OsString>) -> io::Error {
-    if env::var_os("INVOCATION_ID").is_none() {
+    if !is_unit() {
         return Command::new(program).args(args).exec();
     }
     // systemd starts a service with SIGPIPE ignored, which `Command` would undo.

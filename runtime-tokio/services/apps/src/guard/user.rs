@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Spec;
 use crate::backend::{ACCOUNT, find_user};
-use crate::environment;
+use crate::{environment, host_name};
 
 /// A user of this machine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -156,9 +156,12 @@ pub(super) fn assume(user: Option<&str>, command: &mut Command) -> Result<(), St
     switch(Account::find(user)?, command)
 }
 
-/// Switches this process to `account`, if there is one, and gives `command` its environment.
-/// Switching clears the parent-death signal.
+/// Switches this process to `account`, if there is one, and gives `command` its environment and
+/// its host name. Switching clears the parent-death signal.
 pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<(), String> {
+    if let Some(name) = environment::passed(host_name::VARIABLE) {
+        host_name::enter(&name).map_err(|error| error.to_string())?;
+    }
     environment::apply(command, account.is_some());
     let Some(Account { name, uid, gid, groups, home, databases, directories, is_confined }) =
         account
