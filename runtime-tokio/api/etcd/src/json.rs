@@ -41,6 +41,19 @@ pub(crate) fn is_field(given: &str, field: &str) -> bool {
     given == field || letters(given) == letters(field)
 }
 
+/// Reads an integer, which may be in a string, and may be written like `4.0` or `1e3`.
+fn integer<T: TryFrom<i128>>(value: &Value) -> Option<T> {
+    /// From here on, a float may have been rounded.
+    const INEXACT: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+    let whole = |it: f64| (it.fract() == 0.0 && it.abs() < INEXACT).then_some(it as i128);
+    let integer = match value {
+        Value::Number(number) => number.as_i128().or_else(|| whole(number.as_f64()?)),
+        Value::String(text) => text.parse().ok().or_else(|| whole(text.parse().ok()?)),
+        _ => None,
+    };
+    integer?.try_into().ok()
+}
+
 impl Json for bool {
     fn write(&self, _: Names, out: &mut String) {
         let _ = write!(out, "{self}");
@@ -57,7 +70,7 @@ impl Json for i64 {
     }
 
     fn read(value: Value, _: Names) -> Option<i64> {
-        value.as_i64().or_else(|| value.as_str()?.parse().ok())
+        integer(&value)
     }
 }
 
@@ -67,7 +80,7 @@ impl Json for u64 {
     }
 
     fn read(value: Value, _: Names) -> Option<u64> {
-        value.as_u64().or_else(|| value.as_str()?.parse().ok())
+        integer(&value)
     }
 }
 
@@ -93,7 +106,7 @@ impl Json for i32 {
     fn read(value: Value, names: Names) -> Option<i32> {
         match names.iter().position(|name| value == *name) {
             Some(at) => at.try_into().ok(),
-            None => value.as_i64()?.try_into().ok(),
+            None => integer(&value),
         }
     }
 }

@@ -215,8 +215,17 @@ async fn call(
     let requires_leader = ["hasleader", "grpc-metadata-hasleader"]
         .iter()
         .any(|it| parts.headers.get(*it).is_some_and(|it| it == "true"));
+    let is_watch = route.as_ref().is_ok_and(|route| route.operation == watch::OPERATION);
+    let start = |access: Access, body| {
+        let requests = Requests::new(&backend.metrics, format, &parts.headers, &access, body)?;
+        let backend = Arc::clone(backend);
+        Ok::<_, Status>(Call { backend, access, format, requires_leader, requests })
+    };
     let (route, access) = match admit(backend, client, route, &parts, requires_leader).await {
         Ok(admitted) => admitted,
+        Err(status) if is_watch && !backend.needs_tokens && lacks_login(&status) => {
+            return Box::pin(watch::refuse(start(Access::anonymous(client), body)?, status)).await;
+        }
         Err(status) => {
             if parts.version < Version::HTTP_2 {
                 Box::pin(drain(body)).await;
@@ -224,15 +233,7 @@ async fn call(
             return Err(status);
         }
     };
-    let requests = Requests::new(&backend.metrics, format, &parts.headers, &access, body)?;
-    let call = Call {
-        backend: Arc::clone(backend),
-        access: access.clone(),
-        format,
-        requires_leader,
-        requests,
-    };
-    let result = (route.handler)(call).await;
+    let result = (route.handler)(start(access.clone(), body)?).await;
     match &result {
         Ok(_) if route.operation != lease::KEEP_ALIVE => {
             access.written.audit(&access.caller, route.needs, route.operation);
@@ -243,6 +244,11 @@ async fn call(
         _ => {}
     }
     result
+}
+
+/// Returns whether [`admit`] has refused a call for a missing or invalid login.
+fn lacks_login(status: &Status) -> bool {
+    matches!(status.code(), Code::Unauthenticated | Code::InvalidArgument)
 }
 
 /// Returns a call's route and its sender, if the sender may make such a call.

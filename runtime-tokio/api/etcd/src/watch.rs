@@ -73,6 +73,28 @@ pub(crate) async fn watch(call: Call) -> Result<Reply, Status> {
     Ok(Reply::Chunks(responses.try_flatten().boxed()))
 }
 
+/// Answers a client that has no valid login. As in etcd, its watch is cancelled with the reason.
+/// The stream then ends with that error, so that such a client holds nothing.
+pub(crate) async fn refuse(mut call: Call, why: Status) -> Result<Reply, Status> {
+    if !matches!(call.request().await, Ok(WatchRequest { create_request: Some(_), .. })) {
+        return Err(why);
+    }
+    let cancelled = WatchResponse {
+        header: Some(call.backend.local_header()),
+        watch_id: NO_WATCH,
+        created: true,
+        canceled: true,
+        cancel_reason: describe(&why),
+        ..WatchResponse::default()
+    };
+    Ok(Reply::Chunks(stream::iter([Ok(call.format.streamed(&cancelled)), Err(why)]).boxed()))
+}
+
+/// Returns an error as the reason of a cancellation.
+fn describe(error: &Status) -> String {
+    format!("rpc error: code = {:?} desc = {}", error.code(), error.message())
+}
+
 fn encode(
     format: Format,
     mut response: WatchResponse,
@@ -185,9 +207,7 @@ impl WatchStream {
             previous: request.prev_kv,
             reports_progress: request.progress_notify,
         };
-        let describe =
-            |it: Status| format!("rpc error: code = {:?} desc = {}", it.code(), it.message());
-        self.call.access.reads(&watch.keys).map_err(describe)?;
+        self.call.access.reads(&watch.keys).map_err(|it| describe(&it))?;
         if matches!(&watch.keys, kv::Keys::Range { start, end: Some(end) } if start >= end) {
             return Err("mvcc: watcher range is empty".into());
         }
@@ -221,7 +241,7 @@ impl WatchStream {
                 return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
             }
             Err(_) => {
-                return Err(describe(Status::resource_exhausted("etcdserver: too many requests")));
+                return Err(describe(&crate::errors::too_many_requests()));
             }
         }
         Ok(())
