@@ -1,5 +1,5 @@
 //! What etcd's operators administer: [`users`] and roles, [`members`], and the cluster's
-//! [`condition`].
+//! [`condition`]. [`incomplete`] decides whether the registry is whole, and [`logins`] when a login ends.
 //!
 //! Each is one [`Record`] under a reserved key of the registry. A host reads it, applies a change,
 //! and writes it back with a compare-and-swap, so the changes of all members have one order.
@@ -9,6 +9,8 @@
 extern crate alloc;
 
 pub mod condition;
+pub mod incomplete;
+pub mod logins;
 pub mod members;
 pub mod users;
 

@@ -2,7 +2,8 @@
 //!
 //! Hashing a password takes a tenth of a second, so the host does it. A login token is the user's
 //! name and an expiry time with a MAC, so every member verifies it without a write. The MAC's key is
-//! replaced with the password, which ends all of that user's sessions.
+//! replaced with the password, which ends all of that user's sessions. [`logins`](crate::logins)
+//! extends the time.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -38,6 +39,22 @@ pub struct User {
 impl core::fmt::Debug for User {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         self.roles.fmt(f)
+    }
+}
+
+/// An authentic login token, which may have expired.
+#[non_exhaustive]
+pub struct Login<'a> {
+    /// The name of its user.
+    pub name: &'a str,
+    pub(crate) id: [u8; 32],
+    pub(crate) expires_ms: u64,
+}
+
+/// Omits the id, which is the token's secret.
+impl core::fmt::Debug for Login<'_> {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        self.name.fmt(f)
     }
 }
 
@@ -261,17 +278,23 @@ impl Users {
         Some(Rights::new(name.into(), is_root, ranges(Mode::Write), ranges(Mode::Read)))
     }
 
-    /// Returns the name of the user whose valid login token this is.
+    /// Returns the name of the user whose login token this is, if it is valid without an extension.
     #[must_use]
     pub fn bearer(&self, token: &str, now_ms: u64) -> Option<&str> {
+        self.login(token).filter(|login| now_ms < login.expires_ms).map(|login| login.name)
+    }
+
+    /// Reads a login token. Returns `None` unless it was issued for its user's current password.
+    #[must_use]
+    pub fn login(&self, token: &str) -> Option<Login<'_>> {
         let (claim, mac) = token.rsplit_once('.')?;
         let (name, expires_ms) = claim.split_once('.')?;
         let byte = |at| u8::from_str_radix(name.get(at..at + 2)?, 16).ok();
         let name: Vec<u8> = (0..name.len()).step_by(2).map(byte).collect::<Option<_>>()?;
         let (name, user) = self.users.get_key_value(str::from_utf8(&name).ok()?)?;
         // Hashes are compared in constant time.
-        let is_authentic = user.mac(claim) == blake3::Hash::from_hex(mac).ok()?;
-        (is_authentic && now_ms < expires_ms.parse().ok()?).then_some(name)
+        let mac = blake3::Hash::from_hex(mac).ok().filter(|mac| user.mac(claim) == *mac)?;
+        Some(Login { name, id: mac.into(), expires_ms: expires_ms.parse().ok()? })
     }
 }
 

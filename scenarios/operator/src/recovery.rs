@@ -171,6 +171,15 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
     if finding.contains("If it is lost, write or delete") {
         delete_lost_blobs(world, host).await;
     }
+    // The operator repeats only the last restore, and accepts the stores of earlier ones.
+    if finding.contains("delete .quorate/incomplete") {
+        for store in world.look(host, "store list --json").await.documents() {
+            let store = store["name"].as_str().unwrap_or_default();
+            if world.look(host, &format!("--store {store} get .quorate/incomplete")).await.is_ok() {
+                world.run(host, &format!("--store {store} delete .quorate/incomplete")).await;
+            }
+        }
+    }
     let last_restore = world.notes.borrow().last_restore.clone();
     if let Some((host, line)) = last_restore.filter(|_| finding.contains("backup restore")) {
         let refusal = world.run(host, &line).await.stderr;

@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import time
 
 from quorate_harness import TIMEOUT_S, run
 from servers import BINARY, Case, EtcdError, Gateway, Member, b64, certificate, etcdctl, eventually
@@ -101,6 +102,18 @@ class Users(Case):
     def test_etcdctl_prints_the_same(self):
         follower = self.servers.cluster(3)[2]
         self.assertEqual(transcript(follower.url), transcript(self.servers.etcd().url))
+
+    def test_a_login_lasts_while_it_is_used(self) -> None:
+        (member,) = self.servers.members(1, "--auth-token-ttl=3", "--bcrypt-cost=4")
+        enable(member)
+        idle = log_in(member, "ada", "first")
+        busy = log_in(member, "ada", "first")
+        for _ in range(25):
+            busy.put("a/1")
+            time.sleep(0.2)
+        self.refused(16, "invalid auth token", idle.put, "a/1")
+        time.sleep(3.1)
+        self.refused(16, "invalid auth token", busy.put, "a/1")
 
     def test_a_change_applies_at_once_on_every_member_and_after_a_restart(self):
         first, second, third = members = self.servers.members(3)

@@ -11,16 +11,20 @@ mod app;
 mod audit;
 mod databases;
 mod export;
+#[doc(hidden)]
+pub mod half_restored;
 mod health;
 pub mod increments;
 mod marker;
 mod mounted;
+mod omissions;
 mod records;
 mod registry;
 mod replacement;
 mod restore;
 pub mod save;
 mod schedule;
+mod scratch;
 mod secrets;
 mod shipping;
 mod snapshots;
@@ -76,6 +80,12 @@ pub(super) async fn answer(
                 Some(what) => reply(replies, BackupAnswer::Overwrites { what }).await,
                 None => Ok(()),
             }
+        }
+        BackupAsk::Hold { file } => {
+            let _held = backups.held().hold(&hosted.data, &file)?;
+            reply(replies, BackupAnswer::Progress { label: file, done: 0, total: 0 }).await?;
+            // The request is dropped when its connection closes.
+            std::future::pending().await
         }
         BackupAsk::Restore { file, options } => {
             restore::restore(hosted, &file, &options, replies).await

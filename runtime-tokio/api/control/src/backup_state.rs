@@ -1,6 +1,8 @@
 //! A running node's backup state. Results are persisted in `backup.json`, so that a restart neither
 //! repeats a scheduled backup nor loses a failure.
 
+mod held;
+
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,11 +13,12 @@ use quorate_runtime_tokio::net::streams::Streams;
 use serde::Serialize;
 use tracing::warn;
 
+use held::HeldFiles;
+pub use held::{Held, TEMPORARY};
+
 use super::protocol::backup::{BackupStatusDoc, LastBackupDoc};
 
 const FILE: &str = "backup.json";
-/// The name prefix of the temporary files that backups and restores create in the data directory.
-pub const TEMPORARY: &str = "backup-tmp-";
 
 /// The schedule and destination of a node's automatic backups.
 #[derive(Clone, Debug)]
@@ -38,6 +41,7 @@ struct Shared {
     status: Mutex<BackupStatusDoc>,
     /// Locked for the duration of a restore or a scheduled backup.
     busy: tokio::sync::Mutex<()>,
+    held: HeldFiles,
 }
 
 impl Backups {
@@ -62,7 +66,14 @@ impl Backups {
         let encrypted = schedule.as_ref().is_some_and(|schedule| schedule.passphrase.is_some());
         let status = BackupStatusDoc { encrypted, ..status };
         let (status, busy) = (Mutex::new(status), tokio::sync::Mutex::new(()));
-        Backups(Arc::new(Shared { file, schedule, streams, status, busy }))
+        Backups(Arc::new(Shared {
+            file,
+            schedule,
+            streams,
+            status,
+            busy,
+            held: HeldFiles::default(),
+        }))
     }
 
     pub fn status(&self) -> BackupStatusDoc {
@@ -83,6 +94,10 @@ impl Backups {
 
     pub(super) fn streams(&self) -> &Streams {
         &self.0.streams
+    }
+
+    pub(crate) fn held(&self) -> &HeldFiles {
+        &self.0.held
     }
 
     pub(super) fn busy(&self) -> &tokio::sync::Mutex<()> {

@@ -17,7 +17,8 @@ use super::audit;
 use super::hosted::{Hosted, Replies, send};
 use super::nodes::{is_member, resolve_strictly, resolve_target};
 use super::protocol::cluster::{
-    Answer, Ask, ChangeDoc, ClusterDoc, FenceDoc, GivenDoc, KeyDoc, ReadDoc, TargetDoc, TxnDoc,
+    Answer, Ask, ChangeDoc, ClusterDoc, FenceDoc, GivenDoc, ImportStep, KeyDoc, ReadDoc, TargetDoc,
+    TxnDoc,
 };
 use super::protocol::properties::KeyChange;
 use super::protocol::{Blob, Code, Failure, Reply};
@@ -27,6 +28,8 @@ use super::token::is_reserved;
 pub(crate) mod capacity;
 pub(crate) mod condition;
 pub(crate) mod external;
+#[doc(hidden)]
+pub mod incomplete;
 mod leadership;
 mod nested;
 mod ranges;
@@ -79,8 +82,10 @@ pub async fn answer(hosted: &Hosted, timeout_ms: u64, request: Ask) -> Reply {
 /// Returns one page of registry keys, for callers that paginate themselves.
 pub async fn page(hosted: &Hosted, list: List, read: ReadDoc) -> Result<Page<Item>, Failure> {
     check_replayed(hosted, read).await?;
-    let page = hosted.node.cluster().list(list, read.into()).await;
-    page.map_err(|error| failure(hosted.node.id(), "", None, &error))
+    let cluster = hosted.node.cluster();
+    let failed = |error| failure(hosted.node.id(), "", None, &error);
+    incomplete::check_listable(&cluster, &list.prefix, read, failed).await?;
+    cluster.list(list, read.into()).await.map_err(failed)
 }
 
 /// Returns the failure for a read that a listener has made by itself.
@@ -104,6 +109,9 @@ pub(super) async fn stream(
         check_replayed(hosted, read).await?;
     }
     let stream = Stream { cluster, me: hosted.node.id(), replies };
+    if let Some((first, read)) = listed(&request) {
+        incomplete::check_listable(&stream.cluster, first, read, |it| stream.failed(&it)).await?;
+    }
     match request {
         Ask::List { limit: Some(0), .. } => {
             Err(Failure::usage("`--limit` must be at least 1; omit it to list all keys"))
@@ -124,6 +132,16 @@ pub(super) async fn stream(
             ranges::watch(&stream.cluster, stream.me, keys, from, replies).await
         }
         other => stream.send(execute_checked(hosted, timeout, other).await?).await,
+    }
+}
+
+/// Returns the prefix and the consistency of a request that lists keys. Ranges have no reserved key.
+fn listed(request: &Ask) -> Option<(&[u8], ReadDoc)> {
+    match request {
+        Ask::List { prefix, read, .. } => Some((&prefix.0, *read)),
+        // A count shows a load's progress.
+        Ask::Range { select, read } if select.limit != Some(0) => Some((b"", *read)),
+        _ => None,
     }
 }
 
@@ -266,14 +284,22 @@ async fn execute_unchecked(
             ranges::execute(&cluster, me, kv::Command::Grant { lease, ttl_ms, node: me }).await?;
             Ok(Answer::Granted { lease, ttl_ms })
         }
-        Ask::Import { items, deleted } => {
+        Ask::MarkImport { import, step } => {
+            incomplete::advance(&cluster, (import, step), failed).await
+        }
+        Ask::Import { items, deleted, import } => {
+            if let Some(import) = import {
+                incomplete::advance(&cluster, (import, ImportStep::Write), failed).await?;
+            }
             let items = items.into_iter().map(Item::from).collect();
             let deleted = deleted.into_iter().map(|key| key.0.into()).collect();
             ranges::execute(&cluster, me, kv::Command::Import { items, deleted }).await
         }
         Ask::RevokeChosen => ranges::revoke_chosen(&cluster).await.map_err(failed),
         Ask::Limits(limits) => ranges::limits(&cluster, me, limits, &hosted.etcd).await,
-        Ask::InitAbove { revision } => ranges::init_above(&cluster, me, revision).await,
+        Ask::InitAbove { revision, import } => {
+            ranges::init_above(&cluster, me, revision, import).await
+        }
         Ask::Get { key, read } => {
             let query = Query::Get { key: key.0.into() };
             submit(Request::Query { query, read: read.into() }).await

@@ -124,6 +124,7 @@ async fn run_checks(
     if hosted.running && status.in_cluster {
         if !hosted.node.cluster().is_external() {
             checks.extend(crate::cluster::examine(hosted).await);
+            checks.extend(crate::cluster::incomplete::examine(hosted).await);
             checks.extend(crate::cluster::condition::examine(hosted, &names).await);
             checks.push(crate::cluster::split::examine(hosted).await);
             checks.extend(of_peers);
@@ -169,6 +170,7 @@ async fn store_checks(
         });
     }
     checks.extend(expulsions::examine(hosted).await?);
+    checks.extend(super::backup::half_restored::examine(&hosted.node).await);
     checks.extend(super::mounts::examine(&hosted.data).await);
     Ok(checks)
 }

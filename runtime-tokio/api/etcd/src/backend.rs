@@ -5,10 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_control::access::Authenticator;
+use quorate_control::cluster::incomplete;
+use quorate_control::date::now_ms;
 use quorate_control::hosted::Hosted;
 use quorate_core::machine::NodeId;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_etcd_admin::condition::{Alarm, Condition, Effect};
+use quorate_etcd_admin::logins::Logins;
 use quorate_etcd_admin::members::{Members, Stage};
 use quorate_etcd_admin::users::Users;
 use quorate_runtime_tokio::node::cluster::{
@@ -33,6 +36,9 @@ const LEADER_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Maximum size of the writes in flight, in bytes. More would overflow the link to the leader.
 const MAX_WRITE_BYTES: usize = 4 << 20;
+
+/// Maximum number of logins that this member extends at a time.
+const MAX_LOGINS: usize = 1 << 16;
 
 pub(crate) struct Backend {
     pub(crate) hosted: Hosted,
@@ -62,6 +68,7 @@ pub(crate) struct Backend {
     term: AtomicU64,
     writes: Semaphore,
     hub: Mutex<Hub>,
+    logins: Mutex<Logins>,
 }
 
 #[derive(Default)]
@@ -90,6 +97,7 @@ impl Backend {
         options: Options,
     ) -> Result<Arc<Backend>, ClusterError> {
         let cluster = hosted.node.cluster().with_adaptive_timeout(REQUEST_TIMEOUT);
+        let idle_ms = if options.login_lifetime.is_some() { 0 } else { options.login_ms() };
         Ok(Arc::new(Backend {
             replica: cluster.replica().await?,
             view: cluster.life().await?,
@@ -109,6 +117,7 @@ impl Backend {
             term: AtomicU64::new(1),
             writes: Semaphore::new(MAX_WRITE_BYTES),
             hub: Mutex::default(),
+            logins: Mutex::new(Logins::new(idle_ms, MAX_LOGINS)),
             hosted,
             cluster,
         }))
@@ -156,11 +165,21 @@ impl Backend {
         })
     }
 
+    /// Refuses clients while the registry lacks keys.
     pub(crate) fn check_loaded(&self, state: &RegistrySnapshot) -> Result<(), Status> {
-        if self.condition.get(state)?.is_loading() {
-            return Err(Status::unavailable("quorate: the cluster is still loading its snapshot"));
+        // This also brings the alarms up to date.
+        self.condition.get(state)?;
+        match incomplete::of_snapshot(state).filter(|it| it.lacks_keys()) {
+            Some(why) => Err(Status::unavailable(format!("quorate: {why}"))),
+            None => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Returns the name of the user whose valid login token this is, and extends the login.
+    pub(crate) fn bearer<'a>(&self, users: &'a Users, token: &str) -> Option<&'a str> {
+        let login = users.login(token)?;
+        let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
+        logins.admit(&login, now_ms()).then_some(login.name)
     }
 
     /// Checks the alarms as they were when the call was admitted, or later.

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use quorate_control::cluster::incomplete;
 use quorate_control::date::now_ms;
 use quorate_core::machine::NodeId;
 use quorate_core::registry::Level;
@@ -227,6 +228,8 @@ async fn report(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Statu
         let until =
             "the founder has loaded its snapshot, and this member has caught up with a quorum";
         Some(format!("etcd clients are refused until {until}"))
+    } else if let Some(why) = incomplete::of_snapshot(state).filter(|it| it.lacks_keys()) {
+        Some(format!("etcd clients are refused, because {}", why.cause()))
     } else if !condition.alarms().is_empty() {
         Some("an alarm refuses etcd clients' writes: see `etcdctl alarm list` and `disarm`".into())
     } else {

@@ -288,6 +288,7 @@ async fn serve_calls(
     client: Arc<Client>,
     serves_clients: bool,
 ) -> Served {
+    let max_streams = backend.options.max_streams.unwrap_or(MAX_STREAMS).clamp(1, MAX_STREAMS);
     let service = service_fn(|request: Request<Incoming>| {
         let backend = Arc::clone(&backend);
         if !serves_clients {
@@ -310,7 +311,7 @@ async fn serve_calls(
         .timer(TokioTimer::new())
         .auto_date_header(false)
         .keep_alive_interval(IDLE_TIMEOUT)
-        .max_concurrent_streams(MAX_STREAMS)
+        .max_concurrent_streams(max_streams)
         // Clients cancel many calls at once, and are otherwise taken for attackers.
         .max_pending_accept_reset_streams(MAX_STREAMS as usize)
         .max_send_buf_size(SEND_BUFFER_BYTES);

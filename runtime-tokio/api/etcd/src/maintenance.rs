@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use prost::Message;
 use quorate_control::access::Permission;
+use quorate_control::cluster::incomplete;
 use quorate_control::protocol::Reply as ControlReply;
 use quorate_control::protocol::cluster::Ask;
 use quorate_etcd_admin::condition::{Alarm, Condition};
@@ -58,6 +59,7 @@ pub(crate) async fn member_status(
     let no_leader = node.leader.is_none().then(|| "etcdserver: no leader".to_owned());
     let alarms = alarms(backend)?.into_iter();
     let alarms = alarms.map(|(id, alarm)| format!("memberID:{id} alarm:{} ", alarm_name(alarm)));
+    let incomplete = incomplete::of_snapshot(&state).map(|why| why.to_string());
     Ok(StatusResponse {
         version: VERSION.into(),
         db_size: size,
@@ -65,7 +67,7 @@ pub(crate) async fn member_status(
         raft_index: node.commit,
         raft_term: header.raft_term,
         raft_applied_index: state.registry().index(),
-        errors: no_leader.into_iter().chain(alarms).collect(),
+        errors: no_leader.into_iter().chain(alarms).chain(incomplete).collect(),
         db_size_in_use: size,
         is_learner: node.role == Role::Learner,
         header: Some(header),

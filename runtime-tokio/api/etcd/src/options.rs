@@ -14,6 +14,9 @@ use crate::url::Url;
 /// The memory of a call apart from its messages, in bytes.
 pub(crate) const CALL_BYTES: usize = 4 << 10;
 
+/// The default of [`Options::login_idle_limit`].
+const LOGIN_IDLE_LIMIT: Duration = Duration::from_hours(12);
+
 /// A member's identity among its peers.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -106,6 +109,12 @@ pub struct Options {
     pub progress_interval: Duration,
     /// The cost of new password hashes.
     pub bcrypt_cost: u32,
+    /// The time without use after which a login ends. By default it is 12 hours.
+    pub login_idle_limit: Option<Duration>,
+    /// The time after which a login ends even if it is in use. It replaces the idle limit.
+    pub login_lifetime: Option<Duration>,
+    /// Maximum number of calls in progress on one connection. It can only lower the default.
+    pub max_streams: Option<u32>,
     /// A snapshot from which the cluster is founded.
     pub snapshot: Option<PathBuf>,
     /// Set if the node was started with etcd's flags. Like etcd, it then accepts clients only once it
@@ -128,6 +137,12 @@ impl Endpoint {
 }
 
 impl Options {
+    /// Returns the time for which a new login is valid, in milliseconds.
+    pub(crate) fn login_ms(&self) -> u64 {
+        let time = self.login_lifetime.or(self.login_idle_limit).unwrap_or(LOGIN_IDLE_LIMIT);
+        u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+    }
+
     /// Returns the origin of the page that sent a request, if it is among `origins`.
     pub(crate) fn permitted_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         let origin = headers.get(ORIGIN)?;
@@ -152,6 +167,9 @@ impl Default for Options {
             retention: None,
             progress_interval: Duration::from_secs(5),
             bcrypt_cost: 10,
+            login_idle_limit: None,
+            login_lifetime: None,
+            max_streams: None,
             snapshot: None,
             peer: None,
         }

@@ -26,9 +26,6 @@ use crate::proto::{
 };
 use crate::{errors, records};
 
-/// The lifetime of a login token. Clients log in again when it has expired.
-const TOKEN_LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
-
 /// bcrypt would ignore the rest of a longer password.
 const MAX_PASSWORD_BYTES: usize = 72;
 
@@ -166,7 +163,7 @@ pub(crate) async fn authenticate(
         log_refusal("a login", access.peer, &"the user or the password is wrong");
         return Err(errors::login_failed());
     };
-    let token = user.token(&name, now_ms() + TOKEN_LIFETIME.as_millis() as u64);
+    let token = user.token(&name, now_ms().saturating_add(backend.options.login_ms()));
     Ok(AuthenticateResponse { header, token })
 }
 

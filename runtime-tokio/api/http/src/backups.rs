@@ -139,6 +139,7 @@ pub(super) async fn restore(
     };
     let (mut staged, mut pieces) =
         (stage::create_file(&state.hosted.data)?, body.into_data_stream());
+    let _held = stage::hold(&state.hosted, &staged)?;
     let cut_short = || Problem::usage("the request body is incomplete");
     while let Some(piece) = timeout(STALL_TIMEOUT, pieces.next()).await.map_err(|_| cut_short())? {
         let piece = piece.map_err(|_| cut_short())?;

@@ -5,10 +5,12 @@ use std::path::Path;
 
 use super::ask::show;
 use super::output::{Output, note};
+use quorate_control::backup::half_restored;
 use quorate_control::protocol::{Blob, Code, Failure, Reply, Request};
 use quorate_control::session::Session;
 
-/// Prints the store's keys and values. Fails afterwards if corruption made some of them unreadable.
+/// Prints the store's keys and values. Fails afterwards if corruption made some of them unreadable,
+/// or a restore has not written them all.
 pub(super) async fn run(data: &Path, prefix: Blob) -> Result<(), Failure> {
     let mut session = Session::open_soon(data, false).await?;
     let list =
@@ -23,7 +25,7 @@ pub(super) async fn run(data: &Path, prefix: Blob) -> Result<(), Failure> {
     };
     let mut output = Output::for_export();
     let exported = match whole {
-        Ok(whole) => whole.and(show(&mut session, list, None, &mut output).await),
+        Ok(whole) => whole.and(print(&mut session, list, &mut output).await),
         Err(failure) => Err(failure),
     };
     if let references @ 1.. = output.references() {
@@ -35,6 +37,23 @@ pub(super) async fn run(data: &Path, prefix: Blob) -> Result<(), Failure> {
     }
     let closed = session.close().await;
     exported.and(closed)
+}
+
+/// Prints the list. A restore may begin or end meanwhile, so its mark is read before and after.
+async fn print(session: &mut Session, list: Request, output: &mut Output) -> Result<(), Failure> {
+    let before = check_not_restoring(session).await;
+    show(session, list, None, output).await?;
+    before.and(check_not_restoring(session).await)
+}
+
+async fn check_not_restoring(session: &mut Session) -> Result<(), Failure> {
+    match session.last_reply(Request::Get { key: half_restored::KEY.as_bytes().into() }).await {
+        Err(failure) if failure.code == Code::NotFound => Ok(()),
+        Err(failure) => Err(failure),
+        Ok(_) => {
+            Err(Failure::refused(format!("the export is incomplete: {}", half_restored::CAUSE)))
+        }
+    }
 }
 
 /// Checks whether the whole store is readable. The inner error describes the missing part.

@@ -153,7 +153,10 @@ pub(crate) fn etcd(cx: &Context) -> Result {
         "test_api",
         "test_etcdctl",
         "test_import",
+        "test_incomplete",
         "test_differential",
+        "test_gateway",
+        "test_flags",
         "test_backend.Backend",
         "test_members",
         "test_monitoring",
@@ -168,6 +171,7 @@ pub(crate) fn etcd_all(cx: &Context) -> Result {
         crate::results::not_run("upgrades, which need the paths of released binaries in RELEASED");
     }
     cx.sh.set_var("OPERATIONS", "100000");
+    cx.sh.set_var("REQUESTS", "5000");
     // Without names, unittest discovers every test.
     etcd_tests(cx, true, &[])
 }

@@ -6,8 +6,15 @@ use quorate_runtime_tokio::node::cluster::{Cluster, ClusterError, Read, WriteOpt
 
 use crate::protocol::app::AppDoc;
 
+const PREFIX: &str = ".quorate/restoring/";
+
 fn key(name: &str) -> String {
-    format!(".quorate/restoring/{name}")
+    format!("{PREFIX}{name}")
+}
+
+/// Returns the application that a key of the registry marks, if it is a mark.
+pub(crate) fn marked_by(key: &[u8]) -> Option<&str> {
+    std::str::from_utf8(key.strip_prefix(PREFIX.as_bytes())?).ok()
 }
 
 pub(crate) async fn mark(cluster: &Cluster, name: &Name) -> Result<(), ClusterError> {

@@ -14,7 +14,7 @@ use quorate_core::hash::Hash;
 use quorate_core::machine::bug;
 use quorate_core::membership::State;
 use quorate_runtime_tokio::node::NodeError;
-use quorate_runtime_tokio::node::cluster::Item as RegistryItem;
+use quorate_runtime_tokio::node::cluster::{Item as RegistryItem, RegistrySnapshot};
 use quorate_runtime_tokio::node::content::Reference;
 use quorate_runtime_tokio::node::content::shelf::Pin;
 use quorate_runtime_tokio::node::data_dir::home_of;
@@ -24,9 +24,11 @@ use quorate_runtime_tokio::node::values::RowValue;
 
 use super::marker::Marker;
 use super::records::{add_item, add_row};
-use super::registry::LEVEL_KEY;
+use super::registry::{LEVEL_KEY, lacking};
 use super::support::{PIECE_BYTES, cluster_failure, refused, reply, send_bytes};
-use super::{audit, databases, secrets};
+use super::{audit, databases, half_restored, omissions, secrets};
+use crate::app::restoring;
+use crate::cluster::incomplete;
 use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::hosted::{Hosted, Replies};
@@ -166,7 +168,7 @@ async fn capture(store: Store) -> Result<Capture, Failure> {
     } else if store.hosted.running && (!is_member || (status.suspect && !status.node.writable)) {
         Some("this node is still catching up with the other members".to_owned())
     } else {
-        None
+        half_restored::is_marked_in(&snapshot).await?.then(|| half_restored::CAUSE.to_owned())
     };
     let active = status.members.iter().filter(|member| member.state == State::Active).count();
     let expected = match (store.hosted.running, status.node.large) {
@@ -312,6 +314,27 @@ async fn blob(captured: &Capture, reference: &Reference, replies: &Replies) -> R
     Ok(())
 }
 
+/// Reports what the registry itself lacks, and what its part of the backup will.
+async fn report_gaps(
+    snapshot: &RegistrySnapshot,
+    items: &[RegistryItem],
+    replies: &Replies,
+) -> Result<(), Failure> {
+    if let Some(state) = incomplete::of_snapshot(snapshot) {
+        missing(replies, lacking(state)).await?;
+    }
+    for item in items {
+        if let Some(name) = restoring::marked_by(&item.key) {
+            let why = restoring::explanation(name);
+            missing(replies, format!("a consistent copy of `{name}`: {why}")).await?;
+        }
+    }
+    for text in omissions::of_leases(snapshot, items) {
+        note(replies, text).await?;
+    }
+    Ok(())
+}
+
 /// Sends the registry without its leased keys, and returns the applications in it.
 async fn registry(
     hosted: &Hosted,
@@ -332,6 +355,7 @@ async fn registry(
         }
     };
     let mut items: Vec<_> = snapshot.items().collect();
+    report_gaps(&snapshot, &items, replies).await?;
     let omitted = secrets::save(hosted, &mut items, is_encrypted);
     if omitted.is_unencrypted {
         note(

@@ -12,10 +12,12 @@ use quorate_backup::{Contents, Error, Listing, Manifest, Repository};
 use quorate_core::apps::snapshots::{Stored, newest, restore_base};
 use tempfile::TempDir;
 
+use super::scratch::{ask_node, give_directory_to_node, give_to_node};
 use super::support::{at, blocking, failure};
 use crate::backup_state::TEMPORARY;
 use crate::protocol::backup::{BackupDoc, IncrementsDoc};
 use crate::protocol::{Code, Failure};
+use crate::session::Session;
 
 /// Returns the summary of each readable backup, with its increments.
 pub async fn describe(repository: &Repository, all: &Listing) -> Result<Vec<BackupDoc>, Failure> {
@@ -67,6 +69,7 @@ impl From<&BackupDoc> for Stored {
 #[derive(Debug)]
 pub struct RolledForward {
     directory: TempDir,
+    _held: Option<Session>,
     /// The index of each database's part, which is also its file name.
     parts: BTreeMap<String, usize>,
     /// The time up to which they have every commit, in Unix milliseconds.
@@ -79,7 +82,9 @@ impl RolledForward {
     /// Opens the file that replaces a part.
     pub(super) fn open(&self, contents: &Contents) -> Option<io::Result<File>> {
         let Contents::Database { name, .. } = contents else { return None };
-        Some(File::open(self.directory.path().join(self.parts.get(name)?.to_string())))
+        Some(quorate_platform::fs::open(
+            self.directory.path().join(self.parts.get(name)?.to_string()),
+        ))
     }
 }
 
@@ -93,11 +98,14 @@ pub async fn roll_forward(
 ) -> Result<RolledForward, Failure> {
     let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(data);
     let directory = directory.map_err(at(data))?;
+    give_directory_to_node(data, directory.path()).map_err(at(data))?;
+    let held = ask_node(data, directory.path()).await?;
     let (mut parts, mut files) = (BTreeMap::new(), BTreeMap::new());
     for (index, part) in manifest.parts.iter().enumerate() {
         let Contents::Database { name, .. } = &part.contents else { continue };
         let (path, mut reader) = (directory.path().join(index.to_string()), repository.read(part));
-        let mut file = File::create(&path).map_err(at(data))?;
+        let mut file = File::create_new(&path).map_err(at(data))?;
+        give_to_node(data, &file).map_err(at(data))?;
         while let Some(chunk) = reader.next().await.map_err(failure)? {
             file =
                 blocking(move || file.write_all(&chunk).map(|()| file)).await.map_err(at(data))?;
@@ -107,8 +115,8 @@ pub async fn roll_forward(
         files.insert(name.clone(), file.map_err(at(data))?);
         parts.insert(name.clone(), index);
     }
-    let mut done =
-        RolledForward { directory, parts, until_ms: manifest.origin.created_ms, defect: None };
+    let until_ms = manifest.origin.created_ms;
+    let mut done = RolledForward { directory, _held: held, parts, until_ms, defect: None };
     let (mut increments, mut bytes) = (pin!(repository.increments(&manifest.id, count)), 0);
     for number in 1.. {
         let increment = match increments.try_next().await {

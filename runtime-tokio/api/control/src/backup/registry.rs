@@ -3,6 +3,9 @@
 use quorate_backup::{Contents, Error, Part, Repository};
 use quorate_core::apps::record::{APPS, NODES, View};
 use quorate_core::registry::kv::Quota;
+use quorate_etcd_admin::Record;
+use quorate_etcd_admin::condition::Condition;
+use quorate_etcd_admin::incomplete::{Incomplete, KEYS, Mark};
 use quorate_runtime_tokio::node::cluster::Item;
 
 use super::records::read_items;
@@ -25,7 +28,26 @@ pub(super) async fn has_level(repository: &Repository, part: &Part) -> Result<bo
     Ok(bytes.windows(LEVEL_KEY.len()).rev().any(|it| it == LEVEL_KEY.as_bytes()))
 }
 
+/// Describes what a backup of an incomplete registry lacks.
+pub(super) fn lacking(state: Incomplete) -> String {
+    format!("part of the registry (at that time, {})", state.cause())
+}
+
+/// Returns why the saved registry is not whole, and removes the marks, which name writers that are gone.
+fn take_marks(items: &mut Vec<Item>) -> Result<Option<Incomplete>, Failure> {
+    let value = |key: &str| items.iter().find(|item| item.key == key).map(|item| &item.value[..]);
+    let state = Incomplete::of(KEYS.map(value));
+    if state == Some(Incomplete::Unreadable) {
+        return Err(refused("a newer version wrote the backup's registry: upgrade this node"));
+    }
+    let is_loading = state == Some(Incomplete::Loading);
+    items.retain(|item| item.key != Mark::KEY && !(is_loading && item.key == Condition::KEY));
+    Ok(state)
+}
+
 pub(super) struct SavedRegistry {
+    /// Why it is not whole. The manifest of an earlier version does not say so.
+    pub(super) incomplete: Option<Incomplete>,
     pub(super) level: Option<u8>,
     pub(super) quota: Option<Quota>,
     pub(super) revision: u64,
@@ -62,6 +84,7 @@ impl SavedRegistry {
                 "a newer version defined the application `{name}`: upgrade this node"
             )));
         }
-        Ok(Some(SavedRegistry { level, quota, revision, items, secrets, view }))
+        let incomplete = take_marks(&mut items)?;
+        Ok(Some(SavedRegistry { incomplete, level, quota, revision, items, secrets, view }))
     }
 }

@@ -2,19 +2,19 @@
 
 mod everything;
 
-use quorate_backup::{Contents, Location, Origin, Part, Repository};
+use quorate_backup::{Contents, Manifest, Origin, Part, Repository};
 use quorate_core::apps::restore::consent::{Destination, Method, Refusal};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 
 use super::marker::Marker;
+use super::registry::{SavedRegistry, lacking};
 use super::support::{Source, backups, failure, has_user_keys, refused, reply};
-use super::{app, audit, store};
-use crate::backup_state::TEMPORARY;
+use super::{app, audit, half_restored, store};
 use crate::date::utc;
 use crate::failures::node_failure;
 use crate::hosted::{Hosted, Replies};
-use crate::protocol::backup::{BackupAnswer, RestoreOptions, RestoreScope};
+use crate::protocol::backup::{BackupAnswer, BackupDoc, RestoreOptions, RestoreScope};
 use crate::protocol::{Code, Failure};
 use crate::stores::visit_all;
 
@@ -93,28 +93,19 @@ pub(super) async fn restore(
     options: &RestoreOptions,
     replies: &Replies,
 ) -> Result<(), Failure> {
-    if !file.starts_with(TEMPORARY) || file.contains('/') {
-        return Err(Failure::new(Code::Usage, format!("`{file}` is not a staged backup")));
-    }
+    let staged = backups(hosted)?.held().take(&hosted.data, file)?;
     let busy = backups(hosted)?.busy().try_lock();
     let _busy = busy.map_err(|_| {
         refused("a restore or a scheduled backup is running: wait for it to finish")
     })?;
-    let path = hosted.data.join(file);
-    let repository =
-        Repository::open(&Location::File(path.clone()), None).await.map_err(|error| {
-            // The caller has sent this file, and does not know its temporary name.
-            let why = error.to_string().replace(&path.display().to_string(), "the uploaded file");
-            Failure::new(Code::Usage, why)
-        })?;
-    // Unlink the staging file now: it remains readable while open, and is cleaned up however the
-    // restore ends.
-    let _ = std::fs::remove_file(path);
+    let repository = Repository::from_file(staged, "the uploaded file").await;
+    let repository = repository.map_err(|error| Failure::usage(error.to_string()))?;
     let id = repository.ids().await.map_err(failure)?.pop().unwrap_or_default();
     let manifest = repository.manifest(&id).await.map_err(failure)?;
-    let source = Source { repository, manifest, replies };
+    let mut source = Source { repository, manifest, replies };
     super::stage::check_complete(&source.manifest, options)?;
     verify(&source).await?;
+    let saved = read_registry(&mut source, options).await?;
     if let Some(what) = check(hosted, &options.scope, &source.manifest.origin).await?
         && !options.overwrite
     {
@@ -123,7 +114,7 @@ pub(super) async fn restore(
     let mut todo = match &options.scope {
         RestoreScope::All => {
             audit::restore(hosted, &source).await?;
-            everything::restore(hosted, &source, options).await?
+            everything::restore(hosted, &source, saved, options).await?
         }
         RestoreScope::Store { name, into } => {
             one_store(hosted, &source, (name, into), options.overwrite).await?
@@ -135,7 +126,46 @@ pub(super) async fn restore(
     todo.extend(source.manifest.parts.iter().filter_map(|part| conflicts(part, &options.scope)));
     let notes = source.manifest.notes.iter();
     todo.extend(notes.map(|note| format!("check what was noted when the backup was made: {note}")));
-    reply(replies, BackupAnswer::Restored { todo }).await
+    let left_out = left_out(&source.manifest, &options.scope);
+    reply(replies, BackupAnswer::Restored { todo, left_out }).await
+}
+
+/// Reads the registry for a full restore. One that is not whole makes the backup incomplete, which
+/// earlier versions did not record.
+async fn read_registry(
+    source: &mut Source<'_>,
+    options: &RestoreOptions,
+) -> Result<Option<SavedRegistry>, Failure> {
+    if options.scope != RestoreScope::All {
+        return Ok(None);
+    }
+    let saved = SavedRegistry::read(source).await?;
+    let gap = saved.as_ref().and_then(|saved| saved.incomplete).map(lacking);
+    let missing = &mut source.manifest.missing;
+    missing.extend(gap.filter(|gap| !missing.contains(gap)));
+    super::stage::check_complete(&source.manifest, options)?;
+    Ok(saved)
+}
+
+/// Lists what the backup lacks, and what a restore of `scope` does not take from it.
+fn left_out(manifest: &Manifest, scope: &RestoreScope) -> Vec<String> {
+    let BackupDoc { mut missing, left_out, registry_keys, .. } = manifest.into();
+    match scope {
+        RestoreScope::All => {
+            missing.extend(left_out);
+            let maintenance = "the old cluster's membership, cordons, drains and links to zones";
+            missing.extend(registry_keys.map(|_| maintenance.to_owned()));
+        }
+        RestoreScope::Store { name, .. } => missing.push(format!(
+            "everything outside store `{name}`; its history and authorship; its access tokens and \
+             artifacts, unless the restore has created it under the same name"
+        )),
+        RestoreScope::App { name } => missing.push(format!(
+            "everything but the definition, databases and `files` of `{name}`, such as its secrets, \
+             artifacts and keys"
+        )),
+    }
+    missing
 }
 
 /// Reports that the restore has resolved the conflicts in `part`, if it holds any.
@@ -185,9 +215,12 @@ async fn one_store(
     let target = store::open(hosted, into, only_for).await?;
     let destination = Destination::Part { has_data: has_user_keys(&target.node).await? };
     let written = |_| refused(format!("store `{into}` is no longer empty: run the restore again"));
-    match destination.admit(has_consent).map_err(written)? {
+    let method = destination.admit(has_consent).map_err(written)?;
+    store::begin(source, name, &target).await?;
+    match method {
         Method::Replace => store::replace(source, name, &target).await?,
         Method::Fill => store::fill(source, name, &target, is_new && name == into).await?,
     }
+    half_restored::unmark(&target).await?;
     Ok(Vec::new())
 }

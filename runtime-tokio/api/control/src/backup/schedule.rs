@@ -9,10 +9,12 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::export::export;
+use super::half_restored;
 use super::marker::Marker;
 use super::save::{Saver, defect};
 use super::support::{backups, failure, has_user_keys};
 use crate::backup_state::Schedule;
+use crate::cluster::incomplete;
 use crate::date::now_ms;
 use crate::failures::node_failure;
 use crate::hosted::Hosted;
@@ -26,6 +28,8 @@ const TICK: Duration = Duration::from_secs(1);
 const FIRST_RETRY: Duration = Duration::from_secs(30);
 /// How often a folder is checked for its backups between two runs.
 const PRESENCE_INTERVAL: Duration = Duration::from_secs(10);
+/// Timeout for asking the leader whether the registry is whole.
+const STATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(hosted: &Hosted) {
     let Ok(backups) = backups(hosted) else { return };
@@ -67,13 +71,22 @@ async fn note_presence(hosted: &Hosted, schedule: &Schedule) {
     }
 }
 
-/// Returns whether the node is still empty or being restored. A rebuilt machine has the backup
-/// schedule of the lost one, and must not back up its empty state.
+/// Returns whether the node is still empty, or its first data is still arriving. A rebuilt machine has
+/// the backup schedule of the lost one, and must not back up its empty state.
 pub(super) async fn awaits_data(hosted: &Hosted) -> Result<bool, Failure> {
     if Marker::read(&hosted.data)?.is_some() {
         return Ok(true);
     }
     let in_cluster = hosted.node.quick_status().await.map_err(node_failure)?.in_cluster;
+    // Once it has begun, the schedule keeps saving the other parts, in backups that are marked.
+    if backups(hosted)?.status().last_scheduled_ms.is_none() {
+        let cluster = hosted.node.cluster().with_timeout(STATE_TIMEOUT);
+        // Without a quorum, the export decides from this node's copy.
+        let is_loading = in_cluster && matches!(incomplete::latest(&cluster).await, Ok(Some(_)));
+        if is_loading || half_restored::is_marked(&hosted.node).await? {
+            return Ok(true);
+        }
+    }
     let has_stores = hosted.stores.as_ref().is_some_and(|stores| !stores.kept().is_empty());
     Ok(!in_cluster && !has_stores && !has_user_keys(&hosted.node).await?)
 }

@@ -1,6 +1,5 @@
 //! The caller's side of a restore: choosing a backup, and copying it into the node's data directory.
 
-use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,11 +11,14 @@ use tempfile::NamedTempFile;
 use super::databases::next_piece;
 use super::increments::RolledForward;
 use super::registry::has_level;
-use super::support::{at, failure, refused};
-use crate::backup_state::TEMPORARY;
+use super::scratch::{ask_node, give_to_node};
+use super::support::{at, backups, failure, refused};
+use crate::backup_state::{Held, TEMPORARY};
 use crate::date::{now_ms, utc};
+use crate::hosted::Hosted;
 use crate::protocol::backup::{RestoreOptions, RestoreScope};
 use crate::protocol::{Code, Failure};
+use crate::session::Session;
 
 /// Returns the backup to restore when no id is given: the latest. Fails if the latest is damaged or
 /// the location has backups of several meshes.
@@ -113,12 +115,20 @@ fn is_needed(part: &Part, scope: &RestoreScope) -> bool {
 /// Creates an empty staging file in the data directory `data`, owned by the node's user.
 pub fn create_file(data: &Path) -> Result<NamedTempFile, Failure> {
     let file = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(data).map_err(at(data))?;
-    // The command may run as root while the node runs as another user.
-    let owner = data.metadata().map_err(at(data))?.uid();
-    if file.as_file().metadata().map_err(at(data))?.uid() != owner {
-        fchown(file.as_file(), Some(owner), None).map_err(at(data))?;
-    }
+    give_to_node(data, file.as_file()).map_err(at(data))?;
     Ok(file)
+}
+
+/// Unlinks a staging file of this process's node, which finds it until the result is dropped.
+pub fn hold(hosted: &Hosted, file: &NamedTempFile) -> Result<Held, Failure> {
+    backups(hosted)?.held().hold(&hosted.data, &name_of(file))
+}
+
+/// A staged backup, which the node finds until this is dropped.
+#[derive(Debug)]
+pub struct Staged {
+    pub file: NamedTempFile,
+    _held: Option<Session>,
 }
 
 /// Returns the file name by which the node finds a staging file.
@@ -134,8 +144,9 @@ pub async fn stage(
     scope: &RestoreScope,
     data: &Path,
     mut progress: impl FnMut(u64, u64),
-) -> Result<NamedTempFile, Failure> {
+) -> Result<Staged, Failure> {
     let file = create_file(data)?;
+    let held = ask_node(data, file.path()).await?;
     let output = Box::new(file.as_file().try_clone().map_err(at(data))?);
     let mut writer = Writer::stream(&data.to_string_lossy(), output, None);
     let parts: Vec<&Part> = manifest.parts.iter().filter(|part| is_needed(part, scope)).collect();
@@ -155,5 +166,5 @@ pub async fn stage(
     }
     let Manifest { origin, missing, notes, .. } = manifest;
     writer.commit(origin.clone(), missing.clone(), notes.clone()).await.map_err(failure)?;
-    Ok(file)
+    Ok(Staged { file, _held: held })
 }

@@ -17,6 +17,7 @@ use quorate_runtime_tokio::node::content::shelf::Pin;
 use quorate_runtime_tokio::node::read::{Item, Keys, Value};
 use tokio::time::timeout;
 
+use super::half_restored;
 use super::records::RowReader;
 use super::support::{Source, failure, refused};
 use crate::failures::{node_failure, write_failure};
@@ -70,6 +71,20 @@ pub(super) async fn open(
     Ok(store)
 }
 
+/// Prepares `target` for the backup's store `name`: encrypts it if the original was encrypted, and
+/// marks it as half restored. In the other order, a later member might read the mark but not its deletion.
+pub(super) async fn begin(source: &Source<'_>, name: &str, target: &Hosted) -> Result<(), Failure> {
+    // An incomplete backup may lack the main store, which a full restore marks all the same.
+    let contents = part(source, name).map(|part| &part.contents);
+    if let Ok(&Contents::Store { newcomers_read_all: Some(all), .. }) = contents
+        && target.node.sealing().await.map_err(node_failure)?.is_none()
+    {
+        let newcomers = if all { Newcomers::ReadAll } else { Newcomers::ReadFromNow };
+        write(target, vec![Change::Seal { newcomers }]).await?;
+    }
+    half_restored::mark(target).await
+}
+
 /// Writes the backup's store `name` into the empty or half-restored `target`, with its access tokens and artifacts if `tokens` is set.
 pub(super) async fn fill(
     source: &Source<'_>,
@@ -77,7 +92,7 @@ pub(super) async fn fill(
     target: &Hosted,
     tokens: bool,
 ) -> Result<(), Failure> {
-    let mut filler = Filler::start(source, name, target).await?;
+    let mut filler = Filler::new(source, name, target);
     // Write the losing values of conflicts first, so that they appear in each key's history.
     let conflicts = Contents::Conflicts { store: name.to_owned() };
     if let Some(part) = source.manifest.parts.iter().find(|part| part.contents == conflicts) {
@@ -105,7 +120,7 @@ pub(super) async fn replace(
     name: &str,
     target: &Hosted,
 ) -> Result<(), Failure> {
-    let mut filler = Filler::start(source, name, target).await?;
+    let mut filler = Filler::new(source, name, target);
     delete_others(source, name, target).await?;
     filler.write_part(false).await
 }
@@ -182,18 +197,7 @@ struct Filler<'a> {
 }
 
 impl<'a> Filler<'a> {
-    /// Encrypts the target before any value is written to it, if the original was encrypted.
-    async fn start(
-        source: &'a Source<'a>,
-        name: &'a str,
-        target: &'a Hosted,
-    ) -> Result<Filler<'a>, Failure> {
-        if let Contents::Store { newcomers_read_all: Some(all), .. } = part(source, name)?.contents
-            && target.node.sealing().await.map_err(node_failure)?.is_none()
-        {
-            let newcomers = if all { Newcomers::ReadAll } else { Newcomers::ReadFromNow };
-            write(target, vec![Change::Seal { newcomers }]).await?;
-        }
+    fn new(source: &'a Source<'a>, name: &'a str, target: &'a Hosted) -> Filler<'a> {
         let mut blobs = BTreeMap::new();
         for part in &source.manifest.parts {
             if let Contents::Blob { store, hash } = &part.contents
@@ -202,7 +206,7 @@ impl<'a> Filler<'a> {
                 blobs.insert(hash.as_str(), part);
             }
         }
-        Ok(Filler { source, name, target, blobs, uploaded: BTreeMap::new() })
+        Filler { source, name, target, blobs, uploaded: BTreeMap::new() }
     }
 
     async fn write_part(&mut self, tokens: bool) -> Result<(), Failure> {

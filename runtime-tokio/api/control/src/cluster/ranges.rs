@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_core::machine::NodeId;
 use quorate_core::registry;
+use quorate_etcd_admin::incomplete::Mark;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Error, Item, KvError, Query, Read, Refusal, Request, RestoreError, kv,
@@ -194,12 +195,14 @@ pub(super) async fn init_above(
     cluster: &Cluster,
     me: NodeId,
     revision: u64,
+    import: Option<u64>,
 ) -> Result<Answer, Failure> {
     let Some(first) = quorate_core::cluster::short_first_revision(revision, wall(), wall()) else {
         let message = format!("no revisions are left above {revision}: check this machine's clock");
         return Err(Failure::refused(message));
     };
-    let id = cluster.restore(Vec::new(), first).await.map_err(|error| match error {
+    let mark = import.map(|id| super::incomplete::first_item(Mark::Copying(id), first));
+    let id = cluster.restore(Vec::from_iter(mark), first).await.map_err(|error| match error {
         RestoreError::Cluster(error) => failed(me, None, error),
         error => Failure::refused(error.to_string()),
     })?;

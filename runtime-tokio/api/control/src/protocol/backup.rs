@@ -26,6 +26,9 @@ pub enum BackupAsk {
     Run,
     /// Checks that the node can accept a restore, before the backup is transferred.
     CheckRestore { scope: RestoreScope, origin: Origin },
+    /// Ties a temporary file or directory of the data directory to this connection, and replies once.
+    /// A file is unlinked, and `Restore` still finds it by its name.
+    Hold { file: String },
     /// Restores from an unencrypted single-file backup with this name in the data directory.
     Restore { file: String, options: RestoreOptions },
     /// Takes a snapshot of an application now, at the location in its definition.
@@ -42,6 +45,7 @@ impl BackupAsk {
         match self {
             BackupAsk::Status
             | BackupAsk::CheckRestore { .. }
+            | BackupAsk::Hold { .. }
             | BackupAsk::ListSnapshots { .. } => read(),
             BackupAsk::CreateSnapshot { app } => change().audited("create snapshot", app.as_str()),
             BackupAsk::ExportDatabase { app, .. } => {
@@ -111,8 +115,13 @@ tagged! { "answer", JsonSchema
         Created(Box<CreatedDoc>),
         /// An application's snapshots, oldest first, and the ids of those that cannot be read.
         Snapshots { location: String, snapshots: Vec<BackupDoc>, damaged: Vec<String> },
-        /// The restore has finished. `todo` lists the steps left for the operator.
-        Restored { todo: Vec<String> },
+        /// The restore has finished. `todo` lists the steps left for the operator, and `left_out` what
+        /// was not restored.
+        Restored {
+            todo: Vec<String>,
+            #[serde(default)]
+            left_out: Vec<String>,
+        },
     }
 }
 
@@ -137,6 +146,9 @@ pub struct BackupDoc {
     pub databases: Vec<String>,
     pub missing: Vec<String>,
     pub notes: Vec<String>,
+    /// What no backup of this kind contains. `notes` has what depends on the data.
+    #[serde(default)]
+    pub left_out: Vec<String>,
     /// The changes that were shipped after this snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub increments: Option<IncrementsDoc>,
@@ -168,6 +180,7 @@ impl From<&Manifest> for BackupDoc {
             databases: Vec::new(),
             missing: manifest.missing.clone(),
             notes: manifest.notes.clone(),
+            left_out: Vec::new(),
             increments: None,
         };
         for part in &manifest.parts {
@@ -182,6 +195,17 @@ impl From<&Manifest> for BackupDoc {
                 _ => {}
             }
         }
+        // A snapshot of one application has no store, and its registry has only the definition.
+        let is_of_node = !doc.stores.is_empty();
+        let kinds = [
+            (is_of_node, "private keys, settings, join tokens and history"),
+            (
+                is_of_node && doc.registry_keys.is_some(),
+                "leases with their keys, locks and services",
+            ),
+            (!doc.databases.is_empty(), "applications' files other than databases and `files`"),
+        ];
+        doc.left_out = kinds.iter().filter(|it| it.0).map(|it| it.1.to_owned()).collect();
         doc
     }
 }

@@ -17,6 +17,7 @@ use super::tagged::tagged;
 mod status;
 mod txn;
 
+pub use quorate_etcd_admin::incomplete::{HEADLINE as INCOMPLETE, Step as ImportStep};
 pub use status::{ClusterDoc, LocalStateDoc, SeatDoc, SeatedDoc, TimingDoc};
 pub use txn::{CompareDoc, OpDoc, RelationDoc, SubjectDoc, TxnDoc};
 
@@ -144,13 +145,25 @@ pub enum Ask {
     /// Revokes every lease with a chosen id.
     RevokeChosen,
     /// Creates an empty cluster at the highest feature level, with revisions far above `revision`.
+    /// It begins with the mark of `import`.
     InitAbove {
         revision: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        import: Option<u64>,
+    },
+    /// Records how far the import with this random id has come. The registry counts as incomplete
+    /// from its first step to its last.
+    MarkImport {
+        import: u64,
+        step: ImportStep,
     },
     /// Deletes keys, and writes others with the revisions that they have in another store.
     Import {
         items: Vec<KeyDoc>,
         deleted: Vec<Blob>,
+        /// Refuses the write unless the registry has this import's mark.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        import: Option<u64>,
     },
 }
 
@@ -216,6 +229,9 @@ impl Ask {
             Ask::DeleteRange { .. } => (change(), NO_RANGES),
             Ask::GrantId { .. } | Ask::Import { .. } => (change(), NO_IMPORTS),
             Ask::Grant { .. } | Ask::KeepAlive { .. } => (change(), ANY_REGISTRY),
+            Ask::MarkImport { step, .. } => {
+                (change().audited("import from etcd", &format!("{step:?}")), NO_IMPORTS)
+            }
             Ask::RevokeChosen => (change().audited("revoke imported leases", ""), NO_IMPORTS),
             Ask::InitAbove { .. } => {
                 (change().audited("make cluster", "for an import"), NO_MEMBERS)

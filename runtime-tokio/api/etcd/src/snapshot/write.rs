@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
 use quorate_control::access::Permission;
+use quorate_control::cluster::incomplete;
 use quorate_core::machine::WallTime;
 use quorate_core::registry::{LeaseView, Query, Registry, Reply as RegistryReply};
 use quorate_etcd_admin::users::Users;
@@ -79,6 +80,10 @@ pub(crate) async fn snapshot(mut call: Call) -> Result<Reply, Status> {
     let backend = Arc::clone(&call.backend);
     // Like etcd, a member without a quorum still gives what it has, which is when it is needed most.
     let state = backend.read(backend.best_read()).await?;
+    // The file has no place for a mark. With this code, clients do not retry.
+    if let Some(why) = incomplete::of_snapshot(&state) {
+        return Err(Status::failed_precondition(format!("quorate: {why}")));
+    }
     let users = backend.users.get(&state)?;
     // The file has the hashes of their passwords.
     if !users.users.is_empty() {

@@ -115,7 +115,7 @@ pub(super) fn deleted(collected: &Collected, output: &mut Output) -> Result<(), 
 pub(super) fn restored(
     (manifest, location): (&Manifest, &Location),
     scope: &RestoreScope,
-    todo: &[String],
+    (todo, left_out): (&[String], &[String]),
     output: &mut Output,
 ) -> Result<(), Failure> {
     let backup = BackupDoc::from(manifest);
@@ -132,10 +132,15 @@ pub(super) fn restored(
     if *scope == RestoreScope::All && backup.registry_keys.is_some() {
         text.push_str("\nThis node is the only member of a new cluster: `quorate cluster add` adds the others.");
     }
+    for what in left_out {
+        text = format!("{text}\nnot restored: {what}");
+    }
     for step in todo {
         text = format!("{text}\nto do: {step}");
     }
-    print_json_or_text(output, &json!({ "restored": scope, "backup": backup, "todo": todo }), &text)
+    let document =
+        json!({ "restored": scope, "backup": backup, "todo": todo, "left_out": left_out });
+    print_json_or_text(output, &document, &text)
 }
 
 /// The `backup` row of `quorate status`.

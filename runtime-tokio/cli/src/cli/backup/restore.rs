@@ -15,7 +15,7 @@ use quorate_control::session::Session;
 use super::progress::Progress;
 use super::{Source, ask, print};
 use crate::cli::consent::require_confirmation;
-use crate::cli::output::{Output, note};
+use crate::cli::output::Output;
 use crate::cli::text::utc;
 
 #[derive(Args, Clone, Debug)]
@@ -119,6 +119,26 @@ async fn confirm(
     Ok(session)
 }
 
+/// Lets the node restore the staged backup. Returns what is left to do, and what was left out.
+async fn apply(
+    session: &mut Session,
+    request: BackupAsk,
+    mut progress: Progress,
+) -> Result<(Vec<String>, Vec<String>), Failure> {
+    session.ask(Request::Backup { ask: request }).await?;
+    let mut result = Default::default();
+    while let Some(reply) = session.next().await? {
+        match reply {
+            Reply::Backup(BackupAnswer::Progress { label, done, total }) => {
+                progress.show(&label, done, Some(total));
+            }
+            Reply::Backup(BackupAnswer::Restored { todo, left_out }) => result = (todo, left_out),
+            _ => {}
+        }
+    }
+    Ok(result)
+}
+
 pub(super) async fn run(
     data: &Path,
     store: Option<String>,
@@ -175,21 +195,12 @@ pub(super) async fn run(
     let staged =
         staged.map_err(|why| Failure { message: format!("{why}; nothing was changed"), ..why })?;
     let scope = options.scope.clone();
-    session
-        .ask(Request::Backup { ask: BackupAsk::Restore { file: stage::name_of(&staged), options } })
-        .await?;
-    while let Some(reply) = session.next().await? {
-        match reply {
-            Reply::Backup(BackupAnswer::Progress { label, done, total }) => {
-                progress.show(&label, done, Some(total));
-            }
-            Reply::Backup(BackupAnswer::Restored { todo }) => left.extend(todo),
-            _ => {}
-        }
+    let request = BackupAsk::Restore { file: stage::name_of(&staged.file), options };
+    let (todo, mut left_out) = apply(&mut session, request, progress).await?;
+    left.extend(todo);
+    // An older node reports nothing.
+    if left_out.is_empty() {
+        left_out.clone_from(&manifest.missing);
     }
-    drop(progress);
-    if !output.is_json() {
-        manifest.missing.iter().for_each(|what| note(&format!("not restored: {what}")));
-    }
-    print::restored((&manifest, &location), &scope, &left, output)
+    print::restored((&manifest, &location), &scope, (&left, &left_out), output)
 }

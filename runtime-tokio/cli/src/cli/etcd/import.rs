@@ -2,6 +2,8 @@
 //!
 //! Keys keep their revisions, so a client's compare-and-swap still works after it has moved. etcd does
 //! not report renewals, so a copied lease is renewed here for as long as it exists there.
+//!
+//! The registry is marked as incomplete from before the first change until after the last.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,12 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use nix::sys::signal::Signal;
-use quorate_control::protocol::cluster::{Answer, Ask, KeyDoc, ReadDoc};
+use quorate_control::protocol::cluster::{Answer, Ask, ImportStep, KeyDoc, ReadDoc};
 use quorate_control::protocol::ranges::{KeysDoc, SelectDoc};
 use quorate_control::protocol::{Blob, Code, Failure};
 use quorate_core::registry::kv::{CHOSEN_LEASES, MAX_KEY_BYTES, MAX_VALUE_BYTES, RESERVED_PREFIX};
 use quorate_etcd::client::Responses;
 use quorate_etcd::proto::{DELETE, KeyValue, WatchResponse};
+use quorate_runtime_tokio::host::secret;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
@@ -47,6 +50,8 @@ const LIST_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
 struct Importer {
+    /// Tells this import's mark from another's.
+    id: u64,
     source: Source,
     node: NodeConnection,
     /// The copied leases, each with the time of its next renewal.
@@ -70,9 +75,12 @@ pub(in crate::cli) async fn run(
     let (once, replace, mut node) = (import.once, import.replace, NodeConnection::new(data));
     let mut source = Source::connect(import).await?;
     let revision = source.revision().await?;
-    let ceiling = prepare(&mut node, revision.cast_unsigned(), replace).await?;
+    source.check_whole().await?;
+    let id = secret().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+    let ceiling = prepare(&mut node, id, revision.cast_unsigned(), replace).await?;
     let (leases, listed_at, batch, batch_bytes, changes) = Default::default();
     let mut importer = Importer {
+        id,
         source,
         node,
         leases,
@@ -85,8 +93,10 @@ pub(in crate::cli) async fn run(
     };
     let copied = async {
         importer.copy().await?;
+        mark(&mut importer.node, id, ImportStep::Copied).await?;
         importer.report("copied", "keys", output)?;
         importer.follow(once).await?;
+        mark(&mut importer.node, id, ImportStep::Finish).await?;
         importer.report("followed", "changes", output)
     };
     copied.await.map_err(|failure| {
@@ -96,11 +106,20 @@ pub(in crate::cli) async fn run(
     })
 }
 
-/// Creates the cluster, or checks that the existing one can take the keys. Returns its revision.
-async fn prepare(node: &mut NodeConnection, revision: u64, replace: bool) -> Result<u64, Failure> {
+async fn mark(node: &mut NodeConnection, import: u64, step: ImportStep) -> Result<(), Failure> {
+    node.ask(Ask::MarkImport { import, step }, TIMEOUT).await.map(drop)
+}
+
+/// Creates the cluster, or checks that the existing one can take the keys, and marks it. Returns its revision.
+async fn prepare(
+    node: &mut NodeConnection,
+    id: u64,
+    revision: u64,
+    replace: bool,
+) -> Result<u64, Failure> {
     if matches!(node.ask(Ask::Status, TIMEOUT).await?, Answer::Standing(it) if it.cluster.is_none())
     {
-        node.ask(Ask::InitAbove { revision }, TIMEOUT).await?;
+        node.ask(Ask::InitAbove { revision, import: Some(id) }, TIMEOUT).await?;
     }
     let count = Ask::Range {
         select: SelectDoc { limit: Some(0), ..SelectDoc::default() },
@@ -115,14 +134,16 @@ async fn prepare(node: &mut NodeConnection, revision: u64, replace: bool) -> Res
                        cluster, or restore this cluster from a backup, which raises them";
         return Err(Failure::refused(message));
     }
+    if count > 0 && !replace {
+        let message =
+            format!("the registry already has {count} keys: `--replace` deletes them first");
+        return Err(Failure::refused(message));
+    }
+    mark(node, id, ImportStep::Begin).await?;
     if replace {
         let keys = KeysDoc { prefix: Some(Blob::default()), ..KeysDoc::default() };
         node.ask(Ask::DeleteRange { keys, previous: false, fence: None }, TIMEOUT).await?;
         node.ask(Ask::RevokeChosen, TIMEOUT).await?;
-    } else if count > 0 {
-        let message =
-            format!("the registry already has {count} keys: `--replace` deletes them first");
-        return Err(Failure::refused(message));
     }
     Ok(own)
 }
@@ -275,7 +296,7 @@ impl Importer {
             }
         }
         if std::mem::take(&mut self.batch_bytes) > 0 {
-            self.node.ask(Ask::Import { items, deleted }, TIMEOUT).await?;
+            self.node.ask(Ask::Import { items, deleted, import: Some(self.id) }, TIMEOUT).await?;
         }
         Ok(())
     }

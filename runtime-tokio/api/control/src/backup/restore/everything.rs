@@ -16,8 +16,10 @@ use quorate_core::cluster::{InitialState, short_first_revision};
 use quorate_core::machine::{WallTime, bug};
 use quorate_core::registry::Level;
 use quorate_core::registry::kv::{Command, Quota};
+use quorate_etcd_admin::incomplete::{Incomplete, Mark};
 use quorate_runtime_tokio::node::cluster::{Item, Read, first_revision_after_restore};
 use quorate_runtime_tokio::node::read::Value;
+use quorate_runtime_tokio::node::stores::FIRST;
 use quorate_runtime_tokio::node::stores::declared::MAX_NAME_BYTES;
 
 use crate::backup::marker::Marker;
@@ -25,7 +27,8 @@ use crate::backup::records::RowReader;
 use crate::backup::registry::SavedRegistry;
 use crate::backup::replacement::{FORMER, Inheritance};
 use crate::backup::support::{Source, cluster_failure, malformed, refused};
-use crate::backup::{app, snapshots, store};
+use crate::backup::{app, half_restored, snapshots, store};
+use crate::cluster::incomplete::first_item;
 use crate::date::{now_ms, utc};
 use crate::failures::node_failure;
 use crate::hosted::Hosted;
@@ -54,18 +57,18 @@ struct ClusterPlan {
 pub(super) async fn restore(
     hosted: &Hosted,
     source: &Source<'_>,
+    saved: Option<SavedRegistry>,
     options: &RestoreOptions,
 ) -> Result<Vec<String>, Failure> {
     let (resumed, mut todo) = (Marker::read(&hosted.data)?, Vec::new());
     let mut nodes = Nodes::read(hosted, source).await?;
-    let saved = SavedRegistry::read(source).await?;
     let level = saved.as_ref().and_then(|saved| saved.level);
     let quota = saved.as_ref().and_then(|saved| saved.quota);
     let founding = match saved {
         Some(saved) if resumed.is_some() && is_cluster_created(hosted, saved.revision).await? => {
             raise_level(hosted, level).await?;
             set_limits(hosted, quota).await?;
-            Marker::remove(&hosted.data)?;
+            finish(hosted).await?;
             return Ok(vec!["the restore had already finished: see `quorate app status`".into()]);
         }
         Some(saved) => {
@@ -91,6 +94,8 @@ pub(super) async fn restore(
     let paths = files.iter().map(|(_, path)| path.display().to_string());
     marker.files.get_or_insert_default().extend(paths);
     marker.write(&hosted.data)?;
+    // The mesh's other members do not see the file.
+    store::begin(source, FIRST, &store::open(hosted, FIRST, None).await?).await?;
     stores(hosted, source, &mut nodes, &mut marker, &mut todo).await?;
     nodes.write(hosted, &mut todo).await?;
     for (database, path) in files {
@@ -102,8 +107,13 @@ pub(super) async fn restore(
         raise_level(hosted, level).await?;
         set_limits(hosted, quota).await?;
     }
-    Marker::remove(&hosted.data)?;
+    finish(hosted).await?;
     Ok(todo)
+}
+
+async fn finish(hosted: &Hosted) -> Result<(), Failure> {
+    half_restored::unmark(hosted).await?;
+    Marker::remove(&hosted.data)
 }
 
 /// Raises the new cluster's feature level to that of the backup.
@@ -150,7 +160,7 @@ impl Nodes {
     async fn read(hosted: &Hosted, source: &Source<'_>) -> Result<Nodes, Failure> {
         let mut nodes = Nodes::default();
         let mut inherited = BTreeMap::new();
-        if let Ok(main) = store::part(source, quorate_runtime_tokio::node::stores::FIRST) {
+        if let Ok(main) = store::part(source, FIRST) {
             let mut reader = RowReader::new(&source.repository, main);
             while let Some(rows) = reader.next().await? {
                 // Rows are in key order.
@@ -236,7 +246,7 @@ impl ClusterPlan {
     async fn plan(
         hosted: &Hosted,
         source: &Source<'_>,
-        SavedRegistry { level, revision, mut items, secrets, view, .. }: SavedRegistry,
+        SavedRegistry { incomplete, level, revision, mut items, secrets, view, .. }: SavedRegistry,
         nodes: &mut Nodes,
         options: &RestoreOptions,
         todo: &mut Vec<String>,
@@ -257,17 +267,14 @@ impl ClusterPlan {
             version: 1,
             lease: None,
         };
+        if incomplete.is_some() {
+            items.push(first_item(Mark::Restored, revision));
+            todo.push(Incomplete::Marked(Mark::Restored).to_string());
+        }
         for secret in secrets {
             items.push(crate::backup::secrets::restore(hosted, secret)?);
         }
-        let needed: BTreeSet<_> =
-            view.apps().flat_map(|(_, app)| app.definition.all_secrets()).collect();
-        let lacking = needed
-            .iter()
-            .filter(|name| !items.iter().any(|it| it.key == secret_key(name.as_str())));
-        todo.extend(lacking.map(|name| {
-            format!("the backup lacks the secret {name}: run `quorate secret set {name}`")
-        }));
+        todo.extend(lacking_secrets(&view, &items));
         let me = Id(hosted.node.id());
         let mut labels = BTreeSet::new();
         for node in view.nodes() {
@@ -297,6 +304,17 @@ impl ClusterPlan {
             .map_err(|error| refused(error.to_string()))?;
         Ok(ClusterPlan { revision, items, apps })
     }
+}
+
+/// Returns a step for each secret that an application needs and `items` lack.
+fn lacking_secrets(view: &View, items: &[Item]) -> Vec<String> {
+    let needed: BTreeSet<_> =
+        view.apps().flat_map(|(_, app)| app.definition.all_secrets()).collect();
+    let lacking =
+        needed.iter().filter(|name| !items.iter().any(|it| it.key == secret_key(name.as_str())));
+    let step =
+        |name| format!("the backup lacks the secret {name}: run `quorate secret set {name}`");
+    lacking.map(step).collect()
 }
 
 /// Stops an application whose snapshots may be newer than the backup, and returns what to do.
@@ -400,7 +418,12 @@ async fn stores(
             continue;
         }
         let target = store::open(hosted, &name, only_for.as_ref().map(|_| members)).await?;
+        store::begin(source, saved, &target).await?;
         store::fill(source, saved, &target, true).await?;
+        // The main store's mark stands for the whole restore.
+        if name != FIRST {
+            half_restored::unmark(&target).await?;
+        }
         drop(target);
         if let (true, Some(stores)) = (archived, &hosted.stores) {
             stores.archive(&name).await.map_err(|error| refused(error.to_string()))?;

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_control::protocol::cluster::INCOMPLETE;
 use quorate_control::protocol::{Code, Failure};
 use quorate_etcd::TlsFiles;
 use quorate_etcd::client::{self, Client, Responses, Status, Target};
 use quorate_etcd::proto::{
     Empty, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
-    RangeResponse, WatchCreateRequest,
+    RangeResponse, StatusResponse, WatchCreateRequest,
 };
 use tokio::time::{Instant, sleep};
 
@@ -110,6 +111,28 @@ impl Source {
     pub(super) async fn revision(&mut self) -> Result<i64, Failure> {
         let response = self.range(RangeRequest { key: ALL, ..RangeRequest::default() }).await?;
         Ok(response.header.map_or(0, |header| header.revision))
+    }
+
+    /// Refuses a source that is a Quorate cluster with an unfinished import of its own.
+    pub(super) async fn check_whole(&mut self) -> Result<(), Failure> {
+        let ask = async |client: &Client| {
+            match client.call("/etcdserverpb.Maintenance/Status", &Empty {}).await {
+                // Only etcd and its proxies refuse this to a client that may read.
+                Err(it)
+                    if matches!(
+                        it.code(),
+                        client::Code::PermissionDenied | client::Code::Unimplemented
+                    ) =>
+                {
+                    Ok(StatusResponse::default())
+                }
+                answer => answer,
+            }
+        };
+        match self.retry(ask).await?.errors.iter().find(|error| error.starts_with(INCOMPLETE)) {
+            Some(why) => Err(Failure::refused(format!("in the source, {why}"))),
+            None => Ok(()),
+        }
     }
 
     pub(super) async fn page(
