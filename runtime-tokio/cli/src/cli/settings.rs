@@ -155,7 +155,20 @@ impl Settings {
     /// Applies what etcd's flags have set.
     fn of_member(mut self, member: &Member) -> Result<Settings, Failure> {
         let is_guarded = member.has_certificate || self.join.secret.is_some();
-        let why = if self.discovery.etcd.is_some() || self.registry.is_some() {
+        // They would configure another listener than the one that this node has.
+        let of_listener = self.resolved.iter().find(|(name, value, _)| {
+            let is_file = ["etcd_certificate", "etcd_key", "etcd_client_ca"].contains(&&**name);
+            (is_file && !value.is_empty()) || (name == "etcd_auth" && value == "token")
+        });
+        if let Some((name, _, origin)) = of_listener {
+            return Err(Failure::usage(format!(
+                "{origin}: {name} would protect nothing with etcd's flags: remove it, and use \
+                 --cert-file, --trusted-ca-file or `etcdctl auth enable`"
+            )));
+        }
+        let why = if let Some(missing) = &self.join.missing_secret {
+            missing
+        } else if self.discovery.etcd.is_some() || self.registry.is_some() {
             "etcd's flags cannot be combined with the settings `etcd` and `registry`"
         } else if self.apps && !is_guarded {
             "`apps` needs peer certificates or `secret_file`: any node that joins can run programs"
@@ -238,7 +251,12 @@ fn read(data: &Path, named: Option<&Path>) -> Result<(PathBuf, String), Failure>
             return Err(invalid(&format_args!("the file is larger than {MAX_FILE_BYTES} bytes")));
         }
         Ok(_) => fs::read_to_string(&path).map_err(|error| invalid(&error))?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound && named.is_none() => String::new(),
+        // A link without its target, as on a volume that is not mounted, is not an empty file.
+        Err(error)
+            if error.kind() == io::ErrorKind::NotFound && named.is_none() && !path.is_symlink() =>
+        {
+            String::new()
+        }
         Err(error) => return Err(invalid(&error)),
     };
     let path = std::path::absolute(&path).unwrap_or(path);

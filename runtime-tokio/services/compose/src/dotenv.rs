@@ -16,21 +16,28 @@ const BLANKS: [char; 3] = [' ', '\t', '\u{a0}'];
 /// Fails if the file cannot be read or is invalid, or if a value refers to a variable that is not
 /// set. That is often a password with a `$`, which would otherwise be cut short.
 pub fn read(path: &Path, environment: &Variables, variables: &mut Variables) -> Result<(), Error> {
-    let unset = load(path, &Variables::new(), environment, variables)?;
-    match unset.into_iter().next() {
+    let loaded = load(path, &Variables::new(), environment, variables)?;
+    match loaded.incomplete.into_iter().next() {
         Some((line, name)) => Err(Located(line, Problem::Unset(name)).in_file(path)),
         None => Ok(()),
     }
 }
 
+/// The outcome of [`load`].
+pub(crate) struct Loaded {
+    /// The lines and names of the variables that refer to one that is not set.
+    pub(crate) incomplete: Vec<(usize, String)>,
+    /// The size of the file and of its values.
+    pub(crate) bytes: usize,
+}
+
 /// Like [`read`], but a `$NAME` refers first to `overrides`, and one that is not set is empty.
-/// Returns the lines and names of the variables that have such a reference.
 pub(crate) fn load(
     path: &Path,
     overrides: &Variables,
     defaults: &Variables,
     variables: &mut Variables,
-) -> Result<Vec<(usize, String)>, Error> {
+) -> Result<Loaded, Error> {
     parse(&text::read(path)?, overrides, defaults, variables).map_err(|it| it.in_file(path))
 }
 
@@ -39,7 +46,8 @@ fn parse(
     overrides: &Variables,
     defaults: &Variables,
     variables: &mut Variables,
-) -> Result<Vec<(usize, String)>, Located> {
+) -> Result<Loaded, Located> {
+    let file_bytes = text.len();
     let mut incomplete = Vec::new();
     let mut line = 1;
     let mut bytes = 0;
@@ -60,7 +68,7 @@ fn parse(
         line += text[..text.len() - rest.len()].matches('\n').count();
         text = rest;
     }
-    Ok(incomplete)
+    Ok(Loaded { incomplete, bytes: file_bytes + bytes })
 }
 
 type Assignment<'a> = (&'a str, String);
@@ -125,6 +133,11 @@ fn unquote(text: &str, is_literal: bool) -> Option<(String, &str)> {
             '\\' => match chars.next()? {
                 char if char == quote => value.push(char),
                 char if is_literal => value.extend(['\\', char]),
+                'a' => value.push('\x07'),
+                'b' => value.push('\x08'),
+                'f' => value.push('\x0c'),
+                'v' => value.push('\x0b'),
+                '0' => chars = unescape_octal(chars.as_str(), &mut value).chars(),
                 'n' => value.push('\n'),
                 'r' => value.push('\r'),
                 't' => value.push('\t'),
@@ -136,6 +149,17 @@ fn unquote(text: &str, is_literal: bool) -> Option<(String, &str)> {
             char => value.push(char),
         }
     }
+}
+
+/// Resolves the digits after `\0`, of which Compose needs three. Returns the text after them.
+fn unescape_octal<'a>(text: &'a str, value: &mut String) -> &'a str {
+    let count = text.bytes().take(3).take_while(u8::is_ascii_digit).count();
+    let (digits, rest) = text.split_at(count);
+    match u8::from_str_radix(digits, 8) {
+        Ok(code) if count == 3 => value.push(code.into()),
+        _ => value.extend(["\\0", digits]),
+    }
+    rest
 }
 
 #[cfg(test)]
@@ -163,6 +187,7 @@ mod tests {
             (r"A=C:\new\it's", r"C:\new\it's"),
             (r"A='$B \n \' # x' # note", r"$B \n ' # x"),
             (r#"A="\$B $OUTER\n\"\\\d""#, "$B o\n\"\\\\d"),
+            (r#"A="\a\b\f\v\0101\03771\101""#, "\x07\x08\x0c\x0bAÿ1\\101"),
             ("A=\"one\n# two\"\nB=1", "one\n# two"),
         ] {
             assert_eq!(value(text), Ok(Some(expected.to_owned())), "{text}");

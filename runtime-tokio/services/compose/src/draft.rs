@@ -2,6 +2,8 @@
 
 use toml::Value;
 
+use crate::budget::Budget;
+use crate::error::Located;
 use crate::note::{Note, NoteKind, Notes};
 use crate::yaml::Node;
 
@@ -29,11 +31,16 @@ pub(crate) struct Draft<'a> {
     pub(crate) name: String,
     pub(crate) notes: Notes,
     pub(crate) has_passwords: bool,
+    /// The size of the files in `env_file`, which each validation reads.
+    pub(crate) env_file_bytes: usize,
     /// Dotted keys and their values, in the order of the file.
     settings: Vec<(String, Value)>,
     /// Settings that are written as comments.
     suggestions: Vec<String>,
     validate: Validate<'a>,
+    budget: &'a Budget,
+    /// The service's line in the Compose file.
+    line: usize,
 }
 
 impl<'a> Draft<'a> {
@@ -42,14 +49,19 @@ impl<'a> Draft<'a> {
         image: &str,
         notes: Notes,
         validate: Validate<'a>,
+        budget: &'a Budget,
+        line: usize,
     ) -> Result<Self, String> {
         let mut draft = Draft {
             name: name.to_owned(),
             notes,
             has_passwords: false,
+            env_file_bytes: 0,
             settings: vec![("name".to_owned(), name.into())],
             suggestions: Vec::new(),
             validate,
+            budget,
+            line,
         };
         draft.try_set("image", image).map(|()| draft)
     }
@@ -62,20 +74,38 @@ impl<'a> Draft<'a> {
         self.get(key).is_some()
     }
 
+    /// Fails once the conversion has done too much work. From then on, nothing can be set.
+    pub(crate) fn check_budget(&self) -> Result<(), Located> {
+        self.budget.check(self.line)
+    }
+
     /// Sets `key`, unless the definition would become invalid.
     pub(crate) fn try_set(&mut self, key: &str, value: impl Into<Value>) -> Result<(), String> {
+        self.try_set_all(&[(key.to_owned(), value.into())])
+    }
+
+    /// Sets all of `changes`, or none if the definition would become invalid.
+    pub(crate) fn try_set_all(&mut self, changes: &[(String, Value)]) -> Result<(), String> {
+        self.check_budget().map_err(|it| it.1.to_string())?;
         let mut settings = self.settings.clone();
-        match settings.iter_mut().find(|(name, _)| name == key) {
-            Some((_, old)) => *old = value.into(),
-            None => settings.push((key.to_owned(), value.into())),
+        for (key, value) in changes {
+            match settings[..self.settings.len()].iter_mut().find(|(name, _)| name == key) {
+                Some((_, old)) => old.clone_from(value),
+                None => settings.push((key.clone(), value.clone())),
+            }
         }
-        (self.validate)(&render(&settings))?;
+        let text = render(&settings);
+        self.budget
+            .spend(text.len() + self.env_file_bytes, self.line)
+            .map_err(|it| it.1.to_string())?;
+        (self.validate)(&text)?;
         self.settings = settings;
         Ok(())
     }
 
     /// Appends to the list `key`, unless the definition would become invalid.
     pub(crate) fn try_extend(&mut self, key: &str, entries: Vec<String>) -> Result<(), String> {
+        self.check_budget().map_err(|it| it.1.to_string())?;
         let mut list = self.get(key).and_then(Value::as_array).cloned().unwrap_or_default();
         list.extend(entries.into_iter().map(Value::from));
         self.try_set(key, list)
@@ -104,8 +134,9 @@ impl<'a> Draft<'a> {
     }
 
     /// `shared` are the notes about the whole Compose file.
-    pub(crate) fn finish(self, shared: &[Note]) -> Application {
-        let notes = self.notes.into_sorted();
+    pub(crate) fn finish(self, shared: &[Note]) -> Result<Application, Located> {
+        self.check_budget()?;
+        let notes = self.notes.into_sorted(self.line)?;
         let mut text = "# Written by `quorate app import`.\n".to_owned();
         text.extend(notes.iter().chain(shared).map(|note| format!("# {note}\n")));
         text.push('\n');
@@ -114,7 +145,7 @@ impl<'a> Draft<'a> {
             text.push('\n');
             text.extend(self.suggestions);
         }
-        Application { name: self.name, text, has_passwords: self.has_passwords, notes }
+        Ok(Application { name: self.name, text, has_passwords: self.has_passwords, notes })
     }
 }
 

@@ -1,10 +1,11 @@
 //! Converts a service's `environment` and `env_file`.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use crate::dotenv;
 use crate::draft::Draft;
-use crate::error::{Error, Located};
+use crate::error::{Error, Located, Problem};
 use crate::interpolate::Variables;
 use crate::note::NoteKind;
 use crate::source::{Source, load_env};
@@ -15,6 +16,9 @@ use crate::yaml::{Node, Value};
 const PASSWORD_ENDINGS: [&str; 7] = ["PASS", "_PWD", "_PW", "TOKEN", "_KEY", "APIKEY", "SALT"];
 /// The same for any part of the name.
 const PASSWORD_PARTS: [&str; 4] = ["PASSWORD", "PASSWD", "PASSPHRASE", "SECRET"];
+
+/// Maximum number of variables that a service gets from files. No definition can have as many.
+const MAX_VARIABLES: usize = 512;
 
 /// An entry of `env_file`.
 struct EnvFile {
@@ -45,18 +49,43 @@ pub(crate) fn convert(
         }
     }
     let mut all = load(&files, source, &own, draft)?;
+    if all.len() > MAX_VARIABLES {
+        let problem = Problem::TooLarge(MAX_VARIABLES, "variables in the `env_file` of a service");
+        return Err(in_file(Located(service.line, problem)));
+    }
     all.retain(|name, _| !unset.contains(name));
     let mut written =
         if refer_to(&files, &all, source, draft) { Variables::new() } else { all.clone() };
     all.extend(own.clone());
     written.extend(own);
-    for (name, value) in written {
-        draft.has_passwords |= is_password(&name, &value);
-        if let Err(why) = draft.try_set(&format!("env.{}", toml_key(&name)), value) {
+    draft.has_passwords |= written.iter().any(|(name, value)| is_password(name, value));
+    set(&Vec::from_iter(written), draft).map_err(in_file)?;
+    suggest_secrets(&all, draft);
+    Ok(())
+}
+
+/// Sets the variables that the definition can have. It halves a group that is refused, because each
+/// attempt validates the whole definition.
+fn set(variables: &[(String, String)], draft: &mut Draft<'_>) -> Result<(), Located> {
+    let setting = |(name, value): &(String, String)| {
+        (format!("env.{}", toml_key(name)), value.clone().into())
+    };
+    let outcome = match variables {
+        [] => Ok(()),
+        _ => draft.try_set_all(&Vec::from_iter(variables.iter().map(setting))),
+    };
+    draft.check_budget()?;
+    match (outcome, variables) {
+        (Ok(()), _) => {}
+        (Err(why), [(name, _)]) => {
             draft.note(NoteKind::LeftOut, format!("the variable `{name}`: {why}"));
         }
+        (Err(_), _) => {
+            let (first, second) = variables.split_at(variables.len() / 2);
+            set(first, draft)?;
+            set(second, draft)?;
+        }
     }
-    suggest_secrets(&all, draft);
     Ok(())
 }
 
@@ -65,8 +94,8 @@ fn own(
     node: Node,
     source: &Source<'_>,
     draft: &mut Draft<'_>,
-) -> Result<(Variables, Vec<String>), Located> {
-    let mut unset = Vec::new();
+) -> Result<(Variables, BTreeSet<String>), Located> {
+    let mut unset = BTreeSet::new();
     let is_list = !node.is_map();
     let mut variables = Variables::new();
     for (entry, node) in node.into_entries()? {
@@ -76,11 +105,12 @@ fn own(
             (None, _) => (&*entry, Some(node.text()?)),
         };
         if let Some(value) = value {
+            source.budget.spend(value.len(), node.line)?;
             variables.insert(name.to_owned(), value.to_owned());
         } else {
             let message = format!("the variable `{name}` has no value here or in the environment");
             draft.note(NoteKind::LeftOut, message);
-            unset.push(name.to_owned());
+            unset.insert(name.to_owned());
         }
     }
     Ok((variables, unset))
@@ -109,18 +139,27 @@ fn load(
     own: &Variables,
     draft: &mut Draft<'_>,
 ) -> Result<Variables, Error> {
+    let mut variables = Variables::new();
+    if files.is_empty() {
+        return Ok(variables);
+    }
     let mut overrides = own.clone();
     overrides.extend(source.variables.clone());
-    let mut variables = Variables::new();
     for file in files {
+        let spend = |bytes| {
+            let spent = source.budget.spend(bytes, file.node.line);
+            spent.map_err(|located| located.in_file(&source.options.file))
+        };
         if !file.is_raw {
-            load_env(&file.path, &overrides, &mut variables, &mut draft.notes)?;
+            spend(load_env(&file.path, &overrides, &mut variables, &mut draft.notes)?)?;
             continue;
         }
         let text = text::read(&file.path)?;
+        spend(text.len())?;
         for line in text.lines().map(str::trim_start).filter(|line| !line.starts_with('#')) {
             let inherited = || Some((line, overrides.get(line)?.as_str()));
             if let Some((name, value)) = line.split_once('=').or_else(inherited) {
+                spend(value.len())?;
                 variables.insert(name.to_owned(), value.to_owned());
             }
         }
@@ -143,6 +182,8 @@ fn refer_to(
         files.iter().all(|it| dotenv::read(&it.path, &Variables::new(), &mut read).is_ok());
     let paths = files.iter().map(|file| source.seen_from_output(&file.path).display().to_string());
     if is_read && read == *expected && draft.try_extend("env_file", paths.collect()).is_ok() {
+        let sizes = files.iter().filter_map(|file| file.path.metadata().ok());
+        draft.env_file_bytes = sizes.map(|it| it.len() as usize).sum();
         return true;
     }
     let message = "the variables of `env_file` are copied into `env`, because `app apply` would \

@@ -93,6 +93,17 @@ fn detail(message: &str) -> String {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Located(pub(crate) usize, pub(crate) Problem);
 
+impl From<quorate_yaml::Error> for Located {
+    fn from(error: quorate_yaml::Error) -> Located {
+        let problem = match error.problem {
+            quorate_yaml::Problem::Encoding => Problem::Encoding,
+            quorate_yaml::Problem::TooLarge(limit, unit) => Problem::TooLarge(limit, unit),
+            quorate_yaml::Problem::Invalid(why) => Problem::Yaml(why),
+        };
+        Located(error.line, problem)
+    }
+}
+
 impl Located {
     pub(crate) fn in_file(self, path: &Path) -> Error {
         Error::Invalid { path: path.to_owned(), line: self.0, problem: self.1 }

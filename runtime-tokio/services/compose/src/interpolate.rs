@@ -1,12 +1,14 @@
 //! Substitutes variables as Compose does: `$NAME`, `${NAME}`, `${NAME:-default}` and the like.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::Problem;
 use crate::text::MAX_BYTES;
 
 /// Maximum nesting of `${A:-${B}}`.
 const MAX_DEPTH: usize = 32;
+/// Maximum size of all values after their substitution in one scope, in bytes.
+const MAX_TOTAL_BYTES: usize = 16 << 20;
 
 /// Environment variables, by name.
 pub type Variables = BTreeMap<String, String>;
@@ -16,12 +18,13 @@ pub(crate) struct Scope<'a> {
     /// The first of these that has a name gives its value.
     layers: &'a [&'a Variables],
     /// The variables that were used without a value or a default. They became empty.
-    pub(crate) unset: Vec<String>,
+    pub(crate) unset: BTreeSet<String>,
+    expanded_bytes: usize,
 }
 
 impl<'a> Scope<'a> {
     pub(crate) fn new(layers: &'a [&'a Variables]) -> Scope<'a> {
-        Scope { layers, unset: Vec::new() }
+        Scope { layers, unset: BTreeSet::new(), expanded_bytes: 0 }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&'a str> {
@@ -29,7 +32,12 @@ impl<'a> Scope<'a> {
     }
 
     pub(crate) fn expand(&mut self, text: &str) -> Result<String, Problem> {
-        self.expand_at(text, 0)
+        let expanded = self.expand_at(text, 0)?;
+        self.expanded_bytes += expanded.len();
+        if self.expanded_bytes > MAX_TOTAL_BYTES {
+            return Err(Problem::TooLarge(MAX_TOTAL_BYTES, "bytes after substitution"));
+        }
+        Ok(expanded)
     }
 
     fn expand_at(&mut self, mut text: &str, depth: usize) -> Result<String, Problem> {
@@ -60,7 +68,7 @@ impl<'a> Scope<'a> {
 
     fn value_or_empty(&mut self, name: &str) -> &'a str {
         self.get(name).unwrap_or_else(|| {
-            self.unset.push(name.to_owned());
+            self.unset.insert(name.to_owned());
             ""
         })
     }
@@ -126,7 +134,7 @@ mod tests {
         ] {
             assert_eq!(scope.expand(text).as_deref(), Ok(expanded), "{text}");
         }
-        assert_eq!(scope.unset, ["MISSING"]);
+        assert_eq!(Vec::from_iter(&scope.unset), ["MISSING"]);
         for text in ["${", "${}", "${A", "${A:}", "${A/b/c}", "${Aë}", "${1}"] {
             assert_eq!(scope.expand(text), Err(Problem::Substitution), "{text}");
         }

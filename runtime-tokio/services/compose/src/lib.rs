@@ -11,7 +11,9 @@
 //! | `service`, `environment`, `health`, `ports`, `network`, `volumes` | convert groups of keys |
 //! | `replication` | decides which volumes become `files` |
 //! | `draft`, `note` | build a definition's text |
+//! | `budget` | limits the work |
 
+mod budget;
 pub mod dotenv;
 mod draft;
 mod environment;

@@ -16,11 +16,14 @@ const DEFAULT: &str = "default";
 
 /// Converts a service's network settings. Returns the keys of the networks that it joins.
 pub(crate) fn convert(service: &mut Node, draft: &mut Draft<'_>) -> Result<Vec<String>, Located> {
-    for key in ["container_name", "hostname"] {
-        if let Some(node) = service.take(key).filter(|it| it.as_text() != Some(&draft.name)) {
-            let why = format!("other containers reach it only as `{}`", draft.name);
-            draft.notes.left_out(&node, &why);
-        }
+    if let Some(node) =
+        service.take("container_name").filter(|it| it.as_text() != Some(&draft.name))
+    {
+        let why = format!("other containers reach it only as `{}`", draft.name);
+        draft.notes.left_out(&node, &why);
+    }
+    if let Some(node) = service.take("hostname").filter(|it| it.as_text() != Some("")) {
+        draft.set("hostname", node.text()?, &node);
     }
     let mut networks = Vec::new();
     for (name, settings) in service.take("networks").unwrap_or_default().into_entries()? {

@@ -1,8 +1,13 @@
 //! What the user must know about a conversion.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
+use crate::error::{Located, Problem};
 use crate::yaml::{Node, Value};
+
+/// Maximum size of the notes of one application, and of those of the whole file, in bytes.
+const MAX_NOTES_BYTES: usize = 128 << 10;
 
 /// The kinds of notes, most important first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,14 +60,23 @@ impl fmt::Display for Note {
 
 /// The notes of one application, or of the whole file.
 #[derive(Debug, Default)]
-pub(crate) struct Notes(Vec<Note>);
+pub(crate) struct Notes {
+    all: Vec<Note>,
+    seen: BTreeSet<(NoteKind, String)>,
+    bytes: usize,
+}
 
 impl Notes {
     pub(crate) fn add(&mut self, kind: NoteKind, message: impl AsRef<str>) {
+        // The conversion then fails, so no note is lost silently.
+        if self.bytes > MAX_NOTES_BYTES {
+            return;
+        }
         // A line break would end the comment in the definition.
         let note = Note { kind, message: message.as_ref().replace(char::is_control, "\u{fffd}") };
-        if !self.0.contains(&note) {
-            self.0.push(note);
+        if self.seen.insert((kind, note.message.clone())) {
+            self.bytes += note.message.len();
+            self.all.push(note);
         }
     }
 
@@ -85,16 +99,21 @@ impl Notes {
         }
     }
 
-    pub(crate) fn unset_variables(&mut self, names: &[String]) {
+    pub(crate) fn unset_variables(&mut self, names: &BTreeSet<String>) {
         for name in names {
             let advice = "set it in the environment or in .env, and import again";
             self.add(NoteKind::ToDo, format!("`${name}` is not set and became empty: {advice}"));
         }
     }
 
-    pub(crate) fn into_sorted(mut self) -> Vec<Note> {
-        self.0.sort_by_key(|note| note.kind);
-        self.0
+    /// `line` is where the subject of the notes begins.
+    pub(crate) fn into_sorted(mut self, line: usize) -> Result<Vec<Note>, Located> {
+        if self.bytes > MAX_NOTES_BYTES {
+            let unit = "bytes of notes on what cannot be converted";
+            return Err(Located(line, Problem::TooLarge(MAX_NOTES_BYTES, unit)));
+        }
+        self.all.sort_by_key(|note| note.kind);
+        Ok(self.all)
     }
 }
 

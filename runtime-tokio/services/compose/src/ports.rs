@@ -23,6 +23,7 @@ pub(crate) fn convert(service: &mut Node, draft: &mut Draft<'_>) -> Result<(), L
     service.take("expose");
     let mut web_port = None;
     for mut node in service.take_list("ports") {
+        draft.check_budget()?;
         let mapping = if node.is_map() { long(&mut node)? } else { short(node.text()?) };
         match mapping.pairs() {
             Ok(pairs) => {

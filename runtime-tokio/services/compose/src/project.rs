@@ -14,6 +14,9 @@ use crate::volumes::{Declarations, Mount};
 use crate::yaml::{self, Node};
 use crate::{environment, health, network, ports, replication, service, text};
 
+/// Maximum number of mounts of all services. Each is compared with all others.
+const MAX_MOUNTS: usize = 2_048;
+
 /// The result of a conversion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -53,12 +56,14 @@ pub fn convert(options: &Options, validate: Validate<'_>) -> Result<Conversion, 
     if let Some(files) = source.variables.get("COMPOSE_FILE") {
         notes.add(NoteKind::LeftOut, format!("COMPOSE_FILE={files}: {FLATTEN}"));
     }
-    let notes = notes.into_sorted();
+    // A service that has exceeded the limit may have been left out for that.
+    source.budget.check(1).map_err(in_file)?;
+    let notes = notes.into_sorted(1).map_err(in_file)?;
     let mut applications = Vec::new();
     for Member { mut service, mut draft, .. } in members {
         environment::convert(&mut service.node, &source, &mut draft)?;
         draft.notes.leftovers(service.node);
-        applications.push(draft.finish(&notes));
+        applications.push(draft.finish(&notes).map_err(in_file)?);
     }
     Ok(Conversion { applications, notes })
 }
@@ -79,7 +84,7 @@ fn interpolate(root: &mut Node, source: &mut Source<'_>, notes: &mut Notes) -> R
 /// Converts all of each service but its network and its variables.
 fn members<'a>(
     root: &mut Node,
-    source: &Source<'_>,
+    source: &'a Source<'_>,
     validate: Validate<'a>,
     notes: &mut Notes,
 ) -> Result<Vec<Member<'a>>, Located> {
@@ -104,8 +109,12 @@ fn members<'a>(
         health::convert(&mut service.node, draft)?;
         ports::convert(&mut service.node, draft)?;
         wait_for(&service.dependencies, &names, draft);
+        draft.check_budget()?;
         mounts
             .push((draft.name.clone(), declarations.mounts(&mut service.node, &mut draft.notes)?));
+        if mounts.iter().map(|(_, own)| own.len()).sum::<usize>() > MAX_MOUNTS {
+            return Err(Located(service.node.line, Problem::TooLarge(MAX_MOUNTS, "mounts")));
+        }
     }
     mount(&mut members, &mounts, &declarations);
     Ok(members)
@@ -135,7 +144,7 @@ fn mount(
 /// Returns a definition with only a name and an image, or else why there can be none.
 fn begin<'a>(
     service: &mut Service,
-    source: &Source<'_>,
+    source: &'a Source<'_>,
     validate: Validate<'a>,
 ) -> Result<Result<Draft<'a>, String>, Located> {
     let Service { key, name, node, notes, .. } = service;
@@ -153,7 +162,7 @@ fn begin<'a>(
             format!("the service `{key}` is named `{name}`: change any address that has it");
         notes.add(NoteKind::ToDo, message);
     }
-    Ok(Draft::new(name, &image, mem::take(notes), validate))
+    Ok(Draft::new(name, &image, mem::take(notes), validate, &source.budget, node.line))
 }
 
 fn wait_for(dependencies: &[String], names: &BTreeMap<String, String>, draft: &mut Draft<'_>) {

@@ -104,27 +104,37 @@ fn take_dependencies(
         service.notes.leftovers(node);
         service.dependencies.push(key);
     }
+    let mut known = BTreeSet::from_iter(service.dependencies.iter().cloned());
     for link in service.node.take_list("links") {
         let text = link.text()?;
         let (key, alias) = text.split_once(':').unwrap_or((text, text));
         if alias != key {
             service.notes.left_out(&link, &format!("the alias `{alias}` does not resolve"));
         }
-        if !service.dependencies.iter().any(|it| it == key) {
+        if known.insert(key.to_owned()) {
             service.dependencies.push(key.to_owned());
         }
     }
     Ok(())
 }
 
-fn order(mut waiting: Vec<Service>) -> Result<Vec<Service>, Located> {
+fn order(services: Vec<Service>) -> Result<Vec<Service>, Located> {
+    let keys: BTreeSet<String> = services.iter().map(|service| service.key.clone()).collect();
+    let with_awaited = |service: Service| {
+        let awaited = service.dependencies.iter().filter(|key| keys.contains(*key)).cloned();
+        (BTreeSet::from_iter(awaited), service)
+    };
+    let mut waiting = Vec::from_iter(services.into_iter().map(with_awaited));
     let mut ordered = Vec::new();
-    while let Some(first) = waiting.first() {
-        let is_waiting = |key: &String| waiting.iter().any(|other| other.key == *key);
-        match waiting.iter().position(|service| !service.dependencies.iter().any(is_waiting)) {
-            Some(next) => ordered.push(waiting.remove(next)),
-            None => return Err(Located(first.node.line, Problem::Cycle(first.key.clone()))),
+    while let Some((_, first)) = waiting.first() {
+        let Some(next) = waiting.iter().position(|(awaited, _)| awaited.is_empty()) else {
+            return Err(Located(first.node.line, Problem::Cycle(first.key.clone())));
+        };
+        let (_, service) = waiting.remove(next);
+        for (awaited, _) in &mut waiting {
+            awaited.remove(&service.key);
         }
+        ordered.push(service);
     }
     Ok(ordered)
 }

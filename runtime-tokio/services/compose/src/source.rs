@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
+use crate::budget::Budget;
 use crate::dotenv;
 use crate::error::Error;
 use crate::interpolate::Variables;
@@ -47,6 +48,7 @@ pub(crate) struct Source<'a> {
     pub(crate) variables: Variables,
     /// The name with which Compose prefixes volumes, networks and images.
     pub(crate) project: String,
+    pub(crate) budget: Budget,
 }
 
 impl<'a> Source<'a> {
@@ -60,7 +62,13 @@ impl<'a> Source<'a> {
             load_env(&path, &options.environment, &mut variables, notes)?;
         }
         variables.extend(options.environment.clone());
-        Ok(Source { options, directory, variables, project: String::new() })
+        Ok(Source {
+            options,
+            directory,
+            variables,
+            project: String::new(),
+            budget: Budget::default(),
+        })
     }
 
     /// Sets the project's name. `declared` is the file's own `name`.
@@ -110,13 +118,15 @@ impl<'a> Source<'a> {
 }
 
 /// Reads a dotenv file as Compose does, and reports the values that refer to unset variables.
+/// Returns the number of bytes that it has processed.
 pub(crate) fn load_env(
     path: &Path,
     overrides: &Variables,
     variables: &mut Variables,
     notes: &mut Notes,
-) -> Result<(), Error> {
-    for (line, name) in dotenv::load(path, overrides, &Variables::new(), variables)? {
+) -> Result<usize, Error> {
+    let loaded = dotenv::load(path, overrides, &Variables::new(), variables)?;
+    for (line, name) in loaded.incomplete {
         let message = format!(
             "`{name}` ({}:{line}) refers to a variable that is not set, which became empty: put \
              the value in single quotes if its `$` is literal",
@@ -124,7 +134,7 @@ pub(crate) fn load_env(
         );
         notes.add(NoteKind::ToDo, message);
     }
-    Ok(())
+    Ok(loaded.bytes)
 }
 
 fn absolute(path: &Path) -> io::Result<PathBuf> {
@@ -132,7 +142,7 @@ fn absolute(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Removes `.` and `..` without following links, as Compose does.
-fn normalize(path: &Path) -> PathBuf {
+pub(crate) fn normalize(path: &Path) -> PathBuf {
     let mut normal = PathBuf::new();
     for component in path.components() {
         if component == Component::ParentDir {

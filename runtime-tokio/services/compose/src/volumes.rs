@@ -1,11 +1,11 @@
 //! Reads what a service mounts: its `volumes`, `secrets` and `configs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::error::Located;
 use crate::note::{NoteKind, Notes};
-use crate::source::Source;
+use crate::source::{Source, normalize};
 use crate::yaml::Node;
 
 /// Mount options that tune Docker Desktop's file sharing, and have no effect on Linux.
@@ -97,7 +97,7 @@ impl<'a> Declarations<'a> {
         notes: &mut Notes,
     ) -> Result<Vec<Mount>, Located> {
         let mut mounts = Vec::new();
-        for node in service.take_list("volumes") {
+        for node in last_of_each_target(service.take_list("volumes"), "/", notes) {
             let mount =
                 if node.is_map() { self.long(node, notes) } else { self.short(node, notes) };
             mounts.extend(mount?);
@@ -105,7 +105,7 @@ impl<'a> Declarations<'a> {
         for (key, declared, directory) in
             [("secrets", &self.secrets, "/run/secrets"), ("configs", &self.configs, "/")]
         {
-            for node in service.take_list(key) {
+            for node in last_of_each_target(service.take_list(key), directory, notes) {
                 mounts.extend(self.file(node, declared, directory, notes)?);
             }
         }
@@ -195,8 +195,36 @@ impl<'a> Declarations<'a> {
         if node.is_map() {
             notes.leftovers(node.clone());
         }
+        self.source.budget.spend(file.len(), node.line)?;
         let origin = Origin::Path(self.source.resolve(file));
         Ok(Some(Mount { node, origin, target, options: vec!["ro".to_owned()] }))
+    }
+}
+
+/// Of the entries with one target, Compose keeps the last. A relative target is below `directory`.
+fn last_of_each_target(mut entries: Vec<Node>, directory: &str, notes: &mut Notes) -> Vec<Node> {
+    let mut targets = BTreeSet::new();
+    entries.reverse();
+    entries.retain(|node| {
+        let Some(target) = target_of(node) else { return true };
+        let is_last = targets.insert(normalize(&Path::new(directory).join(target)));
+        if !is_last {
+            notes.left_out(
+                node,
+                "a later entry has the same target, and Compose too keeps that one",
+            );
+        }
+        is_last
+    });
+    entries.reverse();
+    entries
+}
+
+/// Returns the target of a mount in its short or its long form. By default it is the name.
+fn target_of(node: &Node) -> Option<&str> {
+    match node.as_text() {
+        Some(text) => Some(text.split(':').skip(1).find(|it| it.starts_with('/')).unwrap_or(text)),
+        None => node.get("target").or(node.get("source"))?.as_text(),
     }
 }
 

@@ -1,23 +1,16 @@
-//! A YAML tree with line numbers, in which aliases and merge keys are resolved.
-//!
-//! Scalars stay text, so that `1.10`, `022` and `22:22` keep their spelling.
+//! The tree of a Compose file, from which the conversion takes what it understands.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use yaml_rust2::parser::{Event, Parser};
-use yaml_rust2::scanner::{ScanError, Scanner, TScalarStyle};
+use quorate_yaml::Dialect;
 
 use crate::error::{Located, Problem};
 use crate::interpolate::Scope;
 
-/// Maximum nesting of lists and mappings.
-const MAX_DEPTH: usize = 64;
-/// Maximum number of lines whose indentation is corrected. Each takes a pass over the file.
-const MAX_INDENTED_LINES: usize = 256;
-/// Maximum number of columns by which one correction indents a line.
-const MAX_INDENT: usize = 256;
-/// Maximum size of the tree in bytes. Aliases can make it exponentially larger than the file.
-const MAX_TREE_BYTES: usize = 16 << 20;
+/// Maximum number of entries in a list or a mapping. No list of a definition can have as many.
+const MAX_ENTRIES: usize = 512;
+/// Maximum number of values in the file, counting each use of an alias.
+const MAX_VALUES: usize = 65_536;
+/// Maximum length of one name in a node's `key`, in characters. Each child has a copy.
+const MAX_SHOWN_CHARS: usize = 128;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Value {
@@ -124,7 +117,8 @@ impl Node {
     }
 
     fn below(self, parent: &str, name: &str) -> Node {
-        let key = if parent.is_empty() { name.to_owned() } else { format!("{parent}.{name}") };
+        let name: String = name.chars().take(MAX_SHOWN_CHARS).collect();
+        let key = if parent.is_empty() { name } else { format!("{parent}.{name}") };
         Node { key, ..self }
     }
 
@@ -140,177 +134,45 @@ impl Node {
             Value::Map(entries) => entries.iter_mut().try_for_each(|(_, it)| it.interpolate(scope)),
         }
     }
-
-    /// Returns the approximate size in memory, and the depth.
-    fn measure(&self) -> (usize, usize) {
-        let add = |(bytes, depth): (usize, usize), (key, child): (usize, &Node)| {
-            let (child_bytes, child_depth) = child.measure();
-            (bytes + key + child_bytes, depth.max(child_depth + 1))
-        };
-        let own = (size_of::<Node>(), 0);
-        match &self.value {
-            Value::Null => own,
-            Value::Text(text) => (own.0 + text.len(), 0),
-            Value::List(items) => items.iter().map(|it| (0, it)).fold(own, add),
-            Value::Map(entries) => entries.iter().map(|(key, it)| (key.len(), it)).fold(own, add),
-        }
-    }
 }
 
 pub(crate) fn parse(text: &str) -> Result<Node, Located> {
-    let text = &indent_continuations(text);
-    let parser = Parser::new_from_str(text);
-    let mut loader = Loader { parser, anchors: BTreeMap::new(), copied_bytes: 0 };
-    let mut root = Node { line: 1, ..Node::default() };
-    loop {
-        match loader.next()? {
-            (Event::StreamEnd, _) => return Ok(root),
-            (Event::StreamStart | Event::DocumentStart | Event::DocumentEnd, _) => {}
-            (event, line) => match (loader.node(event, line, 0)?, &root.value) {
-                (Node { value: Value::Null, .. }, _) => {}
-                (node, Value::Null) => root = node,
-                _ => return Err(invalid(line, "a second document begins here: remove its `---`")),
-            },
-        }
+    let mut documents = quorate_yaml::parse(text, Dialect::Compose)?;
+    documents.retain(|document| document.value != quorate_yaml::Value::Null);
+    if let Some(second) = documents.get(1) {
+        let why = "a second document begins here: remove its `---`";
+        return Err(Located(second.line, Problem::Yaml(why.to_owned())));
     }
+    documents.pop().map_or(Ok(Node { line: 1, ..Node::default() }), |root| convert(root, &mut 0))
 }
 
-/// Indents the lines of a bracketed list or a quoted value that YAML 1.2 finds too far left, such
-/// as a `]` below its key. Compose accepts them, and their indentation has no meaning.
-fn indent_continuations(text: &str) -> String {
-    let mut text = text.to_owned();
-    for _ in 0..MAX_INDENTED_LINES {
-        let Some(error) = first_error(&text) else { break };
-        let mut lines: Vec<&str> = text.split('\n').collect();
-        let indent = |line: &str| line.len() - line.trim_start_matches(' ').len();
-        let at = error.marker().line().saturating_sub(1);
-        let column = error.marker().col();
-        let is_left = |at: &usize| !lines[*at].trim().is_empty() && indent(lines[*at]) <= column;
-        let found = match error.info() {
-            "invalid indentation" | "invalid indentation in flow construct" => Some(at),
-            // This error points to the opening quote.
-            "invalid indentation in quoted scalar" => (at + 1..lines.len()).find(is_left),
-            _ => None,
-        };
-        let Some(line) = found.and_then(|at| lines.get_mut(at)) else { break };
-        let indented = " ".repeat(column.min(MAX_INDENT) + 2) + *line;
-        *line = &indented;
-        text = lines.join("\n");
+/// `count` is the number of values so far.
+fn convert(node: quorate_yaml::Node, count: &mut usize) -> Result<Node, Located> {
+    use quorate_yaml::Value as Yaml;
+    let line = node.line;
+    *count += 1;
+    if *count > MAX_VALUES {
+        return Err(Located(line, Problem::TooLarge(MAX_VALUES, "values, with those of aliases")));
     }
-    text
-}
-
-fn first_error(text: &str) -> Option<ScanError> {
-    let mut scanner = Scanner::new(text.chars());
-    scanner.by_ref().for_each(drop);
-    scanner.get_error()
-}
-
-fn invalid(line: usize, why: impl Into<String>) -> Located {
-    Located(line, Problem::Yaml(why.into()))
-}
-
-struct Loader<'a> {
-    parser: Parser<std::str::Chars<'a>>,
-    anchors: BTreeMap<usize, Node>,
-    copied_bytes: usize,
-}
-
-impl Loader<'_> {
-    fn next(&mut self) -> Result<(Event, usize), Located> {
-        match self.parser.next_token() {
-            Ok((event, marker)) => Ok((event, marker.line())),
-            Err(error) => Err(invalid(error.marker().line(), error.info())),
-        }
-    }
-
-    /// Reads the node that begins with `event`.
-    fn node(&mut self, event: Event, line: usize, depth: usize) -> Result<Node, Located> {
-        if depth > MAX_DEPTH {
-            return Err(Located(line, Problem::TooLarge(MAX_DEPTH, "levels of nesting")));
-        }
-        let (value, anchor, tag) = match event {
-            Event::Scalar(text, TScalarStyle::Plain, anchor, None) => (plain(text), anchor, None),
-            Event::Scalar(text, _, anchor, tag) => (Value::Text(text), anchor, tag),
-            Event::SequenceStart(anchor, tag) => (Value::List(self.children(depth)?), anchor, tag),
-            Event::MappingStart(anchor, tag) => (mapping(self.children(depth)?)?, anchor, tag),
-            Event::Alias(anchor) => {
-                let node = self.anchors.get(&anchor).cloned();
-                let node =
-                    node.ok_or_else(|| invalid(line, "an alias is inside its own anchor"))?;
-                self.count_copy(&node, line, depth)?;
-                return Ok(node);
-            }
-            _ => return Err(invalid(line, "a value is missing")),
-        };
-        let is_null = tag.is_some_and(|tag| ["reset", "null"].contains(&tag.suffix.as_str()));
-        let node =
-            Node { key: String::new(), line, value: if is_null { Value::Null } else { value } };
-        if anchor != 0 {
-            self.count_copy(&node, line, depth)?;
-            self.anchors.insert(anchor, node.clone());
-        }
-        Ok(node)
-    }
-
-    fn count_copy(&mut self, node: &Node, line: usize, depth: usize) -> Result<(), Located> {
-        let (bytes, own_depth) = node.measure();
-        self.copied_bytes += bytes;
-        if depth + own_depth > MAX_DEPTH {
-            return Err(Located(line, Problem::TooLarge(MAX_DEPTH, "levels of nesting")));
-        }
-        if self.copied_bytes > MAX_TREE_BYTES {
-            return Err(Located(line, Problem::TooLarge(MAX_TREE_BYTES, "bytes in aliases")));
-        }
-        Ok(())
-    }
-
-    fn children(&mut self, depth: usize) -> Result<Vec<Node>, Located> {
-        let mut children = Vec::new();
-        loop {
-            match self.next()? {
-                (Event::SequenceEnd | Event::MappingEnd, _) => return Ok(children),
-                (event, line) => children.push(self.node(event, line, depth + 1)?),
-            }
-        }
-    }
-}
-
-fn plain(text: String) -> Value {
-    match text.as_str() {
-        "" | "~" | "null" | "Null" | "NULL" => Value::Null,
+    let too_long = Located(line, Problem::TooLarge(MAX_ENTRIES, "entries in a list or a mapping"));
+    let value = match node.value {
+        Yaml::Null => Value::Null,
         // Compose passes these to programs in lower case.
-        "True" | "TRUE" | "False" | "FALSE" => Value::Text(text.to_lowercase()),
-        _ => Value::Text(text),
-    }
-}
-
-/// Builds a mapping from alternating keys and values.
-fn mapping(children: Vec<Node>) -> Result<Value, Located> {
-    let mut entries = Vec::new();
-    let mut merged = Vec::new();
-    let mut names = BTreeSet::new();
-    let mut children = children.into_iter();
-    while let Some((key, value)) = children.next().zip(children.next()) {
-        let line = key.line;
-        match key.value {
-            Value::Text(name) if name == "<<" => merged.extend(value.into_items()),
-            Value::Text(name) if names.insert(name.clone()) => {
-                entries.push((name, Node { line, ..value }));
-            }
-            Value::Text(name) => {
-                return Err(invalid(line, format!("`{}` occurs twice", name.escape_debug())));
-            }
-            _ => return Err(invalid(line, "a key must be text: quote a value that has `{`")),
+        Yaml::Plain(text) if ["True", "TRUE", "False", "FALSE"].contains(&&*text) => {
+            Value::Text(text.to_lowercase())
         }
-    }
-    for source in merged {
-        let Value::Map(more) = source.value else {
-            return Err(invalid(source.line, "`<<` can merge only mappings"));
-        };
-        entries.extend(more.into_iter().filter(|(name, _)| names.insert(name.clone())));
-    }
-    Ok(Value::Map(entries))
+        Yaml::Plain(text) | Yaml::Text(text) => Value::Text(text),
+        Yaml::List(items) if items.len() > MAX_ENTRIES => return Err(too_long),
+        Yaml::Map(entries) if entries.len() > MAX_ENTRIES => return Err(too_long),
+        Yaml::List(items) => {
+            Value::List(items.into_iter().map(|it| convert(it, count)).collect::<Result<_, _>>()?)
+        }
+        Yaml::Map(entries) => {
+            let entries = entries.into_iter().map(|it| Ok((it.key, convert(it.node, count)?)));
+            Value::Map(entries.collect::<Result<_, Located>>()?)
+        }
+    };
+    Ok(Node { key: String::new(), line, value })
 }
 
 #[cfg(test)]

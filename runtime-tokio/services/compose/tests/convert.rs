@@ -298,3 +298,53 @@ fn a_start_period_of_days_or_weeks_is_shortened_with_a_note() {
         assert!(notes.iter().any(|it| it.message.contains("shortened to 60m")), "{notes:?}");
     }
 }
+
+#[test]
+fn the_last_mount_at_a_target_counts() {
+    let compose = "
+services:
+  shop:
+    image: shop
+    hostname: till-1
+    volumes: [old:/data, /cache, /etc/a:/data/, {type: bind, source: /etc/b, target: /cache}]
+    secrets: [{source: one, target: key}, {source: two, target: /run/secrets/key}]
+secrets: {one: {file: /one}, two: {file: /two}}";
+    let project = Project::new(compose);
+    let shop = &project.convert()[0];
+    let mut mounts: Vec<String> = project.settings(shop)["mounts"].clone().try_into().unwrap();
+    mounts.sort();
+    assert_eq!(mounts, ["/etc/a:/data/", "/etc/b:/cache", "/two:/run/secrets/key:ro"]);
+    assert_notes(&shop.notes, NoteKind::LeftOut, &["`volumes` (line 6)", "`secrets` (line 7)"]);
+    assert_eq!(project.settings(shop)["hostname"].as_str(), Some("till-1"));
+}
+
+#[test]
+fn a_file_that_multiplies_its_size_or_its_work_is_refused() {
+    let list = |count: usize, entry: &dyn Fn(usize) -> String| {
+        Vec::from_iter((0..count).map(entry)).join(", ")
+    };
+    let service = |settings: String| format!("services: {{a: {{image: a, {settings}}}}}");
+    let services = |settings: String| {
+        let others = list(200, &|n| format!("s{n}: *a"));
+        format!("services: {{a: &a {{image: a, {settings}}}, {others}}}")
+    };
+    for (compose, limit) in [
+        (service(format!("command: [{}]", list(500, &|_| "$LARGE".into()))), "after substitution"),
+        (service(format!("environment: [{}]", list(500, &|_| "LARGE".into()))), "to process"),
+        (service(format!("env_file: [{}]", list(500, &|_| ".env".into()))), "to process"),
+        (service(format!("env_file: [{}]", list(513, &|_| "none".into()))), "entries in a list"),
+        (service("env_file: many.env".into()), "variables in the `env_file`"),
+        (services(format!("links: [{}]", list(400, &|n| format!("l{n}")))), "65536 values"),
+        (services(format!("volumes: [{}]", list(11, &|n| format!("/a:/{n}")))), "2048 mounts"),
+        (
+            service(format!("command: '{}'", list(3_000, &|n| format!("$UNSET{n}")))),
+            "bytes of notes",
+        ),
+    ] {
+        let project = Project::new(&compose)
+            .with(".env", &format!("LARGE={}", "x".repeat(900_000)))
+            .with("many.env", &(0..513).map(|n| format!("V{n}=1\n")).collect::<String>());
+        let error = project.try_convert().unwrap_err().to_string();
+        assert!(error.contains(limit), "{limit}: {error}");
+    }
+}

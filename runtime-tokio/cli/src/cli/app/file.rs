@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use quorate_compose::{Variables, dotenv};
-use quorate_core::apps::definition::{Definition, MAX_WORDS_BYTES};
+use quorate_core::apps::definition::{Definition, MAX_LISTED, MAX_WORDS_BYTES};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use toml::Spanned;
@@ -91,7 +91,11 @@ fn read_env_files(directory: &Path, files: &DeValue<'_>) -> Result<Variables, St
     };
     let environment = environment();
     let mut variables = Variables::new();
-    for path in paths.ok_or("expected a path such as \"shop.env\", or a list of paths")? {
+    let paths = paths.ok_or("expected a path such as \"shop.env\", or a list of paths")?;
+    if paths.len() > MAX_LISTED {
+        return Err(format!("it can have at most {MAX_LISTED} files: combine some"));
+    }
+    for path in paths {
         dotenv::read(&directory.join(path), &environment, &mut variables)
             .map_err(|error| error.to_string())?;
     }

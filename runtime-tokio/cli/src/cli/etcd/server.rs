@@ -16,17 +16,22 @@ use tracing::level_filters::LevelFilter;
 
 use super::{Invocation, Member};
 
+mod file;
 mod flags;
+mod names;
 mod volume;
 
 use flags::Flags;
-pub(in crate::cli) use flags::USED;
+pub(in crate::cli) use names::USED;
 
 const CLIENT_URL: &str = "http://localhost:2379";
 const PEER_URL: &str = "http://localhost:2380";
 
 /// As in etcd.
 const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// etcd's default for `--auth-token-ttl`, and for the `ttl` of a JWT.
+const ETCD_LOGIN_TIME: Duration = Duration::from_mins(5);
 
 /// The most voters that a cluster can have.
 const MAX_INITIAL_MEMBERS: usize = 7;
@@ -47,6 +52,7 @@ pub(in crate::cli) fn read(args: &[OsString], data: Option<&Path>) -> Result<Inv
     flags.notes.extend(volume::restrict_keys(&data)?);
     let mut options = client_options(&mut flags)?;
     set_limits(&mut flags, &mut options)?;
+    set_logins(&flags, &mut options)?;
     let (peer, join) = membership(&flags, name, &options.urls, &data)?;
     let listen = peer_address(&mut flags, &peer.urls[0])?;
     if let [first, _, ..] = &peer.urls[..] {
@@ -182,7 +188,8 @@ fn client_options(flags: &mut Flags) -> Result<Options, Failure> {
     options.endpoints = clients.chain(monitors).collect();
     options.urls = urls(flags, "advertise-client-urls", None)?.iter().map(Url::to_string).collect();
     if !options.endpoints.iter().any(|endpoint| endpoint.is_secure) {
-        if flags.text("cert-file").is_some() || flags.is_on("client-cert-auth") {
+        let files = ["cert-file", "key-file", "trusted-ca-file", "client-crl-file"];
+        if files.iter().any(|it| flags.text(it).is_some()) || flags.is_on("client-cert-auth") {
             return Err(Failure::usage(
                 "the flags for clients' TLS are given, but no URL to listen on has https",
             ));
@@ -243,6 +250,8 @@ fn set_limits(flags: &mut Flags, options: &mut Options) -> Result<(), Failure> {
         options.bcrypt_cost =
             valid.ok_or_else(|| Failure::usage("--bcrypt-cost must be from 4 to 31"))?;
     }
+    let streams = flags.number("max-concurrent-streams")?.filter(|count| *count > 0);
+    options.max_streams = streams.and_then(|count| u32::try_from(count).ok());
     options.retention = retention(flags)?;
     for name in ["experimental-watch-progress-notify-interval", "watch-progress-notify-interval"] {
         // etcd's YAML file has it in nanoseconds.
@@ -257,6 +266,28 @@ fn set_limits(flags: &mut Flags, options: &mut Options) -> Result<(), Failure> {
                 return Err(Failure::usage(format!("--{name}: expected a time such as 5s")));
             }
         }
+    }
+    Ok(())
+}
+
+/// Every member accepts our logins, so of `--auth-token` only the lifetime matters.
+fn set_logins(flags: &Flags, options: &mut Options) -> Result<(), Failure> {
+    let invalid = |why: &str| Failure::usage(format!("--auth-token{why}"));
+    let seconds = flags.number("auth-token-ttl")?.map(u64::try_from).transpose();
+    let seconds = seconds.map_err(|_| invalid("-ttl: expected a number of seconds"))?;
+    options.login_idle_limit = seconds.map(|seconds| match seconds {
+        0 => ETCD_LOGIN_TIME,
+        _ => Duration::from_secs(seconds),
+    });
+    match flags.list("auth-token").next() {
+        None | Some("simple") => {}
+        Some("jwt") => {
+            let ttl = flags.list("auth-token").filter_map(|it| it.strip_prefix("ttl=")).last();
+            let ttl = ttl.map(parse_go_duration).transpose();
+            let ttl = ttl.map_err(|_| invalid(": expected a `ttl` such as 10m"))?;
+            options.login_lifetime = Some(ttl.unwrap_or(ETCD_LOGIN_TIME));
+        }
+        Some(_) => return Err(invalid(": expected `simple` or `jwt`")),
     }
     Ok(())
 }
@@ -383,7 +414,7 @@ fn peer_tls(flags: &Flags, advertised: &[Url]) -> Result<Option<TlsFiles>, Failu
     if files.certificate.is_some() {
         return Ok(Some(files));
     }
-    let wants_checks = files.authorities.is_some() || flags.text("peer-cert-allowed-cn").is_some();
+    let wants_checks = files != TlsFiles::default() || flags.text("peer-cert-allowed-cn").is_some();
     let is_secure = advertised.iter().any(|url| url.is_secure) && !flags.is_on("peer-auto-tls");
     if wants_checks || is_secure {
         return Err(Failure::usage("peer TLS needs --peer-cert-file and --peer-key-file"));

@@ -86,7 +86,7 @@ impl<'a> Resolver<'a> {
     fn find(&mut self, setting: &Declaration) -> (Vec<OsString>, Origin) {
         let name = setting.name();
         let variable = setting.variable();
-        let set = std::env::var(&variable).ok().filter(|value| !value.is_empty());
+        let set = std::env::var_os(&variable).filter(|value| !value.is_empty());
         let (values, origin) = if let Some(values) = self.up.given.get(&name) {
             let is_command = name == MIRROR.declaration.name();
             let flag = if is_command {
@@ -96,9 +96,9 @@ impl<'a> Resolver<'a> {
             };
             (values.clone(), Origin::Given(flag))
         } else if let Some(value) = set {
-            let values = match setting.kind {
-                Kind::List => value.split(',').map(|one| one.trim().into()).collect(),
-                _ => vec![value.into()],
+            let values = match (setting.kind, value.to_str()) {
+                (Kind::List, Some(list)) => list.split(',').map(|one| one.trim().into()).collect(),
+                _ => vec![value],
             };
             (values, Origin::Given(variable))
         } else if let Some((line, values)) = self.file.get(&name) {
