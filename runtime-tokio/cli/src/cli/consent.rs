@@ -100,7 +100,8 @@ fn was_typed() -> bool {
 
 fn prompt_yes_no(question: &str) -> bool {
     let mut err = sys::stderr();
-    let prompted = write!(err, "{question} [y/N] ").and_then(|()| err.flush());
+    let prompted =
+        write!(err, "{} [y/N] ", super::terminal::printable(question)).and_then(|()| err.flush());
     let mut answer = String::new();
     let read = prompted.and_then(|()| sys::stdin().read_line(&mut answer));
     read.is_ok() && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")

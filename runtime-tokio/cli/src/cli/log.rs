@@ -18,13 +18,15 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::Layer;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use super::terminal::printable;
 use quorate_control::protocol::Failure;
 use stderr::LogWriter;
 pub(super) use stderr::{copy_to, flush};
@@ -108,6 +110,7 @@ pub(super) fn start(wanted: LogConfig) -> Result<(), Failure> {
         let ansi = stderr::is_only_terminal() && std::env::var_os("NO_COLOR").is_none();
         tracing_subscriber::fmt::layer()
             .with_writer(move || writer)
+            .fmt_fields(PrintableFields)
             // The layer would report its own errors on stderr, and panic if stderr is closed.
             .log_internal_errors(false)
             .with_ansi(ansi)
@@ -128,6 +131,21 @@ fn dropped_message(count: u64) -> String {
 pub(super) fn set_node_id(node: NodeId) {
     // A process runs only one node, so the id never changes.
     let _ = NODE.set(node.to_string());
+}
+
+/// Formats the message and the fields of a line of text, which may quote a peer or a program.
+struct PrintableFields;
+
+impl<'w> FormatFields<'w> for PrintableFields {
+    fn format_fields<R: RecordFields>(
+        &self,
+        mut writer: Writer<'w>,
+        fields: R,
+    ) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&printable(&text))
+    }
 }
 
 /// Writes each event as one line of JSON.
@@ -161,7 +179,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for JsonLines {
         let line = line(fields, &event.metadata().level().to_string(), &within.join(":"));
         // Ignore the error: stderr may be closed.
         let mut writer = self.0;
-        let _ = writer.write_all(line.as_bytes());
+        let _ = writer.write_all(printable(&line).as_bytes());
     }
 }
 

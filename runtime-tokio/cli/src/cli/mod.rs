@@ -1,7 +1,7 @@
 //! The command-line interface: argument parsing, command execution and output formatting.
 //!
-//! The layers, from the bottom up: helpers that do not depend on any command ([`text`], [`output`],
-//! [`input`], [`quoting`]); formatting of replies (`print`, here and in each subdirectory);
+//! The layers, from the bottom up: helpers that do not depend on any command ([`text`], [`terminal`],
+//! [`output`], [`input`], [`quoting`]); formatting of replies (`print`, here and in each subdirectory);
 //! [`mod@ask`], which sends one request and prints its replies; one module per command, with its
 //! arguments; the list of all commands, which dispatches them ([`args`]); and this file.
 //!
@@ -62,6 +62,7 @@ mod signals;
 mod sim;
 mod snapshot;
 mod store;
+mod terminal;
 mod text;
 mod token;
 mod traces;

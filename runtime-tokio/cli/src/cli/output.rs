@@ -2,7 +2,7 @@
 //!
 //! Results go to stdout. A reader that closes the pipe early is not an error, but any other write
 //! failure, such as a full disk, is. Notes and diagnostics go to stderr, where write failures are
-//! ignored.
+//! ignored. Only a pipe or a file gets the exact bytes: see [`terminal`].
 
 use std::io::{self, BufWriter, Write};
 use std::os::fd::AsFd;
@@ -12,6 +12,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde_json::Value as Json;
 use tokio::task::spawn_blocking;
 
+use super::terminal::{self, Escaping, printable};
 use super::text::with_names;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::cluster::{Answer, Ask, ChangeDoc};
@@ -35,7 +36,7 @@ pub(super) trait Show {
 /// Prints replies to stdout, as text or JSON, and tracks whether they imply a failure.
 #[derive(Debug)]
 pub(super) struct Output {
-    out: BufWriter<sys::Stdout>,
+    out: BufWriter<Escaping<sys::Stdout>>,
     json: bool,
     tty: bool,
     /// Whether to append a newline to a value that does not end with one.
@@ -77,7 +78,7 @@ pub(super) enum OutputKind {
 impl Output {
     pub(super) fn new(json: bool) -> Output {
         let tty = sys::stdout().is_terminal();
-        let out = BufWriter::new(sys::stdout());
+        let out = BufWriter::new(terminal::stdout());
         Output {
             out,
             json,
@@ -286,7 +287,7 @@ impl Output {
         }
     }
 
-    /// Prints `bytes` verbatim and flushes.
+    /// Prints `bytes` and flushes.
     pub(super) fn raw(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let written = self.out.write_all(bytes);
         written.or_else(ignore_broken_pipe).map_err(cannot_print)?;
@@ -308,7 +309,7 @@ impl Output {
         self.tty
     }
 
-    /// Prints a value verbatim, adding a final newline at a terminal or in the shell.
+    /// Prints a value, adding a final newline at a terminal or in the shell.
     pub(super) fn value(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.out.write_all(bytes)?;
         if self.ends_lines && !bytes.ends_with(b"\n") {
@@ -344,34 +345,14 @@ impl Write for Output {
         self.out.write(bytes)
     }
 
-    /// Messages quote programs, peers and users, whose text must not control the terminal.
-    fn write_fmt(&mut self, text: std::fmt::Arguments<'_>) -> io::Result<()> {
-        match self.tty {
-            true => self.out.write_all(printable(&text.to_string()).as_bytes()),
-            false => self.out.write_fmt(text),
-        }
-    }
-
     fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
     }
 }
 
-/// Escapes control characters, except line breaks and tabs, in a form that is also valid in JSON.
-fn printable(text: &str) -> String {
-    let mut safe = String::with_capacity(text.len());
-    for char in text.chars() {
-        match char.is_control() && !matches!(char, '\n' | '\t') {
-            true => safe.push_str(&format!("\\u{:04x}", u32::from(char))),
-            false => safe.push(char),
-        }
-    }
-    safe
-}
-
 /// Prints a line on stdout, with the same error handling as [`Output`].
 pub(super) fn print_line(line: &str) -> Result<(), Failure> {
-    let mut out = sys::stdout();
+    let mut out = terminal::stdout();
     let write_result = out.write_all(format!("{line}\n").as_bytes()).and_then(|()| out.flush());
     write_result.or_else(ignore_broken_pipe).map_err(cannot_print)
 }
