@@ -262,6 +262,23 @@ impl Node {
         self.decision(node, move |members| members.is_revoked(&node)).await
     }
 
+    /// Returns the time of the last entry of `node` that pruning has made final, if that is after
+    /// `since`. A revocation cannot discard the entries up to it.
+    #[doc(hidden)]
+    pub async fn final_after(
+        &self,
+        node: NodeId,
+        since: WallTime,
+    ) -> Result<Option<WallTime>, NodeError> {
+        let read = move |machine: &Machine| {
+            let store = machine.store()?;
+            let marks = store.rest().marks.iter();
+            let own = marks.filter(|mark| store.membership().node_of(&mark.author) == node);
+            own.map(|mark| mark.hlc.wall()).max().filter(|last| *last > since)
+        };
+        Ok(self.query(read).await?)
+    }
+
     /// Approves the newest key of `chain` for its node, and revokes that node's other keys.
     ///
     /// # Errors

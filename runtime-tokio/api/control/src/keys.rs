@@ -48,6 +48,7 @@ pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer
             node: of.to_string(),
             in_effect,
             majority: majority.map(|it| it as u64),
+            kept_until_ms: BTreeMap::new(),
         })
     };
     Ok(match request {
@@ -63,9 +64,13 @@ pub(super) async fn answer(hosted: &Hosted, request: KeyAsk) -> Result<KeyAnswer
                 Some(_) => tokens_by_store(hosted).await?,
                 None => BTreeMap::new(),
             };
-            let decision = decided(of, node.revoke_key(of, since_ms.map(WallTime), stolen).await)?;
+            let since = since_ms.map(WallTime);
+            let mut decision = decided(of, node.revoke_key(of, since, stolen).await)?;
             if decision.in_effect && !tokens.is_empty() {
                 keep_tokens_revoked(hosted, of, &tokens).await?;
+            }
+            if let Some(since) = since {
+                decision.kept_until_ms = final_writes(hosted, of, since).await?;
             }
             KeyAnswer::Revoked(decision)
         }
@@ -92,6 +97,28 @@ pub(super) async fn has_lost_founder(hosted: &Hosted) -> Result<bool, Failure> {
     Ok(members
         .iter()
         .any(|member| member.invited_by == member.node && member.state == State::Removed))
+}
+
+/// Returns the stores in which pruning has made writes of `node` after `since` final, each with the
+/// time of the last one.
+async fn final_writes(
+    hosted: &Hosted,
+    node: NodeId,
+    since: WallTime,
+) -> Result<BTreeMap<String, u64>, Failure> {
+    let read = |store: Store| async move {
+        store.hosted.node.final_after(node, since).await.map_err(node_failure)
+    };
+    let mut kept = BTreeMap::new();
+    for (store, last) in visit_all(hosted, read).await? {
+        match last {
+            Ok(last) => kept.extend(last.map(|last| (store, last.0))),
+            Err(Failure { message, .. }) => {
+                tracing::warn!(store, message, "pruned writes of the revoked key may remain");
+            }
+        }
+    }
+    Ok(kept)
 }
 
 /// The ids of each store's tokens, by the name of a secondary store.

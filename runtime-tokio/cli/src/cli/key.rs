@@ -11,7 +11,6 @@ use quorate_control::protocol::key::{DecisionDoc, KeyAnswer, KeyAsk, KeyDoc, Key
 use quorate_control::protocol::{Blob, Failure, Request};
 use quorate_control::session::act_as_owner;
 use quorate_core::machine::NodeId;
-use quorate_platform::sys;
 use quorate_runtime_tokio::keys::protection::Protection;
 use quorate_runtime_tokio::keys::{file, to_did};
 use quorate_runtime_tokio::node::data_dir::{DataDir, DataDirError, node_id, restore_key};
@@ -137,7 +136,8 @@ fn protect(
     // Not through `output`, which takes a closed pipe for success.
     let save = |code: &str| {
         let line = if is_json { document(Some(code)).to_string() } else { code.to_owned() };
-        writeln!(sys::stdout(), "{line}").and_then(|()| sys::stdout().flush())
+        let mut out = super::terminal::stdout();
+        writeln!(out, "{line}").and_then(|()| out.flush())
     };
     file::protect(data, protection, code.as_deref(), save).map_err(|error| file_failure(&error))?;
     match (protection, is_json) {
@@ -219,7 +219,14 @@ impl Show for KeyAnswer {
             KeyAnswer::Rotated(rotated) => show_rotation(out, rotated),
             KeyAnswer::Revoked(decision) => {
                 let next = "Its earlier access tokens stay valid, and `--since` also undoes its removals of members: review `quorate status`, and `quorate token list` in each store. Archived stores keep all of its writes. To let it return, run `quorate key rotate --window 0s` there, and `quorate key approve` here";
-                show_decision(out, decision, "revoked the key of", next)
+                show_decision(out, decision, "revoked the key of", next)?;
+                decision.kept_until_ms.iter().try_for_each(|(store, until_ms)| {
+                    out.print_note(&format!(
+                        "warning: its writes to the store `{store}` up to {} remain, because pruning \
+                         has made them final. Review the values, and correct them or restore a backup",
+                        utc(*until_ms)
+                    ))
+                })
             }
             KeyAnswer::Approved(decision) => show_decision(
                 out,

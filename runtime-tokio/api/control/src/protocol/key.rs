@@ -1,5 +1,7 @@
 //! Control protocol requests and replies about nodes' keys.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -127,4 +129,8 @@ pub struct DecisionDoc {
     pub in_effect: bool,
     /// For the founder, the number of votes that a majority needs.
     pub majority: Option<u64>,
+    /// The stores that keep writes which a revocation was to discard, because they were pruned. Each
+    /// has the time of the last such write, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kept_until_ms: BTreeMap<String, u64>,
 }
