@@ -25,6 +25,9 @@ use crate::words::{Ready, Wrong, check_command};
 
 pub use mount::{Device, Mount};
 
+/// Maximum number of variables in `env`. Every two arguments take the place of one.
+#[doc(hidden)]
+pub const MAX_VARIABLES: usize = 384;
 /// Maximum length of a systemd unit name, in bytes.
 const MAX_UNIT_BYTES: usize = 255;
 
@@ -211,10 +214,11 @@ impl Definition {
         let bytes: usize = words.clone().map(String::len).sum();
         let most = self.run.len().max(self.args.len()).max(entrypoint.len());
         let count = most + 2 * self.env.len();
-        if count > 3 * MAX_WORDS || most > MAX_WORDS || bytes > MAX_WORDS_BYTES {
+        if count > 2 * MAX_VARIABLES || most > MAX_WORDS || bytes > MAX_WORDS_BYTES {
             return wrong(format!(
-                "`run`, `args`, `entrypoint` and `env` can have at most {MAX_WORDS} entries each \
-                 and {MAX_WORDS_BYTES} bytes in total: move the rest into a file"
+                "`run`, `args` and `entrypoint` can have at most {MAX_WORDS} entries each, `env` \
+                 {MAX_VARIABLES} less one for every two arguments, and all {MAX_WORDS_BYTES} bytes in \
+                 total: move the rest into a file"
             ));
         }
         if words.clone().any(|word| word.contains('\0')) {

@@ -3,6 +3,7 @@
 //!
 //! Limits in bytes appear as `maxLength`, which counts characters and so admits more.
 
+use quorate_core::apps::backend::MAX_VARIABLES;
 use quorate_core::apps::definition::{
     MAX_COUNT, MAX_DATABASES, MAX_LISTED, MAX_PARTITIONS, MAX_SERVICES, MAX_WORDS, STANDBYS,
 };
@@ -215,7 +216,7 @@ fn of_apps() -> Vec<Constraints> {
         "count": { "minimum": 1, "maximum": MAX_COUNT },
         "partitions": { "minimum": 1, "maximum": MAX_PARTITIONS },
         "run": { "maxItems": MAX_WORDS },
-        "env": { "maxProperties": MAX_WORDS },
+        "env": { "maxProperties": MAX_VARIABLES },
         "size": positive,
         "after": listed,
         "database": { "maxProperties": MAX_DATABASES },

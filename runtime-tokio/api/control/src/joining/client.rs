@@ -1,7 +1,7 @@
 //! Sends this node's requests to the seeds, and founds or joins the mesh.
 
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -154,11 +154,31 @@ async fn send(
     let (from, response) = match outcome {
         Ok((from, response)) => (Some(from), response),
         Err(error) => {
-            let advice = family_advice(&hosted, &address).await.unwrap_or_default();
+            let advice = match loopback_advice(&hosted, &address).await {
+                Some(advice) => advice,
+                None => family_advice(&hosted, &address).await.unwrap_or_default(),
+            };
             (None, Response::Unavailable(format!("{error}{advice}")))
         }
     };
     joining.update(|joiner, now| joiner.on_response(attempt, from, response, now));
+}
+
+/// Returns advice if the seed's name resolves to a loopback address, on which this node does not
+/// listen. Debian and Ubuntu map a host's own name to 127.0.1.1.
+async fn loopback_advice(hosted: &Hosted, seed: &str) -> Option<String> {
+    let own: SocketAddr = hosted.node.listens()?.parse().ok()?;
+    if own.ip().is_unspecified() || seed.parse::<SocketAddr>().is_ok() {
+        return None;
+    }
+    let found = Vec::from_iter(tokio::net::lookup_host(seed).await.ok()?);
+    let is_other = |it: &SocketAddr| it.ip().is_loopback() && it.ip() != own.ip();
+    let first = found.first().filter(|_| found.iter().all(is_other))?;
+    Some(format!(
+        " (this name resolves to the loopback address {} here, but this node listens on {own}: \
+         correct /etc/hosts, or start the node with --advertise {seed} if it is this host's name)",
+        first.ip()
+    ))
 }
 
 /// Returns advice if the seed has only IPv6 addresses, while nodes are set to listen on IPv4.
