@@ -24,6 +24,15 @@ assert.deepEqual(await store.get('a/b c'), { key: 'a/b c', value: '<1>', conflic
 const stale = (/** @type {unknown} */ error) => error instanceof QuorateError && error.code === 'stale';
 await assert.rejects(store.put('a/b c', '2', { isNew: true }), stale);
 await assert.rejects(store.delete('a/b c', { tag: 'x' }), stale);
+for (const write of [
+  (/** @type {object} */ options) => store.put('a/b c', '2', options),
+  (/** @type {object} */ options) => store.upload('a/b c', new Blob(['2']), options),
+  (/** @type {object} */ options) => store.delete('a/b c', options),
+  (/** @type {object} */ options) => store.add('count', 1, options),
+  (/** @type {object} */ options) => store.updateSet('colours', options),
+]) {
+  await assert.rejects(write({ etag: 'x' }), { name: 'TypeError', message: /`etag`/ });
+}
 await store.put(Uint8Array.of(97, 47, 255), Uint8Array.of(255));
 assert.deepEqual([await store.add('count', 3), await store.add('count', -1)], [3, 2]);
 for (const n of ['0', '1', '2']) await store.put(`many/${n}`, n);

@@ -6,7 +6,7 @@ import { Registry } from './registry.js';
 import { Services } from './services.js';
 import { Store } from './store.js';
 import { Transport } from './transport.js';
-import { duration } from './wire.js';
+import { duration, rejectUnknown } from './wire.js';
 
 /** @import { Lock, LockOptions } from './locks.js' */
 /** @import { ClientOptions } from './transport.js' */
@@ -46,7 +46,8 @@ export class Client {
    * Grants a lease, and renews it in the background.
    * @param {{ ttlMs?: number, signal?: AbortSignal }} [options]
    */
-  async lease({ ttlMs = DEFAULT_TTL_MS, signal } = {}) {
+  async lease({ ttlMs = DEFAULT_TTL_MS, signal, ...unknown } = {}) {
+    rejectUnknown(unknown);
     return new Lease(await grant(this.#transport, ttlMs, { signal }));
   }
 

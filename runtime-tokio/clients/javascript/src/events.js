@@ -1,7 +1,7 @@
 // Events: publishing and subscribing.
 
 import { follow } from './streams.js';
-import { bytes, repeated, segment, unpack } from './wire.js';
+import { bytes, rejectUnknown, repeated, segment, unpack } from './wire.js';
 
 /** @import { Transport } from './transport.js' */
 /** @import { Bytes } from './wire.js' */
@@ -28,7 +28,8 @@ export class Events {
    * @param {Bytes} [value]
    * @param {{ app?: string, signal?: AbortSignal }} [options]
    */
-  async publish(subject, value = '', { app, signal } = {}) {
+  async publish(subject, value = '', { app, signal, ...unknown } = {}) {
+    rejectUnknown(unknown);
     const request = { method: 'POST', path: `/v1/events/${segment(subject)}`, action: `publish to "${subject}"` };
     const query = repeated('app', app === undefined ? [] : [app]);
     await this.#transport.call({ ...request, query, body: bytes(value), expects: 'subject', signal });

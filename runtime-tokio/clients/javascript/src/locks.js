@@ -2,7 +2,7 @@
 
 import { IN_DOUBT, QuorateError, isAbsent, isTransient, ours, unlessAbsent } from './errors.js';
 import { Backoff, after, now, sleep } from './timing.js';
-import { duration, hexQuery, pack, shown, unpack } from './wire.js';
+import { duration, hexQuery, pack, rejectUnknown, shown, unpack } from './wire.js';
 
 /** @import { Fence } from './registry.js' */
 /** @import { Request, Transport } from './transport.js' */
@@ -264,8 +264,9 @@ export async function grant(transport, ttlMs, limits) {
 export async function acquire(
   transport,
   name,
-  { ttlMs = DEFAULT_TTL_MS, waitMs = Infinity, value = '', priority, signal },
+  { ttlMs = DEFAULT_TTL_MS, waitMs = Infinity, value = '', priority, signal, ...unknown },
 ) {
+  rejectUnknown(unknown);
   if (typeof name !== 'string') throw new TypeError("a lock's name must be a string");
   if (!(waitMs >= 0)) throw new RangeError(`\`waitMs\` must be a number of milliseconds, not ${waitMs}`);
   const [until, backoff, packed] = [now() + waitMs, new Backoff(), pack(value)];

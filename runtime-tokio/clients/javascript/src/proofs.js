@@ -2,7 +2,7 @@
 
 import { QuorateError } from './errors.js';
 import { MAX_KEY_BYTES, decodeProof, decodeRoot, refusal } from './proof-format.js';
-import { bytes, hex, textOrBytes } from './wire.js';
+import { bytes, hex, rejectUnknown, textOrBytes } from './wire.js';
 
 /** @import { Data, Leaf, ProvenValue, Signature, SignedRoot } from './proof-format.js' */
 /** @import { Bytes } from './wire.js' */
@@ -149,7 +149,8 @@ async function checkSignatures(root, { signers, threshold, maxAgeMs, nowMs, root
  * @param {Trust} trust
  * @returns {Required<Trust>}
  */
-function normalize({ storeId, signers, threshold = 1, maxAgeMs = Infinity, nowMs = Date.now(), roots = [] }) {
+function normalize({ storeId, signers, threshold = 1, maxAgeMs = Infinity, nowMs = Date.now(), roots = [], ...unknown }) {
+  rejectUnknown(unknown);
   if (!Array.isArray(signers) || ![storeId, ...signers].every((id) => /^[0-9a-f]{64}$/i.test(id))) {
     throw new TypeError('`storeId` and each of `signers` must be 64 hexadecimal digits');
   }

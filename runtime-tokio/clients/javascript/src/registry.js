@@ -2,7 +2,7 @@
 
 import { unlessAbsent } from './errors.js';
 import { follow } from './streams.js';
-import { bytes, hex, hexQuery, ifMatch, pack, shown, unpack } from './wire.js';
+import { bytes, hex, hexQuery, ifMatch, pack, rejectUnknown, shown, unpack } from './wire.js';
 
 /** @import { Request, Transport } from './transport.js' */
 /** @import { Bytes, Query } from './wire.js' */
@@ -244,15 +244,6 @@ function write(method, key, query, { ifRevision, fence, signal, ...unknown }) {
   const headers = ifRevision === 0 ? { 'If-None-Match': '*' } : ifMatch(ifRevision?.toString());
   const request = keyRequest(method, key, fence ? [...query, ['fence', `${fence.name}:${fence.token}`]] : query);
   return { ...request, headers, expects: 'revision', signal };
-}
-
-/**
- * A misspelled condition must not make a write unconditional.
- * @param {object} options
- */
-function rejectUnknown(options) {
-  const [name] = Object.keys(options);
-  if (name !== undefined) throw new TypeError(`\`${name}\` is not an option of this write: check its spelling`);
 }
 
 /**

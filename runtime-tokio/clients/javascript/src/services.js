@@ -5,7 +5,7 @@ import { ATTEMPTS_PER_TTL, DEFAULT_TTL_MS, GRACE_MS, RENEWALS_PER_TTL } from './
 import { quorumProbe } from './registry.js';
 import { follow } from './streams.js';
 import { Backoff, MAX_PAUSE_MS, now, sleep } from './timing.js';
-import { duration, repeated, segment, several } from './wire.js';
+import { duration, rejectUnknown, repeated, segment, several } from './wire.js';
 
 /** @import { Request, Transport } from './transport.js' */
 /** @import { Query } from './wire.js' */
@@ -179,7 +179,8 @@ export class Services {
    * @param {string} id
    * @param {Filter & { port: number, address?: string, ttlMs?: number, check?: string }} definition
    */
-  async register(service, id, { port, address, tags = [], meta, check, ttlMs, signal }) {
+  async register(service, id, { port, address, tags = [], meta, check, ttlMs, signal, ...unknown }) {
+    rejectUnknown(unknown);
     if (check === undefined) ttlMs ??= DEFAULT_TTL_MS;
     const ttl = ttlMs === undefined ? undefined : `${duration(ttlMs, 'ttlMs')}ms`;
     const body = JSON.stringify({ port, address, tags: several(tags, 'tags'), meta, check, ttl });
@@ -205,7 +206,8 @@ export class Services {
    * @param {string} id
    * @param {{ signal?: AbortSignal }} [options]
    */
-  async deregister(service, id, { signal } = {}) {
+  async deregister(service, id, { signal, ...unknown } = {}) {
+    rejectUnknown(unknown);
     const request = instanceRequest('DELETE', 'deregister', service, id);
     await this.#registered.get(request.path)?.stop();
     return (await unlessAbsent(this.#transport.call({ ...request, signal }))) !== undefined;

@@ -4,7 +4,19 @@ import { QuorateError, isAbsent, isTransient, ours } from './errors.js';
 import { verifyProof } from './proofs.js';
 import { follow } from './streams.js';
 import { Transport, Upload } from './transport.js';
-import { bytes, hex, hexQuery, ifMatch, pack, segment, several, shown, textOrBytes, unpack } from './wire.js';
+import {
+  bytes,
+  hex,
+  hexQuery,
+  ifMatch,
+  pack,
+  rejectUnknown,
+  segment,
+  several,
+  shown,
+  textOrBytes,
+  unpack,
+} from './wire.js';
 
 /** @import { ProofQuery, Trust } from './proofs.js' */
 /** @import { ClientOptions, Request } from './transport.js' */
@@ -138,7 +150,8 @@ export class Store {
    * @param {Bytes} key
    * @param {{ tag?: string, signal?: AbortSignal }} [options]
    */
-  async delete(key, { tag, signal } = {}) {
+  async delete(key, { tag, signal, ...unknown } = {}) {
+    rejectUnknown(unknown);
     await this.#transport.call({ ...this.#request('DELETE', 'key', 'delete', key), headers: ifMatch(tag), signal });
   }
 
@@ -149,7 +162,8 @@ export class Store {
    * @param {{ signal?: AbortSignal }} [options]
    * @returns {Promise<Count | undefined>}
    */
-  async add(key, delta = 1, { signal } = {}) {
+  async add(key, delta = 1, { signal, ...unknown } = {}) {
+    rejectUnknown(unknown);
     if (typeof delta !== 'bigint' && !Number.isSafeInteger(delta)) {
       throw new RangeError(`\`delta\` must be a safe integer or a bigint, not ${delta}`);
     }
@@ -167,7 +181,8 @@ export class Store {
    * @param {Bytes} key
    * @param {{ add?: readonly Bytes[], remove?: readonly Bytes[], signal?: AbortSignal }} change
    */
-  async updateSet(key, { add = [], remove = [], signal }) {
+  async updateSet(key, { add = [], remove = [], signal, ...unknown }) {
+    rejectUnknown(unknown);
     const body = JSON.stringify({ add: several(add, 'add').map(pack), remove: several(remove, 'remove').map(pack) });
     await this.#transport.call({ ...this.#request('POST', 'sets', 'update', key), body, signal });
   }
@@ -290,7 +305,8 @@ export class Store {
    * @param {number | undefined} timeoutMs
    * @param {PutOptions} options
    */
-  async #put(key, body, timeoutMs, { tag, isNew = false, signal }) {
+  async #put(key, body, timeoutMs, { tag, isNew = false, signal, ...unknown }) {
+    rejectUnknown(unknown);
     const headers = { ...ifMatch(tag), ...(isNew ? { 'If-None-Match': '*' } : {}) };
     const request = { ...this.#request('PUT', 'key', 'put', key), headers, body, timeoutMs, signal };
     return (await this.#transport.call(request)).tag;

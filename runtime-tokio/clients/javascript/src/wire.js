@@ -178,3 +178,12 @@ export class EventParser {
     }
   }
 }
+
+/**
+ * A misspelled condition must not make a write unconditional, or a check weaker.
+ * @param {object} options
+ */
+export function rejectUnknown(options) {
+  const [name] = Object.keys(options);
+  if (name !== undefined) throw new TypeError(`\`${name}\` is not an option of this call: check its spelling`);
+}
