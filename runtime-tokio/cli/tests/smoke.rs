@@ -131,6 +131,12 @@ async fn survives_a_crash_and_a_partition(cluster: &DevCluster) {
     cluster.expect("heal", "").await;
     cluster.expect("n3 reg get mode", "safe").await;
     cluster.expect("n1 get colour", "blue").await;
+
+    cluster.expect("stop", "stopped").await;
+    fs::File::open(home.join("dev/dev.lock"))
+        .unwrap()
+        .try_lock()
+        .expect("the supervisor has ended");
 }
 
 #[cfg(feature = "etcd")]

@@ -1,6 +1,6 @@
 //! The client of the supervisor of `quorate dev`, for its commands and its nodes' consoles.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::io::BufReader;
@@ -20,6 +20,15 @@ const STARTUP_GRACE: Duration = Duration::from_secs(3);
 #[must_use]
 pub fn directory_of(data: &Path) -> Option<&Path> {
     data.parent().filter(|parent| parent.join(LOCK).exists())
+}
+
+/// Returns the default directory of `quorate dev`. `data` is that of an ordinary node.
+#[doc(hidden)]
+#[must_use]
+pub fn default_directory(data: &Path) -> PathBuf {
+    let mut directory = data.components().as_path().as_os_str().to_owned();
+    directory.push("-dev");
+    directory.into()
 }
 
 /// The supervisor answers once the cluster has formed.

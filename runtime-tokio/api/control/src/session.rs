@@ -25,7 +25,7 @@ use super::execute::execute;
 use super::failures::{data_dir_failure, host_code, open_failure, store_failure};
 use super::hosted::{Hosted, REPLY_QUEUE};
 use super::protocol::{Blob, Failure, Reply, Request};
-use super::{lines, long, socket, traces};
+use super::{dev, lines, long, socket, traces};
 
 /// Maximum time a command waits for another command that has the data directory open.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -424,8 +424,14 @@ fn offline(data: &Path) -> Options {
 }
 
 fn not_running(data: &Path) -> Failure {
-    let message = format!("no node is running on {}: start it with `quorate up`", data.display());
-    Failure::unreachable(message)
+    // The commands that messages suggest do not name a node of `quorate dev`.
+    let advice = match socket::connect(&dev::default_directory(data)) {
+        Ok(Some(_)) => {
+            "for a node of `quorate dev`, begin the command with `quorate dev n1`, n2 or n3"
+        }
+        _ => "start it with `quorate up`",
+    };
+    Failure::unreachable(format!("no node is running on {}: {advice}", data.display()))
 }
 
 fn unreachable(data: &Path, error: &io::Error) -> Failure {

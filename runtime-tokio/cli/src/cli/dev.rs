@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use quorate_control::dev::request;
+use quorate_control::dev::{default_directory, request};
 use quorate_control::protocol::Failure;
 use quorate_control::protocol::dev::DevAsk;
 
@@ -53,6 +53,8 @@ enum DevCommand {
     Partition(Target),
     /// Undo all faults: start, resume and reconnect every node
     Heal,
+    /// Stop the three nodes and `quorate dev`. The data is kept
+    Stop,
     #[command(external_subcommand)]
     On(Vec<OsString>),
 }
@@ -66,12 +68,12 @@ struct Target {
 
 /// `data` is the data directory that an ordinary node would use.
 pub(super) async fn run(data: &Path, dev: Dev, output: &mut Output) -> Result<(), Failure> {
-    let mut default = data.components().as_path().as_os_str().to_owned();
-    default.push("-dev");
-    let dir = std::path::absolute(dev.dir.unwrap_or_else(|| default.into())).map_err(failed)?;
+    let dir =
+        std::path::absolute(dev.dir.unwrap_or_else(|| default_directory(data))).map_err(failed)?;
     let operation = match dev.command {
         None => return supervisor::run(&dir, dev.fresh, dev.sample, dev.port, output).await,
         Some(DevCommand::On(args)) => return run_on_node(&dir, &args, output.is_json()).await,
+        Some(DevCommand::Stop) => return supervisor::stop(&dir, output).await,
         Some(DevCommand::Status) => DevAsk::Status,
         Some(DevCommand::Kill(target)) => DevAsk::Kill(target.node),
         Some(DevCommand::Start(target)) => DevAsk::Start(target.node),

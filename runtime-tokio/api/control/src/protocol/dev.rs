@@ -19,6 +19,8 @@ pub enum DevAsk {
     Resume(String),
     Partition(String),
     Heal,
+    /// Stops the nodes and the supervisor, after the answer.
+    Stop,
 }
 
 impl DevAsk {
@@ -32,6 +34,7 @@ impl DevAsk {
             DevAsk::Resume(_) => "resume node",
             DevAsk::Partition(_) => "partition node",
             DevAsk::Heal => "heal nodes",
+            DevAsk::Stop => "stop nodes",
         };
         change().audited(action, self.node().unwrap_or_default())
     }
@@ -40,7 +43,7 @@ impl DevAsk {
     #[must_use]
     pub fn node(&self) -> Option<&str> {
         match self {
-            DevAsk::Status | DevAsk::Heal => None,
+            DevAsk::Status | DevAsk::Heal | DevAsk::Stop => None,
             DevAsk::Kill(node)
             | DevAsk::Start(node)
             | DevAsk::Pause(node)

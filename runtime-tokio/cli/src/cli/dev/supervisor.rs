@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use quorate_control::dev::LOCK;
+use quorate_control::dev::{LOCK, request};
 use quorate_control::protocol::dev::{DevAsk, DevNodeDoc};
 use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::session::Session;
@@ -23,7 +23,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::sample;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, note};
 use crate::cli::signals::{listen, listen_unless_ignored, next};
 
 pub(in crate::cli) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -31,12 +31,14 @@ pub(in crate::cli) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for a client to send its request.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval at which a start or a stop is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const USAGE: &str = "
 Run any command on a node:   quorate dev n1 reg put colour green
 Inject faults:               quorate dev kill|pause|partition n1
 Undo them:                   quorate dev heal
-Stop with Ctrl-C. The data is kept; `quorate dev --fresh` starts empty.
+Stop with Ctrl-C or `quorate dev stop`. The data is kept; `quorate dev --fresh` starts empty.
 ";
 
 struct DevNode {
@@ -50,7 +52,7 @@ struct DevNode {
     partitioned: bool,
 }
 
-/// Runs the cluster until the process is interrupted.
+/// Runs the cluster until the process is interrupted, or asked to stop.
 pub(super) async fn run(
     dir: &Path,
     fresh: bool,
@@ -86,11 +88,33 @@ pub(super) async fn run(
         node.signal(Signal::SIGTERM);
         node.signal(Signal::SIGCONT);
     }
-    for child in nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
-        // A node that is still running afterwards is killed when it is dropped.
-        let _ = timeout(NODE_TIMEOUT, child.wait()).await;
+    for node in &mut nodes {
+        if let Some(child) = &mut node.child
+            && timeout(NODE_TIMEOUT, child.wait()).await.is_err()
+        {
+            let seconds = NODE_TIMEOUT.as_secs();
+            note(&format!("warning: {} did not stop within {seconds} s, and is killed", node.name));
+            node.kill().await;
+        }
     }
     result
+}
+
+/// Stops the cluster in `dir`, and returns once another can start there.
+pub(super) async fn stop(dir: &Path, output: &mut Output) -> Result<(), Failure> {
+    let mut nodes = request(dir, &DevAsk::Stop).await?;
+    let lock = File::open(dir.join(LOCK)).map_err(at(dir))?;
+    while let Err(error) = lock.try_lock() {
+        match error {
+            TryLockError::WouldBlock => sleep(POLL_INTERVAL).await,
+            TryLockError::Error(error) => return Err(at(dir)(error)),
+        }
+    }
+    for node in &mut nodes {
+        "stopped".clone_into(&mut node.state);
+        node.pid = None;
+    }
+    show(&nodes, output)
 }
 
 fn at(path: &Path) -> impl Fn(io::Error) -> Failure + '_ {
@@ -106,7 +130,9 @@ fn prepare(dir: &Path, fresh: bool) -> Result<File, Failure> {
     }
     let lock = File::create(dir.join(LOCK)).map_err(at(dir))?;
     lock.try_lock().map_err(|error| match error {
-        TryLockError::WouldBlock => refused("is in use by another `quorate dev`"),
+        TryLockError::WouldBlock => {
+            refused("is in use by another `quorate dev`: run `quorate dev stop` first")
+        }
         TryLockError::Error(error) => at(dir)(error),
     })?;
     for data in NAMES.map(|name| dir.join(name)) {
@@ -142,8 +168,12 @@ async fn serve(
         let Ok((stream, _)) = listener.accept().await else { continue };
         let mut stream = BufReader::new(stream);
         if let Ok(Ok(Some(operation))) = timeout(CLIENT_TIMEOUT, lines::read(&mut stream)).await {
+            let is_last = matches!(operation, DevAsk::Stop);
             // The client may have been interrupted.
             let _ = lines::write(&mut stream, &apply(nodes, operation).await).await;
+            if is_last {
+                return Ok(());
+            }
         }
     }
 }
@@ -178,7 +208,7 @@ async fn apply(nodes: &mut [DevNode], operation: DevAsk) -> Result<Vec<DevNodeDo
         started = NAMES.into();
     }
     while !started.is_empty() {
-        sleep(Duration::from_millis(50)).await;
+        sleep(POLL_INTERVAL).await;
         for node in nodes.iter_mut() {
             if started.contains(&node.name) && node.is_ready(links, until).await? {
                 started.retain(|name| *name != node.name);

@@ -10,9 +10,10 @@ import { perform } from './apps.js';
 
 const CONTEXT_LINES = 2;
 const EDITOR_ROWS = 14;
+// The application of `quorate dev --sample` has port 8080.
 const SAMPLE = `name = "hello"
-run = ["python3", "-m", "http.server", "8080"]
-ready = "tcp:8080"
+run = ["python3", "-m", "http.server", "8000"]
+ready = "tcp:8000"
 `;
 
 /** Most visits need no TOML. */
