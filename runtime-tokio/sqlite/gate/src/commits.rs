@@ -27,10 +27,11 @@ use std::sync::Arc;
 use nix::libc;
 use quorate_platform::fs::{self, File, Metadata};
 
+use crate::barrier::{Barrier, Queue, Step, Waiting};
 use crate::commit::{Approval, Commit, Syncer};
-use crate::system::{Call, Gate, Held};
+use crate::system::{Arrival, Call, Gate, Held};
 use crate::wal::{self, FRAME_HEADER_BYTES, FrameHeader, HEADER_BYTES};
-use crate::{Flush, undeclared};
+use crate::{Flush, Waits, undeclared};
 
 /// A file's device and inode numbers.
 type FileId = (u64, u64);
@@ -126,6 +127,8 @@ enum Verdict {
     Hold(usize, Arc<File>),
     /// It is an fsync, and waits for the host to save the commits of these databases, and other files.
     HoldFsync(Range<usize>, Option<Flush>),
+    /// It waits for the barrier and for an fsync of this file, and then takes the step.
+    Wait(Option<Arc<File>>, Step),
 }
 
 /// A gate that blocks the commits to some SQLite databases in WAL mode.
@@ -136,14 +139,9 @@ pub struct CommitGate {
     /// The remaining commits of a call that may belong to several databases.
     ready: VecDeque<Commit>,
     barrier: Option<Barrier>,
-}
-
-struct Barrier(Box<dyn Fn() -> io::Result<()> + Send + Sync>);
-
-impl std::fmt::Debug for Barrier {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Barrier")
-    }
+    /// The calls that wait for the barrier, once there has been one.
+    queue: Option<Queue>,
+    waits: Option<Waits>,
 }
 
 /// The databases for a [`CommitGate`].
@@ -174,17 +172,26 @@ impl Databases {
 
 impl CommitGate {
     pub(crate) fn new(gate: Gate, Databases(databases): Databases) -> CommitGate {
-        CommitGate { gate, databases, ready: VecDeque::new(), barrier: None }
+        CommitGate {
+            gate,
+            databases,
+            ready: VecDeque::new(),
+            barrier: None,
+            queue: None,
+            waits: None,
+        }
+    }
+
+    /// Adds the time for which this gate blocks calls to `waits`.
+    #[doc(hidden)]
+    pub fn count_waits(&mut self, waits: Waits) {
+        self.waits = Some(waits);
     }
 
     /// Calls `barrier` before each commit is completed in the WAL, where a recovery would find it.
-    /// An error fails the commit.
+    /// An error fails the commit. It runs on another thread, and other calls do not wait for it.
     pub fn set_barrier(&mut self, barrier: impl Fn() -> io::Result<()> + Send + Sync + 'static) {
-        self.barrier = Some(Barrier(Box::new(barrier)));
-    }
-
-    fn pass_barrier(&self) -> io::Result<()> {
-        self.barrier.as_ref().map_or(Ok(()), |Barrier(barrier)| barrier())
+        self.barrier = Some(Barrier(Arc::new(barrier)));
     }
 
     /// Puts the calling thread behind the gate, together with all threads and processes that it
@@ -222,45 +229,99 @@ impl CommitGate {
     #[expect(clippy::should_implement_trait, reason = "named like `Gate::next`")]
     pub fn next(&mut self) -> io::Result<Option<Commit>> {
         while self.ready.is_empty() {
-            let Some(held) = self.gate.next()? else { return Ok(None) };
-            let thread = held.thread();
-            let commit = |database, approval| Commit { database, thread, flush: None, approval };
-            match self.judge(&held) {
-                Err(error) => held.fail(&error),
-                Ok(Verdict::Pass) => held.go_on(),
-                Ok(Verdict::Skip) => held.succeed(),
-                Ok(Verdict::Hold(at, file)) => {
-                    let approval = Approval::new(held);
-                    self.databases[at].syncer.sync(&file, approval.another());
-                    self.ready.push_back(commit(Some(at), approval));
+            match self.gate.next_or(self.queue.as_ref().map(Queue::bell))? {
+                Arrival::End => return Ok(None),
+                Arrival::Call(mut held) => {
+                    held.wait = self.waits.as_ref().map(Waits::begin);
+                    let verdict = self.judge(&held);
+                    self.carry_out(held, verdict);
                 }
-                Ok(Verdict::HoldFsync(mut databases, flush)) => {
-                    let approval = Approval::new(held);
-                    let last = if flush.is_none() { databases.next() } else { None };
-                    self.ready.extend(databases.map(|at| commit(Some(at), approval.another())));
-                    self.ready.push_back(Commit { flush, ..commit(last, approval) });
+                Arrival::Bell => {
+                    let passed = self.queue.as_ref().map(Queue::take_passed).transpose()?;
+                    for Waiting { held, step, .. } in passed.unwrap_or_default() {
+                        let verdict = self.take_step(&held, step);
+                        self.carry_out(held, verdict);
+                    }
                 }
             }
         }
         Ok(self.ready.pop_front())
     }
 
+    fn carry_out(&mut self, held: Held, verdict: io::Result<Verdict>) {
+        let thread = held.thread();
+        let commit = |database, approval| Commit { database, thread, flush: None, approval };
+        match verdict {
+            Err(error) => held.fail(&error),
+            Ok(Verdict::Pass) => held.go_on(),
+            Ok(Verdict::Skip) => held.succeed(),
+            Ok(Verdict::Hold(at, file)) => {
+                let approval = Approval::new(held);
+                self.databases[at].syncer.sync(&file, approval.another());
+                self.ready.push_back(commit(Some(at), approval));
+            }
+            Ok(Verdict::HoldFsync(mut databases, flush)) => {
+                let approval = Approval::new(held);
+                let last = if flush.is_none() { databases.next() } else { None };
+                self.ready.extend(databases.map(|at| commit(Some(at), approval.another())));
+                self.ready.push_back(Commit { flush, ..commit(last, approval) });
+            }
+            Ok(Verdict::Wait(unsynced, step)) => match self.queue() {
+                Ok(Some(queue)) => queue.push(Waiting { held, unsynced, step }),
+                Ok(None) => {
+                    let synced = unsynced.map_or(Ok(()), |file| file.sync_data());
+                    let verdict = synced.and_then(|()| self.take_step(&held, step));
+                    self.carry_out(held, verdict);
+                }
+                Err(error) => held.fail(&error),
+            },
+        }
+    }
+
+    /// Returns `None` if there is no barrier.
+    fn queue(&mut self) -> io::Result<Option<&Queue>> {
+        if self.queue.is_none() {
+            self.queue = self.barrier.clone().map(Queue::start).transpose()?;
+        }
+        Ok(self.queue.as_ref())
+    }
+
+    fn take_step(&mut self, held: &Held, step: Step) -> io::Result<Verdict> {
+        match step {
+            Step::Pass => Ok(Verdict::Pass),
+            Step::Fsync(databases, flush) => Ok(Verdict::HoldFsync(databases, flush)),
+            Step::Write { at, wal, data, offset } => {
+                // A blocked writer still has the WAL's lock. If it is killed right after this check,
+                // the next writer's frames wait for this thread, so ours cannot overwrite them.
+                held.check_is_blocked()?;
+                wal.write_all_at(&data, offset)?;
+                let header = wal::read(&wal, 0)?;
+                self.databases[at].last_commit = header.map(|header| (held.thread(), header));
+                Ok(Verdict::Hold(at, wal))
+            }
+        }
+    }
+
     fn judge(&mut self, held: &Held) -> io::Result<Verdict> {
         let verdict = match held.call() {
-            Call::Fsync => {
-                let verdict = self.on_fsync(held);
+            Call::Fsync => Ok(match self.on_fsync(held) {
                 // This may be the only sign of a commit whose writes could not be inspected.
-                if matches!(&verdict, Verdict::HoldFsync(databases, _) if !databases.is_empty()) {
-                    self.pass_barrier()?;
+                Verdict::HoldFsync(databases, flush) if !databases.is_empty() => {
+                    Verdict::Wait(None, Step::Fsync(databases, flush))
                 }
-                return Ok(verdict);
-            }
-            Call::Msync | Call::Sync | Call::DurableWrite if self.barrier.is_none() => {
+                verdict => verdict,
+            }),
+            Call::Msync | Call::Sync | Call::DurableWrite | Call::Open(_)
+                if self.barrier.is_none() =>
+            {
                 Ok(Verdict::Pass)
             }
             Call::DurableWrite => Ok(held
                 .path()
                 .map_or(Verdict::Pass, |path| Verdict::HoldFsync(0..0, Some(Flush::Write(path))))),
+            Call::Open(flags) => Ok(held
+                .opened(flags)
+                .map_or(Verdict::Pass, |it| Verdict::HoldFsync(0..0, Some(it)))),
             Call::Msync => Ok(Verdict::HoldFsync(0..0, held.mapped_flush())),
             Call::Sync => Ok(Verdict::HoldFsync(0..0, Some(Flush::Everything))),
             Call::Truncate => Ok(self.on_truncate(held)),
@@ -335,7 +396,9 @@ impl CommitGate {
         };
         let (database, offset) = (&self.databases[at], held.offset()?);
         match FrameHeader::read(&wal, database.page_size, offset)? {
-            Some(old) if header.completes(&old) => self.hold(held, (at, wal), &header.0, offset),
+            Some(old) if header.completes(&old) => {
+                Ok(Verdict::Wait(None, Step::Write { at, wal, data: header.0.to_vec(), offset }))
+            }
             _ => Ok(Verdict::Pass),
         }
     }
@@ -346,17 +409,16 @@ impl CommitGate {
             return self.on_other_file(held, &file, length);
         };
         let (page_size, offset) = (self.databases[at].page_size, held.offset()?);
-        if offset == (HEADER_BYTES + FRAME_HEADER_BYTES) as u64 {
-            wal.sync_data()?;
-        }
+        let is_first = offset == (HEADER_BYTES + FRAME_HEADER_BYTES) as u64;
+        let unsynced = is_first.then(|| Arc::clone(&wal));
         let header =
             FrameHeader::read(&wal, page_size, offset.saturating_sub(FRAME_HEADER_BYTES as u64))?;
         if length != page_size as usize || !header.is_some_and(|header| header.is_commit()) {
-            return Ok(Verdict::Pass);
+            return Ok(if is_first { Verdict::Wait(unsynced, Step::Pass) } else { Verdict::Pass });
         }
-        let mut page = vec![0; length];
-        held.read_data(&mut page)?;
-        self.hold(held, (at, wal), &page, offset)
+        let mut data = vec![0; length];
+        held.read_data(&mut data)?;
+        Ok(Verdict::Wait(unsynced, Step::Write { at, wal, data, offset }))
     }
 
     /// Only a program with replicated directories has a barrier.
@@ -366,22 +428,5 @@ impl CommitGate {
         }
         let wal = undeclared::complete_commit(held, length)?;
         Ok(wal.map_or(Verdict::Pass, |it| Verdict::HoldFsync(0..0, Some(Flush::Commit(it)))))
-    }
-
-    /// Performs the write that completes a commit.
-    fn hold(
-        &mut self,
-        held: &Held,
-        (at, wal): (usize, Arc<File>),
-        data: &[u8],
-        offset: u64,
-    ) -> io::Result<Verdict> {
-        self.pass_barrier()?;
-        // If the writer is killed right after this check, the next writer's frames still wait for
-        // this thread, so ours cannot overwrite them.
-        held.check_is_blocked()?;
-        wal.write_all_at(data, offset)?;
-        self.databases[at].last_commit = wal::read(&wal, 0)?.map(|header| (held.thread(), header));
-        Ok(Verdict::Hold(at, wal))
     }
 }

@@ -119,6 +119,10 @@ impl CommitGate {
     /// Does nothing.
     pub fn set_barrier(&mut self, _: impl Fn() -> io::Result<()> + Send + Sync + 'static) {}
 
+    /// Does nothing.
+    #[doc(hidden)]
+    pub fn count_waits(&mut self, _: crate::Waits) {}
+
     /// Returns `None`, because no commit is ever blocked on this platform.
     ///
     /// # Errors

@@ -49,6 +49,14 @@ const OFFSET_HIGH: u32 = 44;
 /// The last argument of `pwritev2`.
 const FLAGS: u32 = 56;
 
+/// The calls that open a file, each with the index of its flags, which follow the path.
+#[cfg(target_arch = "x86_64")]
+pub(crate) const OPENS: &[(c_long, usize)] = &[(libc::SYS_openat, 2), (libc::SYS_open, 1)];
+#[cfg(target_arch = "aarch64")]
+pub(crate) const OPENS: &[(c_long, usize)] = &[(libc::SYS_openat, 2)];
+/// The offset of the first argument.
+const ARGUMENTS: u32 = 16;
+
 const ALLOW: sock_filter = line(RETURN, libc::SECCOMP_RET_ALLOW);
 const NOTIFY: sock_filter = line(RETURN, libc::SECCOMP_RET_USER_NOTIF);
 
@@ -64,16 +72,18 @@ fn when(value: u32, body: &[sock_filter]) -> Code {
     [&[sock_filter { code: JUMP_IF_EQUAL, jt: 0, jf, k: value }], body].concat()
 }
 
-/// Returns a filter that selects every fsync and its relatives. With `page_sizes` it also selects `ftruncate`, and
-/// the writes that could be part of a WAL frame with one of these page sizes.
+/// Returns a filter that selects every fsync and its relatives. With `page_sizes` it also selects `ftruncate`,
+/// the opening of a file for synchronous writes, and the writes that could be part of a WAL frame with one of these page sizes.
 pub(crate) fn program(page_sizes: Option<&[u32]>) -> Code {
     let on = |call: c_long, body: &[sock_filter]| when(call as u32, body);
     let mut native = vec![line(LOAD, NUMBER), line(AND, !X32)];
     native.extend(FLUSHES.iter().flat_map(|it| on(*it, &[NOTIFY])));
-    let is_durable = [line(LOAD, FLAGS), line(AND, (libc::RWF_DSYNC | libc::RWF_SYNC) as u32)];
-    let if_durable = [is_durable.to_vec(), when(0, &[ALLOW]), vec![NOTIFY]].concat();
-    native.extend(on(libc::SYS_pwritev2, &if_durable));
+    native.extend(on(libc::SYS_pwritev2, &by_flags(FLAGS, libc::RWF_DSYNC | libc::RWF_SYNC)));
     if let Some(page_sizes) = page_sizes {
+        for (call, flags) in OPENS {
+            // `O_SYNC` includes this bit.
+            native.extend(on(*call, &by_flags(ARGUMENTS + 8 * *flags as u32, libc::O_DSYNC)));
+        }
         let default = Some(DEFAULT_PAGE_BYTES).filter(|it| !page_sizes.contains(it));
         let all: Vec<u32> = page_sizes.iter().copied().chain(default).collect();
         native.extend(on(libc::SYS_pwrite64, &by_length(&all, at_a_frame)));
@@ -88,6 +98,12 @@ pub(crate) fn program(page_sizes: Option<&[u32]>) -> Code {
     let compatible = [vec![line(LOAD, NUMBER)], fsync, fdatasync, vec![ALLOW]].concat();
     let by_kind = [when(ARCHITECTURE, &native), when(ARCHITECTURE_32, &compatible)].concat();
     [vec![line(LOAD, KIND)], by_kind, vec![ALLOW]].concat()
+}
+
+/// Selects a call whose argument at `offset` has one of the `flags`.
+fn by_flags(offset: u32, flags: i32) -> Code {
+    let load = vec![line(LOAD, offset), line(AND, flags.cast_unsigned())];
+    [load, when(0, &[ALLOW]), vec![NOTIFY]].concat()
 }
 
 /// Selects a write of a frame header, and leaves a write of a page to `page`.

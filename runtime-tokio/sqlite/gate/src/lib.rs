@@ -28,6 +28,8 @@ mod system;
 mod system;
 
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod barrier;
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod commit;
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod commits;
@@ -47,6 +49,7 @@ mod restart;
 #[cfg(not(target_os = "linux"))]
 #[path = "restart_elsewhere.rs"]
 mod restart;
+mod waits;
 
 #[cfg(not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))))]
 pub use system::{Commit, CommitGate, Databases, enter, inspect_peer};
@@ -61,6 +64,8 @@ pub use restart::Restarter;
 #[cfg(target_os = "linux")]
 pub use restart::try_wait_any;
 pub use system::{Gate, Held};
+#[doc(hidden)]
+pub use waits::Waits;
 
 /// What a blocked call makes durable, if it is no database's WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,6 +81,13 @@ pub enum Flush {
     },
     /// A write to this file that asks for its own durability. It is blocked before it happens.
     Write(std::path::PathBuf),
+    /// The opening of a file with `O_SYNC` or `O_DSYNC`, whose writes the gate will not see.
+    Open {
+        /// The device and inode numbers of its directory.
+        directory: (u64, u64),
+        /// Its path in the program. It may not exist yet.
+        path: std::path::PathBuf,
+    },
     /// A commit to this WAL, whose database is not declared.
     Commit(std::path::PathBuf),
     /// All files, or one that cannot be identified.

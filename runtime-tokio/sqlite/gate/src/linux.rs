@@ -1,9 +1,11 @@
 //! The Linux implementation: the seccomp listener, and the unsafe system calls.
 
-use std::fs::{self, Metadata};
+use std::ffi::{CStr, OsStr};
+use std::fs::{self, File, Metadata};
 use std::io::{self, IoSliceMut};
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -15,7 +17,8 @@ use nix::sys::prctl;
 use nix::sys::uio::{RemoteIoVec, process_vm_readv};
 use nix::unistd::Pid;
 
-use crate::filter::{self, ARCHITECTURE, X32};
+use crate::filter::{self, ARCHITECTURE, OPENS, X32};
+use crate::waits::Wait;
 use crate::{Flush, Unusable, probe};
 
 /// With this flag, signals do not interrupt an fsync that the listener has received. Databases
@@ -27,6 +30,8 @@ const CONTINUE: u32 = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
 /// listener take turns on one CPU. Requires Linux 6.6.
 const SET_FLAGS: u32 = 0x4008_2104;
 const SYNC_WAKE_UP: c_ulong = 1;
+/// The request that checks a call's ID, as it was numbered before Linux 5.9. Later kernels accept it too.
+const ID_VALID: u32 = 0x8008_2102;
 
 /// The kind of a blocked system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,9 +43,19 @@ pub(crate) enum Call {
     /// `sync` or `syncfs`.
     Sync,
     Truncate,
+    /// `open` or `openat` with `O_SYNC` or `O_DSYNC`. Has the index of the flags among the arguments.
+    Open(usize),
     Write {
         length: usize,
     },
+}
+
+/// What has ended a wait for a call.
+pub(crate) enum Arrival {
+    Call(Held),
+    Bell,
+    /// Every process behind the gate has exited.
+    End,
 }
 
 /// A gate that blocks the fsyncs of all processes that were started behind it. For SQLite, use
@@ -61,6 +76,7 @@ pub struct Held {
     number: Option<c_long>,
     arguments: [u64; 6],
     is_answered: bool,
+    pub(crate) wait: Option<Wait>,
 }
 
 impl Gate {
@@ -111,26 +127,41 @@ impl Gate {
     ///
     /// Fails if the listener fails.
     pub fn next(&self) -> io::Result<Option<Held>> {
+        match self.next_or(None)? {
+            Arrival::Call(held) => Ok(Some(held)),
+            Arrival::Bell | Arrival::End => Ok(None),
+        }
+    }
+
+    /// Like `next`, but also returns when `bell` is readable.
+    pub(crate) fn next_or(&self, bell: Option<BorrowedFd<'_>>) -> io::Result<Arrival> {
+        let listener = self.listener.as_fd();
         loop {
-            let mut poll_fds = [PollFd::new(self.listener.as_fd(), PollFlags::POLLIN)];
-            match poll(&mut poll_fds, PollTimeout::NONE) {
+            let mut both =
+                [listener, bell.unwrap_or(listener)].map(|it| PollFd::new(it, PollFlags::POLLIN));
+            let poll_fds = &mut both[..=usize::from(bell.is_some())];
+            match poll(poll_fds, PollTimeout::NONE) {
                 Err(Errno::EINTR) => continue,
                 polled => polled?,
             };
+            if poll_fds.get(1).is_some_and(|bell| bell.any() == Some(true)) {
+                return Ok(Arrival::Bell);
+            }
             let events = poll_fds[0].revents().unwrap_or(PollFlags::empty());
             if !events.contains(PollFlags::POLLIN) {
-                return Ok(None);
+                return Ok(Arrival::End);
             }
             match receive(&self.listener) {
                 Ok(call) => {
                     let is_native = call.data.arch == ARCHITECTURE;
-                    return Ok(Some(Held {
+                    return Ok(Arrival::Call(Held {
                         listener: Arc::clone(&self.listener),
                         id: call.id,
                         thread: call.pid,
                         number: is_native.then_some((call.data.nr.cast_unsigned() & !X32).into()),
                         arguments: call.data.args,
                         is_answered: false,
+                        wait: None,
                     }));
                 }
                 // The calling process was killed in the meantime.
@@ -188,7 +219,10 @@ impl Held {
             Some(libc::SYS_pwritev2) => Call::DurableWrite,
             Some(libc::SYS_msync) => Call::Msync,
             Some(libc::SYS_sync | libc::SYS_syncfs) => Call::Sync,
-            _ => Call::Fsync,
+            number => match OPENS.iter().find(|(call, _)| Some(*call) == number) {
+                Some((_, flags)) => Call::Open(*flags),
+                None => Call::Fsync,
+            },
         }
     }
 
@@ -213,6 +247,31 @@ impl Held {
     pub(crate) fn flush_of(&self, file: &Metadata) -> Flush {
         let path = self.path().filter(|_| file.is_file());
         Flush::File { id: (file.dev(), file.ino()), path }
+    }
+
+    /// Describes a [`Call::Open`]. Returns `None` if it cannot write, or its directory is not found.
+    pub(crate) fn opened(&self, flags: usize) -> Option<Flush> {
+        if self.arguments[flags] as c_int & libc::O_ACCMODE == libc::O_RDONLY {
+            return None;
+        }
+        let mut name = [0; libc::PATH_MAX as usize];
+        // The read may end early, at the end of the program's memory.
+        let length = self.read_memory(self.arguments[flags - 1], &mut name).ok()?;
+        let name = CStr::from_bytes_until_nul(&name[..length]).ok()?;
+        let name = Path::new(OsStr::from_bytes(name.to_bytes()));
+        let is_in_cwd = flags == 1 || self.arguments[0] as c_int == libc::AT_FDCWD;
+        let (base, relative) = match name.strip_prefix("/") {
+            Ok(relative) => (format!("/proc/{}/root", self.thread), relative),
+            Err(_) if is_in_cwd => (format!("/proc/{}/cwd", self.thread), name),
+            Err(_) => (self.descriptor_in("fd"), name),
+        };
+        let mut options = File::options();
+        options.read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY);
+        let directory = options.open(Path::new(&base).join(relative.parent()?)).ok()?;
+        let real = fs::read_link(format!("/proc/self/fd/{}", directory.as_raw_fd())).ok()?;
+        let found = directory.metadata().ok()?;
+        let path = real.join(relative.file_name()?);
+        Some(Flush::Open { directory: (found.dev(), found.ino()), path })
     }
 
     /// Describes an `msync`. Returns `None` if it does not wait for the disk, or is not of a file.
@@ -257,11 +316,17 @@ impl Held {
 
     /// Reads the data of a write from the program's memory.
     pub(crate) fn read_data(&self, data: &mut [u8]) -> io::Result<()> {
-        let (thread, len) = (Pid::from_raw(self.thread.cast_signed()), data.len());
-        let remote = RemoteIoVec { base: self.arguments[1] as usize, len };
+        match self.read_memory(self.arguments[1], data)? == data.len() {
+            true => Ok(()),
+            false => Err(Errno::EFAULT.into()),
+        }
+    }
+
+    fn read_memory(&self, address: u64, data: &mut [u8]) -> io::Result<usize> {
+        let thread = Pid::from_raw(self.thread.cast_signed());
+        let remote = RemoteIoVec { base: address as usize, len: data.len() };
         match process_vm_readv(thread, &mut [IoSliceMut::new(data)], &[remote]) {
-            Ok(read) if read == len => Ok(()),
-            Ok(_) => Err(Errno::EFAULT.into()),
+            Ok(read) => Ok(read),
             // The kernel was built without this call, or a sandbox hides it.
             Err(Errno::ENOSYS) => Err(Errno::EPERM.into()),
             Err(error) => Err(error.into()),
@@ -276,14 +341,10 @@ impl Held {
 
     /// Fails if the call has been abandoned. What was read about its thread may then be stale.
     pub(crate) fn check_is_blocked(&self) -> io::Result<()> {
-        let (listener, request) = (self.listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_ID_VALID);
+        let listener = self.listener.as_raw_fd();
         // SAFETY: the ioctl reads one `u64`, and does not retain the pointer.
-        let checked = unsafe { libc::ioctl(listener, request, &raw const self.id) };
-        match Errno::result(checked) {
-            // Before Linux 5.9 the request had another number.
-            Ok(_) | Err(Errno::EINVAL) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        let checked = unsafe { libc::ioctl(listener, ID_VALID as _, &raw const self.id) };
+        Ok(Errno::result(checked).map(drop)?)
     }
 
     fn answer(&mut self, error: c_int, flags: u32) {

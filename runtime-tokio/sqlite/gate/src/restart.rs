@@ -145,6 +145,8 @@ fn restart_sync(thread: c_int) -> nix::Result<()> {
             let file = format!("/proc/{thread}/fd/{}", read(libc::RDI)? as c_int);
             std::fs::metadata(file).is_ok_and(|file| file.is_file())
         }
+        libc::SYS_open => read(libc::RSI)? as c_int & libc::O_DSYNC != 0,
+        libc::SYS_openat => read(libc::RDX)? as c_int & libc::O_DSYNC != 0,
         _ => false,
     };
     if is_uninterruptible {

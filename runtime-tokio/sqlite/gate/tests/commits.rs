@@ -2,15 +2,15 @@
 #![cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
 use quorate_database::{Capture, Folder, Reach, To};
-use quorate_gate::{Gate, Held};
+use quorate_gate::{CommitGate, Databases, Flush, Gate, Held};
 
 /// A script that commits one row at a time and prints each row's number.
 const WRITER: &str = "
@@ -168,4 +168,149 @@ d.execute('INSERT INTO t VALUES (5000)'); d.execute('INSERT INTO t VALUES (5001)
     assert_eq!(rows(&copy), rows(&setup.database));
     drop(other.stdin.take());
     other.wait().unwrap();
+}
+
+/// A program behind a gate whose barrier the test operates. It runs each line of its input on a new
+/// thread, and then prints `done`.
+struct Obedient {
+    child: Child,
+    lines: io::Lines<BufReader<std::process::ChildStdout>>,
+    /// Has a message when a barrier has begun.
+    barriers: Receiver<Sender<io::Result<()>>>,
+    flushes: Receiver<Flush>,
+}
+
+impl Obedient {
+    fn start(database: &Path) -> Obedient {
+        let script = "import os, signal, socket, sqlite3, subprocess, sys, threading
+signal.alarm(60)
+os.chdir(os.path.dirname(sys.argv[1]))
+def insert(number): sqlite3.connect('main.db', isolation_level=None).execute(f'INSERT INTO t VALUES ({number})')
+def run(line):
+    try: exec(line, globals())
+    except sqlite3.Error as error: os.write(1, f'{error}\\n'.encode())
+    else: os.write(1, b'done\\n')
+other = sqlite3.connect('main.db')
+other.execute('SELECT * FROM t').fetchall()
+for line in sys.stdin: threading.Thread(target=run, args=[line]).start()";
+        let mut command = python(database, script);
+        let databases = Databases::open(&[database.to_owned()]).unwrap();
+        let start = || command.stdin(Stdio::piped()).spawn().unwrap();
+        let (mut gate, mut child) = CommitGate::around(databases, start).unwrap();
+        let (begin, barriers) = channel();
+        gate.set_barrier(move || {
+            let (end, outcome) = channel();
+            begin.send(end).map_err(|_| io::ErrorKind::BrokenPipe)?;
+            outcome.recv().map_err(io::Error::other)?
+        });
+        let (report, flushes) = channel();
+        thread::spawn(move || {
+            while let Ok(Some(commit)) = gate.next() {
+                commit.flush().into_iter().for_each(|it| drop(report.send(it.clone())));
+                commit.go_on();
+            }
+        });
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        Obedient { child, lines, barriers, flushes }
+    }
+
+    fn begin(&mut self, line: &str) {
+        writeln!(self.child.stdin.as_mut().unwrap(), "{line}").unwrap();
+    }
+
+    fn result(&mut self) -> String {
+        self.lines.next().expect("the program hangs").unwrap()
+    }
+
+    /// Runs a line to its end, and lets every barrier pass meanwhile.
+    fn run(&mut self, line: &str) {
+        self.begin(line);
+        let Obedient { lines, barriers, .. } = self;
+        thread::scope(|scope| {
+            let result = scope.spawn(|| lines.next().unwrap().unwrap());
+            while !result.is_finished() {
+                barriers.try_iter().for_each(|end| end.send(Ok(())).unwrap());
+                thread::yield_now();
+            }
+            assert_eq!(result.join().unwrap(), "done");
+        });
+    }
+}
+
+impl Drop for Obedient {
+    fn drop(&mut self) {
+        drop(self.child.kill().and_then(|()| self.child.wait()));
+    }
+}
+
+#[test]
+fn only_a_commit_waits_for_the_barrier() {
+    let setup = fixture();
+    let mut program = Obedient::start(&setup.database);
+    program.run("insert(1)");
+    program.begin("insert(2)");
+    let end = program.barriers.recv().unwrap();
+    for line in [
+        "a, b = socket.socketpair(); os.write(a.fileno(), bytes(4096)); os.write(a.fileno(), b'x' * 24)",
+        "log = os.open('log', os.O_WRONLY | os.O_CREAT); os.write(log, bytes(4096)); os.ftruncate(log, 1)",
+        "assert sqlite3.connect('main.db').execute('SELECT * FROM t').fetchall() == [(1,)]",
+    ] {
+        program.begin(line);
+        assert_eq!(program.result(), "done");
+    }
+    end.send(Err(io::ErrorKind::Other.into())).unwrap();
+    assert_eq!(program.result(), "disk I/O error");
+    drop(program);
+    assert_eq!(rows(&setup.database), 1);
+}
+
+#[test]
+fn a_writer_that_is_killed_in_the_barrier_does_not_overwrite_the_next() {
+    let setup = fixture();
+    let mut program = Obedient::start(&setup.database);
+    program.run("insert(1)");
+    program.run(
+        r#"doomed = subprocess.Popen([sys.executable, '-c', "import sqlite3; input(); sqlite3.connect('main.db', isolation_level=None).execute('INSERT INTO t VALUES (2)')"], stdin=-1)"#,
+    );
+    program.begin("os.write(doomed.stdin.fileno(), b'\\n')");
+    assert_eq!(program.result(), "done");
+    let end = program.barriers.recv().unwrap();
+    // The next writer's frames spill into the WAL, where the first one's commit would have been.
+    program.begin(
+        "doomed.kill(); doomed.wait(); db = sqlite3.connect('main.db', isolation_level=None, check_same_thread=False); \
+         db.execute('PRAGMA cache_size=1'); db.execute('BEGIN'); \
+         db.executemany('INSERT INTO t VALUES (?)', [[it] for it in range(10, 20_010)])",
+    );
+    assert_eq!(program.result(), "done");
+    let wal = || fs::read(setup.database.with_extension("db-wal")).unwrap();
+    let before = wal();
+    end.send(Ok(())).unwrap();
+    program.begin("os.fsync(os.open('main.db-wal', os.O_RDONLY))");
+    program.barriers.recv().unwrap().send(Ok(())).unwrap();
+    assert_eq!(program.result(), "done");
+    assert!(wal() == before, "the WAL has changed");
+    program.run("db.execute('COMMIT')");
+    drop(program);
+    assert_eq!(rows(&setup.database), 20_001);
+}
+
+#[test]
+fn opening_a_file_for_synchronous_writes_is_reported() {
+    let setup = fixture();
+    let home = setup.directory.path().canonicalize().unwrap();
+    let mut program = Obedient::start(&setup.database);
+    program.run(
+        "os.mkdir('d'); os.open('plain', os.O_WRONLY | os.O_CREAT); os.open('plain', os.O_DSYNC)",
+    );
+    for (arguments, path) in [
+        ("'d/../meta', os.O_DSYNC | write", "meta"),
+        ("os.path.abspath('d/journal'), os.O_SYNC | write", "d/journal"),
+        ("'index', os.O_DSYNC | write, dir_fd=os.open('d', os.O_RDONLY)", "d/index"),
+    ] {
+        program.run(&format!("write = os.O_RDWR | os.O_CREAT; os.open({arguments})"));
+        let path = home.join(path);
+        let parent = path.parent().unwrap().metadata().unwrap();
+        let expected = Flush::Open { directory: (parent.dev(), parent.ino()), path };
+        assert_eq!(program.flushes.recv().unwrap(), expected);
+    }
 }
