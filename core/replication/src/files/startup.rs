@@ -14,6 +14,33 @@ const OPEN_BYTES: u64 = 16 << 10;
 /// Minimum size of an archive that a standby extracts before it takes over, in bytes.
 const MIN_STANDBY_BYTES: u64 = 32 << 20;
 
+/// Maximum number of transactions with which a node's interrupted starts may continue its own run.
+const MAX_CONTINUED: u64 = 1 << 32;
+
+/// Returns the archive's generation after one more transaction of the same writer. A node begins at a
+/// random one, unless it [continues](is_own_generation) its own.
+#[doc(hidden)]
+#[must_use]
+pub fn next_generation(generation: i64) -> i64 {
+    generation.wrapping_add(1)
+}
+
+/// Returns the generation that an archive gets when it is restored, so that no directory continues it.
+#[doc(hidden)]
+#[must_use]
+pub fn restored_generation(generation: i64) -> i64 {
+    generation.wrapping_add(0x61c8_8646_80b5_83eb)
+}
+
+/// Returns whether only this node has written to the archive since its program ended here. `last` is the
+/// last generation that was confirmed then. The transaction after it may have arrived all the same, and
+/// so may those of starts that were interrupted.
+#[doc(hidden)]
+#[must_use]
+pub fn is_own_generation(last: i64, current: i64) -> bool {
+    current.wrapping_sub(last).cast_unsigned() < MAX_CONTINUED
+}
+
 /// What a node knows about one replicated directory.
 #[derive(Clone, Copy, Debug)]
 pub struct Situation {
@@ -21,8 +48,8 @@ pub struct Situation {
     pub is_archived: bool,
     /// Whether another node has files that it has yet to import.
     pub awaits_other_node: bool,
-    /// Whether this same directory was equal to the archive when the program last stopped, and the
-    /// archive has not changed and the machine has not been rebooted since.
+    /// Whether this same directory had all that the archive had when the program last ended, and since
+    /// then no other node and no restore has changed the archive, and the machine has not been rebooted.
     pub continues_archive: bool,
     /// Whether the local directory is empty, as it is if its volume is not mounted.
     pub is_empty: bool,
@@ -112,4 +139,21 @@ pub fn rereads_all(remembered: &Tree) -> bool {
 #[must_use]
 pub fn is_slow_to_extract(entries: u64, bytes: u64) -> bool {
     entries.saturating_mul(OPEN_BYTES).saturating_add(bytes) >= MIN_STANDBY_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_later_transactions_of_the_same_node_continue_a_generation() {
+        for last in [0, -1, i64::MAX, i64::MIN] {
+            let unconfirmed = next_generation(last);
+            assert!(is_own_generation(last, last) && is_own_generation(last, unconfirmed));
+            assert!(!is_own_generation(unconfirmed, last));
+            let restored = restored_generation(last);
+            assert!(!is_own_generation(last, restored));
+            assert!(!is_own_generation(last, restored_generation(restored)));
+        }
+    }
 }

@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_replication::files::startup::{next_generation, restored_generation};
 use quorate_replication::files::{self, Chunk, Entry, Tree};
 use rusqlite::{Connection, OpenFlags, Params, Row, params};
 
@@ -40,6 +41,8 @@ pub(crate) struct Archive {
     garbage: Vec<Chunk>,
     uncommitted_bytes: usize,
     batch_bytes: usize,
+    /// The last confirmed generation, if this node has written it.
+    pub(crate) own_generation: Option<i64>,
 }
 
 fn encode(entry: &Entry) -> Vec<u8> {
@@ -84,6 +87,23 @@ pub fn is_archive(path: &Path) -> std::io::Result<bool> {
     Ok(i32::from_be_bytes(id) == APPLICATION_ID)
 }
 
+/// Marks a copy of an archive that is about to replace the current one, so that the next start extracts
+/// it on any node.
+///
+/// # Errors
+///
+/// Fails if the copy cannot be written.
+pub fn mark_restored(path: &Path) -> std::io::Result<()> {
+    let mark = || {
+        let archive = Archive::open(path)?;
+        let generation = restored_generation(archive.state()?.0);
+        archive.batch(&format!("UPDATE state SET generation = {generation}"))?;
+        // Only the file itself is installed.
+        archive.batch("PRAGMA wal_checkpoint(TRUNCATE)")
+    };
+    mark().map_err(std::io::Error::other)
+}
+
 impl Archive {
     fn connect(path: &Path, is_replica: bool) -> Result<Archive, String> {
         let failed =
@@ -109,6 +129,7 @@ impl Archive {
             garbage: Vec::new(),
             uncommitted_bytes: 0,
             batch_bytes: BATCH_BYTES,
+            own_generation: None,
         })
     }
 
@@ -192,7 +213,13 @@ impl Archive {
     /// Commits the open transaction if it has at least this many bytes.
     pub(crate) fn commit(&mut self, least_bytes: usize) -> Result<(), String> {
         if self.uncommitted_bytes >= least_bytes.max(1) {
-            self.batch("UPDATE state SET generation = random(); COMMIT")?;
+            let generation = match self.own_generation {
+                Some(last) => next_generation(last),
+                None => self.row("SELECT random()", [], |row| row.get(0))?,
+            };
+            self.write("UPDATE state SET generation = ?", [generation], 0)?;
+            self.batch("COMMIT")?;
+            self.own_generation = Some(generation);
             self.uncommitted_bytes = 0;
         }
         Ok(())
@@ -210,9 +237,10 @@ impl Archive {
         self.commit(0)
     }
 
-    /// Changes the generation, so that no other node takes its directories for current.
-    pub(crate) fn claim(&self) -> Result<(), String> {
-        self.batch("UPDATE state SET generation = random()")
+    /// Ends any import, and changes the generation, so that no other node takes its directories for current.
+    pub(crate) fn claim(&mut self) -> Result<(), String> {
+        self.write("UPDATE state SET importer = NULL", [], 0)?;
+        self.commit(0)
     }
 
     /// Reads all entries. Must be called before anything is stored.

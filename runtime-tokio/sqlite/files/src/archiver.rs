@@ -1,49 +1,76 @@
 //! Keeps the archive equal to the directories of one run of a program.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
-use quorate_replication::files::capture::{Scope, Tracker};
+use quorate_replication::files::capture::{Directories, Scope, Tracker};
 use quorate_replication::files::startup::{Action, rereads_all};
-use quorate_replication::files::{Chunk, Entry, Path, Tree};
+use quorate_replication::files::{Chunk, Entry, Path, Stamp, Tree, join};
 
 use crate::archive::Archive;
 use crate::config::{Config, Progress};
 use crate::extract::Extraction;
 use crate::memo::Memo;
 use crate::quarantine::Quarantine;
-use crate::root::Root;
-use crate::source::{EXCLUDED_WAL, Local, Source, WRITE_THROUGH};
+use crate::root::{KEY_BYTES, Root};
+use crate::source::{Local, Source};
 use crate::verify::{Cursor, Damage, Verified, differs, is_mapped};
+use crate::warnings::Warning;
 use crate::watch::Watcher;
 use crate::{standby, writers};
-
-/// How long a capture that did not settle is reported.
-const REPORT_FOR: Duration = Duration::from_secs(10);
 
 /// How long the files that were missing at the start are reported.
 const REPORT_MISSING_FOR: Duration = Duration::from_secs(600);
 
-/// Minimum interval between searches for files that are written without an fsync.
+/// Minimum interval between searches for synchronous writers whose `open` the gate has not reported.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval at which a start checks whether a standby's extraction has stopped.
 const LOCK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Interval between attempts at a last capture that settles.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum number of steps that follow at once when one has found damage.
 const SURVEY_STEPS: usize = 256;
 /// Maximum number of further damaged files that are named.
 const MAX_ALSO_DAMAGED: usize = 60;
 
-/// The only writer of a file archive. After an error it must be dropped.
+/// The host's check of the paths in the directories, and the first path that has failed it.
+struct NameCheck {
+    check: Box<dyn Fn(&std::path::Path) -> Option<String> + Send + Sync>,
+    found: Option<(Path, String)>,
+}
+
+impl NameCheck {
+    fn search<'a>(&mut self, mut paths: impl Iterator<Item = &'a Path>) {
+        let check = |path: &Path| {
+            let inside = OsStr::from_bytes(path.get(KEY_BYTES + 1..)?);
+            (self.check)(inside.as_ref()).map(|warning| (path.clone(), warning))
+        };
+        self.found = self.found.take().or_else(|| paths.find_map(check));
+    }
+}
+
+impl std::fmt::Debug for NameCheck {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.found.fmt(f)
+    }
+}
+
+/// The only writer of a file archive. After an error it must be [abandoned](Self::abandon) or dropped.
 #[derive(Debug)]
 pub struct Archiver {
     archive: Archive,
     tree: Tree,
     local: Local,
     tracker: Tracker,
-    unsettled: Option<(Path, Instant)>,
+    /// Whether the last capture shows one instant.
+    is_settled: bool,
+    names: Option<NameCheck>,
     /// The first file that had disappeared while the program was stopped, their number, and the time.
     missing: Option<(Path, usize, Instant)>,
     cursor: Cursor,
@@ -70,37 +97,22 @@ impl Archiver {
             std::thread::park_timeout(LOCK_INTERVAL);
         };
         let (mut local, mut archive) = (Local::open(config)?, Archive::open(&config.archive)?);
-        let (mut tree, memo) = (archive.load()?, Memo::read(&config.state).unwrap_or_default());
+        let mut tree = archive.load()?;
+        let mut memo = Memo::read(&config.state).unwrap_or_default();
+        let generation = archive.state()?.0;
+        archive.own_generation = memo.continues(generation).then_some(generation);
         let actions = decide(&local, &archive, &tree, &memo)?;
         let is_new =
             |root: &Root| !tree.contains_key(&root.key) && local.config.has_files_in(&root.path);
         let imports = local.roots.iter().any(is_new);
         archive.set_importer(imports.then_some(&config.node))?;
-        if memo.generation.is_some() {
-            // An interrupted extraction must not pass for a manual change.
-            Memo::write(&config.state, None, &memo.tree)?;
-        }
         for (path, entry) in &mut tree {
             let same = memo.tree.get(path).filter(|it| it.contents == entry.contents);
             entry.stamp = same.map(|it| it.stamp).unwrap_or_default();
         }
         let keys: Vec<Path> = local.roots.iter().map(|root| root.key.clone()).collect();
-        let (quarantine, remembered) = (&Quarantine::next(&config.state), &memo.tree);
-        local.rereads = rereads_all(remembered);
-        for (key, action) in keys.iter().zip(actions) {
-            let mut extraction = Extraction {
-                local: &mut local,
-                archive: &archive,
-                remembered,
-                quarantine,
-                progress,
-            };
-            match action {
-                Action::Extract => extraction.run(key, &mut tree)?,
-                _ => extraction.repair(key, &tree)?,
-            }
-        }
-        local.rereads = false;
+        let actions = keys.iter().zip(actions).collect::<Vec<_>>();
+        extract(&mut local, (&archive, &mut tree), &mut memo, &actions, progress)?;
         drop(memo);
         let removed = tree.keys().filter(|path| !keys.iter().any(|key| path.starts_with(key)));
         let removed = removed.map(|path| (path.clone(), None)).collect();
@@ -114,7 +126,8 @@ impl Archiver {
             tree,
             local,
             tracker: Tracker::new(keys),
-            unsettled: None,
+            is_settled: true,
+            names: None,
             missing: None,
             cursor: Cursor::default(),
             unverified: None,
@@ -122,7 +135,6 @@ impl Archiver {
             search: (None, false),
         };
         archiver.update(Scope::All, !imports, progress)?;
-        archiver.archive.set_importer(None)?;
         archiver.archive.claim()?;
         Memo::write(&config.state, None, &archiver.tree)?;
         archiver.local.go_live();
@@ -147,9 +159,9 @@ impl Archiver {
     #[doc(hidden)]
     pub fn flush(&mut self, id: (u64, u64), path: Option<&std::path::Path>) {
         let path = path.filter(|it| !self.local.config.excludes(it));
-        let path = path.and_then(|it| self.local.path_of(it));
         // Notifications report any other file.
-        let path = path.filter(|it| self.tree.get(it).is_some_and(|entry| entry.stamp.file == id));
+        let path = path.and_then(|it| self.local.find(&self.tree, it, id));
+        self.local.flushed.insert(id);
         path.iter().for_each(|path| self.local.history.note_write(path));
         self.tracker.flush(id, path);
     }
@@ -164,7 +176,7 @@ impl Archiver {
         if let Some(database) =
             database.filter(|it| !self.local.config.excludes(&self.local.real(it)))
         {
-            self.local.warn(database, EXCLUDED_WAL);
+            self.local.warnings.add(database, Warning::ExcludedWal);
         }
         self.local.note_gated(path);
         !is_excluded
@@ -174,8 +186,30 @@ impl Archiver {
     #[doc(hidden)]
     pub fn warn_of_synchronous_write(&mut self, path: &std::path::Path) {
         if let Some(path) = self.local.path_of(path).filter(|_| !self.local.config.excludes(path)) {
-            self.local.warn(&path, WRITE_THROUGH);
+            self.local.warnings.add(&path, Warning::WriteThrough);
         }
+    }
+
+    /// The same for a file that the program opens for such writes, in the `directory` with these device
+    /// and inode numbers.
+    #[doc(hidden)]
+    pub fn warn_of_synchronous_open(&mut self, directory: (u64, u64), path: &std::path::Path) {
+        let in_container = || {
+            let parent = self.local.find(&self.tree, path.parent()?, directory)?;
+            Some(self.local.real(&join(&parent, path.file_name()?.as_bytes())))
+        };
+        let real = in_container().unwrap_or_else(|| path.to_owned());
+        self.warn_of_synchronous_write(&real);
+    }
+
+    /// Reports the first warning that `check` returns for a path, which is relative to its directory.
+    #[doc(hidden)]
+    pub fn check_names(
+        &mut self,
+        check: impl Fn(&std::path::Path) -> Option<String> + Send + Sync + 'static,
+    ) {
+        let names = self.names.insert(NameCheck { check: Box::new(check), found: None });
+        names.search(self.tree.keys());
     }
 
     /// Warns about writes that the program takes for durable, although they pass no gate.
@@ -188,7 +222,7 @@ impl Archiver {
         for writer in writers::find(|_| true).iter().filter(|it| it.flags & nix::libc::O_DSYNC != 0)
         {
             let path = self.local.watcher.as_ref().and_then(|it| it.path_of(writer.file)).cloned();
-            path.iter().for_each(|path| self.local.warn(path, WRITE_THROUGH));
+            path.iter().for_each(|path| self.local.warnings.add(path, Warning::WriteThrough));
         }
     }
 
@@ -205,15 +239,25 @@ impl Archiver {
             progress,
         };
         let capture = self.tracker.capture(&mut source, &self.tree, scope)?;
-        self.local.history.keep_pending(&self.tracker);
+        self.local.flushed.clear();
         self.search.1 |= !capture.entries.is_empty();
-        if let Some(path) = capture.unsettled {
-            self.unsettled = Some((path, Instant::now()));
-        }
+        self.is_settled = capture.unsettled.is_none();
+        capture.unsettled.iter().for_each(|it| self.local.warnings.add(it, Warning::Unsettled));
         if !self.local.is_live {
             self.note_missing(&capture.entries);
         }
-        self.archive.publish(&mut self.tree, capture.entries, is_atomic)
+        if let Some(names) = &mut self.names {
+            names.search(capture.entries.iter().filter(|(_, it)| it.is_some()).map(|it| it.0));
+        }
+        let published = self.archive.publish(&mut self.tree, capture.entries, is_atomic);
+        published.inspect_err(|_| self.local.was_interrupted = true)?;
+        self.local.history.keep_pending(&self.tracker);
+        if let Some(names) = &mut self.names
+            && names.found.take_if(|(path, _)| !self.tree.contains_key(path)).is_some()
+        {
+            names.search(self.tree.keys());
+        }
+        Ok(())
     }
 
     /// Records files that were deleted while the program was stopped. An operator's deletion looks the same
@@ -221,7 +265,9 @@ impl Archiver {
     fn note_missing(&mut self, changes: &BTreeMap<Path, Option<Entry>>) {
         let new: BTreeSet<&[Chunk]> = changes.values().flatten().map(Entry::chunks).collect();
         let is_lost = |path: &&Path| {
-            let chunks = self.tree.get(*path).map_or(&[][..], Entry::chunks);
+            // Without a stamp, the program itself has deleted it after its last capture.
+            let archived = self.tree.get(*path).filter(|it| it.stamp != Stamp::default());
+            let chunks = archived.map_or(&[][..], Entry::chunks);
             let is_renamed = new.contains(chunks);
             !chunks.is_empty() && !is_renamed && !self.local.config.excludes(&self.local.real(path))
         };
@@ -281,40 +327,43 @@ impl Archiver {
     ///
     /// Fails if the archive cannot be written.
     pub fn sweep(&mut self) -> Result<bool, String> {
-        self.archive.sweep()
+        self.archive.sweep().inspect_err(|_| self.local.was_interrupted = true)
     }
 
-    /// Returns a warning about files that a failover could lose, or an empty string.
+    /// Returns the [warnings](Self::warnings), one on each line.
     #[must_use]
     pub fn warning(&self) -> String {
-        if let Some(root) = self.local.roots.iter().find(|root| !root.path.exists()) {
-            return format!(
-                "{} no longer exists. If it was deleted by mistake, go back with `quorate app restore NAME --at TIME`",
-                root.path.display()
-            );
-        }
-        let restless =
-            "keeps changing, so a failover may mix older and newer files: move it out of `files`";
-        let unsettled = self.unsettled.iter().filter(|(_, at)| at.elapsed() < REPORT_FOR);
-        let mut all = unsettled.map(|(path, _)| (path, &restless)).chain(&self.local.warnings);
-        let Some((path, warning)) = all.next() else { return self.missing_warning() };
-        let more = Some(all.count()).filter(|it| *it > 0).map(|it| format!(" (and {it} more)"));
-        format!("{} {warning}{}", self.local.real(path).display(), more.unwrap_or_default())
+        self.warnings().join("\n")
     }
 
-    fn missing_warning(&self) -> String {
-        let missing = self.missing.as_ref().filter(|(.., at)| at.elapsed() < REPORT_MISSING_FOR);
-        let Some((path, count, _)) = missing else { return self.stray_warning() };
+    /// Returns one warning for each kind of file that a failover could lose.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let deleted = self.local.roots.iter().find(|root| !root.path.exists()).map(|root| format!(
+            "{} no longer exists. If it was deleted by mistake, go back with `quorate app restore NAME --at TIME`",
+            root.path.display()
+        ));
+        let named = self.names.as_ref().and_then(|it| Some(it.found.as_ref()?.1.clone()));
+        let all = deleted.into_iter().chain(self.local.warnings.describe(|it| self.local.real(it)));
+        let all = all.chain(named).chain(self.missing_warning()).chain(self.stray_warning());
+        // A file's name may have a line break.
+        all.map(|warning| warning.replace('\n', "\\n")).collect()
+    }
+
+    fn missing_warning(&self) -> Option<String> {
+        let (path, count, _) =
+            self.missing.as_ref().filter(|(.., at)| at.elapsed() < REPORT_MISSING_FOR)?;
         let more = if *count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
-        format!(
+        Some(format!(
             "{}{more} disappeared while the application was stopped, and is now deleted on all nodes: \
              if that was not intended, go back with `quorate app restore NAME --at TIME`",
             self.local.real(path).display()
-        )
+        ))
     }
 
-    fn stray_warning(&self) -> String {
-        self.local.config.find_stray_directory().map_or_else(String::new, |path| {
+    fn stray_warning(&self) -> Option<String> {
+        self.local.config.find_stray_directory().map(|path| {
             format!(
                 "{} is not replicated, so a failover or a restore leaves it behind: add `{}` to `files`, or delete it",
                 path.display(),
@@ -323,13 +372,68 @@ impl Archiver {
         })
     }
 
-    /// Commits the last changes of a program that has exited.
+    /// Commits the last changes of a program that has exited. Succeeds only if the archive then has
+    /// all that the program wrote.
     ///
     /// # Errors
     ///
-    /// As for [`capture`](Self::capture).
+    /// As for [`capture`](Self::capture), and the archiver is then [abandoned](Self::abandon). Also fails
+    /// if the node's user may not read a file.
     pub fn stop(mut self, progress: Progress<'_>) -> Result<(), String> {
-        self.capture(Scope::All, progress)?;
+        if let Err(error) = self.settle(progress) {
+            return Err(self.abandon(error));
+        }
+        self.remember()?;
+        self.local.warnings.first(Warning::Unreadable).map_or(Ok(()), |path| {
+            Err(format!("{} {}", self.local.real(path).display(), Warning::Unreadable))
+        })
+    }
+
+    /// Captures until the result shows one instant. Any other may mix versions, and lacks deletions.
+    fn settle(&mut self, progress: Progress<'_>) -> Result<(), String> {
+        self.update(Scope::All, true, progress)?;
+        while !self.is_settled {
+            progress("waiting for another process to stop changing", 0)
+                .inspect_err(|_| self.local.was_interrupted = true)?;
+            std::thread::park_timeout(SETTLE_INTERVAL);
+            self.update(Scope::All, true, progress)?;
+        }
+        Ok(())
+    }
+
+    /// Ends after `error`, and returns it. Unless the directories have caused it, the next start on this
+    /// node imports what the archive lacks, provided that nothing else has changed the archive.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn abandon(mut self, error: String) -> String {
+        let progress = &mut |_, _| Ok(());
+        let mut source = Source { local: &mut self.local, archive: None, tree: None, progress };
+        if !source.local.was_interrupted || source.poll().is_err() {
+            return error;
+        }
+        let Local { history, watcher, roots, damage, .. } = &self.local;
+        let followed = watcher.as_ref().map(Watcher::followed).unwrap_or_default();
+        self.tree.retain(|path, entry| {
+            // These can differ from the archive under the same modification time, which is no damage.
+            let has_changed = history.has_changed(path) || followed.contains(&entry.stamp.file);
+            if has_changed && !damage.affects(entry) {
+                entry.stamp = Stamp::default();
+            }
+            // A replaced directory would pass for a volume that is not mounted.
+            !(has_changed && entry.is_directory())
+        });
+        for root in roots {
+            let stamp = Stamp { file: root.id, ..Stamp::default() };
+            self.tree.insert(root.key.clone(), Entry { stamp, ..Entry::default() });
+        }
+        match self.remember() {
+            Ok(()) => error,
+            Err(also) => format!("{error}, and the next start quarantines its last files: {also}"),
+        }
+    }
+
+    /// Records that the directories continue the archive.
+    fn remember(&mut self) -> Result<(), String> {
         for (path, entry) in &mut self.tree {
             let is_unverified = self.unverified.as_ref().is_some_and(|first| path >= first);
             if self.local.damage.affects(entry) || is_unverified && !entry.chunks().is_empty() {
@@ -337,8 +441,42 @@ impl Archiver {
                 entry.stamp.changed_ns = 0;
             }
         }
-        Memo::write(&self.local.config.state, Some(self.archive.state()?.0), &self.tree)
+        Memo::write(&self.local.config.state, self.archive.own_generation, &self.tree)
     }
+}
+
+/// Extracts the directories that the archive replaces, and the damaged files of the others.
+fn extract(
+    local: &mut Local,
+    (archive, tree): (&Archive, &mut Tree),
+    memo: &mut Memo,
+    actions: &[(&Path, Action)],
+    progress: Progress<'_>,
+) -> Result<(), String> {
+    let state = local.config.state.clone();
+    let generation = archive.state()?.0;
+    let quarantine = &Quarantine::next(&state);
+    let replaced = actions.iter().filter(|(_, action)| *action == Action::Extract);
+    let replaced: Vec<Path> = replaced.map(|(key, _)| (*key).clone()).collect();
+    memo.invalidate(&state, &replaced, generation)?;
+    local.rereads = rereads_all(&memo.tree);
+    for (key, action) in actions {
+        let remembered = &memo.tree;
+        let mut extraction = Extraction { local, archive, remembered, quarantine, progress };
+        if *action == Action::Extract {
+            extraction.run(key, tree)?;
+            continue;
+        }
+        let damaged = extraction.find_damaged(key, tree)?;
+        if !damaged.is_empty() {
+            // An interrupted repair must not pass for a change to import.
+            Memo::write(&state, None, remembered)?;
+            extraction.repair(&damaged, tree)?;
+            Memo::write(&state, memo.generation, remembered)?;
+        }
+    }
+    local.rereads = false;
+    Ok(())
 }
 
 /// Returns what to do with each directory.

@@ -12,7 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use nix::unistd::geteuid;
 use quorate_replication::files::capture::{Directories, Scope, Tracker};
 use quorate_replication::files::startup::{Disposal, dispose, is_damaged};
-use quorate_replication::files::{Contents, Entry, Path, Tree, below, join, split};
+use quorate_replication::files::{Contents, Entry, Path, Stamp, Tree, below, join, split};
 
 use crate::archive::{Archive, CHUNK_BYTES};
 use crate::config::Progress;
@@ -72,16 +72,27 @@ impl Extraction<'_> {
             .try_for_each(|path| self.at(path, |this, at| this.set_metadata(at, &tree[path])))
     }
 
-    /// Quarantines the damaged files of the directory `key` and extracts them again, so that an import
-    /// does not take the damage for a manual change.
-    pub(crate) fn repair(&mut self, key: &Path, tree: &Tree) -> Result<(), String> {
-        let mut links = BTreeMap::new();
-        for (path, entry) in tree.range(below(key)).filter(|(_, it)| !it.chunks().is_empty()) {
-            let mut source =
-                Source { local: self.local, archive: None, tree: None, progress: self.progress };
-            if !source.read(path, Some(entry), false)?.is_some_and(|it| is_damaged(&it, entry)) {
-                continue;
+    /// Returns the damaged files of the directory `key`.
+    pub(crate) fn find_damaged(&mut self, key: &Path, tree: &Tree) -> Result<Vec<Path>, String> {
+        let mut damaged = Vec::new();
+        let mut source =
+            Source { local: self.local, archive: None, tree: None, progress: self.progress };
+        // A file without a stamp has changed while the program ran.
+        let is_known = |it: &Entry| !it.chunks().is_empty() && it.stamp != Stamp::default();
+        for (path, entry) in tree.range(below(key)).filter(|(_, it)| is_known(it)) {
+            if source.read(path, Some(entry), false)?.is_some_and(|it| is_damaged(&it, entry)) {
+                damaged.push(path.clone());
             }
+        }
+        Ok(damaged)
+    }
+
+    /// Quarantines damaged files and extracts them again, so that an import does not take the damage
+    /// for a manual change.
+    pub(crate) fn repair(&mut self, damaged: &[Path], tree: &Tree) -> Result<(), String> {
+        let mut links = BTreeMap::new();
+        for path in damaged {
+            let entry = &tree[path];
             let first = *links.entry(entry.stamp.file).or_insert(path);
             self.at(path, |this, at| {
                 this.quarantine.add(at, &this.local.real(path), false)?;

@@ -95,6 +95,11 @@ impl History {
         self.is_incomplete = true;
     }
 
+    /// Returns whether anything has happened at or above `path` that is not archived yet.
+    pub(crate) fn has_changed(&self, path: &[u8]) -> bool {
+        self.is_written(path) || ancestors(path).any(|path| self.touched.contains(path))
+    }
+
     fn is_written(&self, path: &[u8]) -> bool {
         self.is_incomplete
             || self.has_misnamed_write

@@ -11,11 +11,13 @@
 //! | `databases` | whether one of the program's databases was replaced |
 //! | `standby` | extracting ahead of a takeover, and verifying the result |
 //! | `root`, `owners` | paths that cannot leave a directory; users and groups |
+//! | `warnings`, `attributes` | what cannot be protected; extended attributes and ACLs |
 //! | `memo` | what this node's directories had when the program last ran here |
 #![deny(missing_docs)]
 
 mod archive;
 mod archiver;
+mod attributes;
 mod config;
 mod databases;
 mod draft;
@@ -33,6 +35,7 @@ mod standby;
 #[cfg(all(test, target_os = "linux"))]
 mod tests;
 mod verify;
+mod warnings;
 #[cfg(target_os = "linux")]
 mod watch;
 #[cfg(not(target_os = "linux"))]
@@ -41,7 +44,7 @@ mod watch;
 mod writers;
 
 #[doc(hidden)]
-pub use archive::{count_entries, is_archive, used_bytes};
+pub use archive::{count_entries, is_archive, mark_restored, used_bytes};
 pub use archiver::Archiver;
 pub use config::{Config, Progress};
 #[doc(hidden)]

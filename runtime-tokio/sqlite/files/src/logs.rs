@@ -1,8 +1,8 @@
 //! Recognizes large files that are only appended to, so that an fsync reads only their end.
 //!
 //! Whoever has written to a file since it was last read has either closed it, which is notified, or
-//! still has it open. If all of those had it open with `O_APPEND`, its earlier part is unchanged. Not
-//! reading that part also keeps damage in it away from the replicas.
+//! still has it open. If all of those had it open with `O_WRONLY | O_APPEND`, which allows no memory
+//! mapping, its earlier part is unchanged. Not reading that part also keeps damage in it away from the replicas.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,12 +11,13 @@ use std::os::unix::fs::FileExt;
 use std::path;
 use std::sync::Arc;
 
-use nix::libc::O_APPEND;
+use nix::libc::{O_ACCMODE, O_APPEND, O_WRONLY};
 use nix::unistd::{Whence, lseek};
 use quorate_replication::files::{Chunk, Entry, Path, Stamp};
 
 use crate::archive::CHUNK_BYTES;
 use crate::root::{Location, stamp};
+use crate::verify::is_mapped;
 use crate::writers;
 
 /// Size from which a file has whole chunks that need not be read again, in bytes.
@@ -109,8 +110,13 @@ impl Logs {
         let id = archived.stamp.file;
         let now = stamp(&log.file.metadata()?);
         log.is_unconfirmed |= log.is_appended.is_none() && !log.was_only_read();
-        let is_log = log.was_only_read()
-            || *log.is_appended.get_or_insert_with(|| is_appended(&at.path, id));
+        let is_log = match log.is_appended {
+            Some(is_appended) => is_appended,
+            // A write through a mapping need not change the stamp.
+            None if log.was_only_read() && !is_mapped(&log.file)? => true,
+            // A mapping can outlive its descriptor, so mappings are searched second.
+            None => *log.is_appended.insert(is_appended(&at.path, id) && !is_mapped(&log.file)?),
+        };
         if now.file != id || !is_log {
             return Ok(None);
         }
@@ -138,5 +144,6 @@ fn is_appended(path: &path::Path, id: (u64, u64)) -> bool {
         name.file_name() == path.file_name() || name.to_string_lossy().ends_with(" (deleted)")
     });
     found.retain(|writer| writer.file == id);
-    !found.is_empty() && found.iter().all(|writer| writer.flags & O_APPEND != 0)
+    let only_appends = |flags| flags & (O_ACCMODE | O_APPEND) == O_WRONLY | O_APPEND;
+    !found.is_empty() && found.iter().all(|writer| only_appends(writer.flags))
 }

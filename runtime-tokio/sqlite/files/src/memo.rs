@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use quorate_replication::files::startup::Situation;
+use quorate_replication::files::startup::{Situation, is_own_generation};
 use quorate_replication::files::{self, Contents, Entry, Stamp, Tree, below};
 
 use crate::config::Config;
@@ -17,7 +17,7 @@ type Stored = (String, Option<i64>, Vec<(files::Path, Contents, Stamp)>);
 
 #[derive(Default)]
 pub(crate) struct Memo {
-    /// The archive's generation after a clean stop.
+    /// The archive's last confirmed generation, if the directories continue it.
     pub(crate) generation: Option<i64>,
     pub(crate) tree: Tree,
 }
@@ -44,6 +44,28 @@ impl Memo {
         })
     }
 
+    pub(crate) fn continues(&self, generation: i64) -> bool {
+        self.generation.is_some_and(|last| is_own_generation(last, generation))
+    }
+
+    /// Records that the directories `keys` are about to be written to from an archive of this
+    /// `generation`. If that is interrupted, the result must not pass for changes to import.
+    pub(crate) fn invalidate(
+        &mut self,
+        state: &Path,
+        keys: &[files::Path],
+        generation: i64,
+    ) -> Result<(), String> {
+        if self.generation.is_none() || keys.is_empty() && self.continues(generation) {
+            return Ok(());
+        }
+        self.generation = self.generation.filter(|_| self.continues(generation));
+        for key in keys {
+            self.tree.entry(key.clone()).and_modify(|root| root.stamp = Stamp::default());
+        }
+        Memo::write(state, self.generation, &self.tree)
+    }
+
     /// Compares a directory with an archive that has these entries and this generation.
     pub(crate) fn situation(
         &self,
@@ -54,7 +76,7 @@ impl Memo {
         awaits_other_node: bool,
     ) -> Situation {
         let is_same = self.tree.get(&root.key).is_some_and(|it| it.stamp.file == root.id);
-        let is_current = is_same && self.generation == Some(generation);
+        let is_current = is_same && self.continues(generation);
         Situation {
             is_archived: archived.contains_key(&root.key),
             awaits_other_node,

@@ -1,6 +1,6 @@
 //! Reads the replicated directories for a capture.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStringExt;
@@ -12,7 +12,7 @@ use std::time::UNIX_EPOCH;
 use nix::libc::{EACCES, EBADMSG, EINVAL, EIO, ELOOP, ENOENT, ENOTDIR, ENXIO};
 use nix::unistd::geteuid;
 use quorate_replication::files::capture::{Change, Directories};
-use quorate_replication::files::{Chunk, Contents, Entry, Path, Tree, below, join};
+use quorate_replication::files::{Chunk, Contents, Entry, Path, Tree, join};
 
 use crate::archive::{Archive, CHUNK_BYTES};
 use crate::config::{Config, Progress};
@@ -21,27 +21,14 @@ use crate::history::History;
 use crate::owners::Owners;
 use crate::root::{LastParent, Location, Root, nanoseconds, path_of, stamp};
 use crate::verify::{Damage, is_mapped};
+use crate::warnings::{SLOW_FSYNC_BYTES, Warning, Warnings};
 use crate::watch::{Watcher, await_notifications};
-use crate::{logs, writers};
+use crate::{attributes, logs, writers};
 
-/// Maximum number of entries with a warning.
-const MAX_WARNINGS: usize = 1_000;
 /// Maximum number of undeclared databases that are remembered as protected. The next commit adds one again.
 const MAX_GATED: usize = 100_000;
 /// The resolution of the coarsest timestamps, in nanoseconds.
 const TIMESTAMP_NS: i64 = 2_000_000_000;
-const UNREADABLE: &str = "is not replicated, because the node's user may not read it";
-const LEAVES: &str = "is a symbolic link that leaves the directory: its target is not replicated";
-const UNDECLARED: &str = "is an SQLite database that is not declared, and whose last commits a \
-    failover can lose: declare it as a `database`, use WAL mode with pages of 4096 bytes, or `exclude` it";
-pub(crate) const EXCLUDED_WAL: &str = "is an SQLite database whose `-wal` file is excluded, so a failover \
-    loses its commits: remove that pattern from `exclude`";
-pub(crate) const NO_OWNER: &str = "belongs to a user or group that this machine lacks, and has the node's \
-    instead: create the account, and restart the application";
-pub(crate) const WRITE_THROUGH: &str = "is written with O_SYNC, O_DSYNC or RWF_DSYNC, which does not wait \
-    for the replicas: configure the program to use fsync or fdatasync";
-const SUSPECT: &str = "was moved, and has other contents but the same modification time: unless the \
-    program has changed it, it is damaged, and `quorate app restore NAME --at TIME` has the earlier version";
 const SQLITE_MAGIC: [u8; 16] = *b"SQLite format 3\0";
 
 /// The replicated directories on this node.
@@ -52,7 +39,15 @@ pub(crate) struct Local {
     pub(crate) owners: Owners,
     /// `None` until the directories have been extracted.
     pub(crate) watcher: Option<Watcher>,
-    pub(crate) warnings: BTreeMap<Path, &'static str>,
+    pub(crate) warnings: Warnings,
+    /// The files whose fsync waits for the current capture, by device and inode number.
+    pub(crate) flushed: BTreeSet<(u64, u64)>,
+    /// The files that were followed when notifications were lost. A mapping may have changed them
+    /// without changing their stamps.
+    pub(crate) doubtful: BTreeSet<(u64, u64)>,
+    /// Whether work has failed because it was cancelled or the archive could not be written, and so
+    /// through no fault of the directories.
+    pub(crate) was_interrupted: bool,
     /// Whether files are read even if their stamps are unchanged.
     pub(crate) rereads: bool,
     pub(crate) history: History,
@@ -82,6 +77,9 @@ impl Local {
             owners,
             watcher: None,
             warnings,
+            flushed: BTreeSet::new(),
+            doubtful: BTreeSet::new(),
+            was_interrupted: false,
             rereads: false,
             history: History::default(),
             damage: Damage::default(),
@@ -137,9 +135,7 @@ impl Local {
     pub(crate) fn note_gated(&mut self, wal: Path) {
         // A new database is created with a rollback journal.
         for path in [&wal[..], wal.strip_suffix(b"-wal").unwrap_or_default()] {
-            if self.warnings.get(path) == Some(&UNDECLARED) {
-                self.warnings.remove(path);
-            }
+            self.warnings.remove(path, Warning::Undeclared);
         }
         if self.gated.len() >= MAX_GATED {
             self.gated.clear();
@@ -147,10 +143,22 @@ impl Local {
         self.gated.insert(wal);
     }
 
-    pub(crate) fn warn(&mut self, path: &[u8], warning: &'static str) {
-        if self.warnings.len() < MAX_WARNINGS {
-            self.warnings.insert(path.to_vec(), warning);
+    /// Returns the archive's path for the file `id`, which the program knows as `seen`. In a container
+    /// only the end of that path is the same.
+    pub(crate) fn find(&self, tree: &Tree, seen: &path::Path, id: (u64, u64)) -> Option<Path> {
+        let mut rest = seen.components();
+        while rest.next().is_some() {
+            for root in &self.roots {
+                let path = match rest.as_path().as_os_str().as_encoded_bytes() {
+                    b"" => root.key.clone(),
+                    inside => join(&root.key, inside),
+                };
+                if tree.get(&path).is_some_and(|entry| entry.stamp.file == id) {
+                    return Some(path);
+                }
+            }
         }
+        None
     }
 
     fn is_outside(&self, link: &[u8], target: &path::Path) -> bool {
@@ -208,8 +216,10 @@ impl Source<'_> {
         has_changed: bool,
     ) -> io::Result<Option<Entry>> {
         let mut metadata = at.path.symlink_metadata()?;
+        let is_doubtful = self.local.doubtful.remove(&stamp(&metadata).file);
         let is_current = |it: &&Entry| {
             !has_changed
+                && !is_doubtful
                 && !self.local.rereads
                 && it.stamp == stamp(&metadata)
                 && it.stamp.changed_ns < self.local.polled_ns[0] - TIMESTAMP_NS
@@ -219,7 +229,7 @@ impl Source<'_> {
         } else if metadata.is_symlink() {
             let target = at.path.read_link()?;
             if self.local.is_outside(path, &target) {
-                self.local.warn(path, LEAVES);
+                self.local.warnings.add(path, Warning::Leaves);
             }
             Contents::Symlink(target.into_os_string().into_vec())
         } else if !metadata.is_file() {
@@ -232,13 +242,16 @@ impl Source<'_> {
             };
             contents
         };
+        if self.tree.is_some() {
+            attributes::warnings(&at.path).iter().for_each(|it| self.local.warnings.add(path, *it));
+        }
         let archived = self.tree.and_then(|tree| tree.get(path)).map(|it| &it.owner);
         let ids = [metadata.uid(), metadata.gid()];
         let owner = match archived
             .filter(|it| self.local.owners.is_substitute(ids, it) && geteuid().is_root())
         {
             Some(owner) => {
-                self.local.warn(path, NO_OWNER);
+                self.local.warnings.add(path, Warning::NoOwner);
                 owner.clone()
             }
             None => self.local.owners.names(ids, self.local.config.numeric_owners),
@@ -317,13 +330,33 @@ impl Source<'_> {
             if is_certain {
                 return Ok(Some(archived.contents));
             }
-            self.local.warn(path, SUSPECT);
+            self.local.warnings.add(path, Warning::Suspect);
         }
-        let has_changed = earlier.is_some_and(|it| it.chunks() != chunks);
-        if has_changed && !self.local.gated.contains(path) && takes_commits(&file, path) {
-            self.local.warn(path, UNDECLARED);
+        if let Some(earlier) = earlier {
+            self.warn_of_change(&file, path, earlier, &chunks, first.len());
         }
         Ok(Some(Contents::File(chunks)))
+    }
+
+    /// Compares the chunks of a file with its `earlier` version. The first `skipped` were not read.
+    fn warn_of_change(
+        &mut self,
+        file: &File,
+        path: &[u8],
+        earlier: &Entry,
+        chunks: &[Chunk],
+        skipped: usize,
+    ) {
+        let Local { warnings, gated, flushed, .. } = &mut *self.local;
+        if earlier.chunks() != chunks && !gated.contains(path) && takes_commits(file, path) {
+            warnings.add(path, Warning::Undeclared);
+        }
+        if flushed.remove(&earlier.stamp.file) {
+            let read = earlier.chunks().iter().zip(chunks).skip(skipped);
+            if read.filter(|(old, new)| old == new).count() * CHUNK_BYTES > SLOW_FSYNC_BYTES {
+                warnings.add(path, Warning::SlowFsync);
+            }
+        }
     }
 
     /// Returns the archived version of a file that had another name, if it still has its old time.
@@ -364,6 +397,7 @@ impl Source<'_> {
             };
             stored
                 .and_then(|()| (self.progress)(activity, data.len()))
+                .inspect_err(|_| self.local.was_interrupted = true)
                 .map_err(io::Error::other)?;
             chunks.push(chunk);
             data.clear();
@@ -382,11 +416,11 @@ impl Source<'_> {
         match error.raw_os_error() {
             // The entry was removed or replaced by another kind, and a notification follows.
             Some(ENOENT | ENOTDIR | ELOOP | ENXIO | EINVAL) => {
-                self.local.warnings.extract_if(below(path), |_, _| true).for_each(drop);
+                self.local.warnings.forget(path);
                 Ok(missing)
             }
             Some(EACCES) => {
-                self.local.warn(path, UNREADABLE);
+                self.local.warnings.add(path, Warning::Unreadable);
                 Ok(unreadable)
             }
             _ => Err(format!("cannot replicate {}: {error}", self.local.real(path).display())),
@@ -411,7 +445,10 @@ impl Directories for Source<'_> {
         }
         local.databases.iter_mut().try_for_each(Watched::check)?;
         match (&changes, self.tree) {
-            (None, _) => local.history.note_gap(),
+            (None, _) => {
+                local.history.note_gap();
+                local.doubtful = watcher.followed();
+            }
             (Some(_), Some(tree)) => local.history.prepare(tree),
             (Some(_), None) => {}
         }
@@ -419,13 +456,9 @@ impl Directories for Source<'_> {
             changes.retain(|(path, _)| !local.config.excludes(&local.real(path)));
             for (path, change) in changes {
                 // A new mode may have made a directory readable.
-                let is_barred = |it: &&str| *it == UNREADABLE;
-                let mut affected = local
-                    .warnings
-                    .range(below(path))
-                    .map(|(_, it)| it)
-                    .chain(local.warnings.get(path));
-                if *change == Change::Entry && affected.any(is_barred) {
+                if *change == Change::Entry
+                    && local.warnings.is_at_or_below(path, Warning::Unreadable)
+                {
                     *change = Change::Subtree;
                 }
             }
@@ -439,7 +472,7 @@ impl Directories for Source<'_> {
         known: Option<&Entry>,
         has_changed: bool,
     ) -> Result<Option<Entry>, String> {
-        let warning = self.local.warnings.remove(path);
+        self.local.warnings.before_read(path);
         if self.local.config.excludes(&self.local.real(path)) {
             return Ok(None);
         }
@@ -454,18 +487,16 @@ impl Directories for Source<'_> {
             }
             entry
         });
-        // One read cannot show that these no longer hold.
-        if let (Some(warning @ (UNDECLARED | EXCLUDED_WAL | WRITE_THROUGH)), Ok(Some(_))) =
-            (warning, &read)
-        {
-            self.local.warn(path, warning);
+        if matches!(read, Ok(None)) {
+            self.local.warnings.forget(path);
         }
         read.or_else(|error| self.tolerate(path, &error, None, known.cloned()))
     }
 
     fn list(&mut self, path: &[u8]) -> Result<Option<Vec<Vec<u8>>>, String> {
         // A scan that reads no file must be cancellable too.
-        (self.progress)(if self.archive.is_some() { "replicating" } else { "checking" }, 0)?;
+        (self.progress)(if self.archive.is_some() { "replicating" } else { "checking" }, 0)
+            .inspect_err(|_| self.local.was_interrupted = true)?;
         let listed = self.local.root(path).locate(path).and_then(|at| {
             let directory = at.open()?;
             self.local.watcher.iter_mut().try_for_each(|it| it.add(&directory, path))?;

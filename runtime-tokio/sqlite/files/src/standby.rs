@@ -79,10 +79,7 @@ pub fn extract_on_standby(
     if keys.is_empty() {
         return Ok(Some(generation));
     }
-    if memo.generation.is_some() {
-        // An interrupted extraction must not pass for a manual change.
-        Memo::write(&config.state, None, &memo.tree)?;
-    }
+    memo.invalidate(&config.state, &keys, generation)?;
     let mut extraction = Extraction {
         local: &mut local,
         archive: &archive,
@@ -97,7 +94,7 @@ pub fn extract_on_standby(
     }
     // Files that the memo lacks would later be quarantined instead of deleted.
     memo.tree.extend(tree.into_iter().filter(|(_, it)| it.stamp != Stamp::default()));
-    Memo::write(&config.state, None, &memo.tree)?;
+    Memo::write(&config.state, memo.generation, &memo.tree)?;
     result.map(|()| Some(generation))
 }
 
@@ -128,7 +125,7 @@ impl StandbyCheck {
         Ok(Some(StandbyCheck { local, tree, cursor: Cursor::default() }))
     }
 
-    /// Starts a pass for a stopped application. Returns `None` unless its program stopped cleanly here,
+    /// Starts a pass for a stopped application. Returns `None` unless its program last ended here,
     /// since this machine's boot.
     ///
     /// # Errors
@@ -164,7 +161,8 @@ impl StandbyCheck {
             quarantine,
             progress: &mut |_, _| Ok(()),
         };
-        extraction.repair(&key, &names)?;
+        let damaged_names = extraction.find_damaged(&key, &names)?;
+        extraction.repair(&damaged_names, &names)?;
         let now = self.local.root(path).locate(path).and_then(|at| at.path.symlink_metadata());
         let Some(now) = now.ok().map(|it| stamp(&it)).filter(|it| it.file != damaged.file) else {
             return Ok(false);

@@ -1,9 +1,9 @@
 //! Two nodes take turns with one archive.
 
 use std::fs::File;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl};
@@ -14,7 +14,7 @@ use crate::archive::CHUNK_BYTES;
 use crate::root::stamp;
 use crate::{
     Archiver, Config, Draft, StandbyCheck, create_archive, create_directory, extract_on_standby,
-    latest_quarantine,
+    latest_quarantine, mark_restored,
 };
 
 /// Tests take turns, because a child that one of them is starting holds the open files of all. That
@@ -628,4 +628,205 @@ fn a_rotated_directory_replicates_a_write_but_no_damage() {
     drop(archiver);
     pair.start("b");
     assert_eq!(pair.sh("b", "echo $(cat */x)"), "good next next");
+}
+
+/// Starts a process that maps `path`, and keeps no descriptor. Each byte of input is written to the
+/// mapping and echoed.
+fn map(path: &std::path::Path, protection: u8) -> Child {
+    let script = "import ctypes, os, sys
+c, protection = ctypes.CDLL(None), int(sys.argv[2])
+c.mmap.restype = ctypes.c_void_p
+file = os.open(sys.argv[1], os.O_RDWR if protection else os.O_RDONLY)
+at = c.mmap(None, ctypes.c_size_t(300_000), protection or 1, 1, file, ctypes.c_long(0))
+os.close(file)
+while byte := os.read(0, 1):
+    if byte != b'-':
+        c.mprotect(ctypes.c_void_p(at), ctypes.c_size_t(300_000), 3)
+        ctypes.memmove(at + 200_000, byte, 1)
+    os.write(1, byte)";
+    let mut command = Command::new("python3");
+    command.args(["-c", script]).arg(path).arg(protection.to_string());
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    tell(&mut child, b'-');
+    child
+}
+
+fn tell(child: &mut Child, byte: u8) {
+    child.stdin.as_mut().unwrap().write_all(&[byte]).unwrap();
+    child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+}
+
+#[test]
+fn a_change_through_a_mapping_of_a_log_is_replicated() {
+    // The mapping is writable, can be made so, or never is.
+    for protection in [3, 1, 0] {
+        let pair = Pair::new();
+        pair.sh("a", "head -c 700000 /dev/zero | tr '\\0' a > log");
+        let mut archiver = pair.start("a");
+        let path = pair.config("a").state.join("data/log");
+        let mut mapper = map(&path, protection);
+        let mut log = File::options().append(true).open(&path).unwrap();
+        for round in 0..4 {
+            if round == 3 && protection > 0 {
+                tell(&mut mapper, b'm');
+            }
+            log.write_all(b"a").unwrap();
+            assert_eq!(flush(&mut archiver, &log) <= CHUNK_BYTES, protection == 0);
+        }
+        drop(archiver);
+        mapper.wait().unwrap();
+        pair.start("b");
+        assert_eq!(pair.sh("b", "tr -d a < log"), if protection > 0 { "m" } else { "" });
+    }
+}
+
+#[test]
+fn an_appender_that_could_map_its_file_is_no_proof_of_appends() {
+    let pair = Pair::new();
+    pair.sh("a", "seq 100000 > log");
+    let mut archiver = pair.start("a");
+    let path = pair.config("a").state.join("data/log");
+    let mut log = File::options().read(true).append(true).open(path).unwrap();
+    for _ in 0..3 {
+        log.write_all(b"more").unwrap();
+        assert_eq!(flush(&mut archiver, &log) as u64, log.metadata().unwrap().len());
+    }
+}
+
+#[test]
+fn an_fsync_in_a_container_finds_a_mapped_file() {
+    let pair = Pair::new();
+    pair.sh("a", "mkdir d; head -c 300000 /dev/zero | tr '\\0' a > d/table");
+    let mut archiver = pair.start("a");
+    let path = pair.config("a").state.join("data/d/table");
+    let mut mapper = map(&path, 3);
+    tell(&mut mapper, b'm');
+    archiver.flush(stamp(&path.metadata().unwrap()).file, Some("/mnt/volume/d/table".as_ref()));
+    archiver.capture(Scope::Closed, &mut |_, _| Ok(())).unwrap();
+    drop(archiver);
+    mapper.wait().unwrap();
+    pair.start("b");
+    assert_eq!(pair.sh("b", "tr -d a < d/table"), "m");
+}
+
+#[test]
+fn no_warning_hides_another() {
+    let pair = Pair::new();
+    let data = pair.config("a").state.join("data").canonicalize().unwrap();
+    let mut archiver = pair.start("a");
+    archiver.check_names(|path| path.ends_with("box7").then(|| format!("{}!", path.display())));
+    pair.sh("a", "seq 1100 | xargs touch; mkdir -p z/box7; ln -s /etc out");
+    let set = |name: &str, key, value: &[u8]| {
+        rustix::fs::setxattr(data.join(name), key, value, rustix::fs::XattrFlags::empty())
+    };
+    if (1..=1100).any(|name| set(&name.to_string(), "user.tag", b"red").is_err()) {
+        return println!("NOT RUN: the temporary directory has no extended attributes");
+    }
+    let entries: [[u32; 2]; 5] = [[0x6_0001, !0], [2, 4321], [4, !0], [0x10, !0], [0x20, !0]];
+    let acl = std::iter::once(2).chain(entries.concat()).flat_map(u32::to_le_bytes);
+    set("1", "system.posix_acl_access", &acl.collect::<Vec<_>>()).unwrap();
+    let directory = stamp(&data.metadata().unwrap()).file;
+    archiver.warn_of_synchronous_open(directory, "/in/container/1".as_ref());
+    archiver.capture(Scope::Closed, &mut |_, _| Ok(())).unwrap();
+    let expected = [
+        "out is a symbolic",
+        "1 is written with O_SYNC",
+        "1 has extended",
+        "1 has an ACL",
+        "z/box7!",
+    ];
+    let warnings = archiver.warnings();
+    assert_eq!(warnings.len(), expected.len(), "{warnings:#?}");
+    assert!(warnings.iter().zip(expected).all(|(it, part)| it.contains(part)), "{warnings:#?}");
+    pair.sh("a", "rm -r *");
+    archiver.capture(Scope::Closed, &mut |_, _| Ok(())).unwrap();
+    // The program may write each of its files so, under a temporary name.
+    assert_eq!(archiver.warnings(), warnings[1..2]);
+}
+
+#[test]
+fn a_large_file_is_reported_once_several_fsyncs_have_read_it_again() {
+    let pair = Pair::new();
+    pair.sh("a", "truncate -s 33M ring");
+    let mut archiver = pair.start("a");
+    let ring = File::options().write(true).open(pair.config("a").state.join("data/ring")).unwrap();
+    for fsyncs in 1..=3 {
+        ring.write_all_at(&[fsyncs], 0).unwrap();
+        flush(&mut archiver, &ring);
+        assert_eq!(archiver.warning().contains("ring has over 32 MiB"), fsyncs == 3);
+    }
+    pair.sh("a", "rm ring");
+    archiver.capture(Scope::Closed, &mut |_, _| Ok(())).unwrap();
+    assert_eq!(archiver.warning(), "");
+}
+
+#[test]
+fn a_last_capture_is_complete_only_once_it_has_settled() {
+    let pair = Pair::new();
+    pair.run("a", "echo 1 > obsolete");
+    let archiver = pair.start("a");
+    pair.sh("a", "rm obsolete; echo 0 > busy");
+    let busy = pair.config("a").state.join("data/busy");
+    let mut reads = 0;
+    let mut disturb = |_, bytes| {
+        reads += usize::from(bytes > 0);
+        if bytes > 0 && reads <= 40 {
+            std::fs::write(&busy, reads.to_string()).unwrap();
+        }
+        Ok(())
+    };
+    archiver.stop(&mut disturb).unwrap();
+    pair.start("b");
+    assert_eq!(pair.sh("b", "echo * $(cat busy)"), "busy 40");
+}
+
+/// Returns a callback that cancels the work after so many bytes have been replicated.
+fn cancel_after(mut left: usize) -> impl FnMut(&'static str, usize) -> Result<(), String> {
+    move |activity, bytes| {
+        left = left.saturating_sub(if activity == "replicating" { bytes } else { 0 });
+        if left == 0 { Err("cancelled".to_owned()) } else { Ok(()) }
+    }
+}
+
+/// Ends a run on `a` whose last capture is cancelled after some commits.
+fn end_unfinished(pair: &Pair, config: &Config) {
+    pair.sh("a", "mkdir cache; echo 1 | tee cache/x old > same-time");
+    let archiver = Archiver::start(config, &mut |_, _| Ok(())).unwrap();
+    pair.sh(
+        "a",
+        "rm -r cache old; mkdir cache; head -c 6000000 /dev/urandom > dump
+        touch -r same-time ../time; echo 2 > same-time; touch -r ../time same-time",
+    );
+    assert!(archiver.stop(&mut cancel_after(2_000_000)).unwrap_err().contains("cancelled"));
+}
+
+#[test]
+fn the_next_start_here_finishes_a_last_capture() {
+    let pair = Pair::new();
+    let mut config = pair.config("a");
+    // An empty directory is extracted, which must not affect the other.
+    config.directories.push(("empty".into(), config.state.join("empty")));
+    end_unfinished(&pair, &config);
+    let written = pair.listing("a");
+    for bytes in [4_000_000, 1] {
+        assert!(Archiver::start(&config, &mut cancel_after(bytes)).is_err());
+    }
+    assert_eq!(Archiver::start(&config, &mut |_, _| Ok(())).unwrap().warning(), "");
+    pair.start("b");
+    assert_eq!(pair.listing("b"), written);
+}
+
+#[test]
+fn a_last_capture_is_not_finished_after_another_node_or_a_restore() {
+    for is_restored in [false, true] {
+        let pair = Pair::new();
+        end_unfinished(&pair, &pair.config("a"));
+        match is_restored {
+            true => mark_restored(&pair.config("a").archive).unwrap(),
+            false => drop(pair.start("b")),
+        }
+        pair.start("a");
+        assert_eq!(pair.sh("a", "echo * $(cat same-time)"), "cache old same-time 1");
+        assert_eq!(pair.sh("a", "find ../quarantine -name dump | wc -l"), "1");
+    }
 }

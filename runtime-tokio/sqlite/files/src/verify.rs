@@ -152,12 +152,19 @@ fn hash_at(file: &File, entry: &Entry, index: usize) -> io::Result<Chunk> {
 /// is closed.
 pub(crate) fn is_mapped(file: &File) -> io::Result<bool> {
     let inode = file.metadata()?.ino().to_string();
-    let maps_it = |line: &str| {
+    let may_write = |process: &std::path::Path, line: &str| {
         let mut fields = line.split_ascii_whitespace();
-        fields.nth(1).is_some_and(|rights| rights.ends_with('s')) && fields.nth(2) == Some(&inode)
+        let (range, rights) = fields.next().zip(fields.next())?;
+        fields.nth(2).filter(|it| rights.ends_with('s') && *it == inode)?;
+        // A read-only mapping can be made writable, if its file was opened so.
+        let (start, end) = range.split_once('-')?;
+        let [start, end] = [start, end].map(|it| it.trim_start_matches('0'));
+        let opened = process.join(format!("map_files/{start}-{end}")).symlink_metadata();
+        Some(!opened.is_ok_and(|it| it.mode() & 0o200 == 0))
     };
-    let mut processes = fs::read_dir("/proc")?.flatten();
-    Ok(processes.any(|it| {
-        fs::read_to_string(it.path().join("maps")).is_ok_and(|maps| maps.lines().any(maps_it))
+    let mut processes = fs::read_dir("/proc")?.flatten().map(|it| it.path());
+    Ok(processes.any(|process| {
+        let maps = fs::read(process.join("maps")).unwrap_or_default();
+        String::from_utf8_lossy(&maps).lines().any(|line| may_write(&process, line) == Some(true))
     }))
 }

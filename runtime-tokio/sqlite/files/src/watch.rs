@@ -108,6 +108,11 @@ impl Watcher {
         self.files.values().find(|it| it.id == id)?.paths.first()
     }
 
+    /// Returns the device and inode numbers of the followed files.
+    pub(crate) fn followed(&self) -> BTreeSet<(u64, u64)> {
+        self.files.values().map(|it| it.id).collect()
+    }
+
     fn watch(&mut self, path: &std::path::Path, mask: Mask) -> io::Result<WatchDescriptor> {
         let added = self.inotify.add_watch(path, mask);
         if added != Err(Errno::ENOSPC) {

@@ -33,6 +33,10 @@ impl Watcher {
         match *self {}
     }
 
+    pub(crate) fn followed(&self) -> std::collections::BTreeSet<(u64, u64)> {
+        match *self {}
+    }
+
     pub(crate) fn poll(
         &mut self,
         _: &mut crate::history::History,

@@ -335,6 +335,10 @@ fn prepare(
             }
         }
     }
+    if spec.name.as_str() == ARCHIVE {
+        let marked = quorate_files::mark_restored(&file).inspect_err(|_| remove(&file));
+        marked.map_err(|error| ReplaceError::Replica(error_text(error)))?;
+    }
     Ok(file)
 }
 
