@@ -58,6 +58,8 @@ pub mod ingress;
 pub mod jobs;
 #[cfg(test)]
 mod limits;
+#[doc(hidden)]
+pub mod loss;
 pub mod partition_data;
 pub mod placement;
 pub mod planted;

@@ -116,6 +116,9 @@ fn application(html: &mut Html, view: &View, app: &AppDoc, totals: &Totals) {
     for warning in app.warnings.iter().chain(zone.and_then(|zone| zone.warning.as_ref())) {
         html.raw("<p>Warning: ").sentence(warning).raw("</p>");
     }
+    for loss in &app.can_lose {
+        html.raw("<p class=\"quiet\">A failover can lose: ").sentence(&loss.what).raw("</p>");
+    }
     for doc in &app.databases {
         database(html, view, doc);
     }

@@ -83,6 +83,7 @@ interface App {
   why?: string;
   help?: string;
   warnings?: string[];
+  can_lose?: { kind: string; what: string }[];
   update?: string;
   instances: Instance[];
   down?: string[];
@@ -132,7 +133,7 @@ interface Database {
   name: string;
   path: string;
   wanted: number;
-  copies: { node: string; state: string; lacks?: number; why?: string; aside?: string }[];
+  copies: { node: string; state: string; lacks?: number; progress?: string; why?: string; aside?: string }[];
 }
 
 interface Share {

@@ -17,7 +17,7 @@ const MAX_GRAPHED_INSTANCES = 6;
 const USAGE_POLL_MS = 5000;
 
 /** @type {((app: App, context: Context) => unknown)[]} */
-const PANELS = [problems, addresses, instances, resources, certificates, databases, partitions, history];
+const PANELS = [problems, addresses, instances, losses, resources, certificates, databases, partitions, history];
 
 /**
  * @param {App} app
@@ -63,6 +63,13 @@ function instances({ instances, down = [] }) {
       rows.some((it) => it.why) && ['Cause', (it) => sentence(it.why ?? '')],
     ]),
   );
+}
+
+/** @param {App} app */
+function losses({ can_lose = [] }) {
+  if (can_lose.length === 0) return nothing;
+  const lines = can_lose.map((it) => html`<p>${sentence(capitalized(it.what))}</p>`);
+  return panel('A failover can lose', html`${lines}`);
 }
 
 /** @param {Instance} instance */
@@ -134,7 +141,11 @@ function databases({ databases = [] }) {
         ['Replica', (it) => nodeLink(it.node)],
         ['State', (it) => badge(it.state)],
         ['Lag', (it) => (it.lacks === undefined ? NONE : counted(it.lacks, 'change'))],
-        copies.some((it) => it.why) && ['Problem', (it) => sentence(it.why ?? '')],
+        copies.some((it) => it.progress) && ['Progress', (it) => it.progress ?? NONE],
+        copies.some((it) => it.why) && [
+          'Problem',
+          (it) => it.why?.split('\n').map((line) => html`<p>${sentence(line)}</p>`),
+        ],
         copies.some((it) => it.aside) && ['Quarantined', (it) => it.aside && html`<code>${it.aside}</code>`],
       ]),
       html`<small><code>${path}</code>, a commit needs ${counted(wanted, 'node')}</small>`,

@@ -1,0 +1,137 @@
+//! What a failover can lose by design. It follows from the definition alone, so it is no warning.
+
+use alloc::vec;
+use alloc::vec::Vec;
+use core::fmt;
+
+use crate::definition::Definition;
+use crate::record::App;
+use crate::words::{Name, Span};
+
+/// One kind of acknowledged data that a failover can lose. Its text completes "a failover can lose".
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Loss {
+    /// Every commit waits for another node, and there is no other replicated data.
+    Nothing,
+    /// No data is replicated.
+    Everything,
+    /// Each partition's directory is on one node.
+    Partitions,
+    /// Commits are acknowledged this long before the replicas must have them.
+    Lag(Span),
+    /// Commits to this database continue without another replica.
+    OneCopy(Name),
+    /// The same for the file archive.
+    OneCopyOfFiles,
+    /// Only an fsync or a commit waits for the directories.
+    UnsyncedFiles,
+    /// Replication between zones is asynchronous.
+    Zone,
+}
+
+impl Loss {
+    /// Returns a stable name for scripts.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Loss::Nothing => "nothing",
+            Loss::Everything => "everything",
+            Loss::Partitions => "partition_data",
+            Loss::Lag(_) => "max_lag",
+            Loss::OneCopy(_) | Loss::OneCopyOfFiles => "copies",
+            Loss::UnsyncedFiles => "files",
+            Loss::Zone => "zone",
+        }
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const ALONE: &str = "that only the primary has, if its disk is lost (`copies = 1`)";
+        match self {
+            Loss::Nothing => f.write_str("no acknowledged commit"),
+            Loss::Everything => f.write_str(
+                "all that the program keeps on its node, since it has no `database` or `files`",
+            ),
+            Loss::Partitions => f.write_str(
+                "the data of a node's partitions, if that node does not return (`partition_data`)",
+            ),
+            Loss::Lag(lag) => write!(f, "the last {lag} of acknowledged commits (`max_lag`)"),
+            Loss::OneCopy(database) => write!(f, "the commits to `{database}` {ALONE}"),
+            Loss::OneCopyOfFiles => write!(f, "the files {ALONE}"),
+            Loss::UnsyncedFiles => f.write_str(
+                "changes to `files` that were neither fsynced, nor closed before an fsync or a commit",
+            ),
+            Loss::Zone => f.write_str("the commits that another zone lacks, if that zone takes over"),
+        }
+    }
+}
+
+impl App {
+    /// Returns what a failover can lose while the application has no warning. It is never empty.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failover_losses(&self) -> Vec<Loss> {
+        losses(&self.definition, self.zone.is_some())
+    }
+}
+
+fn losses(definition: &Definition, has_zones: bool) -> Vec<Loss> {
+    if definition.partition_data.is_some() {
+        return vec![Loss::Partitions];
+    }
+    if definition.database.is_empty() {
+        return vec![Loss::Everything];
+    }
+    // The archive never lags.
+    let can_lag = definition.database.keys().any(|name| !definition.is_archive(name));
+    let mut losses = Vec::from_iter(definition.max_lag.filter(|_| can_lag).map(Loss::Lag));
+    for (name, _) in definition.database.iter().filter(|(_, it)| it.copies < 2) {
+        let is_archive = definition.is_archive(name);
+        losses.push(if is_archive { Loss::OneCopyOfFiles } else { Loss::OneCopy(name.clone()) });
+    }
+    losses.extend(definition.archive().map(|_| Loss::UnsyncedFiles));
+    losses.extend(has_zones.then_some(Loss::Zone));
+    if losses.is_empty() { vec![Loss::Nothing] } else { losses }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::format;
+    use alloc::string::ToString;
+
+    use super::*;
+
+    fn of(settings: &str, has_zones: bool) -> Vec<Loss> {
+        let text = format!(r#"{{"name":"wiki","run":["/bin/wiki"]{settings}}}"#);
+        losses(&serde_json::from_str(&text).unwrap(), has_zones)
+    }
+
+    #[test]
+    fn each_setting_that_gives_up_data_is_stated() {
+        use Loss::*;
+        let pages = || OneCopy("pages".parse().unwrap());
+        let safe = r#","database":{"pages":{"path":"p.db"}}"#;
+        let single = r#","database":{"pages":{"path":"p.db","copies":1}}"#;
+        let files = r#","files":["media"]"#;
+        let lag = r#","max_lag":"250ms""#;
+        for (settings, expected) in [
+            (&[][..], vec![Everything]),
+            (&[safe], vec![Nothing]),
+            (&[safe, lag], vec![Lag(Span(250))]),
+            (&[single, lag], vec![Lag(Span(250)), pages()]),
+            (&[files], vec![UnsyncedFiles]),
+            (&[files, lag], vec![UnsyncedFiles]),
+            (&[single, files], vec![OneCopyOfFiles, pages(), UnsyncedFiles]),
+            (&[r#","mode":"ring","partition_data":{"path":"parts"}"#], vec![Partitions]),
+        ] {
+            assert_eq!(of(&settings.concat(), false), expected, "{settings:?}");
+        }
+        assert_eq!(of(safe, true), [Zone]);
+        assert_eq!(
+            Lag(Span(250)).to_string(),
+            "the last 250ms of acknowledged commits (`max_lag`)"
+        );
+    }
+}
