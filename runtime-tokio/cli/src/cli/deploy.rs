@@ -3,7 +3,7 @@
 use std::io::{self, BufWriter, Seek};
 use std::path::Path;
 
-use quorate_app_host::artifact::{is_occupied, pack};
+use quorate_app_host::artifact::{is_occupied, link_above, pack};
 use quorate_control::long::pieces_of;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::{Blob, Failure, Reply, Request, ValueDoc};
@@ -22,22 +22,36 @@ pub(super) async fn run(data: &Path, path: &Path, output: &mut Output) -> Result
     if let Some(artifact) = definition.artifact.as_ref().filter(|it| !it.starts_with(DIGEST_PREFIX))
     {
         let source = path.parent().unwrap_or(path).join(artifact);
-        note_shadowed_paths(&source, &definition);
+        check_data_paths(&source, &definition)?;
         upload(data, &source, &mut definition).await?;
     }
     ask(data, wrap_request(AppAsk::Apply { definition: Box::new(definition) }), output).await
 }
 
-/// A program that opens one of these by its relative path writes into the artifact.
-fn note_shadowed_paths(source: &Path, definition: &Definition) {
-    let paths = definition.linked_paths().filter(|_| definition.dir.is_none() && source.is_dir());
-    for path in paths.filter(|path| is_occupied(&source.join(path))) {
+/// Checks that a program that opens its data by a relative path gets the replicated files.
+fn check_data_paths(source: &Path, definition: &Definition) -> Result<(), Failure> {
+    for path in definition.linked_paths().filter(|_| definition.dir.is_none() && source.is_dir()) {
+        let link = link_above(source, path.as_ref())
+            .map_err(|error| Failure::usage(format!("`artifact`: {error}")))?;
+        // A link that is itself a replicated path gets the warning below.
+        let is_data = |link: &Path| definition.linked_paths().any(|it| link == Path::new(it));
+        if let Some(link) = link.filter(|it| !is_data(it)) {
+            return Err(Failure::usage(format!(
+                "`{path}` would not be replicated, because `{}` is a link that leads out of the \
+                 artifact: leave the link out, or replicate its target by its absolute path",
+                link.display()
+            )));
+        }
+        if !is_occupied(&source.join(path)) {
+            continue;
+        }
         note(&format!(
             "warning: the artifact has its own `{path}`, which is not replicated, and which each \
              deploy replaces. Leave it out, or give the program ${{QUORATE_FILES_1}} or \
              ${{QUORATE_DATABASE_MAIN}}"
         ));
     }
+    Ok(())
 }
 
 /// Stores the files at `source`, unless the store has them, and puts their digest into the definition.

@@ -14,7 +14,7 @@ pub(crate) mod placeholders;
 mod virtualenv;
 pub(crate) mod writes;
 
-pub use writes::is_occupied;
+pub use writes::{is_occupied, link_above};
 
 /// Maximum total size of an artifact's files, in bytes.
 pub const MAX_BYTES: u64 = 4 << 30;

@@ -52,25 +52,51 @@ pub fn is_occupied(path: &Path) -> bool {
     }
 }
 
-/// Makes `relative` in `artifact` a link to `target`, unless the artifact has something there.
-pub(crate) fn link(artifact: &Path, relative: &Path, target: &Path) -> io::Result<()> {
-    let parts: Vec<_> = relative.components().filter(|it| *it != Component::CurDir).collect();
-    let is_plain = parts.iter().all(|it| matches!(it, Component::Normal(_)));
-    let Some((name, parents)) = parts.split_last().filter(|_| is_plain) else { return Ok(()) };
-    let mut path = artifact.to_owned();
-    for parent in parents {
-        path.push(parent);
-        match path.symlink_metadata() {
-            Ok(found) if found.is_dir() => {}
-            // A link could lead anywhere, and that of a directory already covers its databases.
-            Ok(_) => return Ok(()),
-            Err(_) => {
-                fs::create_dir(&path)?;
-                fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
+/// Returns the real path of the directory that has `relative` in `artifact`, which may not exist yet. The
+/// error is a link above it that leads to no directory of the artifact.
+fn parent_of(artifact: &Path, relative: &Path) -> io::Result<Result<PathBuf, PathBuf>> {
+    let top = artifact.canonicalize()?;
+    let mut path = top.clone();
+    let mut named = PathBuf::new();
+    for part in relative.parent().into_iter().flatten() {
+        path.push(part);
+        named.push(part);
+        if path.is_symlink() {
+            match path.canonicalize() {
+                Ok(real) if real.starts_with(&top) && real.is_dir() => path = real,
+                _ => return Ok(Err(named)),
             }
         }
     }
-    path.push(name);
+    Ok(Ok(path))
+}
+
+/// Returns the link above `relative` that leaves `artifact`, so that the path cannot lead to replicated data.
+///
+/// # Errors
+///
+/// Fails if the artifact does not exist.
+#[doc(hidden)]
+pub fn link_above(artifact: &Path, relative: &Path) -> io::Result<Option<PathBuf>> {
+    Ok(parent_of(artifact, relative)?.err())
+}
+
+/// Makes `relative` in `artifact` a link to `target`, unless the artifact has something there.
+pub(crate) fn link(artifact: &Path, relative: &Path, target: &Path) -> io::Result<()> {
+    let is_plain =
+        relative.components().all(|it| matches!(it, Component::Normal(_) | Component::CurDir));
+    let Some(name) = relative.file_name().filter(|_| is_plain) else { return Ok(()) };
+    // A replicated directory's link already covers its databases, and any other is reported.
+    let Ok(parent) = parent_of(artifact, relative)? else { return Ok(()) };
+    let missing: Vec<&Path> = parent.ancestors().take_while(|it| !it.exists()).collect();
+    if parent.ancestors().nth(missing.len()).is_some_and(|it| !it.is_dir()) {
+        return Ok(());
+    }
+    for directory in missing.into_iter().rev() {
+        fs::create_dir(directory)?;
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
+    }
+    let path = parent.join(name);
     if is_occupied(&path) {
         return Ok(());
     }
@@ -87,17 +113,21 @@ fn changed_at(file: &Metadata) -> (i64, i64) {
     (file.ctime(), file.ctime_nsec())
 }
 
-/// Returns the relative paths of the files that were written since the extraction, and may have data.
-fn find(artifact: &Path) -> io::Result<Vec<PathBuf>> {
+/// Returns the relative paths of the files in `top` that were written since the extraction of `artifact`,
+/// and may have data.
+fn find(artifact: &Path, top: &Path) -> io::Result<Vec<PathBuf>> {
     let extracted_at = match artifact.with_extension(MARKER).metadata() {
         // No program starts from an unfinished extraction.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         marker => marker.map(|it| (it.mtime(), it.mtime_nsec()))?,
     };
+    if let Some(file) = top.metadata().ok().filter(Metadata::is_file) {
+        return Ok(Vec::from_iter(has_new_contents(&file, extracted_at).then(PathBuf::new)));
+    }
     let mut written = Vec::new();
     let mut left = vec![PathBuf::new()];
     while let Some(directory) = left.pop() {
-        for entry in fs::read_dir(artifact.join(&directory))? {
+        for entry in fs::read_dir(top.join(&directory))? {
             let entry = entry?;
             if is_disposable(&entry.file_name().to_string_lossy()) {
                 continue;
@@ -114,6 +144,23 @@ fn find(artifact: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(written)
 }
 
+/// Returns a written file that is in `artifact`, or behind a link of the artifact's own that takes one of
+/// the `links` elsewhere than to its target.
+fn first_written(artifact: &Path, links: &[(PathBuf, PathBuf)]) -> io::Result<Option<PathBuf>> {
+    let inside = artifact.canonicalize()?;
+    let is_diverted = |(relative, target): &&(PathBuf, PathBuf)| {
+        let real = artifact.join(relative).canonicalize();
+        real.is_ok_and(|it| !it.starts_with(&inside) && target.canonicalize().ok() != Some(it))
+    };
+    let diverted = links.iter().filter(is_diverted).map(|(relative, _)| artifact.join(relative));
+    for top in std::iter::once(artifact.to_owned()).chain(diverted) {
+        if let Some(first) = find(artifact, &top)?.first() {
+            return Ok(Some(top.components().chain(first.components()).collect()));
+        }
+    }
+    Ok(None)
+}
+
 /// A `chmod` or `chown` of an extracted file changes neither its modification time nor its birth time.
 fn has_new_contents(file: &Metadata, since: (i64, i64)) -> bool {
     let born = file.created().ok().and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
@@ -123,7 +170,7 @@ fn has_new_contents(file: &Metadata, since: (i64, i64)) -> bool {
 
 /// Moves the written files out of `artifact`, into the quarantine in the application's `directory`.
 pub(crate) fn quarantine(artifact: &Path, directory: &Path) -> io::Result<()> {
-    let written = find(artifact)?;
+    let written = find(artifact, artifact)?;
     if written.is_empty() {
         return Ok(());
     }
@@ -143,15 +190,26 @@ pub(crate) fn quarantine(artifact: &Path, directory: &Path) -> io::Result<()> {
     earlier.iter().rev().skip(MAX_QUARANTINES - 1).try_for_each(fs::remove_dir_all)
 }
 
-/// Tells the agent of the first written file whenever that changes, until it is dropped.
-pub(crate) async fn report(app: Name, artifact: PathBuf, agent: mpsc::Sender<Command>) {
+/// Tells the agent of the first written file whenever that changes, until it is dropped. `links` has the
+/// relative paths of the program's data, and their targets.
+pub(crate) async fn report(
+    app: Name,
+    artifact: PathBuf,
+    links: Vec<(PathBuf, PathBuf)>,
+    agent: mpsc::Sender<Command>,
+) {
     let mut reported = None;
     loop {
         let started_at = Instant::now();
         let searched = artifact.clone();
-        match spawn_blocking(move || find(&searched)).await.map_err(io::Error::other).flatten() {
+        let links = links.clone();
+        match spawn_blocking(move || first_written(&searched, &links))
+            .await
+            .map_err(io::Error::other)
+            .flatten()
+        {
             Ok(written) => {
-                let file = written.first().map(|it| artifact.join(it).display().to_string());
+                let file = written.map(|it| it.display().to_string());
                 let is_news = reported.replace(file.clone()).as_ref() != Some(&file);
                 let command = Command::WroteToArtifact { app: app.clone(), file };
                 if is_news && agent.send(command).await.is_err() {
@@ -162,5 +220,41 @@ pub(crate) async fn report(app: Name, artifact: PathBuf, agent: mpsc::Sender<Com
             Err(error) => debug!(%app, %error, "cannot search an artifact for written files"),
         }
         sleep(INTERVAL.max(started_at.elapsed() * DUTY_CYCLE)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_above_a_replicated_path_is_followed_inside_the_artifact_and_reported_outside() {
+        let home = tempfile::tempdir().unwrap();
+        let at = |path| home.path().join(path);
+        for path in ["release/var/state", "volume/photos", "replicated/a", "replicated/b"] {
+            fs::create_dir_all(at(path)).unwrap();
+        }
+        symlink("var/state", at("release/state")).unwrap();
+        symlink(at("volume"), at("release/mounted")).unwrap();
+        let artifact = at("release");
+        let marker = fs::File::create(artifact.with_extension(MARKER)).unwrap();
+        marker.set_modified(std::time::UNIX_EPOCH).unwrap();
+        let links = [
+            (PathBuf::from("state/new/photos"), at("replicated/a")),
+            (PathBuf::from("mounted/photos"), at("replicated/b")),
+        ];
+        let above = links.each_ref().map(|(path, _)| link_above(&artifact, path).unwrap());
+        assert_eq!(above, [None, Some("mounted".into())]);
+        for (path, target) in links.iter().chain(&links) {
+            link(&artifact, path, target).unwrap();
+        }
+        fs::write(at("release/state/new/photos/cat"), "x").unwrap();
+        assert!(at("replicated/a/cat").exists());
+        assert_eq!(first_written(&artifact, &links).unwrap(), None);
+        fs::write(at("release/mounted/photos/dog"), "x").unwrap();
+        let reported = first_written(&artifact, &links).unwrap();
+        assert_eq!(reported, Some(at("release/mounted/photos/dog")));
+        quarantine(&artifact, home.path()).unwrap();
+        assert!(at("volume/photos/dog").exists());
     }
 }
