@@ -37,6 +37,7 @@ pub(super) fn database(
             None if view.is_up(node) => String::new(),
             None => "the node is unreachable or does not run applications".to_owned(),
         },
+        progress: reports.get(&node).map_or_else(String::new, |report| report.progress.clone()),
         aside: reports.get(&node).map_or_else(String::new, |report| report.aside.clone()),
     };
     DatabaseDoc {

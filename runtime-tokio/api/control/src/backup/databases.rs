@@ -101,7 +101,7 @@ fn warning_about_files(view: &View, app: &Name, archive: Option<&Name>) -> Optio
             "`{app}` is stopped, so the backup lacks any change that was made to its `files` since"
         ));
     }
-    let why = &replicas.report(replicas.primary()?)?.why;
+    let why = &replicas.report(replicas.primary()?)?.why.replace('\n', "; ");
     (!why.is_empty()).then(|| format!("the backup has only the replicated files of `{app}`: {why}"))
 }
 

@@ -265,3 +265,20 @@ async fn databases_in_a_replicated_directory_lose_no_commit_in_a_failover() {
     nodes[0].kill();
     nodes[1].until_shop("it has checked its rows", |_| shop.uploads().0 > 1).await;
 }
+
+#[tokio::test]
+async fn the_status_says_at_once_what_is_not_protected() {
+    let (node, shop) = (alone(), Shop::new());
+    let script = r#"cd "$QUORATE_FILES_1"; ln -s /etc outside
+        echo 1 | dd of=state oflag=dsync; exec sleep 1000"#;
+    let more = "files = ['data']\ndatabase.main = { path = 'main.db', copies = 1 }\nmax_lag = '3s'";
+    node.run(&["app", "apply", &shop.file(script, more)]).ok();
+    let has_both = |it: &Json| it["warnings"].as_array().is_some_and(|all| all.len() == 2);
+    let status = node.until_shop("it has two warnings", has_both).await;
+    assert!(status["warnings"][1].to_string().contains("state is written with O_SYNC"), "{status}");
+    let kinds: Vec<_> =
+        status["can_lose"].as_array().unwrap().iter().map(|it| &it["kind"]).collect();
+    assert_eq!(kinds, ["max_lag", "copies", "copies", "files"]);
+    let text = node.run(&["app", "status", "shop"]).ok();
+    assert!(text.contains("a failover can lose: the last 3s of acknowledged commits"), "{text}");
+}

@@ -20,8 +20,10 @@ pub(super) struct Context {
     pub(super) others: ReplicaContext,
     /// Whether the replica is closing because the application was stopped or removed.
     pub(super) stopped: bool,
-    /// On the primary: the progress of a file archive, or a warning from the watchdog.
+    /// On the primary: the progress of a file archive.
     pub(super) files: String,
+    /// On the primary: the watchdog's warnings about the program's data.
+    pub(super) warnings: Vec<String>,
     /// On the primary: when the latest snapshot was last known to be current, and why no newer one
     /// was taken.
     pub(super) snapshot: (Option<u64>, String),
@@ -124,6 +126,10 @@ impl Databases {
 impl Database {
     pub(crate) fn set_context(&self, others: ReplicaContext) {
         self.context.send_modify(|context| context.others = others);
+    }
+
+    pub(crate) fn report_warnings(&self, warnings: &[String]) {
+        self.context.send_modify(|context| warnings.clone_into(&mut context.warnings));
     }
 
     pub(crate) fn report_files(&self, status: &str) {

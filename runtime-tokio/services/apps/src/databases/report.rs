@@ -134,12 +134,9 @@ impl BackgroundTasks<'_> {
         if status.is_primary {
             let context = self.context.borrow();
             report.snapshot_ms = context.snapshot.0;
-            notes.extend(
-                [&context.files, &context.snapshot.1]
-                    .into_iter()
-                    .filter(|it| !it.is_empty())
-                    .cloned(),
-            );
+            report.progress.clone_from(&context.files);
+            notes.clone_from(&context.warnings);
+            notes.push(context.snapshot.1.clone());
             let lag = |&(node, acked): &(NodeId, u64)| (Id(node), earlier.saturating_sub(acked));
             report.behind = status.acknowledged.iter().map(lag).collect();
         }
@@ -150,7 +147,7 @@ impl BackgroundTasks<'_> {
         if found.status.exists && (status.is_primary || is_first) {
             report.ownership = ownership::describe(&self.spec.folder, &self.spec.path);
         }
-        report.why = if let Some((have, want)) = status.short {
+        let cause = if let Some((have, want)) = status.short {
             let help = match report.behind.is_empty() {
                 true => "Start another node with `quorate up --apps`, or lower `copies`",
                 false if status.is_attached => {
@@ -181,8 +178,11 @@ impl BackgroundTasks<'_> {
         } else if report.edited {
             format!("{path} was changed while the application was stopped")
         } else {
-            notes.join("; ")
+            String::new()
         };
+        notes.insert(0, cause);
+        notes.retain(|it| !it.is_empty());
+        report.why = notes.join("\n");
         report
     }
 

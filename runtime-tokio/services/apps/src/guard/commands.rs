@@ -51,10 +51,10 @@ pub(super) struct Ends {
 
 impl Ends {
     /// Appends a line to the command's standard error.
-    pub(super) fn note(self, line: &'static str) {
-        let Ends { mut errors, .. } = self;
+    pub(super) fn note(&self, line: &'static str) {
+        let errors = self.errors.try_clone();
         // The pipe may be full, and there is no other place for the line if it fails.
-        let write = move || drop(errors.write_all(line.as_bytes()));
+        let write = move || drop(errors.and_then(|mut it| it.write_all(line.as_bytes())));
         drop(thread::Builder::new().spawn(write));
     }
 }
@@ -73,7 +73,7 @@ impl SideCommand {
         let ends = match &self.streams {
             Streams::Recorded(job) => {
                 let (reader, writer) = io::pipe()?;
-                drop(output::record_in(Path::new(JOBS).join(job), reader));
+                output::record_in(Path::new(JOBS).join(job), reader);
                 environment::pass(&mut command, [("QUORATE_JOB", job)]);
                 command.stdin(Stdio::null()).stdout(writer.try_clone()?);
                 Ends { input: None, errors: OwnedFd::from(writer).into(), is_recorded: true }

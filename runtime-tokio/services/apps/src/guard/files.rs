@@ -3,6 +3,7 @@
 
 use std::io;
 use std::ops::ControlFlow;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
@@ -13,9 +14,11 @@ use quorate_core::replication::files::capture::Scope;
 use quorate_files::{Archiver, Config, Verified};
 use quorate_gate::{Commit, CommitGate, Databases, Flush};
 use quorate_runtime_tokio::task;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::Exit;
+use super::commands::Ends;
+use crate::host_name::HostNameCheck;
 
 /// Minimum interval between captures that no commit waits for, and between reports.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -25,20 +28,24 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 const DUTY_CYCLE: u32 = 5;
 /// How long `app exec` waits for the replicas. An operator needs it most when they are missing.
 const EXEC_PATIENCE: Duration = Duration::from_secs(10);
-/// Capacity of the event queue.
+const NOT_REPLICATED: &str = "quorate: the command has ended, but the replicas do not have its files yet, \
+    so a failover would lose them: see `quorate app status`\n";
+/// Capacity of the event queue, and of the queue of opened files.
 const QUEUE: usize = 64;
 
 /// A message from the thread.
 pub(super) enum FileEvent {
     /// The directories are current, so the program may start.
     Ready,
-    /// Progress or a warning for the operator, or empty.
+    /// The progress of the current work, or empty.
     Status(String),
+    /// All current warnings for the operator.
+    Warnings(Vec<String>),
     /// The result of [`FileThread::verify`].
     Verified(Verified),
     /// The replicas have the files of the command with this number, which has ended so.
     Ran(u64, Exit),
-    /// The thread has closed the archive.
+    /// The thread has closed the archive. `Ok` means that the replicas have all that the program wrote.
     Ended(Result<(), String>),
 }
 
@@ -47,19 +54,31 @@ enum Request {
     Barrier(SyncSender<()>),
     /// Let an fsync proceed once the replicas have its file too.
     Flush(Commit),
-    /// Report the end of a command once the replicas have every closed file.
-    Ran(u64, Exit),
+    /// Report the end of a command once the replicas have every closed file, and confirm that.
+    Ran(u64, Exit, oneshot::Sender<()>),
     Verify(u64),
     Stop,
+}
+
+/// A file that was opened for synchronous writes, after the device and inode numbers of its directory.
+type Opened = ((u64, u64), PathBuf);
+
+/// The thread's ends of its queues.
+struct Inbox {
+    requests: Receiver<Request>,
+    opened: Receiver<Opened>,
+    is_exiting: Arc<AtomicBool>,
 }
 
 /// The watchdog's handle to the thread.
 pub(super) struct FileThread {
     /// Holds at most one request per gate, one per thread of the program and per command, one of the scrubber, and the requests to stop.
     requests: Sender<Request>,
+    opened: SyncSender<Opened>,
     events: mpsc::Receiver<FileEvent>,
     late_events: mpsc::WeakSender<FileEvent>,
     is_cancelled: Arc<AtomicBool>,
+    is_exiting: Arc<AtomicBool>,
 }
 
 impl FileThread {
@@ -67,17 +86,23 @@ impl FileThread {
     /// directories are current.
     pub(super) fn start(
         config: Config,
+        names: Option<HostNameCheck>,
         prepare: impl FnOnce() -> Result<(), String> + Send + 'static,
     ) -> io::Result<(FileThread, CommitGate)> {
         let archive = Databases::open(std::slice::from_ref(&config.archive))?;
         let ((requests, inbox), (sender, events)) = (channel(), mpsc::channel(QUEUE));
         let ((report, gate), is_cancelled) = (sync_channel(1), Arc::default());
+        let (opened, openings) = sync_channel(QUEUE);
+        let is_exiting = Arc::default();
+        let inbox =
+            Inbox { requests: inbox, opened: openings, is_exiting: Arc::clone(&is_exiting) };
         let late_events = sender.downgrade();
         let mut reporter = Reporter {
             events: sender,
             is_cancelled: Arc::clone(&is_cancelled),
             activity: ("", 0),
-            reported: (String::new(), Instant::now()),
+            reported: (None, Instant::now()),
+            warned: None,
         };
         std::thread::Builder::new().name("files".to_owned()).spawn(move || {
             // A signal would interrupt a commit at the gate.
@@ -85,12 +110,13 @@ impl FileThread {
             let gate = CommitGate::before_this_thread(archive);
             let is_gated = gate.is_ok();
             if report.send(gate).is_ok() && is_gated {
-                let result = run(&config, prepare, inbox, &mut reporter);
+                let result = run(&config, names, prepare, inbox, &mut reporter);
+                reporter.report(String::new());
                 reporter.send(FileEvent::Ended(result));
             }
         })?;
         Ok((
-            FileThread { requests, events, late_events, is_cancelled },
+            FileThread { requests, opened, events, late_events, is_cancelled, is_exiting },
             gate.recv().map_err(io::Error::other)??,
         ))
     }
@@ -107,19 +133,28 @@ impl FileThread {
 
     /// Lets an fsync proceed once the replicas have its file. It fails if the thread ends first.
     pub(super) fn flush(&self, fsync: Commit) {
+        if let Some(Flush::Open { directory, path }) = fsync.flush() {
+            // It only causes a warning, and a full queue has enough of those.
+            drop(self.opened.try_send((*directory, path.clone())));
+            return fsync.go_on();
+        }
         drop(self.requests.send(Request::Flush(fsync)));
     }
 
     /// Has the thread report the end of a command, once the replicas have the files that it wrote.
-    /// A job or a release `is_recorded` as done, so only another command may end without them.
-    pub(super) fn follow_command(&self, number: u64, exit: Exit, is_recorded: bool) {
-        drop(self.requests.send(Request::Ran(number, exit)));
-        if is_recorded {
+    /// A job or a release is recorded as done, so only another command may end without them, and says so.
+    pub(super) fn follow_command(&self, number: u64, exit: Exit, ends: Ends) {
+        let (confirm, confirmed) = oneshot::channel();
+        drop(self.requests.send(Request::Ran(number, exit, confirm)));
+        if ends.is_recorded {
             return;
         }
         let events = self.late_events.clone();
         task::spawn(async move {
-            tokio::time::sleep(EXEC_PATIENCE).await;
+            if let Ok(Ok(())) = tokio::time::timeout(EXEC_PATIENCE, confirmed).await {
+                return;
+            }
+            ends.note(NOT_REPLICATED);
             // The node ignores the second report.
             if let Some(events) = events.upgrade() {
                 drop(events.send(FileEvent::Ran(number, exit)).await);
@@ -130,6 +165,12 @@ impl FileThread {
     /// Has the thread compare a part of the directories with the archive.
     pub(super) fn verify(&self, index: u64) {
         drop(self.requests.send(Request::Verify(index)));
+    }
+
+    /// Notes that the program is exiting. Its final save gets the disk and the processor: open files are
+    /// captured only for an fsync, and at the end.
+    pub(super) fn note_exiting(&self) {
+        self.is_exiting.store(true, Ordering::Relaxed);
     }
 
     /// Ends the thread, after a last capture if it `may_finish`.
@@ -152,7 +193,9 @@ struct Reporter {
     /// The current activity, and the bytes that it has processed.
     activity: (&'static str, usize),
     /// The last status, and the time from which the next report of progress is counted.
-    reported: (String, Instant),
+    reported: (Option<String>, Instant),
+    /// The last warnings, and when they were last collected.
+    warned: Option<(Vec<String>, Instant)>,
 }
 
 impl Reporter {
@@ -162,8 +205,22 @@ impl Reporter {
     }
 
     fn report(&mut self, status: String) {
-        if std::mem::replace(&mut self.reported, (status.clone(), Instant::now())).0 != status {
+        self.reported.1 = Instant::now();
+        if self.reported.0.replace(status.clone()).as_ref() != Some(&status) {
             self.send(FileEvent::Status(status));
+        }
+    }
+
+    /// Reports that no work is in progress, and the warnings if they are due.
+    fn report_idle(&mut self, archiver: &Archiver) {
+        self.report(String::new());
+        if self.warned.as_ref().is_some_and(|(_, at)| at.elapsed() < INTERVAL) {
+            return;
+        }
+        let warnings = archiver.warnings();
+        let last = self.warned.replace((warnings.clone(), Instant::now()));
+        if last.is_none_or(|(last, _)| last != warnings) {
+            self.send(FileEvent::Warnings(warnings));
         }
     }
 
@@ -185,16 +242,33 @@ impl Reporter {
     }
 }
 
-/// Takes `requests` by value, so that waiting commits fail as soon as it returns.
 fn run(
     config: &Config,
+    names: Option<HostNameCheck>,
     prepare: impl FnOnce() -> Result<(), String>,
-    requests: Receiver<Request>,
+    inbox: Inbox,
     reporter: &mut Reporter,
 ) -> Result<(), String> {
     let mut archiver = Archiver::start(config, &mut reporter.progress())?;
     prepare()?;
+    reporter.report_idle(&archiver);
     reporter.send(FileEvent::Ready);
+    if let Some(names) = names {
+        archiver.check_names(move |path| names.warning(path));
+    }
+    match follow(&mut archiver, inbox, reporter) {
+        Ok(()) => archiver.stop(&mut reporter.progress()),
+        Err(error) => Err(archiver.abandon(error)),
+    }
+}
+
+/// Replicates changes until it is asked to stop. Takes the inbox by value, so that waiting commits fail
+/// as soon as it returns.
+fn follow(
+    archiver: &mut Archiver,
+    Inbox { requests, opened, is_exiting }: Inbox,
+    reporter: &mut Reporter,
+) -> Result<(), String> {
     let (mut capture_at, mut sweep_at) = (Instant::now(), Instant::now());
     loop {
         let timeout = capture_at.min(sweep_at).saturating_duration_since(Instant::now());
@@ -203,21 +277,26 @@ fn run(
             Err(RecvTimeoutError::Timeout) => None,
             Err(RecvTimeoutError::Disconnected) => Some(Request::Stop),
         };
-        if serve(&mut archiver, first.into_iter().chain(requests.try_iter()), reporter)?.is_break()
-        {
-            return archiver.stop(&mut reporter.progress());
+        if serve(archiver, first.into_iter().chain(requests.try_iter()), reporter)?.is_break() {
+            return Ok(());
+        }
+        for (directory, path) in opened.try_iter().take(QUEUE) {
+            archiver.warn_of_synchronous_open(directory, &path);
         }
         let now = Instant::now();
-        if capture_at <= now {
+        if is_exiting.load(Ordering::Relaxed) {
+            archiver.capture(Scope::Closed, &mut reporter.progress())?;
+            (capture_at, sweep_at) = (now + INTERVAL, now + INTERVAL);
+        } else if capture_at <= now {
             archiver.capture(Scope::All, &mut reporter.progress())?;
             capture_at = now + INTERVAL.max(now.elapsed() * DUTY_CYCLE);
-            reporter.report(archiver.warning());
         } else if sweep_at <= now {
             // Closed files need not wait for the open ones.
             archiver.capture(Scope::Closed, &mut reporter.progress())?;
             let pause = if archiver.sweep()? { SWEEP_INTERVAL } else { INTERVAL };
             sweep_at = Instant::now() + pause;
         }
+        reporter.report_idle(archiver);
     }
 }
 
@@ -247,7 +326,9 @@ fn serve(
                 }
                 fsyncs.push(fsync);
             }
-            Request::Ran(number, exit) => commands.push(FileEvent::Ran(number, exit)),
+            Request::Ran(number, exit, confirm) => {
+                commands.push((FileEvent::Ran(number, exit), confirm));
+            }
             Request::Verify(index) => reporter.send(FileEvent::Verified(archiver.verify(index))),
             Request::Stop => flow = ControlFlow::Break(()),
         }
@@ -258,6 +339,10 @@ fn serve(
     // A gate that has ended needs no reply.
     commits.into_iter().for_each(|reply| _ = reply.send(()));
     fsyncs.into_iter().for_each(Commit::go_on);
-    commands.into_iter().for_each(|event| reporter.send(event));
+    for (event, confirm) in commands {
+        // Nobody waits for that of a job.
+        let _ = confirm.send(());
+        reporter.send(event);
+    }
     Ok(flow)
 }

@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
+use std::time::Duration;
 
 use nix::unistd::Pid;
 use quorate_core::machine::sorted::SortedMap;
 #[cfg(target_os = "linux")]
 pub(super) use quorate_gate::try_wait_any;
-use quorate_gate::{Commit, CommitGate, Databases, Restarter, Unusable};
+use quorate_gate::{Commit, CommitGate, Databases, Flush, Restarter, Unusable, Waits};
 use tokio::sync::mpsc;
 
 use super::Spec;
@@ -21,6 +22,7 @@ use super::usage::Usage;
 use super::user::Account;
 use crate::artifact::placeholders;
 use crate::backend;
+use crate::host_name::HostNameCheck;
 
 /// Maximum number of commits queued for reporting to the node. No program has more threads that
 /// commit concurrently.
@@ -66,11 +68,13 @@ pub(super) struct Syncs {
     restarter: Option<Restarter>,
     /// Whether the program has replicated directories, even if their thread has ended.
     has_files: bool,
-    /// The last status of the directories.
-    status: String,
+    /// The last warnings about the directories.
+    warnings: Vec<String>,
     usage: Usage,
-    /// Whether the status has changed since it was last returned.
-    is_status_due: bool,
+    /// Whether the warnings have changed since they were last returned, or those of an earlier run may
+    /// still be shown.
+    are_warnings_due: bool,
+    waits: Waits,
 }
 
 /// Runs after the extraction, which restores the directories' earlier owner and contents.
@@ -101,13 +105,18 @@ impl Syncs {
         let mut files = None;
         if let Some(config) = spec.files.clone() {
             let owner = spec.clone();
+            let names = HostNameCheck::of(&spec.env);
             let (thread, gate) =
-                FileThread::start(config, move || prepare_directories(&owner)).map_err(refuse)?;
+                FileThread::start(config, names, move || prepare_directories(&owner))
+                    .map_err(refuse)?;
             forward(gate, Some(spec.databases.len()), sender.clone());
             files = Some(thread);
         }
         let barrier = files.as_ref().map(FileThread::barrier);
+        let waits = Waits::default();
+        let counted = waits.clone();
         let serve = move |mut gate: CommitGate| {
+            gate.count_waits(counted.clone());
             barrier.iter().for_each(|barrier| gate.set_barrier(barrier.clone()));
             forward(gate, None, sender.clone());
         };
@@ -120,9 +129,10 @@ impl Syncs {
                 next: 0,
                 restarter,
                 has_files: spec.files.is_some(),
-                status: String::new(),
+                warnings: Vec::new(),
                 usage: Usage::new(spec),
-                is_status_due: false,
+                are_warnings_due: true,
+                waits,
             })
         };
         if backend::uses_proxy(&spec.env) {
@@ -179,19 +189,24 @@ impl Syncs {
             .map(|restarter| restarter.cover(thread.as_raw().cast_unsigned()));
     }
 
+    /// Returns for how long at least one call of the program has been blocked so far.
+    pub(super) fn waited(&self) -> Duration {
+        self.waits.total()
+    }
+
     /// Returns the next event. Cancel-safe.
     pub(super) async fn next(&mut self) -> Option<SyncEvent> {
         loop {
-            if std::mem::take(&mut self.is_status_due) {
-                let status = self.usage.warning().unwrap_or_else(|| self.status.clone());
-                return Some(SyncEvent::Files(FileEvent::Status(status)));
+            if std::mem::take(&mut self.are_warnings_due) {
+                let all = self.usage.warning().into_iter().chain(self.warnings.clone());
+                return Some(SyncEvent::Files(FileEvent::Warnings(all.collect())));
             }
             let (commit, archive) = tokio::select! {
                 Some(commit) = self.intercepted.recv() => commit,
                 Some(event) = async { Some(self.files.as_mut()?.next().await) } => {
-                    if let FileEvent::Status(status) = event {
-                        self.status = status;
-                        self.is_status_due = true;
+                    if let FileEvent::Warnings(warnings) = event {
+                        self.warnings = warnings;
+                        self.are_warnings_due = true;
                         continue;
                     }
                     self.files.take_if(|_| matches!(event, FileEvent::Ended(_)));
@@ -201,13 +216,14 @@ impl Syncs {
             };
             // The commit may be followed by an fsync that the gate answers itself.
             self.cover(Pid::from_raw(commit.thread().cast_signed()));
-            self.is_status_due = archive.is_none() && self.usage.observe(&commit);
+            self.are_warnings_due = archive.is_none() && self.usage.observe(&commit);
             let Some(database) = commit.database() else {
                 match &self.files {
                     _ if !self.has_files || archive.is_some() || commit.flush().is_none() => {
                         commit.go_on();
                     }
                     Some(files) => files.flush(commit),
+                    None if matches!(commit.flush(), Some(Flush::Open { .. })) => commit.go_on(),
                     None => commit.refuse(),
                 }
                 continue;
