@@ -19,6 +19,9 @@
 //! confirmed, the lock is not released. The lock then expires with its lease, by which time the
 //! watchdog, using its own clock, has killed the program.
 //!
+//! **No timeout for data.** The host can lift the timeout of an undo that saves data ([`stop`]). Only
+//! the deadline of [`Command::Down`] then ends it by force.
+//!
 //! The order prevents specific failures. A program that writes before its replicas follow loses its
 //! first commits in a crash. A virtual IP that moves before the program responds causes refused
 //! connections for clients that would otherwise have retried.
@@ -33,6 +36,11 @@ use alloc::vec::Vec;
 use quorate_machine::{Cx, Effects, Input, Machine, Never, Time};
 
 use crate::words::Span;
+
+pub mod stop;
+
+/// The deadline of an undo whose timeout was lifted.
+const NEVER: Time = Time(u64::MAX);
 
 /// A step of activation. Steps run in declaration order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -223,6 +231,21 @@ impl Activation {
         matches!(self.stage, Stage::Rising { at, .. } if self.steps[at].step == step)
     }
 
+    /// Returns the step that the operation `run` is undoing.
+    pub(crate) fn undoing(&self, run: u64) -> Option<Step> {
+        match self.stage {
+            Stage::Falling { at, run: current, .. } if current == run => Some(self.steps[at].step),
+            _ => None,
+        }
+    }
+
+    /// Lets the undo in progress take as long as it needs, unless it is already being forced.
+    pub(crate) fn lift_timeout(&mut self) {
+        if let Stage::Falling { until: Some(until), by, .. } = &mut self.stage {
+            *until = by.unwrap_or(NEVER).max(*until);
+        }
+    }
+
     fn next_run(&mut self) -> u64 {
         self.runs += 1;
         self.runs
@@ -373,7 +396,7 @@ impl Machine for Activation {
     fn deadline(&self) -> Option<Time> {
         match self.stage {
             Stage::Rising { until, .. } => Some(until),
-            Stage::Falling { until, .. } => until,
+            Stage::Falling { until, .. } => until.filter(|at| *at != NEVER),
             Stage::Down | Stage::Up => None,
         }
     }

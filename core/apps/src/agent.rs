@@ -18,13 +18,15 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use quorate_machine::sorted::SortedMap;
-use quorate_machine::{Cx, Effects, Input, Machine, Never, Time, earliest};
+use quorate_machine::{Cx, Effects, Input, Machine, Never, NodeId, Time, earliest};
 
 use crate::activation::Step;
+use crate::activation::stop::Progress;
 use crate::definition::Definition;
 use crate::hooks::{HookRunner, Invocation};
 use crate::placement::pace::Pace;
 use crate::placement::plan_at;
+use crate::record::stop::Stop;
 use crate::record::{Key, Report, Table, View};
 use crate::ring;
 use crate::words::Name;
@@ -155,6 +157,17 @@ pub enum Command {
         /// A file that the program has written there, if any.
         file: Option<String>,
     },
+    /// Reports on an undo that saves a program's data. The first report lifts the undo's timeout.
+    Stopping {
+        /// The application's name.
+        app: Name,
+        /// The ID of the undo operation.
+        run: u64,
+        /// What has happened.
+        progress: Progress,
+    },
+    /// Like `Stop`, but without waiting for the programs or their data.
+    ForceStop,
 }
 
 /// A request from the agent to its host.
@@ -245,6 +258,15 @@ pub enum Event {
         app: Name,
         /// The hook and its arguments.
         invocation: Invocation,
+    },
+    /// Asks the host to write the record of a stop to the registry, where it outlasts the node.
+    RecordStop {
+        /// The application's name.
+        app: Name,
+        /// The node on which the program was stopped.
+        node: NodeId,
+        /// The record, or `None` to delete it.
+        stop: Option<Stop>,
     },
 }
 
@@ -380,7 +402,14 @@ impl Agent {
             Command::WroteToArtifact { app, file } => {
                 self.with_instance(cx, &app, out, |it, _| it.in_artifact = file);
             }
+            Command::Stopping { app, run, progress } => {
+                self.with_instance(cx, &app, out, |it, here| it.on_stopping(run, progress, here));
+            }
             Command::Stop => self.stopping = true,
+            Command::ForceStop => {
+                self.stopping = true;
+                self.instances.values_mut().for_each(Instance::force_all_stops);
+            }
         }
     }
 

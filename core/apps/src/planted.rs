@@ -5,6 +5,9 @@ quorate_machine::bugs! {
     undone_from_the_first in activation: "deactivation undoes steps in activation order, so a running program loses its database"
     half_done_steps_stay in activation: "a failed step is not undone, although it may be partly done"
     force_counts_as_gone in activation: "a lock is released when its program is sent the kill signal, before the program has exited"
+    last_capture_has_a_timeout in supervisor: "a planned stop abandons the files that are not replicated within `stop_within`"
+    waiting_counts_against_stop_within in supervisor: "a program is killed during its final save, because its fsyncs have waited for the replicas"
+    unsaved_data_is_handed_over in supervisor: "a node releases the lock although the replication of the program's last files has failed"
     addresses_outlive_their_lease in applications: "a virtual IP's lifetime runs to the end of the lease, so a kernel that is a second late \
          removes it after the lease"
     lapsed_leases_hold_addresses in applications: "a node that was paused assigns its virtual IP again although its lease has expired"

@@ -7,6 +7,7 @@
 //! .quorate/app/NAME/at/NODE        instance status: a Report, attached to the node's lease
 //! .quorate/app/NAME/db/DB          in-sync set: a Synced, written under the lock's fencing token
 //! .quorate/app/NAME/db/DB/at/NODE  replica status: a CopyReport, attached to the node's lease
+//! .quorate/app/NAME/stop/NODE      a Stop that is in progress, or did not end cleanly
 //! .quorate/app/NAME/zone/NODE      standby zone's replicas: a Followed, attached to the lease
 //! .quorate/app/NAME/on/NODE        ring membership; see `ring` for all of a ring's keys
 //! .quorate/node/NODE               the operator's settings for a node: a Card
@@ -38,6 +39,7 @@ use ring::RingKey;
 
 pub mod deployment;
 pub mod ring;
+pub mod stop;
 pub mod update;
 mod view;
 
@@ -182,7 +184,7 @@ pub struct Synced {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CopyReport {
-    /// The replica's problem and a suggested fix, or empty.
+    /// The replica's problems, one on each line, with suggested fixes.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub why: String,
     /// Whether the node has no database file and no other problem.
@@ -222,6 +224,9 @@ pub struct CopyReport {
     /// since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_ms: Option<u64>,
+    /// On the primary: the progress of long work on the replicated directories. It is no problem.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub progress: String,
 }
 
 /// Owner and mode of a file or directory.
@@ -311,6 +316,12 @@ pub struct Details {
     /// Whether the instance stops because it is losing its lease, and not on request.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub is_lapsing: bool,
+    /// What a [stop](stop::Stop) is waiting for, or empty.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub stop: String,
+    /// Whether that stop has failed to replicate the program's last data more than once, or cannot try again.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub is_stop_blocked: bool,
 }
 
 /// The state of an application's instance on a node.

@@ -4,7 +4,7 @@
 //! 1. The databases are open only while they are not standby replicas of another zone's.
 //! 2. The node campaigns only while they may become primaries.
 //! 3. The program starts only with every file attached, and is stopped when one no longer is.
-//! 4. The databases stay open until the program has exited.
+//! 4. The databases stay open until the program has exited, and its last commits are replicated.
 //! 5. The files are detached before the lock is released.
 
 use alloc::collections::VecDeque;
@@ -12,6 +12,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use quorate_apps::activation::Step;
+use quorate_apps::activation::stop::Progress;
 use quorate_apps::agent::{self, Office};
 use quorate_apps::definition::Definition;
 use quorate_apps::record::Key;
@@ -31,11 +32,12 @@ use crate::election::{Conditions, Departures, Election};
 use crate::io::{Io, Shared};
 use crate::message::{Event, Task};
 use crate::ring;
+use crate::stops::StopRecords;
 use crate::trial::TrialMonitor;
 use crate::zones::Zones;
 
-/// Maximum time that a resigning primary waits for the replicas to store its last commit, in
-/// milliseconds.
+/// Maximum time that a primary whose lease is ending waits for the replicas to store its last commit,
+/// in milliseconds. Any other stop has already waited for that, without a limit.
 const FLUSH_TIMEOUT_MS: u64 = 500;
 /// Timeout for taking the databases back, and then for releasing the lock, in milliseconds. After
 /// it, the lock expires with its lease.
@@ -52,20 +54,24 @@ pub(crate) struct Application {
     pub(crate) databases: Option<Databases>,
     step: Option<DatabaseStep>,
     program: Option<Program>,
+    /// Whether the last program had a `max_lag`.
+    may_lag: bool,
     leaving: Option<Leaving>,
     /// The tickets of a ring's writes, with the runs that requested them.
     ring_writes: Vec<(u64, u64)>,
     trial: Option<TrialMonitor>,
+    stops: StopRecords,
     pub(crate) zones: Zones,
 }
 
-/// An activation step that performs operations on the databases, one after the other.
+/// An activation step, or the undo of one, that performs operations on the databases in turn.
 #[derive(Clone, Debug)]
 struct DatabaseStep {
     run: u64,
     /// The operations that remain, starting with the one in progress.
     operations: VecDeque<(Name, Operation)>,
     ticket: Option<u64>,
+    is_flush: bool,
 }
 
 /// A program that has databases and may be running.
@@ -98,9 +104,11 @@ impl Application {
             databases: None,
             step: None,
             program: None,
+            may_lag: false,
             leaving: None,
             ring_writes: Vec::new(),
             trial: None,
+            stops: StopRecords::default(),
             zones: Zones::new(now, is_standby),
         }
     }
@@ -113,7 +121,12 @@ impl Application {
     /// Returns whether the value is as good as new.
     pub(crate) fn is_idle(&self) -> bool {
         let is_busy = self.databases.is_some() || !self.ring_writes.is_empty();
-        !self.has_candidates() && !is_busy && self.zones.is_idle()
+        !self.has_candidates() && !is_busy && self.zones.is_idle() && self.stops.is_idle()
+    }
+
+    /// Returns whether the registry has yet to learn how a stop ended.
+    pub(crate) fn is_recording_a_stop(&self) -> bool {
+        !self.stops.is_idle()
     }
 
     /// Observes a command on its way to the agent.
@@ -142,6 +155,18 @@ impl Application {
                 self.election = Some(Election::new(campaign));
             }
             agent::Event::Leave { .. } => self.leave(io),
+            agent::Event::RecordStop { node, stop, .. } => self.stops.set(io, node, stop),
+            agent::Event::Undo { run, step: Step::Replicate, .. }
+                if self.stops.is_stopping() && self.databases.is_some() =>
+            {
+                self.begin_flush(io, shared, run);
+            }
+            agent::Event::Halt { run, .. }
+                if self.step.as_ref().is_some_and(|step| step.run == run) =>
+            {
+                self.cancel_step(io);
+                self.end_flush(io, shared, run, Err("the stop was cut short".into()));
+            }
             agent::Event::Do { run, step, token, ref definition, .. }
                 if shared.replicates && !definition.database.is_empty() =>
             {
@@ -205,13 +230,39 @@ impl Application {
         if step == Step::Start {
             databases.check_attached()?;
             self.program = Some(Program::Starting(run));
+            self.may_lag = definition.max_lag.is_some();
             return Ok(false);
         }
         let on_each =
             |name: &Name| operations.iter().map(|it| (name.clone(), *it)).collect::<Vec<_>>();
         let operations = databases.names().flat_map(on_each).collect();
-        self.step = Some(DatabaseStep { run, operations, ticket: None });
+        self.step = Some(DatabaseStep { run, operations, ticket: None, is_flush: false });
         Ok(true)
+    }
+
+    /// Waits until the replicas have the program's last commits. With `max_lag` they may be far behind.
+    fn begin_flush(&mut self, io: &mut Io<'_>, shared: &mut Shared<'_>, run: u64) {
+        self.cancel_step(io);
+        let names = self.databases.iter().flat_map(Databases::names);
+        let operations = names.map(|name| (name.clone(), Operation::Flush)).collect();
+        self.step = Some(DatabaseStep { run, operations, ticket: None, is_flush: true });
+        shared.to_agent.push_back(stopping(io, run, Progress::Saving));
+    }
+
+    fn end_flush(
+        &self,
+        io: &mut Io<'_>,
+        shared: &mut Shared<'_>,
+        run: u64,
+        result: Result<(), String>,
+    ) {
+        // Without a lag, the replicas had each commit before it was acknowledged.
+        if let Err(why) = result
+            && self.may_lag
+        {
+            shared.to_agent.push_back(stopping(io, run, Progress::Unsaved(why)));
+        }
+        shared.to_agent.push_back(ended(io, run, Ok(())));
     }
 
     fn cancel_step(&mut self, io: &mut Io<'_>) {
@@ -256,6 +307,7 @@ impl Application {
             shared.to_agent.push_back(agent::Command::Broke { app: io.app.clone(), run, why });
         }
         TrialMonitor::poll(&mut self.trial, io, shared);
+        self.stops.poll(io);
         self.departures.poll(io.port);
         self.poll_leaving(io, shared);
         self.ring_writes.retain(|(ticket, run)| {
@@ -266,7 +318,7 @@ impl Application {
     }
 
     fn reconcile_databases(&mut self, io: &mut Io<'_>, shared: &mut Shared<'_>) {
-        if self.program.is_some() {
+        if self.program.is_some() || self.stops.is_stopping() {
             return;
         }
         let app = shared.view.app(io.app);
@@ -312,7 +364,7 @@ impl Application {
                 must_yield: self
                     .databases
                     .as_ref()
-                    .is_some_and(|it| it.must_yield(io, shared.view)),
+                    .is_some_and(|it| it.must_yield(io, shared.view, self.stops.is_stopping())),
                 is_zone_confirmed: self.zones.is_confirmed(),
                 zone_lease: self.zones.lease(),
             };
@@ -342,8 +394,12 @@ impl Application {
                 step.ticket = Some(io.start(Task::Database(name, operation)));
             }
             None => {
-                shared.to_agent.push_back(ended(io, step.run, result));
+                let DatabaseStep { run, is_flush, .. } = *step;
                 self.step = None;
+                match is_flush {
+                    true => self.end_flush(io, shared, run, result),
+                    false => shared.to_agent.push_back(ended(io, run, result)),
+                }
             }
         }
     }
@@ -382,6 +438,10 @@ impl Application {
 
 fn ended(io: &Io<'_>, run: u64, result: Result<(), String>) -> agent::Command {
     agent::Command::Ended { app: io.app.clone(), run, result }
+}
+
+fn stopping(io: &Io<'_>, run: u64, progress: Progress) -> agent::Command {
+    agent::Command::Stopping { app: io.app.clone(), run, progress }
 }
 
 fn office(io: &Io<'_>, news: Office) -> agent::Command {

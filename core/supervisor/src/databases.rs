@@ -164,7 +164,14 @@ impl Databases {
 
     /// Returns whether commits have stopped because of this node's disk, or because of its links or a full or slow disk
     /// while enough other replicas are standing by.
-    pub(crate) fn must_yield(&self, io: &Io<'_>, view: &View) -> bool {
+    ///
+    /// While the program `is_stopping`, its last data is only on this node, and saving that data is what
+    /// keeps the disk busy. Only a disk that seems dead is then a reason to give the data up.
+    pub(crate) fn must_yield(&self, io: &Io<'_>, view: &View, is_stopping: bool) -> bool {
+        bug!(busy_disk_ends_a_stop => let is_stopping = false);
+        if is_stopping {
+            return self.replicas.values().any(|replica| replica.probe.is_dead());
+        }
         self.replicas.iter().any(|(name, replica)| {
             let is_queued = |node: &NodeId| {
                 *node != io.me()

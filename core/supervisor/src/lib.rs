@@ -43,6 +43,7 @@ pub mod protocol;
 pub mod registry;
 pub mod restore;
 pub mod ring;
+mod stops;
 mod supervisor;
 mod trial;
 pub mod zones;

@@ -70,6 +70,8 @@ pub enum Command {
     },
     /// Starts a graceful shutdown, which ends with [`Event::Stopped`].
     Stop,
+    /// Like `Stop`, but without waiting for the programs or their data, on this node or another.
+    ForceStop,
 }
 
 /// A request from the supervisor to its host.

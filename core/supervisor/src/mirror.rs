@@ -143,13 +143,15 @@ impl Mirror {
             Change::Deleted { key } => (key, None),
             Change::Name { .. } => return None,
         };
-        // The agent lets a change wait for a running release.
-        let is_release = key.starts_with(APPS.as_bytes()) && key.ends_with(b"/release");
+        // The agent lets a change wait for a running release, and an operator force a stop.
+        let below_app = key.strip_prefix(APPS.as_bytes());
+        let kind = below_app.and_then(|it| it.split(|byte| *byte == b'/').nth(1));
+        let is_for_agent = matches!(kind, Some(b"release" | b"stop"));
         match Key::read(key) {
             Some(Key::Database(app, database)) => {
                 self.sets.entry(app).or_default().insert(database, registered(item));
             }
-            None if !is_release => return None,
+            None if !is_for_agent => return None,
             _ => {}
         }
         Some((key.to_vec(), item.map(|item| item.value.to_vec())))

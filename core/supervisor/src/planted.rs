@@ -13,5 +13,7 @@ quorate_machine::bugs! {
     trial_passes_unobserved in supervisor: "an update passes its trial as soon as the new instances are stable"
     abandoned_switchover_never_expires in supervisor: "a switchover that cannot complete stays pending after its command was interrupted"
     exact_restore_gets_a_margin in supervisor: "a restore to just before a release loses the last seconds of an application with files"
+    replicas_leave_during_a_stop in supervisor: "a node that shuts down closes its replicas while the primary still saves its program's data"
+    busy_disk_ends_a_stop in supervisor: "a node gives up its lease because the last capture of a planned stop keeps its disk busy"
     stalled_primary_keeps_its_lock in supervisor: "a node whose disk hangs keeps renewing the application's lease, so no other takes over"
 }

@@ -13,6 +13,8 @@ use crate::message::{Output, Task};
 const INTERVAL_MS: u64 = 3_000;
 /// A disk is stalled once a probe has taken this many seconds.
 const STALLED_SECONDS: u32 = 10;
+/// A disk is dead once a probe has taken this many seconds.
+const DEAD_SECONDS: u32 = 120;
 /// A primary is isolated once this many consecutive probes have found it so.
 const ISOLATED_PROBES: u32 = 4;
 /// A disk is full once this many consecutive probes have found it so.
@@ -40,6 +42,10 @@ pub(crate) struct Probe {
 impl Probe {
     pub(crate) fn is_stalled(&self) -> bool {
         self.seconds >= STALLED_SECONDS
+    }
+
+    pub(crate) fn is_dead(&self) -> bool {
+        self.seconds >= DEAD_SECONDS
     }
 
     pub(crate) fn is_isolated(&self) -> bool {
@@ -71,7 +77,7 @@ impl Probe {
             *self = Probe { isolated_probes, full_probes, slow_probes, ..Probe::default() };
         }
         let due = *self.due.get_or_insert_with(|| io.after_ms(INTERVAL_MS));
-        if self.is_stalled() || !io.reached(due) {
+        if self.is_dead() || !io.reached(due) {
             return;
         }
         match self.ticket {

@@ -30,6 +30,11 @@ const PUBLISH_TIMEOUT_MS: u64 = 300;
 /// Maximum wait at shutdown for the followers in other zones, in milliseconds. It allows for one
 /// failed transfer, and ends before the ten seconds after which Docker kills a container.
 const HANDOVER_TIMEOUT_MS: u64 = 8_000;
+/// Minimum time for which a node that shuts down keeps the replicas of a running program, in
+/// milliseconds. If all nodes are shut down at once, it learns meanwhile that the program is stopping.
+const REPLICA_LINGER_MS: u64 = 500;
+/// Time without an answer from the cluster after which such a node stops waiting, in milliseconds.
+const QUORUM_SILENCE_MS: u64 = 2 * PRESENCE_TTL_MS;
 /// Maximum wait at shutdown for leases to be revoked, in milliseconds.
 const REVOKE_TIMEOUT_MS: u64 = 1_000;
 /// Maximum number of requests from other zones that are served concurrently.
@@ -67,11 +72,17 @@ pub struct Supervisor {
     cluster: Option<ClusterId>,
     addresses: BTreeMap<NodeId, String>,
     shutdown: Option<Shutdown>,
+    is_forced: bool,
+    /// When the last successful renewal or report is too old to show that there is a quorum.
+    trusts_view_until: Time,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shutdown {
     StoppingPrograms,
+    /// The programs that stop on other nodes still need this node's replicas. There is a time while it is
+    /// too early to tell.
+    ServingReplicas(Option<Time>),
     /// The followers in other zones fetch the last changes.
     HandingOver(Time),
     RevokingLeases(Time),
@@ -130,6 +141,8 @@ impl Supervisor {
             cluster: None,
             addresses: BTreeMap::new(),
             shutdown: None,
+            is_forced: false,
+            trusts_view_until: Time::ZERO,
         }
     }
 
@@ -200,6 +213,9 @@ impl Supervisor {
     }
 
     fn poll_node(&mut self, step: &mut Step, response: Option<Response>) {
+        if let Some(Response::Answer(_, Ok(_))) = response {
+            self.trusts_view_until = step.cx.now.after_ms(QUORUM_SILENCE_MS);
+        }
         self.port.step(step.cx.now, response, |port| {
             let token = self.placer.poll(port, &mut step.to_agent);
             self.mirror.poll(port, token, &mut step.to_agent);
@@ -272,6 +288,11 @@ impl Supervisor {
                 self.shutdown.get_or_insert(Shutdown::StoppingPrograms);
                 return step.to_agent.push_back(agent::Command::Stop);
             }
+            Command::ForceStop => {
+                self.shutdown.get_or_insert(Shutdown::StoppingPrograms);
+                self.is_forced = true;
+                return step.to_agent.push_back(agent::Command::ForceStop);
+            }
         };
         if let Some(name) = name {
             self.poll_application(step, &name, arrival);
@@ -335,6 +356,7 @@ impl Supervisor {
             | agent::Event::Undo { ref app, .. }
             | agent::Event::Cancel { ref app, .. }
             | agent::Event::Halt { ref app, .. }
+            | agent::Event::RecordStop { ref app, .. }
             | agent::Event::Ring { ref app, .. } => {
                 let name = app.clone();
                 self.poll_application(
@@ -346,12 +368,39 @@ impl Supervisor {
         }
     }
 
+    /// Returns the applications of which this node has open replicas.
+    fn replicated(&self) -> impl Iterator<Item = &Name> {
+        let open = self.applications.iter().filter(|(_, (_, it))| it.databases.is_some());
+        open.map(|(name, _)| name)
+    }
+
+    /// Returns whether a program with replicas here is stopping on another node, and can still finish.
+    fn is_needed_as_replica(&self, me: NodeId, now: Time) -> bool {
+        bug!(replicas_leave_during_a_stop => return false);
+        let view = self.view();
+        let is_stopping = |name: &Name| {
+            view.stops(name).any(|(node, it)| node != me && it.is_in_progress(view, name, node))
+        };
+        // Without a quorum the view is stale, and the other node's lease ends its stop.
+        !self.is_forced && now < self.trusts_view_until && self.replicated().any(is_stopping)
+    }
+
     /// Returns the next phase of the shutdown, if the current one is over.
     fn advance_shutdown(&mut self, step: &mut Step) -> Option<Shutdown> {
         let (now, me) = (step.cx.now, step.cx.me);
         let mut applications = self.applications.values().map(|(_, application)| application);
         match self.shutdown? {
             Shutdown::StoppingPrograms if self.agent.is_idle() => {
+                let runs_elsewhere = |name: &Name| {
+                    self.view().reports(name).any(|(node, it)| node != me && it.token.is_some())
+                };
+                let lingers = self.replicated().any(runs_elsewhere);
+                Some(Shutdown::ServingReplicas(lingers.then(|| now.after_ms(REPLICA_LINGER_MS))))
+            }
+            Shutdown::ServingReplicas(Some(until)) if until <= now => {
+                Some(Shutdown::ServingReplicas(None))
+            }
+            Shutdown::ServingReplicas(None) if !self.is_needed_as_replica(me, now) => {
                 let view = self.agent.view();
                 for (name, (_, application)) in &mut self.applications {
                     let zone = view.app(name).and_then(|app| app.zone.as_ref());
@@ -371,7 +420,8 @@ impl Supervisor {
             Shutdown::RevokingLeases(until) => {
                 let is_done = self.presence.is_idle()
                     && self.placer.is_idle()
-                    && !self.applications.values().any(|(_, it)| it.has_candidates());
+                    && !self.applications.values().any(|(_, it)| it.has_candidates())
+                    && !self.applications.values().any(|(_, it)| it.is_recording_a_stop());
                 (is_done || until <= now).then(|| {
                     step.events.push(Event::Stopped);
                     Shutdown::Done
@@ -430,6 +480,7 @@ impl Machine for Supervisor {
         let shutdown = match self.shutdown {
             Some(Shutdown::Done) => return None,
             Some(Shutdown::HandingOver(until) | Shutdown::RevokingLeases(until)) => Some(until),
+            Some(Shutdown::ServingReplicas(until)) => until.or(Some(self.trusts_view_until)),
             Some(Shutdown::StoppingPrograms) | None => None,
         };
         let ports = self.applications.values().map(|(port, _)| port).chain([&self.port]);

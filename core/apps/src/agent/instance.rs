@@ -26,8 +26,10 @@ use crate::ring::registry::RingKey;
 use crate::ring::{self, Ring};
 use crate::update::{Trial, is_surplus, reinstated_build};
 use crate::words::{Mode, Name};
+use stop::Stopping;
 
 mod report;
+mod stop;
 
 /// Time that a primary gets to take its lock again after its databases have changed, in milliseconds.
 const RETAKE_MS: u64 = 10_000;
@@ -78,6 +80,9 @@ pub(crate) struct Instance {
     /// The undo operation that finishes once the ring has handed over this node's partitions.
     handover_run: Option<u64>,
     monitor: Monitor,
+    stop: Option<Stopping>,
+    /// Whether the node shuts down without waiting for the program or its data.
+    is_forced: bool,
     pub(super) hooks: HookRunner,
     /// What would keep the program from starting on this node.
     pub(super) obstacles: Vec<String>,
@@ -146,6 +151,8 @@ impl Instance {
             ring: Ring::default(),
             handover_run: None,
             monitor: Monitor::default(),
+            stop: None,
+            is_forced: false,
             hooks: HookRunner::default(),
             obstacles: Vec::new(),
             in_artifact: None,
@@ -163,6 +170,7 @@ impl Instance {
             earliest(self.activation.deadline(), earliest(self.health.until(), self.defers_until));
         let is_standby = self.report.as_ref().is_some_and(|it| it.state == State::StandingBy);
         let first = earliest(first, self.failure_expires.filter(|_| is_standby));
+        let first = earliest(first, self.stop.as_ref().and_then(|it| it.retry_at));
         earliest(
             earliest(first, self.probation),
             earliest(self.ring.deadline(), self.hooks.deadline()),
@@ -205,10 +213,11 @@ impl Instance {
         if self.awaits_release(here) {
             duty = Duty::Run { priority: 0, renews: false };
         }
+        duty = self.reconcile_stop(duty, here);
         if !self.activation.is_down() && !self.activation.is_falling() && self.must_stop(duty, here)
         {
             self.deactivate(matches!(duty, Duty::Nothing | Duty::GiveWay), here);
-            duty = self.duty(here);
+            duty = self.reconcile_stop(self.duty(here), here);
         }
         self.reconcile_ring(here);
         if self.activation.is_down() {
@@ -367,6 +376,17 @@ impl Instance {
         let (Duty::Run { priority, .. }, Some(app)) = (duty, here.view.app(here.name)) else {
             return self.leave(here);
         };
+        // Other databases need another fencing token, so the previous version has to save its data.
+        if let LockState::Holder { token } = self.lock
+            && self.has_unsaved_data()
+            && app.definition.database != self.definition.database
+        {
+            if self.health.until().is_none() {
+                let way = self.definition.way();
+                self.drive(Input::Command(activation::Command::Up { token, way }), here);
+            }
+            return;
+        }
         // A failed instance of the new version keeps its build, so that the placer sees the failure.
         let is_held_back =
             |it: &Trial<'_>| it.holds_back(here.cx.me) && self.build < it.update.build;
@@ -475,7 +495,7 @@ impl Instance {
 
     /// Releases the lock or leaves its queue. The instance must already be deactivated.
     fn leave(&mut self, here: &mut InstanceContext<'_>) {
-        if !matches!(self.lock, LockState::Aside | LockState::Leaving) {
+        if !matches!(self.lock, LockState::Aside | LockState::Leaving) && !self.has_unsaved_data() {
             self.lock = LockState::Leaving;
             self.ring.leave();
             here.out.push_back(Event::Leave { app: here.name.clone() });
@@ -571,10 +591,18 @@ impl Instance {
         self.activation.handle(here.cx, input, &mut events);
         let app = here.name;
         for event in events.0 {
+            match event {
+                activation::Event::Undo { step: Step::Start, token, .. } => {
+                    self.begin_stop(token, here);
+                }
+                activation::Event::Halt { run } => self.on_halt(run),
+                _ => {}
+            }
             here.out.push_back(match event {
                 activation::Event::Do { run, step, token } => {
                     match step {
                         Step::Start => self.program_run = run,
+                        Step::Ready => self.on_data_saved(here.cx.now),
                         Step::Address => self.address_run = run,
                         _ => {}
                     }

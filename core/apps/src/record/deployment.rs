@@ -14,6 +14,7 @@ use alloc::string::String;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
+use super::stop::Stop;
 use super::{APPS, NODES, put};
 use crate::ingress::HostName;
 use crate::ingress::certificate::Certificate;
@@ -82,6 +83,8 @@ pub struct Deployments {
     pub certificates: BTreeMap<(Name, HostName), Certificate>,
     /// The nodes that had an ingress when they last ran.
     pub ingress: BTreeMap<NodeId, IngressNode>,
+    /// The stops that are in progress or did not end cleanly, by application and node.
+    pub stops: BTreeMap<(Name, NodeId), Stop>,
 }
 
 impl Deployments {
@@ -98,6 +101,7 @@ impl Deployments {
         match rest.split_once('/') {
             None if rest == "release" => put(&mut self.releases, app, value),
             Some(("job", job)) => put(&mut self.jobs, (app, job.parse().ok()?), value),
+            Some(("stop", node)) => put(&mut self.stops, (app, node.parse::<Id>().ok()?.0), value),
             Some(("certificate", host)) => {
                 put(&mut self.certificates, (app, host.parse().ok()?), value);
             }

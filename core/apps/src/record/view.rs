@@ -8,6 +8,7 @@ use quorate_machine::NodeId;
 
 use super::deployment::Deployments;
 use super::ring::Members;
+use super::stop::Stop;
 use super::update::Update;
 use super::{
     App, Card, CopyReport, FEATURES_SUFFIX, Key, NODES, Report, State, Synced, Table, put,
@@ -100,6 +101,13 @@ impl View {
     #[must_use]
     pub fn deployments(&self) -> &Deployments {
         &self.deployments
+    }
+
+    /// Returns the stops of an application that are in progress or did not end cleanly.
+    pub fn stops(&self, name: &Name) -> impl Iterator<Item = (NodeId, &Stop)> {
+        let bound = |byte| (name.clone(), NodeId([byte; 32]));
+        let all = self.deployments.stops.range(bound(0)..=bound(u8::MAX));
+        all.map(|((_, node), stop)| (*node, stop))
     }
 
     /// Returns all applications.

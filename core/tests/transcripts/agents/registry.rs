@@ -89,6 +89,7 @@ impl Host for Registry {
                 stage.answer(n, STEP_MS, Command::Ended { app, run, result });
             }
             Event::Hook { .. } => unreachable!("these applications have no hooks"),
+            Event::RecordStop { .. } => {}
             Event::Undo { app, run, .. } | Event::Halt { app, run } => {
                 stage.answer(n, STEP_MS, ended(app, run));
             }

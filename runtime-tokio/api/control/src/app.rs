@@ -17,6 +17,7 @@ pub(crate) mod restoring;
 mod ring;
 pub(crate) mod secrets;
 mod status;
+mod stops;
 mod usage;
 
 use std::time::Duration;
@@ -94,6 +95,7 @@ pub(super) async fn answer(
             apps.change(&name, "restarts", restarted).await
         }
         AppAsk::Stop { name } => apps.stop(&name).await,
+        AppAsk::ForceStop { name, node } => apps.force_stops(name, node).await,
         AppAsk::Start { name } => {
             apps.check_not_restoring(&name).await?;
             let started = |app: &mut App, _| {
@@ -226,27 +228,36 @@ impl Apps<'_> {
 
     async fn remove(&self, name: &Name) -> Result<(), Failure> {
         let failed = |error: ClusterError| self.failed(name.as_str(), &error);
-        if !self.registry.remove_app(name).await.map_err(failed)? {
+        let runs = |view: &View| view.reports(name).any(|(_, report)| report.is_at_work());
+        // A removed application may still be stopping, and the command may be repeated to force that.
+        if !self.registry.remove_app(name).await.map_err(failed)? && !runs(&self.view().await?) {
             return Err(missing(name));
         }
         restoring::unmark(self.registry.cluster(), name).await.map_err(failed)?;
         self.prune_artifacts(name).await;
-        let runs = |view: &View| view.reports(name).any(|(_, report)| report.is_at_work());
         self.done(name, if self.wait_while(runs).await? { "ending" } else { "removed" }, None).await
     }
 
-    /// Waits up to `WAIT_MAX` for the condition `so` to become false. Returns whether it is still
-    /// true.
+    /// Waits for the condition `so` to become false, until no stop has made progress for `WAIT_MAX`.
+    /// Returns whether it is still true.
     async fn wait_while(&self, so: impl Fn(&View) -> bool) -> Result<bool, Failure> {
-        let (until, (mut pause, longest)) = (Instant::now() + WAIT_MAX, POLL_INTERVAL);
-        while so(&self.view_after_change().await?) {
+        let (mut pause, longest) = POLL_INTERVAL;
+        let mut until = Instant::now() + WAIT_MAX;
+        let mut progress = String::new();
+        loop {
+            let view = self.view_after_change().await?;
+            if !so(&view) {
+                return Ok(false);
+            }
+            if std::mem::replace(&mut progress, stops::progress(&view)) != progress {
+                until = Instant::now() + WAIT_MAX;
+            }
             if until <= Instant::now() {
                 return Ok(true);
             }
             sleep(pause).await;
             pause = (pause * 2).min(longest);
         }
-        Ok(false)
     }
 
     async fn status(&self, name: Option<&Name>) -> Result<(), Failure> {

@@ -8,6 +8,7 @@ use clap::Subcommand;
 use quorate_core::apps::window::Window;
 use quorate_core::apps::words::{Label, Name};
 
+use super::app::stops::{self, Force, Wait};
 use super::app::{
     APPLY_HELP, AppName, NodeName, SnapshotCommand, exec, file, import, init, parse_point_in_time,
     print, wrap_request,
@@ -82,13 +83,15 @@ pub(super) enum AppCommand {
     },
     /// Run a command or a shell beside the program, with its user, environment and replication
     Exec(exec::Exec),
-    /// Request a move of an application to another node (a planned switchover)
+    /// Move an application to another node (a planned switchover), once all its data is replicated
     Move {
         /// The application's name
         name: Name,
         /// The target node: an id, id prefix or name
         #[arg(value_name = "NODE-ID")]
         node: String,
+        #[command(flatten)]
+        wait: Wait,
     },
     /// Return to the definition from before the last change; the application's data is unchanged
     Rollback(AppName),
@@ -101,9 +104,19 @@ pub(super) enum AppCommand {
         dry_run: bool,
     },
     /// Restart an application; a pool or ring restarts one instance at a time (rolling restart)
-    Restart(AppName),
+    Restart {
+        /// The application's name
+        name: Name,
+        #[command(flatten)]
+        wait: Wait,
+    },
     /// Stop all instances of an application until it is started again
-    Stop(AppName),
+    Stop {
+        /// The application's name
+        name: Name,
+        #[command(flatten)]
+        wait: Wait,
+    },
     /// Start a stopped application
     Start(AppName),
     /// Restore an application's SQLite database to a point in time or from a file. Run this on the
@@ -133,7 +146,12 @@ pub(super) enum AppCommand {
     Snapshot(SnapshotCommand),
     /// Stop an application, wait for it to exit and delete its definition; its data remains
     #[command(aliases = ["rm", "delete"])]
-    Remove(AppName),
+    Remove {
+        /// The application's name
+        name: Name,
+        #[command(flatten)]
+        force: Force,
+    },
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -148,7 +166,13 @@ pub(super) enum NodeCommand {
     },
     /// Move every instance that can run elsewhere off a node, and wait until done; fails if the
     /// drain stalls
-    Drain(NodeName),
+    Drain {
+        /// The node: an id, id prefix or name
+        #[arg(value_name = "NODE-ID")]
+        node: String,
+        #[command(flatten)]
+        force: Force,
+    },
     /// Stop scheduling new instances on a node
     Cordon(NodeName),
     /// Resume scheduling on a drained or cordoned node
@@ -179,6 +203,7 @@ pub(super) enum NodeCommand {
     },
 }
 
+#[allow(clippy::too_many_lines, reason = "one arm for each command")]
 pub(super) async fn run(
     data: &Path,
     command: AppCommand,
@@ -208,14 +233,33 @@ pub(super) async fn run(
         AppCommand::Logs { name, lines, on, follow, .. } => {
             AppAsk::Logs { name, lines, node: on, follow }
         }
-        AppCommand::Move { name, node } => AppAsk::Move { name, node },
+        AppCommand::Move { name, node, wait } => {
+            let request = (name.clone(), AppAsk::Move { name, node });
+            return stops::request(data, request, wait, out).await.map(success);
+        }
         AppCommand::Renew(AppName { name }) => AppAsk::Renew { name },
         AppCommand::Rollback(AppName { name }) => AppAsk::Rollback { name },
-        AppCommand::Rebalance { dry_run } => AppAsk::Rebalance { dry_run },
-        AppCommand::Restart(AppName { name }) => AppAsk::Restart { name },
-        AppCommand::Stop(AppName { name }) => AppAsk::Stop { name },
+        AppCommand::Rebalance { dry_run } => {
+            let request = AppAsk::Rebalance { dry_run };
+            return stops::accompany(data, (None, None), request, Force::default(), out)
+                .await
+                .map(success);
+        }
+        AppCommand::Restart { name, wait } => {
+            let request = (name.clone(), AppAsk::Restart { name });
+            return stops::request(data, request, wait, out).await.map(success);
+        }
+        AppCommand::Stop { name, wait } => {
+            let request = (name.clone(), AppAsk::Stop { name });
+            return stops::request(data, request, wait, out).await.map(success);
+        }
         AppCommand::Start(AppName { name }) => AppAsk::Start { name },
-        AppCommand::Remove(AppName { name }) => AppAsk::Remove { name },
+        AppCommand::Remove { name, force } => {
+            let request = AppAsk::Remove { name: name.clone() };
+            return stops::accompany(data, (Some(name), None), request, force, out)
+                .await
+                .map(success);
+        }
         AppCommand::Restore { name, at, from, database, yes, before_release } => {
             let at =
                 if before_release { Some(deploy::release_time(data, &name).await?) } else { at };
@@ -237,7 +281,10 @@ pub(super) async fn node(
     let (node, change) = match command {
         NodeCommand::List => return ask(data, wrap_request(AppAsk::Nodes), out).await,
         NodeCommand::Status { node } => return health::node_status(data, node, out).await,
-        NodeCommand::Drain(NodeName { node }) => (node, NodeChange::Drain),
+        NodeCommand::Drain { node, force } => {
+            let request = AppAsk::Node { node: node.clone(), change: NodeChange::Drain };
+            return stops::accompany(data, (None, Some(node)), request, force, out).await;
+        }
         NodeCommand::Cordon(NodeName { node }) => (node, NodeChange::Cordon),
         NodeCommand::Uncordon(NodeName { node }) => (node, NodeChange::Uncordon),
         NodeCommand::Window { node, window } => (node, NodeChange::Window { window }),

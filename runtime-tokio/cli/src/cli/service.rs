@@ -10,8 +10,8 @@ use std::time::Duration;
 use quorate_platform::socket::abstract_address;
 use tracing::debug;
 
-/// How far each progress notification extends the service manager's startup timeout while the node
-/// reads its record log.
+/// How far each progress notification extends the service manager's timeout, while the node reads its
+/// record log or stops its applications.
 pub(super) const EXTENSION: Duration = Duration::from_secs(60);
 
 /// Returns whether this process runs under a service manager, in which case SIGHUP cannot come from
@@ -36,6 +36,12 @@ pub(super) fn ready() {
 /// Reports that the node is shutting down gracefully.
 pub(super) fn stopping() {
     notify("STOPPING=1\nSTATUS=stopping");
+}
+
+/// Reports what the shutdown is waiting for, and extends its timeout.
+pub(super) fn still_stopping(status: &str) {
+    let status = status.replace('\n', " ");
+    notify(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS=stopping: {status}", EXTENSION.as_micros()));
 }
 
 fn notify(state: &str) {

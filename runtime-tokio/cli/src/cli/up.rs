@@ -14,6 +14,8 @@ use quorate_app_host::logs::Logs;
 use quorate_app_host::secrets::Secrets;
 use quorate_app_host::services::{RunningServices, Services};
 use quorate_app_host::{Host, RunningApps};
+use quorate_core::apps::record::Report;
+use quorate_core::apps::words::Name;
 use quorate_platform::sys;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::disk::open_files;
@@ -36,7 +38,7 @@ use quorate_runtime_tokio::rollout::{self, Rollout, RolloutError, RunningRollout
 use tokio::signal::unix::Signal as Stream;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 
@@ -71,7 +73,7 @@ use quorate_http::{Certificate, Door, Listen};
 /// Maximum time that a stopping leader waits to transfer cluster leadership.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Interval between progress reports while the record log is read at startup.
+/// Interval between progress reports while the record log is read, or the applications stop.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which to poll whether reading the record log has begun.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -377,7 +379,7 @@ impl Daemon {
         drop((backing_up, scrubbing, reporting));
         // Stop applications first, so that they fail over to other nodes without delay.
         if let Some(apps) = apps {
-            apps.stop().await;
+            stop_apps(apps, signals).await;
         }
         events.leave().await;
         serving.stop().await;
@@ -547,6 +549,45 @@ async fn wait_for_shutdown(
         () = stop => {}
     }
     Ok(Some(running))
+}
+
+/// Stops the programs, and waits until their data is replicated. Another signal ends the wait.
+async fn stop_apps(apps: RunningApps, signals: &mut StopSignals) {
+    let handle = apps.handle();
+    let report = async {
+        loop {
+            sleep(PROGRESS_INTERVAL).await;
+            let describe = |(name, report): (Name, Report)| {
+                let stop = report.details.map(|it| it.stop).filter(|it| !it.is_empty());
+                Some(format!("{name}: {}", stop?))
+            };
+            let own = handle.here().into_iter().filter_map(describe).collect::<Vec<_>>();
+            let status = match own.is_empty() {
+                true => {
+                    "waiting for programs to exit, here or on nodes that need its replicas".into()
+                }
+                false => own.join("; "),
+            };
+            service::still_stopping(&status);
+            info!("stopping: {status}. Another signal forces the stop, and may lose data");
+        }
+    };
+    let force = async {
+        // One request often arrives twice, from a terminal or a service manager and from a wrapper.
+        let ignored_until = Instant::now() + PROGRESS_INTERVAL;
+        signals.recv().await;
+        while Instant::now() < ignored_until {
+            signals.recv().await;
+        }
+        warn!("forcing the stop: data that is not replicated yet may be lost");
+        handle.force_stop();
+        std::future::pending().await
+    };
+    tokio::select! {
+        () = apps.stop() => {}
+        () = report => {}
+        () = force => {}
+    }
 }
 
 /// Transfers cluster leadership if this node is the leader, so that the cluster does not have to

@@ -40,6 +40,11 @@ impl Apps {
         self.local.reports.borrow().clone()
     }
 
+    /// Kills the programs and shuts down, without waiting until their last data is replicated.
+    pub fn force_stop(&self) {
+        self.local.force.cancel();
+    }
+
     /// Exports a trace for each application that starts on this node or moves to it. Returns at
     /// once if tracing is off.
     pub async fn trace_moves(self, moves: Moves) {

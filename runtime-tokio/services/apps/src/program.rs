@@ -1,6 +1,7 @@
 //! The node's handle to a program and its watchdog.
 
 pub(crate) mod commands;
+mod stop;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,6 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::commands::{CommandError, Commands, MAX_COMMANDS, Request, RunningCommand};
+use self::stop::StopStatus;
 use crate::backend;
 use crate::databases::Database;
 use crate::guard::commands::SideCommand;
@@ -53,6 +55,7 @@ pub(crate) struct ProgramStatus {
     /// Whether the program waits for its release command.
     is_held: bool,
     ready: bool,
+    stop: StopStatus,
     /// How the program ended, once all of its processes are gone.
     ended: Option<String>,
 }
@@ -74,6 +77,8 @@ pub(crate) struct Program {
     requests: mpsc::Sender<Request>,
     last_command: Arc<AtomicU64>,
     stop_ms: u64,
+    /// Whether it has replicated databases or files.
+    has_data: bool,
 }
 
 impl Program {
@@ -89,6 +94,7 @@ impl Program {
     ) -> io::Result<Program> {
         crate::private::create(folder)?;
         let stop_ms = spec.stop_ms;
+        let has_data = !databases.is_empty();
         let until = until.map(|until| LeaseDeadline {
             until,
             kill_margin_ns: backend::kill_margin_ns(&spec.env),
@@ -128,7 +134,7 @@ impl Program {
             )
             .await;
         });
-        Ok(Program { end, status, requests, last_command: Arc::default(), stop_ms })
+        Ok(Program { end, status, requests, last_command: Arc::default(), stop_ms, has_data })
     }
 
     /// Starts a command beside the program.
@@ -279,12 +285,19 @@ async fn supervise(
                     // The scrubber may have stopped waiting.
                     Ok(WatchdogEvent::Verified(verified)) => drop(check_reply.take().map(|it| it.send(verified))),
                     Ok(WatchdogEvent::Started(id)) => status.started = Some(id),
+                    Ok(WatchdogEvent::Warnings(all)) => reporter.iter().for_each(|it| it.report_warnings(&all)),
                     Ok(WatchdogEvent::Held) => status.is_held = true,
                     Ok(WatchdogEvent::Running(id)) => commands.on_started(id),
                     Ok(WatchdogEvent::Ran(id, exit)) => commands.on_ended(id, exit),
                     Ok(WatchdogEvent::Ready) => status.ready = true,
                     Ok(WatchdogEvent::Ended(how)) => status.ended = Some(how),
-                    Ok(WatchdogEvent::Files(text)) => reporter.iter().for_each(|it| it.report_files(&text)),
+                    Ok(WatchdogEvent::Files(text)) => {
+                        reporter.iter().for_each(|it| it.report_files(&text));
+                        status.stop.replicated = text;
+                    }
+                    Ok(WatchdogEvent::Killed) => status.stop.was_killed = true,
+                    Ok(WatchdogEvent::Saving) => status.stop.has_exited = true,
+                    Ok(WatchdogEvent::Unsaved(why)) => status.stop.unsaved = Some(why),
                     Ok(WatchdogEvent::Syncs(..)) | Err(_) => {}
                 });
             }
@@ -315,6 +328,11 @@ async fn supervise(
     }
     drop((commands, requests));
     reporter.iter().for_each(|it| it.report_files(""));
+    note.send_modify(|status| {
+        if archive.is_some() && status.started.is_some() && status.ended.is_none() {
+            status.stop.unsaved.get_or_insert_with(|| "its watchdog has died".to_owned());
+        }
+    });
     clean_up((child, &binary), &env, folder, &note).await;
 }
 

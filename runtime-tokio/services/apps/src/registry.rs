@@ -3,6 +3,7 @@
 use quorate_core::apps::agent::Entry;
 use quorate_core::apps::partition_data::Location;
 use quorate_core::apps::record::deployment::release_key;
+use quorate_core::apps::record::stop;
 use quorate_core::apps::record::update::Update;
 use quorate_core::apps::record::{APPS, App, Card, Key, NODES, View, encode};
 use quorate_core::apps::ring::Partition;
@@ -231,6 +232,13 @@ impl Registry {
         self.cluster.delete(release_key(name), WriteOptions::default()).await?;
         for kind in ["job", "certificate"] {
             self.delete_all(format!("{APPS}{name}/{kind}/")).await?;
+        }
+        // A stop that is in progress needs its record, and deletes it in the end.
+        let view = self.view().await?;
+        for (node, _) in
+            view.stops(name).filter(|(node, it)| !it.is_in_progress(&view, name, *node))
+        {
+            self.cluster.delete(stop::key(name, node), WriteOptions::default()).await?;
         }
         self.delete_partition_keys(name, RingKey::Data(0)).await?;
         Ok(existed)

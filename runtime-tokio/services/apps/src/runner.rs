@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_core::apps::activation::Step;
+use quorate_core::apps::activation::stop::Progress;
 use quorate_core::apps::agent;
 use quorate_core::apps::record::{Report, State};
 use quorate_core::apps::replicas::may_extract;
@@ -64,6 +65,8 @@ pub(crate) struct LocalState {
     pub(crate) tokens: Tokens,
     pub(crate) provisions: Provisions,
     pub(crate) serving: Serving,
+    /// Cancelled to shut down without waiting for the programs or their data.
+    pub(crate) force: CancellationToken,
     /// Empty if tracing is off.
     pub(crate) activations: watch::Sender<Activations>,
 }
@@ -126,6 +129,7 @@ impl Runner {
                 tokens: steps.tokens.clone(),
                 provisions: steps.provisions.clone(),
                 serving: steps.serving.clone(),
+                force: CancellationToken::new(),
                 activations: watch::Sender::default(),
             },
             receivers: Receivers { programs, keys, replicas, finished },
@@ -166,6 +170,7 @@ impl Runner {
             }
         };
         let mut addresses = Box::pin(read_addresses(Duration::ZERO));
+        let mut is_forced = false;
         self.step(Input::Start);
         while !self.has_stopped {
             let (clock, deadline) = (self.local.clock, self.supervisor.deadline());
@@ -173,6 +178,10 @@ impl Runner {
                 () = stop.cancelled(), if !is_stopping => {
                     is_stopping = true;
                     Command::Stop
+                }
+                () = self.local.force.cancelled(), if !is_forced => {
+                    is_forced = true;
+                    Command::ForceStop
                 }
                 response = self.calls.next(), if has_node => {
                     // Without the node the leases expire, which stops the programs.
@@ -227,9 +236,24 @@ impl Runner {
         }
     }
 
+    fn observe(&mut self, command: &agent::Command) {
+        match command {
+            agent::Command::Asked { app, answer, .. } => {
+                self.steps.offers.on_health_check(app, answer.as_ref().err());
+            }
+            agent::Command::Stopping { app, progress: Progress::Killed, .. } => {
+                warn!(%app, "the application did not stop in time and is being killed");
+            }
+            agent::Command::Stopping { app, progress: Progress::Unsaved(why), .. } => {
+                warn!(%app, why, "the application's last data has not reached the replicas");
+            }
+            _ => {}
+        }
+    }
+
     fn step(&mut self, input: Input<Supervisor>) {
-        if let Input::Command(Command::Agent(agent::Command::Asked { app, answer, .. })) = &input {
-            self.steps.offers.on_health_check(app, answer.as_ref().err());
+        if let Input::Command(Command::Agent(command)) = &input {
+            self.observe(command);
         }
         let may_change_services = matches!(
             input,

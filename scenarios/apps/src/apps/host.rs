@@ -330,6 +330,7 @@ impl Apps {
             Event::Undo { app, run, .. } => self.stop(node, app, run, cx),
             Event::Cancel { app, .. } => drop(self.hosts[node].awaited.remove(&app)),
             Event::Hook { .. } => unreachable!("these applications have no hooks"),
+            Event::RecordStop { .. } => {}
             Event::Halt { app, run } => {
                 cx.mark("halted");
                 let ends = now.after_us(ms(1 + cx.rng().below(40)));

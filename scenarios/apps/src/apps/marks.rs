@@ -70,6 +70,10 @@ quorate_sim::marks! {
         Command::Ring { news: RingInput::Said { said: FromProgram::Address(_), .. }, .. } => "program sent its address",
         Command::Stop => "stop requested",
         ;
+        // `node_stops` covers this.
+        Command::Stopping { .. } => "stop reported",
+        // Tests with real processes cover this.
+        Command::ForceStop => "shutdown forced",
         // `app_ill` covers this.
         Command::Asked { .. } => "health check result received",
         Command::Checked { .. } => "named check result received",
@@ -111,6 +115,8 @@ quorate_sim::marks! {
         ;
         // `node_updates` covers this.
         Event::Hook { .. } => "hook started",
+        // `node_stops` covers this.
+        Event::RecordStop { .. } => "stop recorded",
         // `ring_data` covers this.
         Event::Ring { order: Order::Prepare { .. }, .. } => "directory requested",
     }

@@ -27,6 +27,7 @@ mod interface;
 mod programs;
 mod requests;
 mod restore;
+mod saves;
 mod stores;
 mod tasks;
 
@@ -58,6 +59,8 @@ enum Work {
     Supervisor(Event),
     Promotion(u64, Event),
     Database(usize, DatabaseEvent),
+    /// The singleton's watchdog may have something to do.
+    Watchdog,
 }
 
 #[derive(Clone, Debug)]
@@ -85,6 +88,8 @@ pub(crate) struct Node {
     offline_faults: Vec<(usize, FileFault)>,
     saved_report: Option<Box<Followed>>,
     processes: SortedMap<Name, Process>,
+    /// The rows that the singleton's last run has left only on this node.
+    unsaved: VecDeque<u32>,
     /// The singleton's deadline, while this node holds its lock.
     lock: Option<Time>,
     zone_lease: Option<Time>,
@@ -166,6 +171,7 @@ impl Node {
             offline_faults,
             saved_report: None,
             processes: SortedMap::new(),
+            unsaved: VecDeque::new(),
             lock: None,
             zone_lease: None,
             links: BTreeSet::new(),
@@ -490,6 +496,7 @@ impl Node {
                 Work::Supervisor(event) => self.on_supervisor_event(event, fx),
                 Work::Promotion(id, event) => self.on_promotion_event(id, event, fx),
                 Work::Database(index, event) => self.on_database_event(index, event, fx),
+                Work::Watchdog => self.advance_watchdog(fx),
             }
         }
     }

@@ -36,6 +36,8 @@ pub(super) struct Sites {
     pub(super) only_moves: bool,
     pub(super) zones: Option<ZoneSettings>,
     pub(super) stop_within: Span,
+    /// Set if the singleton has a slow final save, and leaves files for a slow last capture.
+    pub(super) saves: Option<Saves>,
     /// A node that answers other zones without a trailer, as earlier versions do.
     pub(super) legacy: Option<usize>,
     /// Whether the nodes scrub their replicas, so that damage in use is covered too.
@@ -43,6 +45,12 @@ pub(super) struct Sites {
     pub(super) medium: Medium,
     /// Each node's key, if every zone is a mesh with stores. Otherwise empty.
     pub(super) keys: Vec<Identity>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Saves {
+    /// Whether some of the last captures fail.
+    pub(super) may_fail: bool,
 }
 
 pub(super) fn name(text: &str) -> Name {

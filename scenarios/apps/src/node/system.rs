@@ -26,6 +26,7 @@ mod damage;
 mod drills;
 mod notices;
 mod operator;
+mod stops;
 mod stores;
 mod updates;
 
@@ -34,6 +35,7 @@ use damage::Migration;
 pub(super) use drills::Expectation;
 pub(super) use operator::Op;
 use operator::PendingPromotion;
+use stops::Stops;
 pub(super) use updates::Release;
 
 /// Maximum pause between a program's commits, in microseconds.
@@ -96,6 +98,7 @@ pub(crate) struct Deployment {
     assumptions: Assumptions,
     zones: Vec<Site>,
     ledger: Ledger,
+    stops: Stops,
     clients: BTreeMap<usize, Client>,
     booted: SortedMap<usize, SimTime>,
     /// For each node, its last step, and the end of its last long pause.
@@ -153,6 +156,7 @@ impl Deployment {
             sites: Arc::new(sites),
             assumptions,
             ledger: Ledger::default(),
+            stops: Stops::default(),
             clients: BTreeMap::new(),
             booted: SortedMap::new(),
             standbys: SortedMap::new(),
@@ -227,6 +231,7 @@ impl Deployment {
             let is_app = matches!(parsed, Some(Key::App(_)));
             let before = self.zone(zone).filter(|_| is_app).cloned();
             self.zones[zone].records.take(key, value);
+            self.stops.on_registry_changed(&self.zones[zone].records, &self.sites.singleton);
             if is_app {
                 self.on_app_changed(zone, before, view)?;
             } else if let Some(Key::Database(_, database)) = parsed {
@@ -304,6 +309,7 @@ impl Deployment {
         let mut files = machine.databases.iter().filter_map(SimulatedDatabase::contents);
         if !(self.sites.medium.is_large && files.any(|it| it.is_corrupt())) {
             self.ledger.started(claim, &rows)?;
+            self.check_saved(&rows, &view)?;
             self.check_migration(&rows, &view)?;
             check_consistent(machine)?;
         }
@@ -454,7 +460,13 @@ impl Deployment {
                 }
             }
             NodeEvent::Promotion(id, outcome) => self.on_outcome(id, &outcome, cx)?,
-            NodeEvent::Exited(_, why) => cx.mark(why),
+            NodeEvent::Exited(_, why) => {
+                if why == "program killed on stop" {
+                    self.stops.on_killed();
+                }
+                cx.mark(why);
+            }
+            NodeEvent::Saving(rows) => self.stops.on_saving(rows),
             NodeEvent::ShutDown => cx.mark("shut down"),
             NodeEvent::LostPower => cx.mark("power failed during a write"),
             NodeEvent::Installed(index, pages) => {
@@ -543,6 +555,7 @@ impl System for Deployment {
 
     fn converged(&mut self, view: &View<'_, Self>) -> Result<(), String> {
         self.void.map_or_else(|| self.check_converged(view), |_| Ok(()))?;
+        self.check_kills_reported()?;
         let is_open = view.machines().any(|(_, node)| node.is_promoting());
         quorate_sim::ensure(!is_open, "every promotion must end", "an outcome", "none")
     }

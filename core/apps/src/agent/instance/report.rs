@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::stop::Stopping;
 use super::{Event, Instance, InstanceContext, LockState};
 use crate::definition::Definition;
 use crate::duty::{Duty, waits_for};
@@ -86,7 +87,7 @@ impl Instance {
         let state = if self.activation.is_up() {
             why = self.instability(here.view);
             State::Ready
-        } else if self.activation.is_falling() {
+        } else if self.activation.is_falling() || !runs && self.has_unsaved_data() {
             State::Stopping
         } else if !self.activation.is_down() {
             if let Some(cause) = self.check_error.as_ref().filter(|_| why.is_empty()) {
@@ -121,6 +122,7 @@ impl Instance {
             return None;
         };
         let (build, failures, since_ms) = (self.build, self.health.failures(), here.cx.wall.0);
+        let stop = self.stop.as_ref().filter(|_| !self.definition.database.is_empty());
         let details = Details {
             checks: self.monitor.statuses.clone(),
             hook: self.hooks.warning(),
@@ -129,6 +131,9 @@ impl Instance {
             transfer: self.ring.transfer_status(),
             is_transfer_failing: self.ring.is_transfer_failing(),
             is_lapsing: matches!(self.lock, LockState::Ending { is_lapsing: true, .. }),
+            stop: stop.map(Stopping::describe).unwrap_or_default(),
+            is_stop_blocked: stop.is_some_and(Stopping::has_failed_again)
+                || self.has_unsaved_data() && self.activation.is_down(),
         };
         let details = (details != Details::default()).then(|| details.into());
         Some(Report { state, build, token, priority, failures, since_ms, why, details })

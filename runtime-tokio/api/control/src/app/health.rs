@@ -17,7 +17,7 @@ use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::cluster::{self, ClusterError, Read};
 
 use super::status::{NodeNames, app_status, unreadable_app_status};
-use super::{deployment, node_names, secrets};
+use super::{deployment, node_names, secrets, stops};
 use crate::hosted::Hosted;
 use crate::protocol::CheckDoc;
 use crate::protocol::app::{AppDoc, DatabaseDoc};
@@ -76,6 +76,8 @@ pub(super) fn assess(
     let mut doc = app_status(view, names, name, app);
     doc.deployment = deployment::describe(view, &app.definition);
     doc.databases.iter_mut().for_each(|database| settle_removed(database, members));
+    doc.stops = stops::describe(view, names, name, app);
+    doc.warnings = stops::warnings(names, app, &doc.stops);
     if !app.runs() {
         return doc;
     }
@@ -142,7 +144,7 @@ pub(super) fn assess(
     warnings.extend(app.definition.check_readable(view, &[]).err().map(|why| why.to_string()));
     warnings.extend(removed_places(app, members).chain(short_ttl(app, members, names)));
     warnings.extend(deployment::warnings(view, names, &app.definition, &doc.deployment));
-    doc.warnings = warnings;
+    doc.warnings.extend(warnings);
     doc
 }
 
@@ -168,7 +170,7 @@ fn replica_warnings(names: &NodeNames, doc: &AppDoc) -> Vec<String> {
         {
             let node = copy.node.parse::<Id>().map_or(copy.node.clone(), |id| names.node(id.0));
             let why = if copy.why.is_empty() { "the replica is not in sync" } else { &copy.why };
-            warnings.push(format!("database {database} on {node}: {why}"));
+            warnings.extend(why.lines().map(|why| format!("database {database} on {node}: {why}")));
         }
     }
     warnings

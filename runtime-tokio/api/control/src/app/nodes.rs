@@ -86,8 +86,8 @@ impl Apps<'_> {
             let left =
                 left + leaving.iter().map(|name| stored_on(&view, name, node)).sum::<usize>();
             let reports = leaving.iter().flat_map(|name| view.reports(name));
-            let progress =
-                reports.filter_map(|(_, it)| Some(it.details.as_ref()?.transfer.clone()));
+            let progress = reports.filter_map(|(_, it)| it.details.as_ref());
+            let progress = progress.map(|it| format!("{}{}", it.transfer, it.stop));
             // A transfer that fails repeats its messages.
             let is_copying = progress.filter(|it| seen_progress.insert(it.clone())).count() > 0;
             if left < least || is_copying {
@@ -99,7 +99,8 @@ impl Apps<'_> {
             if since.elapsed() >= limit {
                 let names: Vec<&str> = leaving.iter().map(|name| name.as_str()).collect();
                 let details = view.report(first, node).and_then(|it| it.details.as_ref());
-                let why = details.map(|it| &it.hook).filter(|it| !it.is_empty());
+                let mut causes = details.into_iter().flat_map(|it| [&it.hook, &it.stop]);
+                let why = causes.find(|it| !it.is_empty());
                 let why = why.map(|it| format!(" ({it})")).unwrap_or_default();
                 let message = format!(
                     "{} still runs {}, and the drain has made no progress for {} s{why}: `quorate \

@@ -12,7 +12,7 @@ use quorate_core::apps::zone::Zone;
 use quorate_core::machine::NodeId;
 
 use super::{replicas, ring};
-use crate::protocol::app::{AppDoc, InstanceDoc};
+use crate::protocol::app::{AppDoc, InstanceDoc, LossDoc};
 
 /// Display names of nodes, by node id, for use in messages.
 #[derive(Debug, Default)]
@@ -72,6 +72,7 @@ pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App)
         deployment: <_>::default(),
         name: name.to_string(),
         mode: app.definition.mode.to_string(),
+        can_lose: LossDoc::all_of(app),
         state: state.to_owned(),
         ready: ready as u64,
         wanted: wanted as u64,
@@ -90,6 +91,7 @@ pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App)
         ring: ring::ring_status(view, name),
         down: Vec::new(),
         warnings: Vec::new(),
+        stops: Vec::new(),
         moves: Vec::new(),
     }
 }
@@ -124,6 +126,7 @@ pub(super) fn local_app_status(
         deployment: <_>::default(),
         name: name.to_string(),
         mode: app.definition.mode.to_string(),
+        can_lose: LossDoc::all_of(app),
         state: "unknown".to_owned(),
         ready: u64::from(here.is_some_and(|report| report.state == State::Ready)),
         wanted: if !app.runs() { 0 } else { app.definition.count.map_or(1, u64::from) },
@@ -134,6 +137,7 @@ pub(super) fn local_app_status(
         ring: None,
         down: Vec::new(),
         warnings: Vec::new(),
+        stops: Vec::new(),
         moves: Vec::new(),
     }
 }
@@ -145,6 +149,7 @@ pub(super) fn unreadable_app_status(name: &Name) -> AppDoc {
         deployment: <_>::default(),
         name: name.to_string(),
         mode: "unknown".to_owned(),
+        can_lose: Vec::new(),
         state: "unknown".to_owned(),
         ready: 0,
         wanted: 0,
@@ -157,6 +162,7 @@ pub(super) fn unreadable_app_status(name: &Name) -> AppDoc {
         ring: None,
         down: Vec::new(),
         warnings: Vec::new(),
+        stops: Vec::new(),
         moves: Vec::new(),
     }
 }

@@ -81,6 +81,11 @@ pub enum AppAsk {
     Stop {
         name: Name,
     },
+    /// Forces the stops that are in progress: those of the application `name`, those on `node`, or all.
+    ForceStop {
+        name: Option<Name>,
+        node: Option<String>,
+    },
     Start {
         name: Name,
     },
@@ -176,6 +181,10 @@ impl AppAsk {
             }
             AppAsk::Restart { name } => change().audited("restart application", name.as_str()),
             AppAsk::Stop { name } => change().audited("stop application", name.as_str()),
+            AppAsk::ForceStop { name, node } => {
+                let target = name.as_ref().map(Name::as_str).or(node.as_deref());
+                change().audited("force stop", target.unwrap_or("applications"))
+            }
             AppAsk::Start { name } => change().audited("start application", name.as_str()),
             AppAsk::Remove { name } => change().audited("remove application", name.as_str()),
             AppAsk::Restore { yes: false, .. } => read().confirmed(Confirmation::Preview),
@@ -257,7 +266,7 @@ tagged! { "answer", JsonSchema
         Done {
             name: String,
             /// The outcome: `defined`, `changed`, `unchanged`, `moves`, `restarts`, `stops`,
-            /// `starts`, `restored`, `rolled_back`, `renews`, `removed`, or `ending` (removed, but some instances are still
+            /// `starts`, `restored`, `rolled_back`, `renews`, `forced`, `removed`, or `ending` (removed, but some instances are still
             /// running).
             done: String,
             /// An additional note for the user.
@@ -342,14 +351,75 @@ pub struct AppDoc {
     /// unfinished update or a lost replica.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// What a failover can lose by design. Empty if the definition cannot be read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub can_lose: Vec<LossDoc>,
     /// `trial` while a new version is on trial, or `rolled_back` after it has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<String>,
+    /// The stops that are requested or in progress, and the last ones if they did not end cleanly.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stops: Vec<StopDoc>,
     /// The latest starts, switchovers and failovers, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub moves: Vec<Move>,
     #[serde(default, skip_serializing_if = "DeploymentDoc::is_empty")]
     pub deployment: DeploymentDoc,
+}
+
+/// One kind of data that a failover can lose.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct LossDoc {
+    /// `nothing`, `everything`, or the cause: `max_lag`, `copies`, `files`, `partition_data` or `zone`.
+    pub kind: String,
+    pub what: String,
+}
+
+impl LossDoc {
+    pub(crate) fn all_of(app: &quorate_core::apps::record::App) -> Vec<LossDoc> {
+        let losses = app.failover_losses().into_iter();
+        losses.map(|it| LossDoc { kind: it.kind().to_owned(), what: it.to_string() }).collect()
+    }
+}
+
+/// The stop of an application's instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct StopDoc {
+    pub node: String,
+    pub state: StopState,
+    /// When it began, in milliseconds since the Unix epoch on that node's clock, if that is recorded.
+    pub at_ms: Option<u64>,
+    /// Whether an operator has forced it.
+    pub forced: bool,
+    /// What it is waiting for, or what went wrong.
+    pub message: String,
+}
+
+/// The state of a [`StopDoc`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum StopState {
+    /// The program has not been signalled yet.
+    Requested,
+    /// The program is exiting, or its last data is being replicated.
+    Stopping,
+    /// Its last data cannot be replicated, so the node keeps the application.
+    Blocked,
+    /// It has ended, and the program had to be killed.
+    Killed,
+    /// It has ended, and some data may not have reached the replicas.
+    Unreplicated,
+}
+
+impl StopState {
+    /// Returns whether the stop has ended.
+    #[must_use]
+    pub fn is_over(self) -> bool {
+        matches!(self, StopState::Killed | StopState::Unreplicated)
+    }
 }
 
 /// The owner of a key in a ring.
@@ -469,7 +539,10 @@ pub struct CopyDoc {
     /// The number of changes by which the replica lags, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lacks: Option<u64>,
-    /// A description of the replica's problem and its remedy. Empty if there is none.
+    /// The progress of long work on the replicated directories.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub progress: String,
+    /// The replica's problems and their remedies, one on each line. Empty if there is none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
     /// The path of the newest database file that was quarantined on the node because it had

@@ -136,6 +136,10 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .sends(|it| Ok(app(AppAsk::Stop { name: it.segment()? })))
         .returns(|it| it.variant::<AppAnswer>("done"))
         .cli(&["app stop"]),
+    post("/v1/apps/{name}/force-stop", "forceStop", Owner)
+        .summary("End a stop that is in progress, without waiting for the program or its data")
+        .sends(|it| Ok(app(AppAsk::ForceStop { name: Some(it.segment()?), node: None })))
+        .returns(|it| it.variant::<AppAnswer>("done")),
     post("/v1/apps/{name}/restart", "restartApp", Owner)
         .summary("Restart an application")
         .sends(|it| Ok(app(AppAsk::Restart { name: it.segment()? })))

@@ -10,7 +10,8 @@ use crate::cli::output::{Output, Show};
 use crate::cli::text::{self, column, line, short, utc};
 use quorate_control::protocol::Blob;
 use quorate_control::protocol::app::{
-    AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, NodeDoc, RestoreDoc, RingDoc, TransferDoc,
+    AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, NodeDoc, RestoreDoc, RingDoc, StopDoc, StopState,
+    TransferDoc,
 };
 use quorate_control::protocol::deploy::{DeploymentDoc, JobDoc, UsageDoc};
 use quorate_control::protocol::health::NodeState;
@@ -80,7 +81,9 @@ impl Show for AppDoc {
             ring,
             down,
             warnings,
+            can_lose,
             update: _,
+            stops,
             moves,
             deployment,
         } = self;
@@ -99,8 +102,12 @@ impl Show for AppDoc {
         if let Some(ring) = ring {
             ring.show(out)?;
         }
+        for loss in can_lose {
+            writeln!(out, "  a failover can lose: {}", plain(&loss.what))?;
+        }
         print_deployment(deployment, out)?;
         print_moves(moves, out)?;
+        print_stops(stops, warnings, out)?;
         for warning in warnings {
             writeln!(out, "  warning: {}", plain(warning))?;
         }
@@ -114,13 +121,30 @@ impl Show for AppDoc {
     }
 }
 
+/// Prints the stops that are in progress or did not end cleanly, unless one of the `warnings` does.
+fn print_stops(stops: &[StopDoc], warnings: &[String], out: &mut Output) -> io::Result<()> {
+    for StopDoc { node, state, at_ms, message, .. } in stops {
+        if *state == StopState::Requested || warnings.iter().any(|it| it.ends_with(message)) {
+            continue;
+        }
+        let node = text::name_of(node).unwrap_or(short(node));
+        match at_ms.filter(|_| state.is_over()) {
+            Some(at_ms) => {
+                writeln!(out, "  the stop on {node} at {}: {}", utc(at_ms), plain(message))?;
+            }
+            None => writeln!(out, "  stopping on {node}: {}", plain(message))?,
+        }
+    }
+    Ok(())
+}
+
 fn print_database(app: &str, database: &DatabaseDoc, out: &mut Output) -> io::Result<()> {
     let DatabaseDoc { name, path, wanted, copies, files, snapshot_ms } = database;
     let path =
         &if files.is_empty() { path.clone() } else { format!("the files in {}", files.join(", ")) };
     let copies_of = if *wanted == 1 { "replica" } else { "replicas" };
     writeln!(out, "  database {name}: {}, each commit needs {wanted} {copies_of}", plain(path))?;
-    for CopyDoc { node, state, lacks, why, aside: quarantined } in copies {
+    for CopyDoc { node, state, lacks, progress, why, aside: quarantined } in copies {
         let state = match (&state[..], lacks) {
             ("writes", _) => "primary".to_owned(),
             (_, Some(1)) => "1 change behind".to_owned(),
@@ -129,8 +153,8 @@ fn print_database(app: &str, database: &DatabaseDoc, out: &mut Output) -> io::Re
             _ => "not in sync".to_owned(),
         };
         writeln!(out, "    {}  {state}", column(node))?;
-        if !why.is_empty() {
-            writeln!(out, "      {}", plain(why))?;
+        for line in progress.lines().chain(why.lines()) {
+            writeln!(out, "      {}", plain(line))?;
         }
         if quarantined.ends_with('/') {
             writeln!(

@@ -34,6 +34,8 @@ pub(crate) mod commands;
 mod files;
 mod gate_socket;
 pub(crate) mod group;
+mod last_capture;
+mod link;
 mod notify;
 mod processes;
 mod secret_files;
@@ -93,9 +95,9 @@ pub(crate) enum WatchdogCommand {
     Signal(u64, bool),
     /// The command with this number has been sent all of its input.
     EndInput(u64),
-    /// Stop the program gracefully.
+    /// Stop the program gracefully, and kill it once it has used up [`Spec::stop_ms`].
     Stop,
-    /// Kill the program.
+    /// Kill the program, and do not replicate its last files.
     Kill,
 }
 
@@ -116,10 +118,18 @@ pub(crate) enum WatchdogEvent {
     /// The program is blocked in a commit. Contains the commit's number and the database's
     /// index.
     Syncs(u64, usize),
-    /// The progress of the replication of its directories, a warning about its data, or nothing.
+    /// The progress of the replication of its directories, or nothing.
     Files(String),
+    /// All current warnings about its data.
+    Warnings(Vec<String>),
     /// The reply to [`WatchdogCommand::Verify`]. After damage, the program is restarted.
     Verified(quorate_files::Verified),
+    /// The program has used up [`Spec::stop_ms`], and is being killed.
+    Killed,
+    /// The program has exited, and its last files are being replicated.
+    Saving,
+    /// Its last files have not reached the replicas, for this reason.
+    Unsaved(String),
     /// All of the program's processes have exited. Describes how the program ended.
     Ended(String),
 }
@@ -162,7 +172,7 @@ pub(crate) struct Spec {
     pub(crate) hold: bool,
     /// Whether the program reports its readiness.
     pub(crate) notify: bool,
-    /// Time allowed for a graceful stop after the node has died, in milliseconds.
+    /// Time allowed for a graceful stop, apart from waiting for the replicas, in milliseconds.
     pub(crate) stop_ms: u64,
     pub(crate) until: Option<u64>,
     /// The program's databases. Their commits wait for the node's confirmation, and fail without it.
@@ -182,6 +192,8 @@ pub(crate) struct Spec {
     pub(crate) placeholders: Option<PathBuf>,
     pub(crate) limits: Limits,
     pub(crate) stop_signal: Option<StopSignal>,
+    /// What must not be quoted from its output.
+    pub(crate) secrets: crate::redaction::Redactor,
 }
 
 /// Runs this process as a watchdog or one of its helpers if the arguments request that, and returns

@@ -48,8 +48,8 @@ pub(super) struct Processes {
     commands: SortedMap<Pid, (u64, Ends)>,
     /// Those of them that have been sent SIGTERM. Many programs take a second one as an order to quit at once.
     stopping: SortedSet<Pid>,
-    /// Exits not yet reported to the node: the command number, the exit, and whether it is a job or release.
-    pub(super) ran: Vec<(u64, Exit, bool)>,
+    /// Exits not yet reported to the node: the command number, the exit, and its streams.
+    pub(super) ran: Vec<(u64, Exit, Ends)>,
 }
 
 impl Processes {
@@ -124,10 +124,10 @@ impl Processes {
         if self.phase != Phase::Running {
             return;
         }
-        self.ran.push((number, exit, ends.is_recorded));
         if has_left_some && matches!(exit, Exit::Code(_)) {
             ends.note(LEFT_BEHIND);
         }
+        self.ran.push((number, exit, ends));
     }
 
     /// Reaps the children that have exited. Returns whether any child remains.

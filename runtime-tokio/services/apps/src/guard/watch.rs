@@ -15,17 +15,20 @@ use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::Pid;
+use quorate_core::apps::activation::stop::Grace;
+use quorate_core::machine::Time;
 use quorate_platform::fs::Entry;
 use quorate_platform::is_portable;
 use quorate_platform::process::{Sentinel, adopt_orphans, own_executable, set_name};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 use super::commands::SideCommand;
-use super::files::FileEvent;
+use super::files::{FileEvent, FileThread};
+use super::last_capture::{self, CUT_SHORT, LEASE_ENDED, Permit};
+use super::link::{CommandLines, MAX_SLEEP, connect, next, send, sleep_until_boot_time};
 use super::notify::{Notify, receive_ready};
 use super::processes::Processes;
 use super::secret_files::SecretFiles;
@@ -34,9 +37,6 @@ use super::user::Account;
 use super::{PROGRAM, Spec, WatchdogCommand, WatchdogEvent, boot_ns, group};
 use crate::{backend, environment, output, quoted};
 
-/// Maximum sleep between two reads of the boot clock, which keeps running during a suspend while
-/// timers do not.
-const MAX_SLEEP: Duration = Duration::from_millis(200);
 /// Interval between attempts to take the application's file lock.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Maximum wait for the last output line of a program that has exited.
@@ -48,8 +48,6 @@ const NOT_INHERITED: [&str; 6] =
 const LOCKED_HINT: &str = "A replicated database stays in WAL mode with normal locking: if the program sets \
      `PRAGMA journal_mode` to another mode, or `locking_mode=EXCLUSIVE`, configure it not to. \
      Otherwise raise its busy timeout, because a commit holds the lock until it is replicated";
-
-type CommandLines = Lines<BufReader<OwnedReadHalf>>;
 
 pub(super) fn run() -> ExitCode {
     // Otherwise the process would be named `exe`, after `/proc/self/exe`.
@@ -78,6 +76,42 @@ struct RunningProgram {
     _sentinel: Option<Sentinel>,
 }
 
+/// Measures a program's [`Grace`] on the boot clock.
+struct StopTimer {
+    limit_ms: u64,
+    grace: Option<Grace>,
+    /// When to call `has_expired`.
+    check_at: Option<u64>,
+}
+
+impl StopTimer {
+    fn new(limit_ms: u64) -> StopTimer {
+        StopTimer { limit_ms, grace: None, check_at: None }
+    }
+
+    /// Returns the time, and for how many microseconds the program has waited for the replicas.
+    fn read(syncs: Option<&Syncs>) -> (Time, u64) {
+        let now = Time(boot_ns() / 1_000);
+        (now, syncs.map_or(0, |it| it.waited().as_micros() as u64))
+    }
+
+    /// Does nothing if the timer has been started before.
+    fn start(&mut self, syncs: Option<&Syncs>) {
+        if self.grace.is_none() {
+            let (now, waited_us) = StopTimer::read(syncs);
+            self.grace = Some(Grace::new(now, waited_us, self.limit_ms));
+            self.check_at = Some(boot_ns());
+        }
+    }
+
+    fn has_expired(&mut self, syncs: Option<&Syncs>) -> bool {
+        let (now, waited_us) = StopTimer::read(syncs);
+        let next = self.grace.and_then(|grace| grace.check(now, waited_us));
+        self.check_at = next.map(|at| at.0.saturating_mul(1_000));
+        next.is_none()
+    }
+}
+
 #[allow(clippy::too_many_lines, reason = "the steps share state and read best in order")]
 async fn guard() -> io::Result<()> {
     let (mut orders, mut node) = connect()?;
@@ -94,37 +128,50 @@ async fn guard() -> io::Result<()> {
         Err(why) => return send(&mut node, &WatchdogEvent::Ended(why)).await,
     };
     syncs.iter().for_each(|syncs| syncs.cover(program.id));
-    let (mut until, mut kill_at, mut connected) = (spec.until, None, true);
+    let mut until = spec.until;
+    let mut connected = true;
+    let mut is_cut_short = false;
+    let mut timer = StopTimer::new(spec.stop_ms);
     let mut parting = until.map(|until| terminate_at(until, spec.stop_ms));
     let stop_signal = spec.stop_signal.and_then(|signal| signal.to_string().parse().ok());
     let mut processes = Processes::new(program.id, stop_signal.unwrap_or(Signal::SIGTERM));
-    let grace_ends = || boot_ns().saturating_add(spec.stop_ms.saturating_mul(1_000_000));
     let mut is_released = spec.files.is_none() && !spec.hold;
     let mut file_error = None;
+    let mut unsaved = None;
     let mut has_run_commands = false;
     if spec.hold && spec.files.is_none() {
         let _ = send(&mut node, &WatchdogEvent::Held).await;
     }
     let reason = loop {
-        for (number, exit, is_recorded) in std::mem::take(&mut processes.ran) {
+        for (number, exit, ends) in std::mem::take(&mut processes.ran) {
             match syncs.as_ref().and_then(|it| it.files.as_ref()) {
-                Some(files) => files.follow_command(number, exit, is_recorded),
+                Some(files) => files.follow_command(number, exit, ends),
                 None => drop(send(&mut node, &WatchdogEvent::Ran(number, Ok(exit))).await),
             }
         }
         if let Some(reason) = processes.ended() {
             break reason;
         }
-        if processes.has_lost_main() {
-            kill_at.get_or_insert_with(grace_ends);
+        if !processes.is_running() {
+            syncs.iter().flat_map(|it| &it.files).for_each(FileThread::note_exiting);
         }
-        let deadline = [until, kill_at].into_iter().flatten().min();
+        if processes.has_lost_main() {
+            timer.start(syncs.as_ref());
+        }
         tokio::select! {
             biased;
-            () = sleep_until_boot_time(deadline) => {
+            () = sleep_until_boot_time(until) => {
                 processes.kill();
-                (until, kill_at) = (None, None);
+                until = None;
             }
+            () = sleep_until_boot_time(timer.check_at) => if timer.has_expired(syncs.as_ref()) {
+                // This process may have been paused while the program exited.
+                processes.reap();
+                if processes.ended().is_none() {
+                    processes.kill();
+                    let _ = send(&mut node, &WatchdogEvent::Killed).await;
+                }
+            },
             // A healthy node stops the program before this time.
             () = sleep_until_boot_time(parting) => {
                 processes.terminate();
@@ -157,13 +204,19 @@ async fn guard() -> io::Result<()> {
                     processes.signal_command(number, if kills { Signal::SIGKILL } else { Signal::SIGTERM });
                 }
                 Some(WatchdogCommand::EndInput(number)) => processes.end_input(number),
-                Some(WatchdogCommand::Kill) => processes.kill(),
-                Some(WatchdogCommand::Stop | WatchdogCommand::Start(_)) => processes.terminate(),
+                Some(WatchdogCommand::Kill) => {
+                    processes.kill();
+                    is_cut_short = true;
+                }
+                Some(WatchdogCommand::Stop | WatchdogCommand::Start(_)) => {
+                    processes.terminate();
+                    timer.start(syncs.as_ref());
+                }
                 None => {
                     connected = false;
                     syncs.iter_mut().for_each(Syncs::refuse_all);
                     processes.terminate();
-                    kill_at.get_or_insert_with(grace_ends);
+                    timer.start(syncs.as_ref());
                 }
             },
             event = next_sync(&mut syncs) => match event {
@@ -185,18 +238,22 @@ async fn guard() -> io::Result<()> {
                 SyncEvent::Files(FileEvent::Status(text)) => {
                     let _ = send(&mut node, &WatchdogEvent::Files(text)).await;
                 }
+                SyncEvent::Files(FileEvent::Warnings(all)) => {
+                    let _ = send(&mut node, &WatchdogEvent::Warnings(all)).await;
+                }
                 SyncEvent::Files(FileEvent::Verified(verified)) => {
                     if let Some(file) = &verified.damaged {
                         file_error = Some(format!("{} is damaged, and is restored from the archive", file.display()));
                         processes.terminate();
-                        kill_at.get_or_insert_with(grace_ends);
+                        timer.start(syncs.as_ref());
                     }
                     let _ = send(&mut node, &WatchdogEvent::Verified(verified)).await;
                 }
                 SyncEvent::Files(FileEvent::Ended(result)) => {
                     file_error = result.err();
+                    unsaved.clone_from(&file_error);
                     processes.terminate();
-                    kill_at.get_or_insert_with(grace_ends);
+                    timer.start(syncs.as_ref());
                 }
             },
             begun = exec_succeeded(&mut program.begins) => if begun && is_released {
@@ -211,44 +268,23 @@ async fn guard() -> io::Result<()> {
     processes.kill_remaining().await;
     let why = finish(&program, &spec, reason).await;
     secret_files.iter().filter(|_| !connected).for_each(SecretFiles::remove);
+    // A start that is cancelled has nothing to save.
+    let has_run = program.has_begun || has_run_commands;
+    let permit = match until {
+        _ if is_cut_short || !connected || !has_run => CUT_SHORT,
+        Some(time) => Permit::Until(time),
+        None => LEASE_ENDED,
+    };
+    let _ = send(&mut node, &WatchdogEvent::Saving).await;
     if let Some(syncs) = &mut syncs {
-        // A start that is cancelled has nothing to save.
-        let until = until.filter(|_| connected && (program.has_begun || has_run_commands));
-        stop_files(syncs, until, (&mut orders, &mut node)).await;
+        unsaved =
+            unsaved.or(last_capture::replicate(syncs, permit, (&mut orders, &mut node)).await);
+    }
+    if let Some(why) = unsaved.filter(|_| has_run) {
+        let _ = send(&mut node, &WatchdogEvent::Unsaved(why)).await;
     }
     let _ = send(&mut node, &WatchdogEvent::Ended(file_error.unwrap_or(why))).await;
     Ok(())
-}
-
-/// Replicates the files that the program wrote last, while the lease lasts `until`. Returns once the
-/// archive is closed.
-async fn stop_files(
-    syncs: &mut Syncs,
-    mut until: Option<u64>,
-    (orders, node): (&mut CommandLines, &mut OwnedWriteHalf),
-) {
-    let mut requested = None;
-    while let Some(files) = &syncs.files {
-        let may_finish = until.is_some();
-        if requested.replace(may_finish) != Some(may_finish) {
-            files.stop(may_finish);
-        }
-        if !may_finish {
-            syncs.refuse_all();
-        }
-        tokio::select! {
-            () = sleep_until_boot_time(until) => until = None,
-            order = next(orders), if may_finish => match order {
-                Some(WatchdogCommand::Until(time)) => until = Some(time),
-                Some(WatchdogCommand::Synced(number, may)) => syncs.answer(number, may),
-                Some(WatchdogCommand::Kill) | None => until = None,
-                Some(_) => {}
-            },
-            event = syncs.next() => if let (Some(SyncEvent::Commit(number, at)), true) = (event, may_finish) {
-                let _ = send(node, &WatchdogEvent::Syncs(number, at)).await;
-            },
-        }
-    }
 }
 
 /// Kills everything that remains of a program that has exited. Returns `reason` with the program's
@@ -277,14 +313,6 @@ async fn finish(program: &RunningProgram, spec: &Spec, reason: String) -> String
     }
 }
 
-/// Returns the connection to the node, which is passed as stdin.
-fn connect() -> io::Result<(CommandLines, OwnedWriteHalf)> {
-    let stream = StdStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    stream.set_nonblocking(true)?;
-    let (read, node) = UnixStream::from_std(stream)?.into_split();
-    Ok((BufReader::new(read).lines(), node))
-}
-
 /// Installs handlers for the signals that would otherwise terminate this process.
 fn catch_signals() -> io::Result<[tokio::signal::unix::Signal; 3]> {
     let kinds = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()];
@@ -297,19 +325,6 @@ fn catch_signals() -> io::Result<[tokio::signal::unix::Signal; 3]> {
 fn terminate_at(until: u64, stop_ms: u64) -> u64 {
     let left = until.saturating_sub(boot_ns());
     until - stop_ms.saturating_mul(1_000_000).min(left / 4)
-}
-
-/// Returns the next command, or `None` once the node has disconnected.
-async fn next(orders: &mut CommandLines) -> Option<WatchdogCommand> {
-    let line = orders.next_line().await.ok()??;
-    serde_json::from_str(&line).ok()
-}
-
-/// Sends a message to the node. An error means that the node is gone.
-async fn send(node: &mut OwnedWriteHalf, event: &WatchdogEvent) -> io::Result<()> {
-    let mut line = serde_json::to_vec(event)?;
-    line.push(b'\n');
-    node.write_all(&line).await
 }
 
 /// Waits for the file lock, which is free once the application's previous instance on this node is
@@ -413,7 +428,7 @@ fn start(spec: &Spec, setup: &Setup, lock: &File) -> io::Result<RunningProgram> 
     begins.set_nonblocking(true)?;
     Ok(RunningProgram {
         id,
-        last_line: output::record(output_reader),
+        last_line: output::record_program(output_reader, spec.secrets.clone()),
         notify,
         has_begun: false,
         group: group.clone(),
@@ -453,18 +468,6 @@ async fn exec_succeeded(begins: &mut Option<UnixStream>) -> bool {
     let has_begun = matches!(stream.read(&mut [0]).await, Ok(0));
     *begins = None;
     has_begun
-}
-
-/// Sleeps until `deadline` on the boot clock, or forever if there is none.
-async fn sleep_until_boot_time(deadline: Option<u64>) {
-    let Some(deadline) = deadline else { return pending().await };
-    loop {
-        let left = Duration::from_nanos(deadline.saturating_sub(boot_ns()));
-        if left.is_zero() {
-            return;
-        }
-        sleep(left.min(MAX_SLEEP)).await;
-    }
 }
 
 /// Returns the next blocked commit or message about files. Never completes if there is no commit gate.

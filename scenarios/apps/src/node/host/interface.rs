@@ -89,6 +89,8 @@ pub(crate) enum NodeEvent {
     Notice(Notice),
     /// A process has exited, for this reason.
     Exited(Name, &'static str),
+    /// The singleton's program is stopping, and leaves these rows in its final save and its files.
+    Saving(Vec<u32>),
     ShutDown,
     LostPower,
     /// A restore has replaced this database's file.

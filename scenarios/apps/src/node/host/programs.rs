@@ -1,9 +1,11 @@
 //! Simulated processes and their watchdog. A process takes time to start and to stop, may ignore
 //! the request to stop, and dies with its node.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quorate_core::apps::activation::Step;
+use quorate_core::apps::activation::stop::Progress;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::hooks::{Hook, Invocation, RETRY_MS};
 use quorate_core::apps::record::State;
@@ -13,7 +15,8 @@ use quorate_core::machine::{Time, earliest};
 use quorate_core::supervisor::Command;
 use quorate_sim::violated;
 
-use super::{Fx, Node, NodeEvent};
+use super::saves::{Action, Watchdog};
+use super::{Fx, Node, NodeEvent, Work};
 use crate::node::replica::DatabaseCommand;
 use crate::node::sites::CRASH_AFTER;
 
@@ -46,13 +49,17 @@ pub(super) struct Process {
     consents: Vec<(Time, Invocation, Result<(), String>)>,
     /// Why it may not be moved: the state of its latest `before_move`.
     objection: Option<&'static str>,
+    /// Idle for a pool, whose stop the agent times.
+    watchdog: Watchdog,
 }
 
 impl Process {
     pub(super) fn deadline(&self) -> Option<Time> {
-        let (ready, exit) = (self.starting.map(|(_, at)| at), self.stopping.and_then(|(_, at)| at));
+        let ready = self.starting.filter(|_| !self.watchdog.is_importing()).map(|(_, at)| at);
+        let exit = self.stopping.and_then(|(_, at)| at);
         let hook = self.consents.first().map(|(at, ..)| *at);
-        [ready, exit, self.until, self.crashes, hook].into_iter().fold(None, earliest)
+        let watchdog = self.watchdog.deadline();
+        [ready, exit, self.until, self.crashes, hook].into_iter().fold(watchdog, earliest)
     }
 }
 
@@ -71,6 +78,10 @@ impl Node {
 
     pub(super) fn set_deadline(&mut self, until: Option<Time>) {
         self.lock = until;
+        // Another node may start the program now, which makes these files outdated.
+        if until.is_none() {
+            self.unsaved.clear();
+        }
         if let Some(process) = self.processes.get_mut(&self.sites.singleton) {
             process.until = until.or(process.until);
         }
@@ -92,6 +103,9 @@ impl Node {
                     let exit = (self.rng.below(HANGS_EVERY) != 0).then_some(at);
                     let process = self.processes.get_mut(&app).expect("it has just been found");
                     (process.starting, process.stopping) = (None, Some((run, exit)));
+                    if app == self.sites.singleton {
+                        self.stop_singleton(run, exit.is_none(), fx);
+                    }
                 } else {
                     self.tell(Command::Agent(agent::Command::Ended { app, run, result: Ok(()) }));
                 }
@@ -116,6 +130,49 @@ impl Node {
             }
             agent::Event::Halt { app, .. } => self.exit(&app, "program killed on stop", fx),
             _ => {}
+        }
+    }
+
+    fn stop_singleton(&mut self, run: u64, hangs: bool, fx: Fx<'_>) {
+        let process = self.processes.get_mut(&self.sites.singleton).expect("it is being stopped");
+        let limit = (self.cx.now, process.definition.stop_within.0);
+        process.watchdog.on_signal(limit.0, limit.1);
+        if process.watchdog.is_importing() {
+            return self.exit(&self.sites.singleton.clone(), "import cancelled", fx);
+        }
+        if let Some(saves) = self.sites.saves {
+            process.stopping = Some((run, None));
+            let rows = process.watchdog.begin_save(limit, (hangs, saves.may_fail), &mut self.rng);
+            fx.emit_now(NodeEvent::Saving(rows));
+        }
+        self.report_stop(run, Progress::Exiting);
+    }
+
+    fn report_stop(&mut self, run: u64, progress: Progress) {
+        let app = self.sites.singleton.clone();
+        self.tell(Command::Agent(agent::Command::Stopping { app, run, progress }));
+    }
+
+    pub(super) fn advance_watchdog(&mut self, fx: Fx<'_>) {
+        let app = self.sites.singleton.clone();
+        while let Some(process) = self.processes.get_mut(&app)
+            && let Some(action) = process.watchdog.poll(self.cx.now, &mut self.rng)
+        {
+            let pid = process.pid;
+            match (action, process.stopping) {
+                (Action::Write(row, takes_ms), _) => {
+                    self.hang_disk(takes_ms);
+                    self.commit(pid, 0, row, fx);
+                }
+                (Action::Report(progress), Some((run, _))) => self.report_stop(run, progress),
+                (Action::Report(_), None) => unreachable!("only a stop has reports"),
+                (Action::Begin, _) => {
+                    process.starting =
+                        process.starting.map(|(run, _)| (run, self.cx.now.after_ms(1)));
+                    fx.emit_now(NodeEvent::Started(pid));
+                }
+                (Action::Exit(why), _) => self.exit(&app, why, fx),
+            }
         }
     }
 
@@ -159,6 +216,14 @@ impl Node {
         let (pid, is_singleton) = (self.rng.next_u64(), app == self.sites.singleton);
         let until = is_singleton.then(|| self.lock.expect("a singleton starts under its lock"));
         let starting = Some((run, at));
+        let mut files = VecDeque::new();
+        if is_singleton {
+            // A commit that seemed to fail may have been replicated.
+            let saved: Vec<u32> = self.databases[0].rows().into_iter().collect();
+            files.extend(self.unsaved.drain(..).filter(|row| !saved.contains(row)));
+            self.work.push_back(Work::Watchdog);
+        }
+        let has_begun = files.is_empty();
         let process = Process {
             pid,
             started_by: run,
@@ -171,10 +236,11 @@ impl Node {
             announces: None,
             consents: Vec::new(),
             objection: Some("the hook had not run"),
+            watchdog: Watchdog::new(files),
         };
         let earlier = self.processes.insert(app, process);
         assert!(earlier.is_none(), "a program must not be started twice on one node");
-        if is_singleton && until > Some(self.cx.now) {
+        if is_singleton && has_begun && until > Some(self.cx.now) {
             fx.emit_now(NodeEvent::Started(pid));
         }
     }
@@ -183,6 +249,10 @@ impl Node {
         let Some(process) = self.processes.remove(app) else { return };
         if *app == self.sites.singleton {
             self.tell_databases(&DatabaseCommand::ProgramExited, fx);
+            self.unsaved = process.watchdog.files;
+            if let Some((run, _)) = process.stopping.filter(|_| !self.unsaved.is_empty()) {
+                self.report_stop(run, Progress::Unsaved(why.to_owned()));
+            }
         }
         fx.emit_now(NodeEvent::Exited(app.clone(), why));
         let (app, why) = (app.clone(), why.to_owned());
@@ -229,7 +299,9 @@ impl Node {
             let app = self.sites.singleton.clone();
             self.tell(Command::Agent(agent::Command::HookEnded { app, invocation, result }));
         }
-        let started = self.processes.iter_mut().find_map(|(app, process)| {
+        self.advance_watchdog(fx);
+        let mut begun = self.processes.iter_mut().filter(|(_, it)| !it.watchdog.is_importing());
+        let started = begun.find_map(|(app, process)| {
             Some((process.starting.take_if(|(_, at)| *at <= now)?.0, app.clone()))
         });
         if let Some((run, app)) = started {
@@ -238,16 +310,27 @@ impl Node {
     }
 
     pub(super) fn write(&mut self, pid: u64, database: usize, row: u32, fx: Fx<'_>) {
+        if self.find(|it| it.pid == pid && it.watchdog.is_serving()).is_some() {
+            self.commit(pid, database, row, fx);
+        }
+    }
+
+    fn commit(&mut self, pid: u64, database: usize, row: u32, fx: Fx<'_>) {
         if let Some(process) = self.processes.values_mut().find(|process| process.pid == pid) {
             process.row = Some(row);
+            process.watchdog.on_commit(self.cx.now);
             self.tell_database(database, DatabaseCommand::Write { ticket: row.into(), row }, fx);
         }
     }
 
     /// A commit is acknowledged only if its process is still there to see it succeed.
     pub(super) fn on_committed(&mut self, row: u32, ok: bool, fx: Fx<'_>) {
-        if let Some(process) = self.processes.values().find(|process| process.row == Some(row)) {
+        let Some(process) = self.processes.values_mut().find(|it| it.row == Some(row)) else {
+            return;
+        };
+        if !process.watchdog.on_committed(ok, self.cx.now) {
             fx.emit_now(NodeEvent::Committed { pid: process.pid, row, ok });
         }
+        self.work.push_back(Work::Watchdog);
     }
 }

@@ -34,6 +34,7 @@ pub(super) fn sites(only_moves: bool) -> Sites {
         terms: TERMS,
         ttl: Span(3_000),
         stop_within: Span(1_000),
+        saves: None,
         legacy: None,
         scrubs: false,
         medium: <_>::default(),

@@ -1,0 +1,207 @@
+//! Follows an instance's stop until its data is on the replicas, and records how it ended.
+//!
+//! A planned stop keeps the lock for as long as some of the program's data is only on this node. If the
+//! replication of that data fails, the program starts here again, because a start replicates what the
+//! last run has left. The stop is then repeated. An operator can force it at any time.
+
+use alloc::format;
+use alloc::string::String;
+
+use quorate_machine::{Input, Time};
+
+use super::{Event, Instance, InstanceContext, LockState};
+use crate::activation::stop::Progress;
+use crate::activation::{self, Step};
+use crate::duty::Duty;
+use crate::record::stop::Stop;
+use crate::words::Mode;
+
+/// Time for which the program runs between a failed stop and the next attempt, in milliseconds. The
+/// first repetition is immediate, and later ones wait twice as long each time.
+const RETRY_MS: u64 = 15_000;
+const MAX_DOUBLINGS: u32 = 6;
+
+/// A stop that is not over.
+#[derive(Clone, Debug)]
+pub(super) struct Stopping {
+    record: Stop,
+    /// Whether it was requested. After a failure of the program, another node may have to take over
+    /// whatever is lost.
+    is_planned: bool,
+    /// When the program was last signalled.
+    signalled: Time,
+    has_exited: bool,
+    /// How far the replication of its files has come, or empty.
+    replicated: String,
+    /// Why the latest attempt to save its data has failed, even if a start has saved it since.
+    failure: Option<String>,
+    failures: u32,
+    pub(super) retry_at: Option<Time>,
+}
+
+impl Stopping {
+    pub(super) fn has_failed_again(&self) -> bool {
+        self.failure.is_some() && self.failures > 1
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let progress = match self.replicated.as_str() {
+            "" => String::new(),
+            replicated => format!(" ({replicated})"),
+        };
+        match &self.failure {
+            Some(why) => format!("the replication of its last data has failed: {why}"),
+            None if self.has_exited => {
+                format!("it has exited, and its last data is being replicated{progress}")
+            }
+            None => format!("waiting for the program to exit{progress}"),
+        }
+    }
+}
+
+impl Instance {
+    /// Notes that the program, which runs under `token`, is being signalled.
+    pub(super) fn begin_stop(&mut self, token: u64, here: &mut InstanceContext<'_>) {
+        if let Some(stop) = &mut self.stop {
+            stop.signalled = here.cx.now;
+            stop.has_exited = false;
+            stop.failure = stop.record.unsaved.clone();
+            return;
+        }
+        // The end of a lease is a failover, and the registry may be out of reach.
+        if matches!(self.lock, LockState::Ending { .. }) {
+            return;
+        }
+        let record = Stop { at_ms: here.cx.wall.0, token, ..Stop::default() };
+        if !self.definition.database.is_empty() {
+            write(Some(record.clone()), here);
+        }
+        self.stop = Some(Stopping {
+            record,
+            is_planned: self.failure.is_none(),
+            signalled: here.cx.now,
+            has_exited: false,
+            replicated: String::new(),
+            failure: None,
+            failures: 0,
+            retry_at: None,
+        });
+    }
+
+    /// Handles the host's report about the undo operation `run`.
+    pub(crate) fn on_stopping(
+        &mut self,
+        run: u64,
+        progress: Progress,
+        here: &mut InstanceContext<'_>,
+    ) {
+        if self.activation.undoing(run).is_none() {
+            return;
+        }
+        self.activation.lift_timeout();
+        let Some(stop) = &mut self.stop else { return };
+        match progress {
+            Progress::Exiting => {}
+            Progress::Killed => stop.record.was_killed = true,
+            Progress::Saving => stop.has_exited = true,
+            Progress::Replicated(text) => stop.replicated = text,
+            Progress::Unsaved(why) => {
+                stop.failure = Some(why.clone());
+                stop.record.unsaved = Some(why);
+                stop.failures += 1;
+            }
+        }
+        bug!(last_capture_has_a_timeout => if stop.has_exited {
+            let by = Some(stop.signalled.after_ms(self.definition.stop_within.0));
+            self.drive(Input::Command(activation::Command::Down { by }), here);
+        });
+    }
+
+    /// Notes that the undo operation `run` is ended by force.
+    pub(super) fn on_halt(&mut self, run: u64) {
+        if let Some(stop) = &mut self.stop
+            && self.activation.undoing(run) == Some(Step::Start)
+        {
+            stop.record.was_killed |= !stop.has_exited;
+        }
+    }
+
+    /// Notes that a start has replicated whatever the previous run had left.
+    pub(super) fn on_data_saved(&mut self, now: Time) {
+        if let Some(stop) = &mut self.stop
+            && stop.record.unsaved.take().is_some()
+        {
+            let doublings = stop.failures.checked_sub(2).map(|it| it.min(MAX_DOUBLINGS));
+            stop.retry_at = doublings.map(|it| now.after_ms(RETRY_MS << it));
+        }
+    }
+
+    pub(crate) fn force_all_stops(&mut self) {
+        self.is_forced = true;
+    }
+
+    /// Returns whether the lock must be kept, because the data of a planned stop is only on this node.
+    pub(super) fn has_unsaved_data(&self) -> bool {
+        bug!(unsaved_data_is_handed_over => return false);
+        let is_unsaved =
+            |it: &Stopping| it.is_planned && it.record.unsaved.is_some() && !it.record.is_forced;
+        matches!(self.lock, LockState::Holder { .. }) && self.stop.as_ref().is_some_and(is_unsaved)
+    }
+
+    /// Advances the stop, and returns the duty that applies until it can be completed.
+    pub(super) fn reconcile_stop(&mut self, duty: Duty, here: &mut InstanceContext<'_>) -> Duty {
+        if let Some(stop) = &mut self.stop {
+            let is_requested = here.view.stops(here.name).any(|(node, it)| {
+                node == here.cx.me && it.at_ms == stop.record.at_ms && it.is_forced
+            });
+            stop.record.is_forced |= is_requested || self.is_forced;
+            stop.retry_at.take_if(|at| *at <= here.cx.now || stop.record.is_forced);
+        }
+        let by = match self.lock {
+            _ if self.stop.as_ref().is_some_and(|it| it.record.is_forced) => Some(here.cx.now),
+            LockState::Ending { by, .. } => Some(by),
+            _ => None,
+        };
+        if by.is_some() && self.activation.is_falling() {
+            self.drive(Input::Command(activation::Command::Down { by }), here);
+        }
+        let Some(stop) = &self.stop else { return duty };
+        let is_waiting = self.has_unsaved_data() || stop.retry_at.is_some();
+        let is_over = match self.activation.is_down() {
+            true => !self.has_unsaved_data(),
+            // The program runs again, and stays: it was only restarted, or the request was withdrawn.
+            false => {
+                stop.record.unsaved.is_none()
+                    && !self.activation.is_falling()
+                    && !self.must_stop(duty, here)
+            }
+        };
+        if is_over {
+            self.end_stop(here);
+        } else if is_waiting && duty != Duty::Nothing {
+            return Duty::Run { priority: 0, renews: false };
+        }
+        duty
+    }
+
+    fn end_stop(&mut self, here: &mut InstanceContext<'_>) {
+        let Some(Stopping { record, is_planned, .. }) = self.stop.take() else { return };
+        // A failure has a report of its own, and a removed application has no status.
+        let is_notable = (record.was_killed || record.unsaved.is_some())
+            && is_planned
+            && here.view.app(here.name).is_some();
+        let is_recorded = here.view.stops(here.name).any(|(node, _)| node == here.cx.me);
+        if is_notable || is_recorded || !self.definition.database.is_empty() {
+            write(is_notable.then_some(Stop { is_over: true, ..record }), here);
+        }
+        if is_planned && self.definition.mode == Mode::Singleton {
+            let earlier = here.view.stops(here.name).filter(|(node, _)| *node != here.cx.me);
+            let delete = |(node, _)| Event::RecordStop { app: here.name.clone(), node, stop: None };
+            here.out.extend(earlier.map(delete));
+        }
+    }
+}
+
+fn write(stop: Option<Stop>, here: &mut InstanceContext<'_>) {
+    here.out.push_back(Event::RecordStop { app: here.name.clone(), node: here.cx.me, stop });
+}

@@ -1,0 +1,163 @@
+"""Planned stops: they wait for the program's data, can be forced, and say how they ended."""
+
+import json
+import signal
+import sys
+import time
+
+from promise_case import Case, paused, shell, status, words
+from quorate_harness import Node, form_cluster, until
+
+# At its start it reports the files that it finds. On SIGTERM it writes one file with an fsync, and one without.
+SAVER = """
+import os, pathlib, signal, sys
+home = pathlib.Path(os.environ["QUORATE_FILES_1"])
+def note(*words):
+    with open(sys.argv[1], "a") as events:
+        print(*words, file=events)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+note("found:" + ",".join(sorted(it.name for it in home.iterdir())), "start")
+signal.sigwait([signal.SIGTERM])
+note("saving")
+if sys.argv[2] == "fsync":
+    with open(home / "draft", "w") as file:
+        print("state", file=file, flush=True)
+        os.fsync(file.fileno())
+    (home / "draft").rename(home / "saved")
+(home / "last").write_text("words")
+note("exit")
+"""
+
+
+def stop_states(node: Node) -> list[str]:
+    return [it["state"] for it in status(node).get("stops", [])]
+
+
+class Stops(Case):
+    def pair(self, *lines: str) -> tuple[Node, Node, Node]:
+        """Returns the primary, its only standby, and a third voter. Commits wait while the standby is paused."""
+        nodes = [self.node("a", "--apps"), self.node("b", "--apps"), self.node("c")]
+        form_cluster(nodes)
+        nodes[0].retry("reg", "put", "ready", "yes")
+        self.apply(nodes[0], *lines, 'stop_within = "1s"', 'ttl = "15s"')
+        self.await_event("start")
+        until("the standby is in sync", lambda: '"in_sync"' in json.dumps(status(nodes[2])))
+        self.await_ready(nodes[2])
+        ready = next(it["node"] for it in status(nodes[2])["instances"] if it["state"] == "ready")
+        primary, standby = sorted(nodes[:2], key=lambda it: it.id != ready)
+        # The cluster's leader must not be paused.
+        nodes[2].retry("cluster", "transfer-leader", nodes[2].id)
+        return primary, standby, nodes[2]
+
+    def saver(self, how: str) -> list[str]:
+        return ["run = " + json.dumps([sys.executable, "-c", SAVER, str(self.events), how]), 'files = ["data"]']
+
+    def found_at_second_start(self) -> str:
+        return self.await_event("start", 2)[-2]
+
+    def test_waiting_for_the_replicas_does_not_count_against_stop_within(self) -> None:
+        primary, standby, _ = self.pair(*self.saver("fsync"))
+        with paused(standby):
+            command = self.background("restart", *primary.command("app", "restart", "shop"))
+            self.await_event("saving")
+            until("the command shows its progress", lambda: "waiting for the program" in command.log.read_text())
+            time.sleep(2)
+            self.assertEqual(stop_states(primary), ["stopping"])
+        self.assertEqual(command.process.wait(60), 0)
+        self.assertNotIn("warning", command.log.read_text())
+        self.assertEqual(self.found_at_second_start(), "found:last,saved")
+
+    def test_a_node_shuts_down_only_once_the_last_files_are_replicated(self) -> None:
+        primary, standby, voter = self.pair(*self.saver("close"))
+        with paused(standby):
+            primary.process.terminate()
+            self.await_event("exit")
+            until("the node shows its progress", lambda: "last data is being replicated" in primary.log.read_text())
+            time.sleep(2)
+            self.assertIn("last data is being replicated", voter.attempt("app", "status", "shop").stdout.decode())
+        self.assertEqual(primary.process.wait(60), 0)
+        # The standby needs a second replica to start.
+        voter.stop()
+        voter.start("--apps")
+        self.assertEqual(self.found_at_second_start(), "found:last")
+        self.assertEqual(stop_states(standby), [])
+
+    def test_a_stop_waits_for_the_commits_that_max_lag_has_let_through(self) -> None:
+        go = self.directory / "go"
+        sql = 'sqlite3 "$QUORATE_DATABASE_MAIN"'
+        script = (
+            f"{sql} 'CREATE TABLE IF NOT EXISTS t (n)'; echo rows:$({sql} 'SELECT count(*) FROM t') start >> {self.events};"
+            f"until rm {go}; do sleep 0.05; done 2> /dev/null;"
+            f"{sql} 'INSERT INTO t VALUES (1)' && echo committed >> {self.events}; exec sleep infinity"
+        )
+        primary, standby, _ = self.pair("run = " + shell(script), 'database.main.path = "main.db"', 'max_lag = "1m"')
+        with paused(standby):
+            go.touch()
+            self.await_event("committed")
+            primary.run("app", "stop", "shop", "--no-wait")
+            until("the stop waits", lambda: "last data" in json.dumps(status(primary)))
+            time.sleep(3)
+            self.assertEqual(status(primary)["state"], "stopping")
+        until("it has stopped", lambda: status(primary)["state"] == "stopped")
+        self.assertEqual(stop_states(primary), [])
+
+    def test_all_nodes_can_be_shut_down_at_once(self) -> None:
+        nodes = self.cluster("abc", "--apps")
+        self.apply(nodes[0], *self.saver("fsync"))
+        self.await_event("start")
+        self.await_ready(nodes[0])
+        for node in nodes:
+            node.process.terminate()
+        self.assertEqual([node.process.wait(60) for node in nodes], [0, 0, 0])
+        for node in nodes:
+            node.start()
+        self.assertEqual(self.found_at_second_start(), "found:last,saved")
+
+    def test_a_forced_stop_says_what_it_has_left_and_the_same_node_still_has_it(self) -> None:
+        primary, standby, _ = self.pair(*self.saver("close"))
+        with paused(standby):
+            primary.run("app", "stop", "shop", "--no-wait")
+            self.await_event("exit")
+            forced = primary.attempt("app", "stop", "shop", "--force")
+            self.assertEqual(forced.returncode, 0)
+            self.assertIn(b"may not have been replicated", forced.stderr)
+            self.assertEqual(stop_states(primary), ["unreplicated"])
+            self.assertIn("warning: the stop on", primary.run("app", "status", "shop"))
+        primary.run("app", "move", "shop", primary.id)
+        primary.run("app", "start", "shop")
+        self.assertEqual(self.found_at_second_start(), "found:last")
+
+    def test_a_second_signal_forces_a_shutdown(self) -> None:
+        primary, standby, voter = self.pair(*self.saver("fsync"))
+        with paused(standby):
+            primary.process.terminate()
+            until("the node says how to force it", lambda: primary.log.read_text().count("Another signal") > 1)
+            primary.stop(signal.SIGINT)
+        self.assertNotIn("exit", words(self.events))
+        until("the status says so", lambda: stop_states(voter) == ["unreplicated"])
+
+    def test_a_stop_that_its_node_does_not_survive_fails_the_command(self) -> None:
+        primary, standby, voter = self.pair(*self.saver("close"))
+        with paused(standby):
+            command = self.background("stop", *voter.command("app", "stop", "shop"))
+            until("the stop is recorded", lambda: any(it["at_ms"] for it in status(voter).get("stops", [])))
+            primary.kill()
+        self.assertEqual(command.process.wait(60), 1)
+        self.assertIn("failed or lost its lease during the stop", command.log.read_text())
+
+    def test_a_kill_is_reported_until_the_next_clean_stop(self) -> None:
+        (node,) = self.cluster("a", "--apps")
+        stubborn = f"trap '' TERM; echo start >> {self.events}; exec sleep infinity"
+        self.apply(node, "run = " + shell(stubborn), 'stop_within = "200ms"')
+        self.await_event("start")
+        self.await_ready(node)
+        restart = node.attempt("app", "restart", "shop")
+        self.assertEqual(restart.returncode, 0)
+        self.assertIn(b"had to be killed", restart.stderr)
+        self.await_event("start", 2)
+        self.await_ready(node)
+        self.assertIn("had to be killed", node.run("app", "status", "shop"))
+        self.apply(node, self.program())
+        self.await_event("start", 3)
+        self.assertEqual(node.attempt("app", "restart", "shop").stderr, b"")
+        self.assertEqual(stop_states(node), [])
