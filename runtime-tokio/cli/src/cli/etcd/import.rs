@@ -37,6 +37,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const BATCH_BYTES: usize = 1 << 20;
 const KEY_BYTES: usize = 64;
 
+/// Maximum number of a watch's responses in one write.
+const MAX_BATCH_RESPONSES: usize = 256;
+
 /// Maximum length of a key in an error message.
 const MAX_QUOTED_BYTES: usize = 200;
 
@@ -222,7 +225,13 @@ impl Importer {
                 _ = interrupt.recv() => last = Some(self.source.revision().await?),
                 _ = terminate.recv() => last = Some(self.source.revision().await?),
                 response = timeout(TICK, responses.next()) => match response {
-                    Ok(Ok(response)) => self.apply(response).await?,
+                    Ok(Ok(response)) => {
+                        self.apply(response).await?;
+                        if !self.apply_waiting(responses).await? {
+                            watch = None;
+                        }
+                        self.flush().await?;
+                    }
                     Ok(Err(_)) => watch = None,
                     Err(_) => {}
                 },
@@ -230,6 +239,19 @@ impl Importer {
             self.renew_leases(false).await?;
         }
         self.renew_leases(true).await
+    }
+
+    /// Adds the responses that have already arrived to the batch. With a write for each, the copy
+    /// would fall behind a busy etcd. Returns false if the watch has failed.
+    async fn apply_waiting(&mut self, responses: &mut Responses) -> Result<bool, Failure> {
+        for _ in 1..MAX_BATCH_RESPONSES {
+            match timeout(Duration::ZERO, responses.next()).await {
+                Ok(Ok(response)) => self.apply(response).await?,
+                Ok(Err(_)) => return Ok(false),
+                Err(_) => break,
+            }
+        }
+        Ok(true)
     }
 
     async fn apply(&mut self, response: WatchResponse) -> Result<(), Failure> {
@@ -258,7 +280,7 @@ impl Importer {
         if self.revision.cast_unsigned() >= self.ceiling {
             return Err(Failure::refused("etcd's revisions have overtaken this cluster's"));
         }
-        self.flush().await
+        Ok(())
     }
 
     async fn add(&mut self, key: Bytes, item: Option<KeyValue>) -> Result<(), Failure> {
