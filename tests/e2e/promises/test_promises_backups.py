@@ -35,7 +35,9 @@ class Backups(Case):
         lease = node.json("reg", "lease", "grant", "--ttl", "10m")["lease"]
         for key in ("sessions/1", "sessions/2"):
             node.run("reg", "put", key, "open", "--lease", lease)
-        self.background("holder", *node.command("lock", "nightly", "--", "sh", "-c", f"echo held >> {self.events}; exec sleep 600"))
+        self.background(
+            "holder", *node.command("lock", "nightly", "--", "sh", "-c", f"echo held >> {self.events}; exec sleep 600")
+        )
         self.await_event("held")
         printed = node.run("backup", "create", file)
         created = node.json("backup", "create", file)

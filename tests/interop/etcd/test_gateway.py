@@ -7,8 +7,8 @@ import os
 import re
 from contextlib import closing
 
-from comparison import Client, Trial
-from quorate_harness import ROOT
+from comparison import Client, Crashed, Trial
+from quorate_harness import ROOT, TIMEOUT_S
 from servers import Case, Etcd, Member, b64, serving
 from test_users import enable
 
@@ -44,11 +44,17 @@ class Gateways(Case):
         return servers
 
     def compare(self, mode: str) -> None:
-        etcd, quorate = (Client(server.port) for server in self.start())
+        servers = self.start()
+        etcd, quorate = (Client(server.port) for server in servers)
         trial = Trial(etcd, quorate, int(os.environ.get("SEED", "1")), mode)
         with closing(etcd.connection), closing(quorate.connection):
             self.addCleanup(trial.drop_watches)
-            trial.run(int(os.environ.get("REQUESTS", "1000")))
+            try:
+                trial.run(int(os.environ.get("REQUESTS", "1000")))
+            except Crashed as request:
+                # etcd panics at some reads of a past revision. This raises if it was not etcd that stopped.
+                servers[0].process.wait(TIMEOUT_S)
+                print(f"\nNOT RUN: the requests after {request}, at which etcd exited")
         print(f"\n{dict(trial.counts)}", *(f"{count:5} {kind}" for kind, (count, _) in trial.kinds.items()), sep="\n")
         others = [kind for kind in trial.kinds if not any(re.fullmatch(it, kind) for it in DOCUMENTED)]
         self.assertFalse(others, "".join(f"\n{kind}\n  {trial.kinds[kind][1]}" for kind in others))

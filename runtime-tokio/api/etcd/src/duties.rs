@@ -229,7 +229,10 @@ async fn report(backend: &Backend, state: &RegistrySnapshot) -> Result<(), Statu
             "the founder has loaded its snapshot, and this member has caught up with a quorum";
         Some(format!("etcd clients are refused until {until}"))
     } else if let Some(why) = incomplete::of_snapshot(state).filter(|it| it.lacks_keys()) {
-        Some(format!("etcd clients are refused, because {}", why.cause()))
+        Some(format!(
+            "etcd clients are refused, because the registry is incomplete: {}",
+            why.cause()
+        ))
     } else if !condition.alarms().is_empty() {
         Some("an alarm refuses etcd clients' writes: see `etcdctl alarm list` and `disarm`".into())
     } else {
