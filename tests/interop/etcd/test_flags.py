@@ -79,6 +79,7 @@ class Refusals(Case):
             ("peer-transport-security: {allowed-hostname: '*'}", "allowed-hostname is not supported"),
             ("peer-transport-security: {allowed-cn: ['Shop, Inc']}", "without commas"),
             ("client-transport-security: {client-certs-auth: true}", "`client-certs-auth` is no setting"),
+            ("client-transport-security: {client-cert-auth:true}", "`client-cert-auth:true` is no setting"),
             ("client_cert_auth: true", "`client_cert_auth` in line 1"),
             ("ClientTLSInfo:\n  CRLFile: revoked.pem", "`CRLFile` in line 2"),
             ("PeerTLSInfo: {AllowedCN: db}", "`peer-cert-allowed-cn`"),

@@ -88,8 +88,9 @@ fn add_entry(entry: &Entry, mut place: Place, keys: &mut Vec<Key>) -> Result<(),
     if is_read && key == "initial_snapshot" {
         return Err(invalid(node, "write `initial-snapshot`"));
     }
-    if is_read && place.is_security && !is_known && !node.has_anchor && value.as_deref() != Some("")
-    {
+    // Between braces, `a:true` is a key without a value.
+    let is_empty = value.as_deref() == Some("") && !key.contains([':', '=']);
+    if is_read && place.is_security && !is_known && !node.has_anchor && !is_empty {
         let why = "is no setting of TLS, so it would protect nothing: correct or remove it";
         return Err(invalid(node, &format!("{shown} {why}")));
     }

@@ -106,7 +106,7 @@ fn protective_flags() -> impl Iterator<Item = (&'static str, &'static str)> {
 }
 
 fn letters(name: &str) -> impl Iterator<Item = u8> {
-    name.bytes().filter(|byte| !b"-_".contains(byte)).map(|byte| byte.to_ascii_lowercase())
+    name.bytes().filter(u8::is_ascii_alphanumeric).map(|byte| byte.to_ascii_lowercase())
 }
 
 /// Returns the protective flag for which `name` stands in any spelling, and the value with which it
