@@ -110,6 +110,8 @@ until_ "it is stopped" says stopped
 
 step "a unit reads its secret's file and has its host name, whoever chooses its user"
 chmod o+x "$QUORATE_DATA"
+# As on a real machine, where systemd does this. Credentials need it.
+mount --make-rshared /run
 echo open-sesame | quorate secret set WORD >/dev/null
 while read -r name in_unit in_definition; do
     cat >/etc/systemd/system/worker.service <<UNIT

@@ -80,7 +80,7 @@ pub(crate) struct HostNameCheck(String);
 impl HostNameCheck {
     /// Returns `None` if the program that its watchdog starts with `env` has a name of its own.
     pub(crate) fn of(env: &BTreeMap<String, String>) -> Option<HostNameCheck> {
-        let is_fixed = env.contains_key(VARIABLE) || crate::backend::has_host_name(env);
+        let is_fixed = env.contains_key(VARIABLE);
         let name = quorate_platform::host_name().filter(|it| !is_fixed && it != "localhost")?;
         Some(HostNameCheck(name))
     }

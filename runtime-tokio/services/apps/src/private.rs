@@ -2,10 +2,11 @@
 //! directory only, so opening the data directory to one program discloses nothing of the others.
 
 use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use quorate_platform::fs::{self, Permissions};
+use quorate_platform::users::Account;
 use tracing::warn;
 
 /// The directory of the secrets' files, in an application's directory.
@@ -32,6 +33,22 @@ pub(crate) fn create_passable(directory: &Path) -> io::Result<()> {
         let mode = created.metadata()?.permissions().mode();
         created.set_permissions(Permissions::from_mode(mode | PASSAGE))
     })
+}
+
+/// A user cannot pass through these directories.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the user `{0}` cannot reach its artifact or secrets in the node's data directory: run `chmod o+x {1}`"
+)]
+pub(crate) struct Closed(String, String);
+
+/// Checks that `user` can pass through the directories above `apps`.
+pub(crate) fn check_passable(apps: &Path, user: &Account) -> Result<(), Closed> {
+    // A group's permission may be an access control list that admits the user.
+    let is_closed = |it: fs::Metadata| it.uid() != user.uid && it.mode() & PASSAGE == 0;
+    let closed = apps.ancestors().skip(1).filter(|it| it.metadata().is_ok_and(is_closed));
+    let closed: Vec<String> = closed.map(|it| it.display().to_string()).collect();
+    if closed.is_empty() { Ok(()) } else { Err(Closed(user.name.clone(), closed.join(" "))) }
 }
 
 /// Closes the directories in `apps` that an earlier version or a restore has left open.

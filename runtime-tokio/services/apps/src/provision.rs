@@ -8,7 +8,7 @@ pub(crate) mod scrub;
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufReader, Write};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -83,10 +83,8 @@ pub(crate) enum ProvisionError {
     Disk(#[from] io::Error),
     #[error("`{0}` in its artifact {1}")]
     Program(String, Defect),
-    #[error(
-        "the user `{0}` cannot reach its artifact or secrets in the node's data directory: run `chmod o+x {1}`"
-    )]
-    Closed(String, String),
+    #[error(transparent)]
+    Closed(#[from] private::Closed),
     #[error(transparent)]
     Secret(#[from] SecretError),
     #[error(transparent)]
@@ -329,15 +327,7 @@ impl Provisions {
         let Some(user) = name.and_then(|it| find_user(it).ok()).filter(|it| it.uid != 0) else {
             return Ok(());
         };
-        // A group's permission may be an access control list that admits the user.
-        let is_closed = |it: fs::Metadata| it.uid() != user.uid && it.mode() & 0o011 == 0;
-        let closed =
-            self.folder.ancestors().skip(1).filter(|it| it.metadata().is_ok_and(is_closed));
-        let closed: Vec<String> = closed.map(|it| it.display().to_string()).collect();
-        match closed.is_empty() {
-            true => Ok(()),
-            false => Err(ProvisionError::Closed(user.name, closed.join(" "))),
-        }
+        Ok(private::check_passable(&self.folder, &user)?)
     }
 
     /// Extracts the artifact unless that has been done, and checks its programs.

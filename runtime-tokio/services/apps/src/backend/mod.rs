@@ -58,6 +58,7 @@ use quorate_platform::users::{self, Account};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 
+use crate::host_name;
 use crate::redaction::Redactor;
 
 pub(crate) use process::refuse;
@@ -108,11 +109,15 @@ pub(crate) fn command(
     if !definition.run.is_empty() {
         return (definition.run.clone(), env);
     }
+    let fixed_name = definition.fixed_host_name();
     let definition = Definition { env, ..definition.clone() };
     let task = Task { definition, folder: folder.to_owned() };
     // If serialization fails, the child process reports the error when it finds no task.
     let task = serde_json::to_string(&task).unwrap_or_default();
-    (vec![PROXY_ARG.to_owned()], BTreeMap::from([(TASK.to_owned(), task)]))
+    let mut env = BTreeMap::from([(TASK.to_owned(), task)]);
+    // For the watchdog, which otherwise warns of paths that have the machine's name.
+    env.extend(fixed_name.map(|name| (host_name::VARIABLE.to_owned(), name.to_owned())));
+    (vec![PROXY_ARG.to_owned()], env)
 }
 
 /// Returns the extra part of the lease, in nanoseconds, that is reserved for killing a unit or
@@ -134,13 +139,6 @@ fn stop_limit(definition: &Definition) -> Span {
 /// Returns whether the program with this environment runs through a proxy process.
 pub(crate) fn uses_proxy(env: &BTreeMap<String, String>) -> bool {
     env.contains_key(TASK)
-}
-
-/// Returns whether the program with this environment runs through a proxy process, and does not get
-/// the machine's host name.
-pub(crate) fn has_host_name(env: &BTreeMap<String, String>) -> bool {
-    let task = env.get(TASK).and_then(|task| serde_json::from_str::<Task>(task).ok());
-    task.is_some_and(|task| task.definition.fixed_host_name().is_some())
 }
 
 /// Returns whether `process` is the proxy for a unit or container, which that proxy must stop

@@ -13,11 +13,13 @@ use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::secrets::SecretName;
+use quorate_platform::users;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use super::journal::Journal;
 use super::{ExternalWorkload, find_user, unit_gate, wrapper};
+use crate::private;
 
 /// Directory of the environment files.
 const VARIABLES: &str = "/run/quorate";
@@ -67,22 +69,43 @@ impl<'a> Unit<'a> {
         Path::new(VARIABLES).join(format!("{}.env", self.name))
     }
 
-    /// Returns whether the unit has secret files and chooses its own user, who may not even exist yet, and
-    /// so is not admitted to the application's directory.
-    async fn needs_credentials(&self) -> Result<bool, String> {
-        if self.definition.secret_files.is_empty() || self.definition.user.is_some() {
-            return Ok(false);
+    /// Returns a file of `secret_files`, if there is one and the unit chooses its own user.
+    fn secret_file(&self) -> Option<&Path> {
+        let name =
+            self.definition.secret_files.first().filter(|_| self.definition.user.is_none())?;
+        self.definition.env.get(&name.file_variable()).map(Path::new)
+    }
+
+    async fn property(&self, name: &str) -> Result<String, String> {
+        let value = systemctl(&["show", "--value", "--property", name, "--", self.name]).await?;
+        Ok(value.trim().to_owned())
+    }
+
+    /// Lets the user in the unit's file reach its secrets, as the node does for a `user`.
+    async fn admit_user(&self) -> Result<(), String> {
+        let Some(own) = self.secret_file().and_then(|it| it.ancestors().nth(2)) else {
+            return Ok(());
+        };
+        let name = self.property("User").await?;
+        if ["", "root", "0"].contains(&name.as_str()) {
+            return Ok(());
         }
-        let found = systemctl(&["show", "--property=User,DynamicUser", "--", self.name]).await?;
-        let is_root = ["User=", "User=root", "User=0", "DynamicUser=no"];
-        if found.lines().all(|line| is_root.contains(&line)) {
+        let user = find_user(&name)?;
+        private::check_passable(own.parent().unwrap_or(own), &user).map_err(|it| it.to_string())?;
+        let admitted = fs::File::open(own).and_then(|it| users::admit(&it, user.uid, user.gid));
+        admitted.map_err(|error| format!("cannot admit the user `{name}` to its secrets: {error}"))
+    }
+
+    /// Returns whether systemd must copy the secrets' files, for a user that does not exist yet.
+    async fn needs_credentials(&self) -> Result<bool, String> {
+        if self.secret_file().is_none() || self.property("DynamicUser").await? != "yes" {
             return Ok(false);
         }
         let version = systemctl(&["show", "--property=Version", "--value"]).await?;
         let major = version.split(|it: char| !it.is_ascii_digit()).find_map(|it| it.parse().ok());
         if major.is_some_and(|major: u32| major < CREDENTIALS_SINCE) {
             return Err(format!(
-                "before systemd {CREDENTIALS_SINCE}, `secret_files` needs the unit's user in the definition: set `user`"
+                "before systemd {CREDENTIALS_SINCE}, `secret_files` does not work with `DynamicUser=`: set `user`"
             ));
         }
         Ok(true)
@@ -98,7 +121,8 @@ impl<'a> Unit<'a> {
         );
         let path = folder.join("quorate.conf");
         let mut env = self.definition.env.clone();
-        if self.needs_credentials().await? {
+        let needs_credentials = self.needs_credentials().await?;
+        if needs_credentials {
             drop_in += &load_credentials(self.name, &self.definition.secret_files, &mut env);
         }
         let is_wrapped = !self.definition.database.is_empty() || self.definition.hostname.is_some();
@@ -128,6 +152,10 @@ impl<'a> Unit<'a> {
         })?;
         if !known {
             systemctl(&["daemon-reload"]).await?;
+        }
+        // An earlier drop-in may have set another user until now.
+        if !needs_credentials {
+            self.admit_user().await?;
         }
         let Some(binary) = &wrapper else { return Ok(()) };
         let directives = format!("--property={}", unit_gate::DIRECTIVES.join(","));
