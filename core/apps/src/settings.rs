@@ -299,8 +299,8 @@ mod tests {
         }
         let definition = with("Queue_1.example").unwrap();
         let node = NodeId([1; 32]);
+        // No application is defined yet, so the node is idle and not up.
         let mut view = View::default();
-        view.take(Key::Up(node).text().as_bytes(), Some(b"{}"));
         view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, DEPLOYS])));
         assert!(definition.check_readable(&view, &[]).unwrap_err().0.contains("older version"));
         view.take(features_key(node).as_bytes(), Some(&encode(&[SETTINGS, HOST_NAMES])));

@@ -367,6 +367,11 @@ impl Application {
                     .is_some_and(|it| it.must_yield(io, shared.view, self.stops.is_stopping())),
                 is_zone_confirmed: self.zones.is_confirmed(),
                 zone_lease: self.zones.lease(),
+                is_stopping: self.program.is_none_or(|it| matches!(it, Program::Stopping(_)))
+                    && self.stops.is_stopping(),
+                awaited_stop: (shared.view.awaited_stop(io.app))
+                    .filter(|(node, _)| *node != io.me())
+                    .map(|(_, stop)| stop.token),
             };
             news = election.poll(io, conditions, &mut self.departures);
         }

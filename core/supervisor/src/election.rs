@@ -4,10 +4,14 @@
 //! application again, because the application may have been handed to another zone in the meantime,
 //! and that zone saw that the lock was free. The program then runs until the earlier of two leases
 //! ends: the lock's and the zone witness's.
+//!
+//! A node that gets the lock while another has not finished its stop gives the lock up again, and stays
+//! out of the queue for a while. The other node has data that no replica has, and may only have been slow.
 
 use alloc::vec::Vec;
 
 use quorate_apps::agent::Office;
+use quorate_apps::record::stop::RETURN_WITHIN_MS;
 use quorate_apps::zone::Zone;
 use quorate_cluster::client::{Campaign, Candidate, Port, Stage};
 use quorate_cluster::cluster::Loss;
@@ -25,6 +29,9 @@ const ZONE_GRACE_MS: u64 = 1_500;
 /// How long a new holder waits for a lease from its zone witness before it reads the application
 /// again, in milliseconds.
 const ZONE_LEASE_WAIT_MS: u64 = 1_000;
+/// How long a new holder waits for its view to show that the previous one has finished its stop, in
+/// milliseconds. The grant can arrive before that change.
+const VIEW_LAG_MS: u64 = 500;
 /// Maximum number of abandoned candidacies that are being withdrawn. Older ones are left to expire.
 const MAX_DEPARTURES: usize = 8;
 quorate_machine::limit!(MAX_DEPARTURES: usize, 1..=4);
@@ -40,6 +47,10 @@ pub(crate) struct Conditions {
     pub(crate) is_zone_confirmed: bool,
     /// The end of the lease from the zone witness, if one is needed.
     pub(crate) zone_lease: Option<Time>,
+    /// Whether this node's program has been signalled, and its data is being saved.
+    pub(crate) is_stopping: bool,
+    /// The fencing token of a stop that another node has yet to finish.
+    pub(crate) awaited_stop: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -50,6 +61,8 @@ pub(crate) struct Election {
     /// Whether the lease is left to expire. The lock is released only once the program has exited,
     /// and one that waits for a hung disk cannot even be killed.
     is_yielding: bool,
+    /// The token of the awaited stop, and when this node first got the lock in spite of it.
+    deferral: Option<(u64, Time)>,
     /// The last status that the agent was given.
     reported: Option<Office>,
     /// The time until which the program may run.
@@ -85,6 +98,7 @@ impl Election {
             candidate: None,
             phase,
             is_yielding: false,
+            deferral: None,
             reported: None,
             deadline: None,
         }
@@ -120,6 +134,7 @@ impl Election {
         if let Some(candidate) = self.candidate.as_mut().filter(|_| !self.is_yielding) {
             candidate.poll(io.port);
         }
+        self.deferral.take_if(|(token, _)| Some(*token) != conditions.awaited_stop);
         let news = match self.phase {
             Phase::Campaigning(at) => self.poll_queue(io, conditions, at, departures),
             Phase::Holding => self.poll_leases(io, conditions),
@@ -134,6 +149,12 @@ impl Election {
             }
         };
         news.filter(|news| self.reported.replace(*news) != Some(*news))
+    }
+
+    /// Returns whether the lock is still left to a node that has not finished its stop.
+    fn defers(&self, io: &mut Io<'_>) -> bool {
+        bug!(lapsed_stop_is_taken_over => return false);
+        self.deferral.is_some_and(|(_, since)| !io.reached(since.after_ms(RETURN_WITHIN_MS)))
     }
 
     fn withdraw(&mut self, io: &mut Io<'_>, departures: &mut Departures) -> Option<Office> {
@@ -164,7 +185,7 @@ impl Election {
             Some(Stage::Entering) => None,
             Some(_) => self.withdraw(io, departures),
             None => {
-                if io.reached(not_before) {
+                if !self.defers(io) && io.reached(not_before) {
                     self.candidate = Some(Candidate::new(self.campaign.clone()));
                     io.port.progress();
                 }
@@ -182,6 +203,14 @@ impl Election {
     fn may_run(&mut self, io: &mut Io<'_>, conditions: Conditions) -> Option<bool> {
         if self.candidate.as_mut()?.guard()?.check(io.now()).is_err() {
             return Some(false);
+        }
+        if let Some(token) = conditions.awaited_stop {
+            let (_, since) = *self.deferral.get_or_insert((token, io.now()));
+            if self.defers(io) {
+                // The answer to the read is dropped meanwhile.
+                self.phase = Phase::Waiting { until: since, needs_zone: false };
+                return io.reached(since.after_ms(VIEW_LAG_MS)).then_some(false);
+            }
         }
         bug!(starts_without_rereading => return Some(true));
         match self.phase {
@@ -232,7 +261,9 @@ impl Election {
         // After a revocation the next holder may be running already, so there is no time to stop gracefully.
         let until = if loss == Some(Loss::Taken) { io.now() } else { guard.valid_until() };
         let before = |time: Time, ms: u64| Time(time.0.saturating_sub(ms * 1_000));
-        let parting_ms = self.campaign.ttl_ms * u64::from(PARTING_PERCENT) / 100;
+        // A program that has been signalled needs no notice, so a late renewal can still save its data.
+        let parting_percent = if conditions.is_stopping { 0 } else { u64::from(PARTING_PERCENT) };
+        let parting_ms = self.campaign.ttl_ms * parting_percent / 100;
         let deadline = zone_lease.map_or(until, |zone| zone.min(until));
         self.deadline = Some(deadline);
         let is_zone_ending = zone_lease.is_some_and(|zone| io.reached(before(zone, ZONE_GRACE_MS)));

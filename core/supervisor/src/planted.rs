@@ -15,5 +15,6 @@ quorate_machine::bugs! {
     exact_restore_gets_a_margin in supervisor: "a restore to just before a release loses the last seconds of an application with files"
     replicas_leave_during_a_stop in supervisor: "a node that shuts down closes its replicas while the primary still saves its program's data"
     busy_disk_ends_a_stop in supervisor: "a node gives up its lease because the last capture of a planned stop keeps its disk busy"
+    lapsed_stop_is_taken_over in supervisor: "a standby takes over as soon as a node loses its lease during a planned stop, without its last files"
     stalled_primary_keeps_its_lock in supervisor: "a node whose disk hangs keeps renewing the application's lease, so no other takes over"
 }

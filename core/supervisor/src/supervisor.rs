@@ -32,7 +32,7 @@ const PUBLISH_TIMEOUT_MS: u64 = 300;
 const HANDOVER_TIMEOUT_MS: u64 = 8_000;
 /// Minimum time for which a node that shuts down keeps the replicas of a running program, in
 /// milliseconds. If all nodes are shut down at once, it learns meanwhile that the program is stopping.
-const REPLICA_LINGER_MS: u64 = 500;
+const REPLICA_LINGER_MS: u64 = 1_000;
 /// Time without an answer from the cluster after which such a node stops waiting, in milliseconds.
 const QUORUM_SILENCE_MS: u64 = 2 * PRESENCE_TTL_MS;
 /// Maximum wait at shutdown for leases to be revoked, in milliseconds.
@@ -379,7 +379,7 @@ impl Supervisor {
         bug!(replicas_leave_during_a_stop => return false);
         let view = self.view();
         let is_stopping = |name: &Name| {
-            view.stops(name).any(|(node, it)| node != me && it.is_in_progress(view, name, node))
+            view.stops(name).any(|(node, _)| node != me && view.is_stopping(name, node))
         };
         // Without a quorum the view is stale, and the other node's lease ends its stop.
         !self.is_forced && now < self.trusts_view_until && self.replicated().any(is_stopping)

@@ -171,14 +171,8 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
     if finding.contains("If it is lost, write or delete") {
         delete_lost_blobs(world, host).await;
     }
-    // The operator repeats only the last restore, and accepts the stores of earlier ones.
     if finding.contains("delete .quorate/incomplete") {
-        for store in world.look(host, "store list --json").await.documents() {
-            let store = store["name"].as_str().unwrap_or_default();
-            if world.look(host, &format!("--store {store} get .quorate/incomplete")).await.is_ok() {
-                world.run(host, &format!("--store {store} delete .quorate/incomplete")).await;
-            }
-        }
+        accept_half_restored_stores(world, host).await;
     }
     let last_restore = world.notes.borrow().last_restore.clone();
     if let Some((host, line)) = last_restore.filter(|_| finding.contains("backup restore")) {
@@ -186,6 +180,16 @@ async fn follow_advice(world: &World, host: Host, finding: &str, is_last_resort:
         let is_named = |other: &&Host| refusal.contains(&format!("command on {}", HOSTS[**other]));
         if let Some(other) = world.hosts.iter().find(is_named) {
             world.run(*other, &line).await;
+        }
+    }
+}
+
+/// The operator repeats only its last restore, so it accepts what earlier ones have left.
+async fn accept_half_restored_stores(world: &World, host: Host) {
+    for store in world.look(host, "store list --json").await.documents() {
+        let store = store["name"].as_str().unwrap_or_default();
+        if world.look(host, &format!("--store {store} get .quorate/incomplete")).await.is_ok() {
+            world.run(host, &format!("--store {store} delete .quorate/incomplete")).await;
         }
     }
 }

@@ -10,7 +10,7 @@ from quorate_harness import Node, form_cluster, until
 
 # At its start it reports the files that it finds. On SIGTERM it writes one file with an fsync, and one without.
 SAVER = """
-import os, pathlib, signal, sys
+import os, pathlib, signal, sys, time
 home = pathlib.Path(os.environ["QUORATE_FILES_1"])
 def note(*words):
     with open(sys.argv[1], "a") as events:
@@ -19,6 +19,8 @@ signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 note("found:" + ",".join(sorted(it.name for it in home.iterdir())), "start")
 signal.sigwait([signal.SIGTERM])
 note("saving")
+while sys.argv[2] == "wait" and not os.path.exists(sys.argv[1] + ".go"):
+    time.sleep(0.02)
 if sys.argv[2] == "fsync":
     with open(home / "draft", "w") as file:
         print("state", file=file, flush=True)
@@ -33,6 +35,10 @@ def stop_states(node: Node) -> list[str]:
     return [it["state"] for it in status(node).get("stops", [])]
 
 
+def ready_node(node: Node) -> str | None:
+    return next((it["node"] for it in status(node)["instances"] if it["state"] == "ready"), None)
+
+
 class Stops(Case):
     def pair(self, *lines: str) -> tuple[Node, Node, Node]:
         """Returns the primary, its only standby, and a third voter. Commits wait while the standby is paused."""
@@ -43,7 +49,7 @@ class Stops(Case):
         self.await_event("start")
         until("the standby is in sync", lambda: '"in_sync"' in json.dumps(status(nodes[2])))
         self.await_ready(nodes[2])
-        ready = next(it["node"] for it in status(nodes[2])["instances"] if it["state"] == "ready")
+        ready = ready_node(nodes[2])
         primary, standby = sorted(nodes[:2], key=lambda it: it.id != ready)
         # The cluster's leader must not be paused.
         nodes[2].retry("cluster", "transfer-leader", nodes[2].id)
@@ -100,6 +106,23 @@ class Stops(Case):
             self.assertEqual(status(primary)["state"], "stopping")
         until("it has stopped", lambda: status(primary)["state"] == "stopped")
         self.assertEqual(stop_states(primary), [])
+
+    def test_a_node_that_loses_its_lease_during_a_move_still_hands_over_its_last_files(self) -> None:
+        nodes = self.cluster("abc", "--apps")
+        self.apply(nodes[0], *self.saver("wait"), 'stop_within = "5m"')
+        until("both standbys are in sync", lambda: json.dumps(status(nodes[0])).count('"in_sync"') == 2)
+        self.await_ready(nodes[0])
+        primary, target, _ = sorted(nodes, key=lambda it: it.id != ready_node(nodes[0]))
+        target.retry("app", "move", "shop", target.id, "--no-wait")
+        self.await_event("saving")
+        until("the stop is recorded", lambda: any(it["at_ms"] for it in status(target).get("stops", [])))
+        with paused(primary):
+            self.events.with_suffix(".go").touch()
+            self.await_event("exit")
+            until("its lease has expired", lambda: "has failed or lost its lease" in json.dumps(status(target)))
+        until("it has moved", lambda: ready_node(target) == target.id)
+        self.assertEqual({it for it in words(self.events)[1:] if it.startswith("found")}, {"found:last"})
+        self.assertEqual(stop_states(target), [])
 
     def test_all_nodes_can_be_shut_down_at_once(self) -> None:
         nodes = self.cluster("abc", "--apps")

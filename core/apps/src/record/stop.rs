@@ -10,8 +10,12 @@ use alloc::string::String;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::{APPS, View};
+use super::APPS;
 use crate::words::Name;
+
+/// How long the other nodes leave the lock to a node that has lost it in the middle of a stop, in
+/// milliseconds. Saving a lot of data is what most often delays the renewal of a lease.
+pub const RETURN_WITHIN_MS: u64 = 20_000;
 
 /// One stop of an application's instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -28,17 +32,10 @@ pub struct Stop {
     pub is_forced: bool,
     /// Whether the program had to be killed.
     pub was_killed: bool,
+    /// Whether it was killed because the node had lost the application's lease.
+    pub has_lapsed: bool,
     /// Why some of the program's data has not reached the replicas.
     pub unsaved: Option<String>,
-}
-
-impl Stop {
-    /// Returns whether `node` is still working on this stop of `app`. If it is not, and the stop is
-    /// not over, the node has died or lost its lease.
-    #[must_use]
-    pub fn is_in_progress(&self, view: &View, app: &Name, node: NodeId) -> bool {
-        !self.is_over && view.report(app, node).is_some_and(|it| it.token == Some(self.token))
-    }
 }
 
 /// Returns the key of the last [`Stop`] of `app` on `node`.

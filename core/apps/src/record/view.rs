@@ -75,10 +75,11 @@ impl View {
         }
     }
 
-    /// Returns the nodes that are up, but do not advertise `feature`.
+    /// Returns the running nodes that do not advertise `feature`. An idle one has features, but is not up.
     pub fn lacking<'a>(&'a self, feature: &'a str) -> impl Iterator<Item = NodeId> + 'a {
         let has = move |node| self.features.get(node).is_some_and(|all| all.contains(feature));
-        self.up.iter().filter(move |node| !has(*node)).copied()
+        let idle = self.features.keys().filter(|node| !self.up.contains(node));
+        self.up.iter().chain(idle).filter(move |node| !has(*node)).copied()
     }
 
     fn take_app(&mut self, name: Name, value: Option<&[u8]>) {
@@ -108,6 +109,30 @@ impl View {
         let bound = |byte| (name.clone(), NodeId([byte; 32]));
         let all = self.deployments.stops.range(bound(0)..=bound(u8::MAX));
         all.map(|((_, node), stop)| (*node, stop))
+    }
+
+    /// Returns whether `node` is still working on its recorded stop. If it is not, and that stop is not
+    /// over, the node has died or lost its lease.
+    #[must_use]
+    pub fn is_stopping(&self, name: &Name, node: NodeId) -> bool {
+        let stop = self.deployments.stops.get(&(name.clone(), node)).filter(|it| !it.is_over);
+        stop.zip(self.report(name, node)).is_some_and(|(stop, it)| it.token == Some(stop.token))
+    }
+
+    /// Returns whether a database has been taken over under a later fencing token than `token`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_superseded(&self, name: &Name, token: u64) -> bool {
+        let mut databases = self.app(name).into_iter().flat_map(|it| it.definition.database.keys());
+        databases.any(|database| self.synced(name, database).is_some_and(|it| it.token > token))
+    }
+
+    /// Returns the unfinished stop that its node can still complete, even if it has lost the lock.
+    #[must_use]
+    pub fn awaited_stop(&self, name: &Name) -> Option<(NodeId, &Stop)> {
+        self.app(name).filter(|app| app.runs())?;
+        let is_open = |it: &Stop| !it.is_over && !it.is_forced;
+        self.stops(name).find(|(_, it)| is_open(it) && !self.is_superseded(name, it.token))
     }
 
     /// Returns all applications.

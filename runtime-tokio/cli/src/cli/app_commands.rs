@@ -8,7 +8,7 @@ use clap::Subcommand;
 use quorate_core::apps::window::Window;
 use quorate_core::apps::words::{Label, Name};
 
-use super::app::stops::{self, Force, Wait};
+use super::stops::{self, Force, Wait};
 use super::app::{
     APPLY_HELP, AppName, NodeName, SnapshotCommand, exec, file, import, init, parse_point_in_time,
     print, wrap_request,
@@ -41,7 +41,7 @@ pub(super) enum AppCommand {
         /// The application's name [default: all applications]
         name: Option<Name>,
     },
-    /// Check that a failover would succeed and lose nothing; like `status`, but a warning is a failure
+    /// Check that a failover would succeed, and state what it can lose; like `status`, but a warning is a failure
     Check {
         /// The application's name [default: all applications]
         name: Option<Name>,

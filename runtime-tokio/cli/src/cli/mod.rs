@@ -61,6 +61,7 @@ mod shell;
 mod signals;
 mod sim;
 mod snapshot;
+mod stops;
 mod store;
 mod terminal;
 mod text;

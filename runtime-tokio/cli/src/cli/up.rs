@@ -14,8 +14,6 @@ use quorate_app_host::logs::Logs;
 use quorate_app_host::secrets::Secrets;
 use quorate_app_host::services::{RunningServices, Services};
 use quorate_app_host::{Host, RunningApps};
-use quorate_core::apps::record::Report;
-use quorate_core::apps::words::Name;
 use quorate_platform::sys;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::disk::open_files;
@@ -554,18 +552,21 @@ async fn wait_for_shutdown(
 /// Stops the programs, and waits until their data is replicated. Another signal ends the wait.
 async fn stop_apps(apps: RunningApps, signals: &mut StopSignals) {
     let handle = apps.handle();
+    let has_failed = !signals.is_received;
     let report = async {
         loop {
             sleep(PROGRESS_INTERVAL).await;
-            let describe = |(name, report): (Name, Report)| {
-                let stop = report.details.map(|it| it.stop).filter(|it| !it.is_empty());
-                Some(format!("{name}: {}", stop?))
-            };
-            let own = handle.here().into_iter().filter_map(describe).collect::<Vec<_>>();
-            let status = match own.is_empty() {
-                true => {
-                    "waiting for programs to exit, here or on nodes that need its replicas".into()
+            let mut own = Vec::new();
+            for (name, report) in handle.here() {
+                let Some(details) = report.details.filter(|it| !it.stop.is_empty()) else { continue };
+                // A node that stops because of its own failure must let another take over.
+                if has_failed && details.is_stop_blocked {
+                    handle.force_stop();
                 }
+                own.push(format!("{name}: {}", details.stop));
+            }
+            let status = match own.is_empty() {
+                true => "waiting for programs to exit, here or on nodes that need its replicas".into(),
                 false => own.join("; "),
             };
             service::still_stopping(&status);

@@ -236,7 +236,7 @@ impl Registry {
         // A stop that is in progress needs its record, and deletes it in the end.
         let view = self.view().await?;
         for (node, _) in
-            view.stops(name).filter(|(node, it)| !it.is_in_progress(&view, name, *node))
+            view.stops(name).filter(|(node, _)| !view.is_stopping(name, *node))
         {
             self.cluster.delete(stop::key(name, node), WriteOptions::default()).await?;
         }

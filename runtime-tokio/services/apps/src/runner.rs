@@ -378,7 +378,9 @@ impl Runner {
             agent::Event::Report { app, report } => {
                 if let Some(report) = &report {
                     let why = (!report.why.is_empty()).then(|| crate::quoted::conceal(&report.why));
-                    info!(%app, state = ?report.state, token = report.token, why, "application");
+                    let stop = report.details.as_ref().map(|it| it.stop.as_str());
+                    let stop = stop.filter(|it| !it.is_empty());
+                    info!(%app, state = ?report.state, token = report.token, why, stop, "application");
                     if report.state == State::Ready {
                         // An application that started without services may have been given one
                         // while running.

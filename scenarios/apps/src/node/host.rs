@@ -90,6 +90,8 @@ pub(crate) struct Node {
     processes: SortedMap<Name, Process>,
     /// The rows that the singleton's last run has left only on this node.
     unsaved: VecDeque<u32>,
+    /// Until when the cluster's messages to this node are lost.
+    congested_until: Time,
     /// The singleton's deadline, while this node holds its lock.
     lock: Option<Time>,
     zone_lease: Option<Time>,
@@ -172,6 +174,7 @@ impl Node {
             saved_report: None,
             processes: SortedMap::new(),
             unsaved: VecDeque::new(),
+            congested_until: Time::ZERO,
             lock: None,
             zone_lease: None,
             links: BTreeSet::new(),
@@ -401,6 +404,10 @@ impl Node {
                 self.tell_database(self.sites.database_index(&name), peers, fx);
             }
             Event::Register(_, name, set) => {
+                // Another node's program makes these files outdated.
+                if set.in_sync.as_ref().is_some_and(|it| it.primary != self.cx.me) {
+                    self.unsaved.clear();
+                }
                 let register = DatabaseCommand::Register(set);
                 self.tell_database(self.sites.database_index(&name), register, fx);
             }
@@ -536,6 +543,7 @@ impl Machine for Node {
             Input::Command(command) => self.on_command(command, fx),
             Input::Link { peer, up } => self.on_link(peer, up, fx),
             Input::Message { from, message } => match message {
+                NodeMessage::Cluster(_) if cx.now < self.congested_until => {}
                 NodeMessage::Cluster(message) => {
                     self.step_cluster(Input::Message { from, message }, fx);
                 }

@@ -51,6 +51,9 @@ pub(super) struct Sites {
 pub(super) struct Saves {
     /// Whether some of the last captures fail.
     pub(super) may_fail: bool,
+    /// Whether some of them delay the node's cluster messages for longer than its lease. If not, some
+    /// stall its disk.
+    pub(super) may_lapse: bool,
 }
 
 pub(super) fn name(text: &str) -> Name {

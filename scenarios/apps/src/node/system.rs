@@ -461,9 +461,7 @@ impl Deployment {
             }
             NodeEvent::Promotion(id, outcome) => self.on_outcome(id, &outcome, cx)?,
             NodeEvent::Exited(_, why) => {
-                if why == "program killed on stop" {
-                    self.stops.on_killed();
-                }
+                self.on_exited(why)?;
                 cx.mark(why);
             }
             NodeEvent::Saving(rows) => self.stops.on_saving(rows),

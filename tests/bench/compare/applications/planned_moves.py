@@ -115,7 +115,7 @@ def move(cluster: Cluster, binary: Path, program: Redis | Uploads) -> float:
         run(binary, "--data", cluster.data(target), "app", "move", NAME, cluster.ids[target], timeout_s=MOVE_TIMEOUT_S)
     took = time.monotonic() - start
     until("it has moved", lambda: cluster.settled(timeout_s=MOVE_TIMEOUT_S) == target, MOVE_TIMEOUT_S)
-    found = retry(lambda: program.read(target))
+    found = retry(lambda: program.read(target), tolerate=(OSError,))
     if lost := sorted(name for name, digest in program.expected.items() if found.get(name) != digest):
         raise Failure(f"the move has lost {len(lost)} of {len(program.expected)}, first {lost[0]}")
     if cluster.status(target).get("stops"):

@@ -2,7 +2,8 @@
 //!
 //! A planned stop keeps the lock for as long as some of the program's data is only on this node. If the
 //! replication of that data fails, the program starts here again, because a start replicates what the
-//! last run has left. The stop is then repeated. An operator can force it at any time.
+//! last run has left. The stop is then repeated. If the node loses its lease meanwhile, it campaigns
+//! again for the same purpose, and the other nodes let it win. An operator can force a stop at any time.
 
 use alloc::format;
 use alloc::string::String;
@@ -13,6 +14,7 @@ use super::{Event, Instance, InstanceContext, LockState};
 use crate::activation::stop::Progress;
 use crate::activation::{self, Step};
 use crate::duty::Duty;
+use crate::record::App;
 use crate::record::stop::Stop;
 use crate::words::Mode;
 
@@ -40,6 +42,18 @@ pub(super) struct Stopping {
 }
 
 impl Stopping {
+    fn on_killed(&mut self, lock: LockState) {
+        self.record.was_killed = true;
+        self.record.has_lapsed |= matches!(lock, LockState::Ending { .. });
+        self.has_exited = true;
+    }
+
+    /// Returns whether the stop must not end, because some data is only on this node.
+    fn is_unsaved(&self) -> bool {
+        bug!(unsaved_data_is_handed_over => return false);
+        self.is_planned && self.record.unsaved.is_some() && !self.record.is_forced
+    }
+
     pub(super) fn has_failed_again(&self) -> bool {
         self.failure.is_some() && self.failures > 1
     }
@@ -102,7 +116,7 @@ impl Instance {
         let Some(stop) = &mut self.stop else { return };
         match progress {
             Progress::Exiting => {}
-            Progress::Killed => stop.record.was_killed = true,
+            Progress::Killed => stop.on_killed(self.lock),
             Progress::Saving => stop.has_exited = true,
             Progress::Replicated(text) => stop.replicated = text,
             Progress::Unsaved(why) => {
@@ -121,8 +135,9 @@ impl Instance {
     pub(super) fn on_halt(&mut self, run: u64) {
         if let Some(stop) = &mut self.stop
             && self.activation.undoing(run) == Some(Step::Start)
+            && !stop.has_exited
         {
-            stop.record.was_killed |= !stop.has_exited;
+            stop.on_killed(self.lock);
         }
     }
 
@@ -142,10 +157,8 @@ impl Instance {
 
     /// Returns whether the lock must be kept, because the data of a planned stop is only on this node.
     pub(super) fn has_unsaved_data(&self) -> bool {
-        bug!(unsaved_data_is_handed_over => return false);
-        let is_unsaved =
-            |it: &Stopping| it.is_planned && it.record.unsaved.is_some() && !it.record.is_forced;
-        matches!(self.lock, LockState::Holder { .. }) && self.stop.as_ref().is_some_and(is_unsaved)
+        matches!(self.lock, LockState::Holder { .. })
+            && self.stop.as_ref().is_some_and(Stopping::is_unsaved)
     }
 
     /// Advances the stop, and returns the duty that applies until it can be completed.
@@ -156,6 +169,13 @@ impl Instance {
             });
             stop.record.is_forced |= is_requested || self.is_forced;
             stop.retry_at.take_if(|at| *at <= here.cx.now || stop.record.is_forced);
+            if let LockState::Holder { token } = self.lock
+                && token > stop.record.token
+                && !here.view.is_superseded(here.name, stop.record.token)
+            {
+                stop.record.token = token;
+                write(Some(stop.record.clone()), here);
+            }
         }
         let by = match self.lock {
             _ if self.stop.as_ref().is_some_and(|it| it.record.is_forced) => Some(here.cx.now),
@@ -166,9 +186,13 @@ impl Instance {
             self.drive(Input::Command(activation::Command::Down { by }), here);
         }
         let Some(stop) = &self.stop else { return duty };
-        let is_waiting = self.has_unsaved_data() || stop.retry_at.is_some();
+        let may_start = !here.stopping && here.view.app(here.name).is_some_and(App::runs);
+        let is_waiting = stop.is_unsaved() || stop.retry_at.is_some();
         let is_over = match self.activation.is_down() {
-            true => !self.has_unsaved_data(),
+            true if !stop.is_unsaved() => true,
+            // Another node has started the program without that data.
+            true if here.view.is_superseded(here.name, stop.record.token) => true,
+            true => !may_start && !self.has_unsaved_data(),
             // The program runs again, and stays: it was only restarted, or the request was withdrawn.
             false => {
                 stop.record.unsaved.is_none()
@@ -178,7 +202,7 @@ impl Instance {
         };
         if is_over {
             self.end_stop(here);
-        } else if is_waiting && duty != Duty::Nothing {
+        } else if is_waiting && may_start {
             return Duty::Run { priority: 0, renews: false };
         }
         duty

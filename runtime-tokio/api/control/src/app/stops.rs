@@ -1,8 +1,8 @@
 //! The status of planned stops, and the request that forces them.
 
-use quorate_core::apps::record::stop::{self, Stop};
+use quorate_core::apps::record::stop::{self, RETURN_WITHIN_MS, Stop};
 use quorate_core::apps::record::{App, Report, State, View};
-use quorate_core::apps::words::{Mode, Name};
+use quorate_core::apps::words::{Mode, Name, Span};
 use quorate_core::machine::NodeId;
 
 use super::status::NodeNames;
@@ -26,7 +26,8 @@ impl Apps<'_> {
         for ((app, at), seen) in &view.deployments().stops {
             let is_chosen =
                 name.as_ref().is_none_or(|it| it == app) && node.is_none_or(|it| it == *at);
-            if !is_chosen || !seen.is_in_progress(&view, app, *at) {
+            let is_awaited = view.awaited_stop(app).is_some_and(|(node, _)| node == *at);
+            if !is_chosen || !(is_awaited || view.is_stopping(app, *at)) {
                 continue;
             }
             // A later stop, which the operator has not seen, is left alone.
@@ -49,11 +50,8 @@ pub(super) fn progress(view: &View) -> String {
 pub(super) fn describe(view: &View, names: &NodeNames, name: &Name, app: &App) -> Vec<StopDoc> {
     let recorded = |(node, stop)| recorded(view, names, name, node, stop);
     let mut all: Vec<StopDoc> = view.stops(name).filter_map(recorded).collect();
-    let is_recorded = |node: NodeId| {
-        view.stops(name).any(|(at, it)| at == node && it.is_in_progress(view, name, node))
-    };
     for (node, report) in view.live_reports(name) {
-        if app.definition.mode != Mode::Singleton || report.token.is_none() || is_recorded(node) {
+        if app.definition.mode != Mode::Singleton || report.token.is_none() || view.is_stopping(name, node) {
             continue;
         }
         let (state, message) = match report.state {
@@ -83,6 +81,7 @@ fn recorded(
 ) -> Option<StopDoc> {
     let report = view.report(name, node);
     let place = names.node(node);
+    let is_awaited = view.awaited_stop(name).is_some_and(|(at, _)| at == node);
     let kept = format!(
         "It is still on {place}, and is used if the program next starts there; otherwise it is \
          quarantined"
@@ -91,7 +90,7 @@ fn recorded(
     let has_restarted =
         report.is_some_and(|it| it.state == State::Ready && it.token == Some(stop.token));
     let (state, message) = match &stop.unsaved {
-        _ if stop.is_in_progress(view, name, node) => {
+        _ if view.is_stopping(name, node) => {
             let details = report.and_then(|it| it.details.as_deref());
             let text = details.map(|it| it.stop.as_str()).filter(|it| !it.is_empty());
             let text = text.unwrap_or("waiting for the program to exit");
@@ -106,7 +105,14 @@ fn recorded(
                 false => (StopState::Stopping, text.to_owned()),
             }
         }
-        _ if !stop.is_over => (
+        _ if is_awaited => (
+            StopState::Stopping,
+            format!(
+                "{place} has failed or lost its lease, and the other nodes wait {} for it to finish",
+                Span(RETURN_WITHIN_MS)
+            ),
+        ),
+        _ if !stop.is_over || stop.has_lapsed => (
             StopState::Unreplicated,
             format!(
                 "{place} failed or lost its lease during the stop, so what the program wrote last \

@@ -12,12 +12,11 @@ use quorate_backup::{Contents, Error, Listing, Manifest, Repository};
 use quorate_core::apps::snapshots::{Stored, newest, restore_base};
 use tempfile::TempDir;
 
-use super::scratch::{ask_node, give_directory_to_node, give_to_node};
+use super::scratch::{give_directory_to_node, give_to_node};
 use super::support::{at, blocking, failure};
 use crate::backup_state::TEMPORARY;
 use crate::protocol::backup::{BackupDoc, IncrementsDoc};
 use crate::protocol::{Code, Failure};
-use crate::session::Session;
 
 /// Returns the summary of each readable backup, with its increments.
 pub async fn describe(repository: &Repository, all: &Listing) -> Result<Vec<BackupDoc>, Failure> {
@@ -69,7 +68,6 @@ impl From<&BackupDoc> for Stored {
 #[derive(Debug)]
 pub struct RolledForward {
     directory: TempDir,
-    _held: Option<Session>,
     /// The index of each database's part, which is also its file name.
     parts: BTreeMap<String, usize>,
     /// The time up to which they have every commit, in Unix milliseconds.
@@ -89,17 +87,17 @@ impl RolledForward {
 }
 
 /// Applies a snapshot's first `count` increments in the data directory `data`, or those before the
-/// first damaged one. `progress` is called with the bytes applied.
+/// first damaged one. `progress` is called with the bytes applied, and `hold` with the empty directory.
 pub async fn roll_forward(
     (repository, manifest): (&Repository, &Manifest),
     count: u64,
-    data: &Path,
+    (data, hold): (&Path, impl AsyncFnOnce(&Path) -> Result<(), Failure>),
     mut progress: impl FnMut(u64),
 ) -> Result<RolledForward, Failure> {
     let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(data);
     let directory = directory.map_err(at(data))?;
     give_directory_to_node(data, directory.path()).map_err(at(data))?;
-    let held = ask_node(data, directory.path()).await?;
+    hold(directory.path()).await?;
     let (mut parts, mut files) = (BTreeMap::new(), BTreeMap::new());
     for (index, part) in manifest.parts.iter().enumerate() {
         let Contents::Database { name, .. } = &part.contents else { continue };
@@ -116,7 +114,7 @@ pub async fn roll_forward(
         parts.insert(name.clone(), index);
     }
     let until_ms = manifest.origin.created_ms;
-    let mut done = RolledForward { directory, _held: held, parts, until_ms, defect: None };
+    let mut done = RolledForward { directory, parts, until_ms, defect: None };
     let (mut increments, mut bytes) = (pin!(repository.increments(&manifest.id, count)), 0);
     for number in 1.. {
         let increment = match increments.try_next().await {

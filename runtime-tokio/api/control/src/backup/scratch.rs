@@ -1,13 +1,9 @@
-//! The command's side of [held](crate::backup_state::Held) temporary files.
+//! Gives a command's temporary files to the node, which [holds](crate::backup_state::Held) them.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
-
-use crate::protocol::backup::BackupAsk;
-use crate::protocol::{Code, Failure, Request};
-use crate::session::Session;
 
 /// Gives a new file or directory to the node's user. The command may run as root.
 pub(super) fn give_to_node(data: &Path, file: &File) -> io::Result<()> {
@@ -21,16 +17,5 @@ pub(super) fn give_directory_to_node(data: &Path, path: &Path) -> io::Result<()>
     match opened.metadata()?.is_dir() {
         true => give_to_node(data, &opened),
         false => Err(io::ErrorKind::NotADirectory.into()),
-    }
-}
-
-/// Has the node in `data` hold `path` until the returned session is dropped. An older node cannot.
-pub(super) async fn ask_node(data: &Path, path: &Path) -> Result<Option<Session>, Failure> {
-    let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let mut session = Session::open_soon(data, true).await?;
-    session.ask(Request::Backup { ask: BackupAsk::Hold { file } }).await?;
-    match session.next().await {
-        Err(Failure { code: Code::Usage, .. }) => Ok(None),
-        reply => reply.map(|_| Some(session)),
     }
 }

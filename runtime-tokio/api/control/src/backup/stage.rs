@@ -11,14 +11,13 @@ use tempfile::NamedTempFile;
 use super::databases::next_piece;
 use super::increments::RolledForward;
 use super::registry::has_level;
-use super::scratch::{ask_node, give_to_node};
+use super::scratch::give_to_node;
 use super::support::{at, backups, failure, refused};
 use crate::backup_state::{Held, TEMPORARY};
 use crate::date::{now_ms, utc};
 use crate::hosted::Hosted;
 use crate::protocol::backup::{RestoreOptions, RestoreScope};
 use crate::protocol::{Code, Failure};
-use crate::session::Session;
 
 /// Returns the backup to restore when no id is given: the latest. Fails if the latest is damaged or
 /// the location has backups of several meshes.
@@ -124,29 +123,23 @@ pub fn hold(hosted: &Hosted, file: &NamedTempFile) -> Result<Held, Failure> {
     backups(hosted)?.held().hold(&hosted.data, &name_of(file))
 }
 
-/// A staged backup, which the node finds until this is dropped.
-#[derive(Debug)]
-pub struct Staged {
-    pub file: NamedTempFile,
-    _held: Option<Session>,
-}
-
 /// Returns the file name by which the node finds a staging file.
 pub fn name_of(file: &NamedTempFile) -> String {
     file.path().file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 /// Verifies and decrypts the parts that `scope` needs into a staging file. `progress` is called
-/// with the bytes done and the total. The databases come from `rolled`, if it is given.
+/// with the bytes done and the total. The databases come from `rolled`, if it is given. `hold` gets
+/// the file while it is empty.
 pub async fn stage(
     (repository, manifest): (&Repository, &Manifest),
     rolled: Option<&RolledForward>,
     scope: &RestoreScope,
-    data: &Path,
+    (data, hold): (&Path, impl AsyncFnOnce(&Path) -> Result<(), Failure>),
     mut progress: impl FnMut(u64, u64),
-) -> Result<Staged, Failure> {
+) -> Result<NamedTempFile, Failure> {
     let file = create_file(data)?;
-    let held = ask_node(data, file.path()).await?;
+    hold(file.path()).await?;
     let output = Box::new(file.as_file().try_clone().map_err(at(data))?);
     let mut writer = Writer::stream(&data.to_string_lossy(), output, None);
     let parts: Vec<&Part> = manifest.parts.iter().filter(|part| is_needed(part, scope)).collect();
@@ -166,5 +159,5 @@ pub async fn stage(
     }
     let Manifest { origin, missing, notes, .. } = manifest;
     writer.commit(origin.clone(), missing.clone(), notes.clone()).await.map_err(failure)?;
-    Ok(Staged { file, _held: held })
+    Ok(file)
 }

@@ -6,7 +6,6 @@ pub(super) mod import;
 pub(super) mod init;
 pub(super) mod print;
 pub(super) mod secret;
-pub(super) mod stops;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -119,6 +119,17 @@ async fn confirm(
     Ok(session)
 }
 
+/// Has the node hold a temporary file for as long as a session in `holds` is open.
+async fn hold(data: &Path, path: &Path, holds: &mut Vec<Session>) -> Result<(), Failure> {
+    let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let mut session = ask(data, BackupAsk::Hold { file }).await?;
+    match session.next().await {
+        // An older node cannot, and removes what is left when it starts.
+        Err(Failure { code: Code::Usage, .. }) => Ok(()),
+        reply => reply.map(|_| holds.push(session)),
+    }
+}
+
 /// Lets the node restore the staged backup. Returns what is left to do, and what was left out.
 async fn apply(
     session: &mut Session,
@@ -164,10 +175,12 @@ pub(super) async fn run(
         ));
     }
     let mut progress = Progress::new(output.is_json());
+    let mut holds = Vec::new();
     let rolled = match shipped {
         Some(IncrementsDoc { count, .. }) => {
             let applying = |done| progress.show("applying increments", done, None);
-            Some(increments::roll_forward((&repository, &manifest), count, data, applying).await?)
+            let place = (data, async |path: &Path| hold(data, path, &mut holds).await);
+            Some(increments::roll_forward((&repository, &manifest), count, place, applying).await?)
         }
         None => None,
     };
@@ -188,19 +201,18 @@ pub(super) async fn run(
     let mut session = confirm(data, &manifest, &mut options).await?;
     let mut progress = Progress::new(output.is_json());
     let reading = |done, total| progress.show("reading the backup", done, Some(total));
+    let place = (data, async |path: &Path| hold(data, path, &mut holds).await);
     let staged =
-        stage::stage((&repository, &manifest), rolled.as_ref(), &options.scope, data, reading)
+        stage::stage((&repository, &manifest), rolled.as_ref(), &options.scope, place, reading)
             .await;
     drop(rolled);
     let staged =
         staged.map_err(|why| Failure { message: format!("{why}; nothing was changed"), ..why })?;
     let scope = options.scope.clone();
-    let request = BackupAsk::Restore { file: stage::name_of(&staged.file), options };
-    let (todo, mut left_out) = apply(&mut session, request, progress).await?;
+    let request = BackupAsk::Restore { file: stage::name_of(&staged), options };
+    let (todo, left_out) = apply(&mut session, request, progress).await?;
     left.extend(todo);
     // An older node reports nothing.
-    if left_out.is_empty() {
-        left_out.clone_from(&manifest.missing);
-    }
-    print::restored((&manifest, &location), &scope, (&left, &left_out), output)
+    let left_out = if left_out.is_empty() { &manifest.missing } else { &left_out };
+    print::restored((&manifest, &location), &scope, (&left, left_out), output)
 }

@@ -124,7 +124,7 @@ pub(crate) enum WatchdogEvent {
     Warnings(Vec<String>),
     /// The reply to [`WatchdogCommand::Verify`]. After damage, the program is restarted.
     Verified(quorate_files::Verified),
-    /// The program has used up [`Spec::stop_ms`], and is being killed.
+    /// The program has used up [`Spec::stop_ms`] or its lease, and is being killed.
     Killed,
     /// The program has exited, and its last files are being replicated.
     Saving,

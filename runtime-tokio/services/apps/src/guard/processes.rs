@@ -66,9 +66,11 @@ impl Processes {
         }
     }
 
-    /// Begins a graceful stop.
+    /// Begins a graceful stop, once: a second signal could interrupt the program's final save.
     pub(super) fn terminate(&mut self) {
-        self.signal(Phase::Stopping, self.stop_signal);
+        if self.phase == Phase::Running {
+            self.signal(Phase::Stopping, self.stop_signal);
+        }
     }
 
     pub(super) fn kill(&mut self) {

@@ -163,6 +163,7 @@ async fn guard() -> io::Result<()> {
             () = sleep_until_boot_time(until) => {
                 processes.kill();
                 until = None;
+                let _ = send(&mut node, &WatchdogEvent::Killed).await;
             }
             () = sleep_until_boot_time(timer.check_at) => if timer.has_expired(syncs.as_ref()) {
                 // This process may have been paused while the program exited.

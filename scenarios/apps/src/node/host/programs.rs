@@ -78,10 +78,6 @@ impl Node {
 
     pub(super) fn set_deadline(&mut self, until: Option<Time>) {
         self.lock = until;
-        // Another node may start the program now, which makes these files outdated.
-        if until.is_none() {
-            self.unsaved.clear();
-        }
         if let Some(process) = self.processes.get_mut(&self.sites.singleton) {
             process.until = until.or(process.until);
         }
@@ -128,6 +124,9 @@ impl Node {
             agent::Event::Report { app, report } if self.sites.zones.is_some() => {
                 self.publish_service(&app, report.is_some_and(|it| it.state == State::Ready));
             }
+            agent::Event::Halt { app, .. } if self.sites.saves.is_some() => {
+                self.exit(&app, "stop cut short", fx);
+            }
             agent::Event::Halt { app, .. } => self.exit(&app, "program killed on stop", fx),
             _ => {}
         }
@@ -142,7 +141,7 @@ impl Node {
         }
         if let Some(saves) = self.sites.saves {
             process.stopping = Some((run, None));
-            let rows = process.watchdog.begin_save(limit, (hangs, saves.may_fail), &mut self.rng);
+            let rows = process.watchdog.begin_save(limit, (hangs, saves), &mut self.rng);
             fx.emit_now(NodeEvent::Saving(rows));
         }
         self.report_stop(run, Progress::Exiting);
@@ -163,6 +162,10 @@ impl Node {
                 (Action::Write(row, takes_ms), _) => {
                     self.hang_disk(takes_ms);
                     self.commit(pid, 0, row, fx);
+                }
+                (Action::Congest(ms), _) => {
+                    self.congested_until = self.cx.now.after_ms(ms);
+                    self.hang_disk(ms);
                 }
                 (Action::Report(progress), Some((run, _))) => self.report_stop(run, progress),
                 (Action::Report(_), None) => unreachable!("only a stop has reports"),

@@ -8,21 +8,29 @@ use quorate_core::apps::activation::stop::{Grace, Progress};
 use quorate_core::machine::{Time, earliest};
 use quorate_sim::Rng;
 
+use crate::node::sites::Saves;
+
 /// Maximum number of rows in a final save, and in a last capture.
 const MAX_ROWS: u64 = 5;
 /// Their numbers are drawn from above those of the clients.
 const FIRST_ROW: u32 = 1 << 24;
+/// The minimum time that one of them takes, in milliseconds.
+const MIN_ROW_MS: u64 = 100;
 /// The usual maximum time that one of them takes, and that of one in `SLOW_EVERY`, in milliseconds.
 /// The latter makes the disk count as stalled.
 const ROW_MS: u64 = 1_500;
 const SLOW_ROW_MS: u64 = 20_000;
 const SLOW_EVERY: u64 = 16;
+/// The maximum time for which a capture crowds out the cluster's messages, in milliseconds.
+const CONGESTION_MS: u64 = 8_000;
 
 /// What a program's watchdog does next.
 #[derive(Clone, Debug)]
 pub(super) enum Action {
     /// Replicate this row, which takes this many milliseconds.
     Write(u32, u64),
+    /// Receive no cluster messages for this many milliseconds.
+    Congest(u64),
     Report(Progress),
     /// Start the program: what its last run had left is replicated.
     Begin,
@@ -61,6 +69,9 @@ pub(super) struct Watchdog {
     /// Whether the capture fails before its last row, as on a full disk.
     will_fail: bool,
     has_failed: bool,
+    /// Whether the capture congests the node before its last row.
+    will_congest: bool,
+    may_stall: bool,
 }
 
 fn draw_rows(rng: &mut Rng) -> VecDeque<u32> {
@@ -124,7 +135,7 @@ impl Watchdog {
     pub(super) fn begin_save(
         &mut self,
         (now, limit_ms): (Time, u64),
-        (hangs, may_fail): (bool, bool),
+        (hangs, saves): (bool, Saves),
         rng: &mut Rng,
     ) -> Vec<u32> {
         self.phase = Phase::Saving;
@@ -132,7 +143,10 @@ impl Watchdog {
         self.next_at = (!hangs).then(|| now.after_us(self.pause_us));
         self.save = if hangs { VecDeque::new() } else { draw_rows(rng) };
         self.files.extend(draw_rows(rng));
-        self.will_fail = may_fail && rng.one_in(4);
+        self.will_fail = saves.may_fail && rng.one_in(4);
+        // By the second row, the registry has the record of the stop.
+        self.will_congest = saves.may_lapse && self.files.len() > 2 && rng.one_in(2);
+        self.may_stall = !saves.may_lapse;
         self.save.iter().chain(&self.files).copied().collect()
     }
 
@@ -170,13 +184,17 @@ impl Watchdog {
             Phase::Capturing(_) if self.has_failed || self.will_fail && self.files.len() == 1 => {
                 Some(Action::Exit("last capture failed"))
             }
+            Phase::Capturing(_) if self.will_congest && self.files.len() == 1 => {
+                self.will_congest = false;
+                Some(Action::Congest(rng.below(CONGESTION_MS)))
+            }
             Phase::Importing | Phase::Capturing(_) => Some(self.replicate(rng)),
         }
     }
 
     fn replicate(&mut self, rng: &mut Rng) -> Action {
         self.is_replicating = true;
-        let limit_ms = if rng.one_in(SLOW_EVERY) { SLOW_ROW_MS } else { ROW_MS };
-        Action::Write(self.files[0], 1 + rng.below(limit_ms))
+        let limit_ms = if self.may_stall && rng.one_in(SLOW_EVERY) { SLOW_ROW_MS } else { ROW_MS };
+        Action::Write(self.files[0], MIN_ROW_MS + rng.below(limit_ms))
     }
 }

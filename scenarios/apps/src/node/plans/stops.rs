@@ -8,7 +8,7 @@ use crate::node::system::{Assumptions, Deployment, Op};
 
 /// Time that a shutdown is given before the machine is switched off. It suffices for the slowest stop,
 /// and for one that was in progress.
-const SHUTDOWN_US: u64 = secs(150);
+const SHUTDOWN_US: u64 = secs(90);
 
 const INCIDENTS: [Incident; 3] = [
     Incident::Outage { is_site: false, is_graceful: false },
@@ -21,7 +21,9 @@ pub(super) fn node_stops(seed: u64) -> (Deployment, Plan<Op>) {
     let is_calm = !rng.one_in(3);
     // A failed capture keeps a node from shutting down.
     let shuts_down = is_calm && rng.one_in(3);
-    let saves = Some(Saves { may_fail: !shuts_down });
+    // A node that has lost its lease finishes the stop by starting the program again.
+    let may_lapse = !shuts_down && rng.one_in(2);
+    let saves = Some(Saves { may_fail: !shuts_down, may_lapse });
     let sites = Sites { saves, hooks: None, pool: None, sizes: vec![3], ..updates::sites(false) };
     let last = SimTime::secs(if shuts_down { 12 } else { 40 });
     let active = last.after_us(secs(5) + if shuts_down { SHUTDOWN_US } else { 0 });
@@ -31,7 +33,7 @@ pub(super) fn node_stops(seed: u64) -> (Deployment, Plan<Op>) {
         let node = rng.below(3) as usize;
         plan = match rng.below(4) {
             0 => plan.op(at, node, Op::Apply),
-            1 => plan.op(at, node, Op::Stop).op(at.after_us(rng.below(secs(5))), node, Op::Start),
+            1 if !may_lapse => plan.op(at, node, Op::Stop).op(at.after_us(rng.below(secs(5))), node, Op::Start),
             _ => plan.op(at, node, Op::Move),
         };
         at = at.after_us(rng.below(secs(20)) >> rng.below(4));

@@ -20,10 +20,6 @@ impl Stops {
         self.saved.extend(rows);
     }
 
-    pub(super) fn on_killed(&mut self) {
-        self.has_unreported_kill = true;
-    }
-
     pub(super) fn on_registry_changed(&mut self, records: &Records, app: &Name) {
         self.has_unreported_kill &= !records.stops(app).any(|(_, it)| it.is_over && it.was_killed);
     }
@@ -32,6 +28,14 @@ impl Stops {
 impl Deployment {
     fn promises_stops(&self) -> bool {
         self.sites.saves.is_some() && self.assumptions.is_calm
+    }
+
+    pub(super) fn on_exited(&mut self, why: &str) -> Result<(), String> {
+        self.stops.has_unreported_kill |= why == "program killed on stop";
+        let keeps_lease = self.promises_stops() && self.sites.saves.is_some_and(|it| !it.may_lapse);
+        let is_abandoned = keeps_lease && why == "stop cut short";
+        let promise = "a planned stop hands over only when everything is on the replicas";
+        ensure(!is_abandoned, promise, "it waits for the last capture", "it has abandoned that")
     }
 
     /// Checks the `rows` that a program finds at its start.

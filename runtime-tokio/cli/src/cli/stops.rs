@@ -12,11 +12,11 @@ use quorate_control::session::Session;
 use quorate_core::apps::words::Name;
 use tokio::time::{Instant, sleep};
 
-use super::print::plain;
-use super::wrap_request;
-use crate::cli::ask::ask;
-use crate::cli::output::{Output, note};
-use crate::cli::text::{name_of, short};
+use super::app::print::plain;
+use super::app::wrap_request;
+use super::ask::ask;
+use super::output::{Output, note};
+use super::text::{name_of, short};
 
 /// Initial and maximum interval between two reads of the status.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
@@ -33,7 +33,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Args, Clone, Copy, Debug, Default)]
 #[group(skip)]
-pub(in crate::cli) struct Force {
+pub(super) struct Force {
     /// Kill the program, and do not wait until its last data is replicated; that data may be lost
     #[arg(long)]
     force: bool,
@@ -41,7 +41,7 @@ pub(in crate::cli) struct Force {
 
 #[derive(Args, Clone, Copy, Debug)]
 #[group(skip)]
-pub(in crate::cli) struct Wait {
+pub(super) struct Wait {
     #[command(flatten)]
     force: Force,
     /// Return once the request is recorded, without waiting for a singleton to stop
@@ -66,7 +66,7 @@ struct Follower<'a> {
 }
 
 /// Sends a request that only records a stop of `name`, and waits for that stop.
-pub(in crate::cli) async fn request(
+pub(super) async fn request(
     data: &Path,
     (name, request): (Name, AppAsk),
     wait: Wait,
@@ -89,7 +89,7 @@ pub(in crate::cli) async fn request(
 }
 
 /// Sends a request that waits for its stops by itself: those of `name`, those on `node`, or any.
-pub(in crate::cli) async fn accompany(
+pub(super) async fn accompany(
     data: &Path,
     (name, node): (Option<Name>, Option<String>),
     request: AppAsk,
