@@ -322,6 +322,10 @@ pub struct Details {
     /// Whether that stop has failed to replicate the program's last data more than once, or cannot try again.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub is_stop_blocked: bool,
+    /// Whether the node [waits](stop::RETURN_WITHIN_MS) for another's unfinished stop before it takes
+    /// over. Earlier versions do not.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub awaits_stops: bool,
 }
 
 /// The state of an application's instance on a node.

@@ -31,6 +31,7 @@ use crate::databases::{Databases, are_wanted};
 use crate::election::{Conditions, Departures, Election};
 use crate::io::{Io, Shared};
 use crate::message::{Event, Task};
+use crate::overtime;
 use crate::ring;
 use crate::stops::StopRecords;
 use crate::trial::TrialMonitor;
@@ -367,8 +368,10 @@ impl Application {
                     .is_some_and(|it| it.must_yield(io, shared.view, self.stops.is_stopping())),
                 is_zone_confirmed: self.zones.is_confirmed(),
                 zone_lease: self.zones.lease(),
-                is_stopping: self.program.is_none_or(|it| matches!(it, Program::Stopping(_)))
-                    && self.stops.is_stopping(),
+                has_databases: self.databases.is_some(),
+                has_overtime: self.program.is_none_or(|it| matches!(it, Program::Stopping(_)))
+                    && self.stops.is_recorded(io.me())
+                    && overtime::is_honoured(shared.view, io.app, io.me()),
                 awaited_stop: (shared.view.awaited_stop(io.app))
                     .filter(|(node, _)| *node != io.me())
                     .map(|(_, stop)| stop.token),

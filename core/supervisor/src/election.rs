@@ -4,14 +4,11 @@
 //! application again, because the application may have been handed to another zone in the meantime,
 //! and that zone saw that the lock was free. The program then runs until the earlier of two leases
 //! ends: the lock's and the zone witness's.
-//!
-//! A node that gets the lock while another has not finished its stop gives the lock up again, and stays
-//! out of the queue for a while. The other node has data that no replica has, and may only have been slow.
+//! A stop that is in progress gets [more time](crate::overtime).
 
 use alloc::vec::Vec;
 
 use quorate_apps::agent::Office;
-use quorate_apps::record::stop::RETURN_WITHIN_MS;
 use quorate_apps::zone::Zone;
 use quorate_cluster::client::{Campaign, Candidate, Port, Stage};
 use quorate_cluster::cluster::Loss;
@@ -21,7 +18,8 @@ use quorate_machine::Time;
 use crate::RETRY_MS;
 use crate::io::Io;
 use crate::message::Notice;
-use crate::registry::Get;
+use crate::overtime::{Deferral, Overtime};
+use crate::registry::{Get, List};
 
 /// A program is stopped when this many milliseconds of the lease from its zone witness remain. It
 /// starts only with twice as many.
@@ -29,9 +27,6 @@ const ZONE_GRACE_MS: u64 = 1_500;
 /// How long a new holder waits for a lease from its zone witness before it reads the application
 /// again, in milliseconds.
 const ZONE_LEASE_WAIT_MS: u64 = 1_000;
-/// How long a new holder waits for its view to show that the previous one has finished its stop, in
-/// milliseconds. The grant can arrive before that change.
-const VIEW_LAG_MS: u64 = 500;
 /// Maximum number of abandoned candidacies that are being withdrawn. Older ones are left to expire.
 const MAX_DEPARTURES: usize = 8;
 quorate_machine::limit!(MAX_DEPARTURES: usize, 1..=4);
@@ -47,8 +42,9 @@ pub(crate) struct Conditions {
     pub(crate) is_zone_confirmed: bool,
     /// The end of the lease from the zone witness, if one is needed.
     pub(crate) zone_lease: Option<Time>,
-    /// Whether this node's program has been signalled, and its data is being saved.
-    pub(crate) is_stopping: bool,
+    pub(crate) has_databases: bool,
+    /// Whether this node's program is stopping, and any successor would wait for that.
+    pub(crate) has_overtime: bool,
     /// The fencing token of a stop that another node has yet to finish.
     pub(crate) awaited_stop: Option<u64>,
 }
@@ -61,8 +57,10 @@ pub(crate) struct Election {
     /// Whether the lease is left to expire. The lock is released only once the program has exited,
     /// and one that waits for a hung disk cannot even be killed.
     is_yielding: bool,
-    /// The token of the awaited stop, and when this node first got the lock in spite of it.
-    deferral: Option<(u64, Time)>,
+    deferral: Deferral,
+    overtime: Option<Overtime>,
+    /// The read of the application's stops, which precedes [`Phase::Reading`].
+    stops: Option<List>,
     /// The last status that the agent was given.
     reported: Option<Office>,
     /// The time until which the program may run.
@@ -98,7 +96,9 @@ impl Election {
             candidate: None,
             phase,
             is_yielding: false,
-            deferral: None,
+            deferral: Deferral::default(),
+            overtime: None,
+            stops: None,
             reported: None,
             deadline: None,
         }
@@ -134,7 +134,6 @@ impl Election {
         if let Some(candidate) = self.candidate.as_mut().filter(|_| !self.is_yielding) {
             candidate.poll(io.port);
         }
-        self.deferral.take_if(|(token, _)| Some(*token) != conditions.awaited_stop);
         let news = match self.phase {
             Phase::Campaigning(at) => self.poll_queue(io, conditions, at, departures),
             Phase::Holding => self.poll_leases(io, conditions),
@@ -151,14 +150,9 @@ impl Election {
         news.filter(|news| self.reported.replace(*news) != Some(*news))
     }
 
-    /// Returns whether the lock is still left to a node that has not finished its stop.
-    fn defers(&self, io: &mut Io<'_>) -> bool {
-        bug!(lapsed_stop_is_taken_over => return false);
-        self.deferral.is_some_and(|(_, since)| !io.reached(since.after_ms(RETURN_WITHIN_MS)))
-    }
-
     fn withdraw(&mut self, io: &mut Io<'_>, departures: &mut Departures) -> Option<Office> {
         departures.add(io.port, self.candidate.take()?);
+        self.stops = None;
         self.phase = Phase::Campaigning(io.after_ms(RETRY_MS));
         None
     }
@@ -171,6 +165,11 @@ impl Election {
         departures: &mut Departures,
     ) -> Option<Office> {
         match self.candidate.as_ref().map(Candidate::stage) {
+            Some(Stage::Granted(_)) if conditions.has_databases => {
+                self.stops = Some(List::app(io.port, io.app));
+                self.phase = Phase::Waiting { until: io.now(), needs_zone: false };
+                None
+            }
             Some(Stage::Granted(_)) => {
                 self.read(io, conditions);
                 None
@@ -185,7 +184,8 @@ impl Election {
             Some(Stage::Entering) => None,
             Some(_) => self.withdraw(io, departures),
             None => {
-                if !self.defers(io) && io.reached(not_before) {
+                if !self.deferral.is_waiting(io, conditions.awaited_stop) && io.reached(not_before)
+                {
                     self.candidate = Some(Candidate::new(self.campaign.clone()));
                     io.port.progress();
                 }
@@ -204,12 +204,12 @@ impl Election {
         if self.candidate.as_mut()?.guard()?.check(io.now()).is_err() {
             return Some(false);
         }
-        if let Some(token) = conditions.awaited_stop {
-            let (_, since) = *self.deferral.get_or_insert((token, io.now()));
-            if self.defers(io) {
-                // The answer to the read is dropped meanwhile.
-                self.phase = Phase::Waiting { until: since, needs_zone: false };
-                return io.reached(since.after_ms(VIEW_LAG_MS)).then_some(false);
+        if let Some(list) = &mut self.stops {
+            let view = list.poll_view(io)?;
+            self.stops = None;
+            // Without the records it is not safe to start.
+            if !view.is_ok_and(|view| !self.deferral.must_defer(io, &view)) {
+                return Some(false);
             }
         }
         bug!(starts_without_rereading => return Some(true));
@@ -256,14 +256,24 @@ impl Election {
     fn poll_leases(&mut self, io: &mut Io<'_>, conditions: Conditions) -> Option<Office> {
         let zone_lease = conditions.zone_lease;
         bug!(watchdog_ignores_the_zone_lease => let zone_lease = None);
+        let lease = self.candidate.as_ref()?.lease()?;
         let guard = self.candidate.as_mut()?.guard()?;
-        let loss = guard.check(io.now()).err();
+        let mut loss = guard.check(io.now()).err();
         // After a revocation the next holder may be running already, so there is no time to stop gracefully.
-        let until = if loss == Some(Loss::Taken) { io.now() } else { guard.valid_until() };
+        let mut until = if loss == Some(Loss::Taken) { io.now() } else { guard.valid_until() };
+        let is_extended = conditions.has_overtime
+            && !self.is_yielding
+            // It must begin while the lease is valid, or the next holder might have missed the record.
+            && (loss.is_none() || loss == Some(Loss::Expired) && self.overtime.is_some());
+        if is_extended {
+            let overtime = self.overtime.get_or_insert(Overtime::new(until));
+            until = overtime.poll(io, until, (lease, self.campaign.ttl_ms));
+            loss = None;
+        } else {
+            self.overtime = None;
+        }
         let before = |time: Time, ms: u64| Time(time.0.saturating_sub(ms * 1_000));
-        // A program that has been signalled needs no notice, so a late renewal can still save its data.
-        let parting_percent = if conditions.is_stopping { 0 } else { u64::from(PARTING_PERCENT) };
-        let parting_ms = self.campaign.ttl_ms * parting_percent / 100;
+        let parting_ms = self.campaign.ttl_ms * u64::from(PARTING_PERCENT) / 100;
         let deadline = zone_lease.map_or(until, |zone| zone.min(until));
         self.deadline = Some(deadline);
         let is_zone_ending = zone_lease.is_some_and(|zone| io.reached(before(zone, ZONE_GRACE_MS)));

@@ -36,6 +36,7 @@ mod election;
 mod io;
 mod message;
 mod mirror;
+mod overtime;
 mod placer;
 pub mod planted;
 mod probe;

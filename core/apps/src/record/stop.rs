@@ -13,8 +13,11 @@ use serde::{Deserialize, Serialize};
 use super::APPS;
 use crate::words::Name;
 
-/// How long the other nodes leave the lock to a node that has lost it in the middle of a stop, in
+/// How long a recorded stop may go on after the last moment that its lease is known to be valid, in
 /// milliseconds. Saving a lot of data is what most often delays the renewal of a lease.
+pub const OVERTIME_MS: u64 = 15_000;
+/// How long the next holder of the lock waits if it finds such a stop unfinished, in milliseconds. It
+/// exceeds the overtime by more than clocks drift, so that the two programs cannot overlap.
 pub const RETURN_WITHIN_MS: u64 = 20_000;
 
 /// One stop of an application's instance.

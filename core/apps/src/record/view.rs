@@ -131,8 +131,8 @@ impl View {
     #[must_use]
     pub fn awaited_stop(&self, name: &Name) -> Option<(NodeId, &Stop)> {
         self.app(name).filter(|app| app.runs())?;
-        let is_open = |it: &Stop| !it.is_over && !it.is_forced;
-        self.stops(name).find(|(_, it)| is_open(it) && !self.is_superseded(name, it.token))
+        let open = self.stops(name).filter(|(_, it)| !it.is_over);
+        open.filter(|(_, it)| !self.is_superseded(name, it.token)).max_by_key(|(_, it)| it.token)
     }
 
     /// Returns all applications.

@@ -8,13 +8,13 @@ use clap::Subcommand;
 use quorate_core::apps::window::Window;
 use quorate_core::apps::words::{Label, Name};
 
-use super::stops::{self, Force, Wait};
 use super::app::{
     APPLY_HELP, AppName, NodeName, SnapshotCommand, exec, file, import, init, parse_point_in_time,
     print, wrap_request,
 };
 use super::ask::{ask, success};
 use super::output::{Output, Show};
+use super::stops::{self, Force, Wait};
 use super::text::{column, short, utc};
 use super::{backup, deploy, health};
 use quorate_control::protocol::Failure;

@@ -558,7 +558,9 @@ async fn stop_apps(apps: RunningApps, signals: &mut StopSignals) {
             sleep(PROGRESS_INTERVAL).await;
             let mut own = Vec::new();
             for (name, report) in handle.here() {
-                let Some(details) = report.details.filter(|it| !it.stop.is_empty()) else { continue };
+                let Some(details) = report.details.filter(|it| !it.stop.is_empty()) else {
+                    continue;
+                };
                 // A node that stops because of its own failure must let another take over.
                 if has_failed && details.is_stop_blocked {
                     handle.force_stop();
@@ -566,7 +568,9 @@ async fn stop_apps(apps: RunningApps, signals: &mut StopSignals) {
                 own.push(format!("{name}: {}", details.stop));
             }
             let status = match own.is_empty() {
-                true => "waiting for programs to exit, here or on nodes that need its replicas".into(),
+                true => {
+                    "waiting for programs to exit, here or on nodes that need its replicas".into()
+                }
                 false => own.join("; "),
             };
             service::still_stopping(&status);

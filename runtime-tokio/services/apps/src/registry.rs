@@ -233,11 +233,9 @@ impl Registry {
         for kind in ["job", "certificate"] {
             self.delete_all(format!("{APPS}{name}/{kind}/")).await?;
         }
-        // A stop that is in progress needs its record, and deletes it in the end.
+        // An unfinished stop needs its record, which keeps a successor of the same name from overlapping.
         let view = self.view().await?;
-        for (node, _) in
-            view.stops(name).filter(|(node, _)| !view.is_stopping(name, *node))
-        {
+        for (node, _) in view.stops(name).filter(|(_, it)| it.is_over) {
             self.cluster.delete(stop::key(name, node), WriteOptions::default()).await?;
         }
         self.delete_partition_keys(name, RingKey::Data(0)).await?;

@@ -40,7 +40,7 @@ pub(crate) static SCENARIOS: [Named; 15] = scenarios! { "whole nodes", Deploymen
     node_updates "rolling, canary and blue-green updates on four whole nodes, some to versions that crash" ["update passed", "update rolled back"];
     node_moves "a singleton is moved back and forth, while its hooks take time and fail" ["started on another node"];
     node_handoffs "a singleton with a long lease leaves a node that is shut down, or whose disk is slow or hangs" ["started on another node"];
-    node_stops "a singleton with a slow final save and a slow last capture is moved, restarted, stopped and shut down" ["saved rows checked", "program killed on stop", "last capture failed", "program killed by its watchdog", "shut down"];
+    node_stops "a singleton with a slow final save and a slow last capture is moved, restarted, stopped and shut down" ["saved rows checked", "program killed on stop", "last capture failed", "shut down"];
     node_restores "databases are restored from a backup while their program runs or moves, with all faults" ["restored at a restart"];
 };
 

@@ -64,7 +64,7 @@ class Redis:
                 value = os.urandom(1_000_000)
                 link.sendall(b"*3\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$1000000\r\n%b\r\n" % (len(key), key.encode(), value))
                 if replies.readline() != b"+OK\r\n":
-                    raise Failure("Redis has refused a value")
+                    raise OSError("Redis has refused a value")
                 self.expected[key] = hashlib.sha1(value).hexdigest()
 
     def read(self, machine: int) -> dict[str, str]:
@@ -95,7 +95,7 @@ class Uploads:
             with connection(machine) as (link, replies):
                 link.sendall(f"PUT /{name} HTTP/1.0\r\nContent-Length: {size}\r\n\r\n".encode() + body)
                 if replies.read() != b"ok":
-                    raise Failure("the server has refused an upload")
+                    raise OSError("the server has refused an upload")
             self.expected[name] = hashlib.sha1(body).hexdigest()
 
     def read(self, machine: int) -> dict[str, str]:
@@ -105,11 +105,23 @@ class Uploads:
         return found
 
 
+def ready_instances(cluster: Cluster) -> list[object]:
+    return [it for it in cluster.status(1).get("instances", []) if it["state"] == "ready"]
+
+
 def move(cluster: Cluster, binary: Path, program: Redis | Uploads) -> float:
     """Writes new data and moves the program at once. Returns the seconds that the command took."""
-    source = cluster.settled(timeout_s=MOVE_TIMEOUT_S)
-    target = cluster.other_than(source)
-    program.write(source)
+
+    def write() -> int:
+        # On an overloaded host the program may fail over. That is no move, and may lose the new data.
+        source = cluster.settled(timeout_s=MOVE_TIMEOUT_S)
+        before = ready_instances(cluster)
+        program.write(source)
+        if ready_instances(cluster) != before:
+            raise OSError("the program has failed over")
+        return source
+
+    target = cluster.other_than(until("it is written", write, MOVE_TIMEOUT_S, tolerate=(OSError,)))
     start = time.monotonic()
     with cluster.lan.inside(target):
         run(binary, "--data", cluster.data(target), "app", "move", NAME, cluster.ids[target], timeout_s=MOVE_TIMEOUT_S)

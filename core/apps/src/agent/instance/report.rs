@@ -132,6 +132,7 @@ impl Instance {
             is_transfer_failing: self.ring.is_transfer_failing(),
             is_lapsing: matches!(self.lock, LockState::Ending { is_lapsing: true, .. }),
             stop: stop.map(Stopping::describe).unwrap_or_default(),
+            awaits_stops: !self.known_databases.is_empty(),
             is_stop_blocked: stop.is_some_and(Stopping::has_failed_again)
                 || self.has_unsaved_data() && self.activation.is_down(),
         };

@@ -214,12 +214,16 @@ impl Instance {
         let is_notable = (record.was_killed || record.unsaved.is_some())
             && is_planned
             && here.view.app(here.name).is_some();
+        let token = record.token;
         let is_recorded = here.view.stops(here.name).any(|(node, _)| node == here.cx.me);
         if is_notable || is_recorded || !self.definition.database.is_empty() {
             write(is_notable.then_some(Stop { is_over: true, ..record }), here);
         }
         if is_planned && self.definition.mode == Mode::Singleton {
-            let earlier = here.view.stops(here.name).filter(|(node, _)| *node != here.cx.me);
+            let earlier = here
+                .view
+                .stops(here.name)
+                .filter(|(node, it)| *node != here.cx.me && it.token < token);
             let delete = |(node, _)| Event::RecordStop { app: here.name.clone(), node, stop: None };
             here.out.extend(earlier.map(delete));
         }

@@ -51,7 +51,10 @@ pub(super) fn describe(view: &View, names: &NodeNames, name: &Name, app: &App) -
     let recorded = |(node, stop)| recorded(view, names, name, node, stop);
     let mut all: Vec<StopDoc> = view.stops(name).filter_map(recorded).collect();
     for (node, report) in view.live_reports(name) {
-        if app.definition.mode != Mode::Singleton || report.token.is_none() || view.is_stopping(name, node) {
+        if app.definition.mode != Mode::Singleton
+            || report.token.is_none()
+            || view.is_stopping(name, node)
+        {
             continue;
         }
         let (state, message) = match report.state {

@@ -23,6 +23,8 @@ const SLOW_ROW_MS: u64 = 20_000;
 const SLOW_EVERY: u64 = 16;
 /// The maximum time for which a capture crowds out the cluster's messages, in milliseconds.
 const CONGESTION_MS: u64 = 8_000;
+/// A time that outlasts the lease and its overtime, but not the wait of the next holder.
+const LONG_CONGESTION_MS: u64 = 18_500;
 
 /// What a program's watchdog does next.
 #[derive(Clone, Debug)]
@@ -186,7 +188,8 @@ impl Watchdog {
             }
             Phase::Capturing(_) if self.will_congest && self.files.len() == 1 => {
                 self.will_congest = false;
-                Some(Action::Congest(rng.below(CONGESTION_MS)))
+                let ms = if rng.one_in(3) { LONG_CONGESTION_MS } else { rng.below(CONGESTION_MS) };
+                Some(Action::Congest(ms))
             }
             Phase::Importing | Phase::Capturing(_) => Some(self.replicate(rng)),
         }

@@ -33,7 +33,9 @@ pub(super) fn node_stops(seed: u64) -> (Deployment, Plan<Op>) {
         let node = rng.below(3) as usize;
         plan = match rng.below(4) {
             0 => plan.op(at, node, Op::Apply),
-            1 if !may_lapse => plan.op(at, node, Op::Stop).op(at.after_us(rng.below(secs(5))), node, Op::Start),
+            1 if !may_lapse => {
+                plan.op(at, node, Op::Stop).op(at.after_us(rng.below(secs(5))), node, Op::Start)
+            }
             _ => plan.op(at, node, Op::Move),
         };
         at = at.after_us(rng.below(secs(20)) >> rng.below(4));
