@@ -31,7 +31,7 @@ use crate::databases::{Databases, are_wanted};
 use crate::election::{Conditions, Departures, Election};
 use crate::io::{Io, Shared};
 use crate::message::{Event, Task};
-use crate::overtime;
+use crate::overtime::{self, AwaitedStop};
 use crate::ring;
 use crate::stops::StopRecords;
 use crate::trial::TrialMonitor;
@@ -372,9 +372,7 @@ impl Application {
                 has_overtime: self.program.is_none_or(|it| matches!(it, Program::Stopping(_)))
                     && self.stops.is_recorded(io.me())
                     && overtime::is_honoured(shared.view, io.app, io.me()),
-                awaited_stop: (shared.view.awaited_stop(io.app))
-                    .filter(|(node, _)| *node != io.me())
-                    .map(|(_, stop)| stop.token),
+                awaited_stop: AwaitedStop::of(shared.view, io.app, io.me()),
             };
             news = election.poll(io, conditions, &mut self.departures);
         }

@@ -18,7 +18,7 @@ use quorate_machine::Time;
 use crate::RETRY_MS;
 use crate::io::Io;
 use crate::message::Notice;
-use crate::overtime::{Deferral, Overtime};
+use crate::overtime::{AwaitedStop, Deferral, Overtime};
 use crate::registry::{Get, List};
 
 /// A program is stopped when this many milliseconds of the lease from its zone witness remain. It
@@ -45,8 +45,7 @@ pub(crate) struct Conditions {
     pub(crate) has_databases: bool,
     /// Whether this node's program is stopping, and any successor would wait for that.
     pub(crate) has_overtime: bool,
-    /// The fencing token of a stop that another node has yet to finish.
-    pub(crate) awaited_stop: Option<u64>,
+    pub(crate) awaited_stop: Option<AwaitedStop>,
 }
 
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@
 //!
 //! The record was written before the lease ended, so that holder finds it. Its wait begins after the lease
 //! ended, so it outlasts the overtime. Meanwhile it leaves the lock to the other node, which may
-//! still have data to replicate.
+//! still have data to replicate. It waits longer while that node reports that its stop is blocked.
 
 use quorate_apps::record::View;
 use quorate_apps::record::stop::{OVERTIME_MS, RETURN_WITHIN_MS};
@@ -81,6 +81,20 @@ impl Overtime {
     }
 }
 
+/// A stop that another node has yet to finish.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AwaitedStop {
+    token: u64,
+    is_blocked: bool,
+}
+
+impl AwaitedStop {
+    pub(crate) fn of(view: &View, app: &Name, me: NodeId) -> Option<AwaitedStop> {
+        let (node, stop) = view.awaited_stop(app).filter(|(node, _)| *node != me)?;
+        Some(AwaitedStop { token: stop.token, is_blocked: view.is_stop_blocked(app, node) })
+    }
+}
+
 /// A node's wait for the unfinished stop of another.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Deferral {
@@ -93,17 +107,16 @@ impl Deferral {
     /// a linearizable read after the grant.
     pub(crate) fn must_defer(&mut self, io: &mut Io<'_>, view: &View) -> bool {
         bug!(lapsed_stop_is_taken_over => return false);
-        let stop = view.awaited_stop(io.app).filter(|(node, _)| *node != io.me());
-        let Some((_, stop)) = stop else { return false };
+        let Some(stop) = AwaitedStop::of(view, io.app, io.me()) else { return false };
         self.awaited.take_if(|(token, _)| *token != stop.token);
         let (_, until) =
             *self.awaited.get_or_insert((stop.token, io.now().after_ms(RETURN_WITHIN_MS)));
-        !io.reached(until)
+        !io.reached(until) || stop.is_blocked
     }
 
-    /// Returns whether the node stays out of the queue. `awaited` is the token of the unfinished stop in
-    /// its own view.
-    pub(crate) fn is_waiting(&self, io: &mut Io<'_>, awaited: Option<u64>) -> bool {
-        self.awaited.is_some_and(|(token, until)| Some(token) == awaited && !io.reached(until))
+    /// Returns whether the node stays out of the queue because of the unfinished stop in its own view.
+    pub(crate) fn is_waiting(&self, io: &mut Io<'_>, stop: Option<AwaitedStop>) -> bool {
+        let Some((stop, (token, until))) = stop.zip(self.awaited) else { return false };
+        stop.token == token && (!io.reached(until) || stop.is_blocked)
     }
 }

@@ -1,9 +1,14 @@
 """Planned stops: they wait for the program's data, can be forced, and say how they ended."""
 
 import json
+import os
+import shutil
 import signal
+import subprocess
 import sys
 import time
+import unittest
+from pathlib import Path
 
 from promise_case import Case, paused, shell, status, words
 from quorate_harness import Node, form_cluster, until
@@ -26,6 +31,8 @@ if sys.argv[2] == "fsync":
         print("state", file=file, flush=True)
         os.fsync(file.fileno())
     (home / "draft").rename(home / "saved")
+if sys.argv[2] == "large" and not (home / "large").exists():
+    (home / "large").write_bytes(os.urandom(12_000_000))
 (home / "last").write_text("words")
 note("exit")
 """
@@ -60,6 +67,52 @@ class Stops(Case):
 
     def found_at_second_start(self) -> str:
         return self.await_event("start", 2)[-2]
+
+    def with_full_disk(self) -> tuple[Node, Node, Path]:
+        """Returns a primary, a standby, and a file that leaves room for the final save but not for its capture."""
+        for name in "abc":
+            (self.directory / name).mkdir()
+            subprocess.run(
+                ["mount", "-t", "tmpfs", "-o", "size=200m,mode=700", "none", self.directory / name], check=True
+            )
+            self.addCleanup(subprocess.run, ["umount", "--lazy", self.directory / name], check=True)
+        nodes = self.cluster("abc", "--apps")
+        self.apply(nodes[0], *self.saver("large"), 'ttl = "15s"')
+        self.await_event("start")
+        until("both standbys are in sync", lambda: json.dumps(status(nodes[0])).count('"in_sync"') == 2)
+        self.await_ready(nodes[0])
+        ready = ready_node(nodes[0])
+        primary, standby, _ = sorted(nodes, key=lambda it: it.id != ready)
+        standby.retry("cluster", "transfer-leader", standby.id)
+        filler = Path(primary.data) / "filler"
+        filler.write_bytes(bytes(shutil.disk_usage(primary.data).free - 15_000_000))
+        return primary, standby, filler
+
+    def assert_large_file_has_left(self, primary: Node, standby: Node) -> None:
+        until("it runs on another node", lambda: ready_node(standby) not in (None, primary.id))
+        copies = self.directory.glob("?/apps/shop/**/large")
+        self.assertIn(12_000_000, [it.stat().st_size for it in copies if Path(primary.data) not in it.parents])
+        self.assertEqual(stop_states(standby), [])
+
+    @unittest.skipUnless(os.geteuid() == 0, "mounting a tmpfs needs root")
+    def test_a_full_disk_blocks_a_drain_until_there_is_room(self) -> None:
+        primary, standby, filler = self.with_full_disk()
+        drain = self.background("drain", *standby.command("node", "drain", primary.id))
+        until("the stop is blocked", lambda: stop_states(standby) == ["blocked"])
+        time.sleep(3)
+        self.assertIsNone(drain.process.poll())
+        filler.unlink()
+        self.assertEqual(drain.process.wait(120), 0)
+        self.assert_large_file_has_left(primary, standby)
+
+    @unittest.skipUnless(os.geteuid() == 0, "mounting a tmpfs needs root")
+    def test_a_full_disk_blocks_a_shutdown_until_there_is_room(self) -> None:
+        primary, standby, filler = self.with_full_disk()
+        primary.process.terminate()
+        until("the stop is blocked", lambda: stop_states(standby) == ["blocked"])
+        filler.unlink()
+        self.assertEqual(primary.process.wait(120), 0)
+        self.assert_large_file_has_left(primary, standby)
 
     def test_waiting_for_the_replicas_does_not_count_against_stop_within(self) -> None:
         primary, standby, _ = self.pair(*self.saver("fsync"))
@@ -110,6 +163,7 @@ class Stops(Case):
     def test_a_node_that_loses_its_lease_during_a_move_still_hands_over_its_last_files(self) -> None:
         nodes = self.cluster("abc", "--apps")
         self.apply(nodes[0], *self.saver("wait"), 'stop_within = "5m"')
+        self.await_event("start")
         until("both standbys are in sync", lambda: json.dumps(status(nodes[0])).count('"in_sync"') == 2)
         self.await_ready(nodes[0])
         primary, target, _ = sorted(nodes, key=lambda it: it.id != ready_node(nodes[0]))
@@ -121,8 +175,8 @@ class Stops(Case):
             self.await_event("exit")
             until("its lease has expired", lambda: "has failed or lost its lease" in json.dumps(status(target)))
         until("it has moved", lambda: ready_node(target) == target.id)
-        self.assertEqual({it for it in words(self.events)[1:] if it.startswith("found")}, {"found:last"})
-        self.assertEqual(stop_states(target), [])
+        self.assertEqual(self.found_at_second_start(), "found:last")
+        self.assertEqual(status(target).get("stops", []), [])
 
     def test_all_nodes_can_be_shut_down_at_once(self) -> None:
         nodes = self.cluster("abc", "--apps")
@@ -132,6 +186,20 @@ class Stops(Case):
         for node in nodes:
             node.process.terminate()
         self.assertEqual([node.process.wait(60) for node in nodes], [0, 0, 0])
+        for node in nodes:
+            node.start()
+        self.assertEqual(self.found_at_second_start(), "found:last,saved")
+
+    def test_the_nodes_can_be_shut_down_in_turn_with_the_primary_last(self) -> None:
+        nodes = self.cluster("abc", "--apps")
+        self.apply(nodes[0], *self.saver("fsync"))
+        self.await_event("start")
+        until("both standbys are in sync", lambda: json.dumps(status(nodes[0])).count('"in_sync"') == 2)
+        self.await_ready(nodes[0])
+        ready = ready_node(nodes[0])
+        for node in sorted(nodes, key=lambda it: it.id == ready):
+            node.process.terminate()
+            self.assertEqual(node.process.wait(60), 0)
         for node in nodes:
             node.start()
         self.assertEqual(self.found_at_second_start(), "found:last,saved")

@@ -18,7 +18,7 @@ const MIN_CHECK_US: u64 = 10_000;
 pub enum Progress {
     /// The program has been signalled, and the host enforces `stop_within` with a [`Grace`].
     Exiting,
-    /// The program has used up `stop_within`, and was killed.
+    /// The program was killed. After `Exiting`, the host also reports that if it was told to halt.
     Killed,
     /// The program has exited, and its last data is being replicated.
     Saving,

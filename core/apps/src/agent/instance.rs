@@ -22,6 +22,7 @@ use crate::hooks::{HookRunner, Observation};
 use crate::placement::explain;
 use crate::record::{App, Key, Report, State, View};
 use crate::release::Releases;
+use crate::replicas::are_last_leaving;
 use crate::ring::registry::RingKey;
 use crate::ring::{self, Ring};
 use crate::update::{Trial, is_surplus, reinstated_build};
@@ -227,7 +228,7 @@ impl Instance {
     }
 
     fn duty(&self, here: &InstanceContext<'_>) -> Duty {
-        if here.stopping {
+        if here.stopping || are_last_leaving(here.view, here.name) {
             return Duty::Nothing;
         }
         let now = match self.lock {
@@ -376,15 +377,7 @@ impl Instance {
         let (Duty::Run { priority, .. }, Some(app)) = (duty, here.view.app(here.name)) else {
             return self.leave(here);
         };
-        // Other databases need another fencing token, so the previous version has to save its data.
-        if let LockState::Holder { token } = self.lock
-            && self.has_unsaved_data()
-            && app.definition.database != self.definition.database
-        {
-            if self.health.until().is_none() {
-                let way = self.definition.way();
-                self.drive(Input::Command(activation::Command::Up { token, way }), here);
-            }
+        if self.retries_stop(app, here) {
             return;
         }
         // A failed instance of the new version keeps its build, so that the placer sees the failure.
@@ -496,10 +489,14 @@ impl Instance {
     /// Releases the lock or leaves its queue. The instance must already be deactivated.
     fn leave(&mut self, here: &mut InstanceContext<'_>) {
         if !matches!(self.lock, LockState::Aside | LockState::Leaving) && !self.has_unsaved_data() {
-            self.lock = LockState::Leaving;
-            self.ring.leave();
-            here.out.push_back(Event::Leave { app: here.name.clone() });
+            self.release(here);
         }
+    }
+
+    fn release(&mut self, here: &mut InstanceContext<'_>) {
+        self.lock = LockState::Leaving;
+        self.ring.leave();
+        here.out.push_back(Event::Leave { app: here.name.clone() });
     }
 
     /// Handles a change in the campaign for the lock.
@@ -586,6 +583,17 @@ impl Instance {
         }
     }
 
+    fn describe_failure(&self, step: Step, why: String) -> String {
+        let ready = self.definition.ready.to_string();
+        // A URL's query may contain a secret.
+        let ready = ready.split('?').next().unwrap_or_default();
+        match (step, &self.check_error) {
+            (Step::Ready, Some(cause)) => format!("{why} (`ready = \"{ready}\"`): {cause}"),
+            (Step::Ready, None) => format!("{why} (`ready = \"{ready}\"`)"),
+            _ => why,
+        }
+    }
+
     fn drive(&mut self, input: Input<Activation>, here: &mut InstanceContext<'_>) {
         let mut events = Events::<Activation>::default();
         self.activation.handle(here.cx, input, &mut events);
@@ -634,16 +642,7 @@ impl Instance {
                 }
                 activation::Event::Failed { step, why } => {
                     self.prerequisite_failed = step < Step::Start || step == Step::Address;
-                    let ready = self.definition.ready.to_string();
-                    // A URL's query may contain a secret.
-                    let ready = ready.split('?').next().unwrap_or_default();
-                    self.failure = Some(match (step, &self.check_error) {
-                        (Step::Ready, Some(cause)) => {
-                            format!("{why} (`ready = \"{ready}\"`): {cause}")
-                        }
-                        (Step::Ready, None) => format!("{why} (`ready = \"{ready}\"`)"),
-                        _ => why,
-                    });
+                    self.failure = Some(self.describe_failure(step, why));
                     continue;
                 }
                 activation::Event::Fallen { .. } => {

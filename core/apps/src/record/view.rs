@@ -135,6 +135,13 @@ impl View {
         open.filter(|(_, it)| !self.is_superseded(name, it.token)).max_by_key(|(_, it)| it.token)
     }
 
+    /// Returns whether `node` is alive, and reports that it cannot replicate the data of its stop.
+    #[must_use]
+    pub fn is_stop_blocked(&self, name: &Name, node: NodeId) -> bool {
+        let details = self.report(name, node).and_then(|it| it.details.as_ref());
+        details.is_some_and(|it| it.is_stop_blocked)
+    }
+
     /// Returns all applications.
     pub fn apps(&self) -> impl Iterator<Item = (&Name, &App)> {
         self.apps.iter()

@@ -137,6 +137,7 @@ impl Archiver {
         archiver.update(Scope::All, !imports, progress)?;
         archiver.archive.claim()?;
         Memo::write(&config.state, None, &archiver.tree)?;
+        Memo::reserve(&config.state)?;
         archiver.local.go_live();
         Ok(archiver)
     }

@@ -1,7 +1,8 @@
 //! What this node's directories had when the program last started or stopped here. Without it, a
 //! start reads every file, and quarantines outdated ones instead of deleting them.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
 use std::path::Path;
 
 use quorate_replication::files::startup::{Situation, is_own_generation};
@@ -11,6 +12,9 @@ use crate::config::Config;
 use crate::root::{Root, stamp};
 
 const FILE: &str = "files.memo";
+const DRAFT: &str = "files.tmp";
+/// Disk space that is reserved for the entries that a run adds, in bytes.
+const RESERVED_GROWTH: u64 = 1 << 20;
 
 /// The machine's boot, the archive's generation, and the entries.
 type Stored = (String, Option<i64>, Vec<(files::Path, Contents, Stamp)>);
@@ -110,12 +114,29 @@ impl Memo {
         let mut bytes =
             postcard::to_allocvec(&(boot(), generation, entries)).expect("entries can be encoded");
         bytes.extend(*blake3::hash(&bytes).as_bytes());
-        let (path, draft) = (state.join(FILE), state.join(FILE).with_extension("tmp"));
+        let (path, draft) = (state.join(FILE), state.join(DRAFT));
         if path.is_dir() {
             // It cannot be read either, so the directories have just been compared in full.
             let _ = fs::remove_dir_all(&path);
         }
-        let written = fs::write(&draft, bytes).and_then(|()| fs::rename(&draft, &path));
-        written.map_err(|error| format!("cannot write {}: {error}", path.display()))
+        let write = || {
+            // Truncating it first would give up the reserved space.
+            let mut file = File::options().write(true).create(true).truncate(false).open(&draft)?;
+            file.write_all(&bytes)?;
+            file.set_len(bytes.len() as u64)?;
+            fs::rename(&draft, &path)
+        };
+        write().map_err(|error| format!("cannot write {}: {error}", path.display()))
+    }
+
+    /// Reserves the space for the next write. A full disk is the likeliest reason for a last capture
+    /// to fail, and only the memo lets the next start import the rest.
+    pub(crate) fn reserve(state: &Path) -> Result<(), String> {
+        let draft = state.join(DRAFT);
+        let reserve = || {
+            let length = fs::metadata(state.join(FILE))?.len() + RESERVED_GROWTH;
+            io::copy(&mut io::repeat(0).take(length), &mut File::create(&draft)?)
+        };
+        reserve().map(drop).map_err(|error| format!("cannot write {}: {error}", draft.display()))
     }
 }

@@ -4,7 +4,8 @@
     cargo xtask python tests/bench/compare/applications/planned_moves.py BINARY redis|uploads [--moves N]
 
 Redis has its default settings, so it saves only when it stops. The file server acknowledges an upload without an
-fsync, just before the move. Both definitions have the default `stop_within` and `ttl`. Needs root, `ip` and `tc`.
+fsync, just before the move. Both definitions have the default `ttl`. On a busy host Redis itself may need more than the
+default `stop_within`; the replication of 200 MB takes over 30 s in any case. Needs root, `ip` and `tc`.
 """
 
 import argparse
@@ -141,6 +142,7 @@ def main() -> None:
     parser.add_argument("program", choices=["redis", "uploads"])
     parser.add_argument("--moves", type=int, default=50, metavar="N")
     parser.add_argument("--megabytes", type=int, default=200, metavar="N")
+    parser.add_argument("--stop-within", default="10s", metavar="DURATION")
     options = parser.parse_args()
     require("tc", "Debian's iproute2")
     prepare()
@@ -152,7 +154,8 @@ def main() -> None:
                 with machines.inside(machine):
                     run("tc", "qdisc", "add", "dev", "eth0", *BUCKET.split())
             cluster = Cluster(machines, binary)
-            cluster.apply(program.command(), [f'ready = "tcp:{PORT}"', 'files = ["data"]'])
+            lines = [f'ready = "tcp:{PORT}"', 'files = ["data"]', f'stop_within = "{options.stop_within}"']
+            cluster.apply(program.command(), lines)
             for number in range(first, min(first + MOVES_PER_CLUSTER, options.moves)):
                 print(f"move {number + 1} took {move(cluster, binary, program):.0f} s, and lost nothing", flush=True)
 

@@ -17,6 +17,7 @@ pub(crate) fn guides(cx: &Context) -> Result {
 /// The disaster drills. Without an S3 server, they report that part as not run.
 pub(crate) fn backup(cx: &Context) -> Result {
     let binary = cx.binary()?;
+    cmd!(cx.sh, "python3 tests/e2e/backup/pauses.py {binary}").run()?;
     let rclone = if tools::succeeds(cmd!(cx.sh, "rclone serve --help"))
         && cmd!(cx.sh, "rclone serve --help").read()?.split_whitespace().any(|word| word == "s3")
     {
@@ -80,7 +81,7 @@ pub(crate) fn damage(cx: &Context) -> Result {
     Ok(cmd!(cx.sh, "python3 tests/bench/compare/applications/slow_uplink.py {binary}").run()?)
 }
 
-/// Failovers of servers that keep their data in a replicated directory.
+/// Failovers and planned moves of servers that keep their data in a replicated directory.
 pub(crate) fn programs(cx: &Context) -> Result {
     let binary = cx.binary()?;
     let options = &cx.input.args;
@@ -90,7 +91,13 @@ pub(crate) fn programs(cx: &Context) -> Result {
     let is_root = cmd!(cx.sh, "id -u").read()? == "0";
     tools::require(is_root, "only root can run PostgreSQL as its user")?;
     tools::programs(cx, &["pg_createcluster"], "postgresql")?;
-    Ok(cmd!(cx.sh, "python3 {script} {binary} postgres {options...}").run()?)
+    cmd!(cx.sh, "python3 {script} {binary} postgres {options...}").run()?;
+    tools::programs(cx, &["tc"], "iproute2")?;
+    let moves = "tests/bench/compare/applications/planned_moves.py";
+    for program in ["redis", "uploads"] {
+        cmd!(cx.sh, "python3 {moves} {binary} {program} --moves 5 --stop-within 25s").run()?;
+    }
+    Ok(())
 }
 
 /// A web application through the ingress, with Pebble as its ACME server.

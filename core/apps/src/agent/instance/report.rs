@@ -87,7 +87,7 @@ impl Instance {
         let state = if self.activation.is_up() {
             why = self.instability(here.view);
             State::Ready
-        } else if self.activation.is_falling() || !runs && self.has_unsaved_data() {
+        } else if self.activation.is_falling() || self.is_stop_blocked() {
             State::Stopping
         } else if !self.activation.is_down() {
             if let Some(cause) = self.check_error.as_ref().filter(|_| why.is_empty()) {
@@ -133,8 +133,7 @@ impl Instance {
             is_lapsing: matches!(self.lock, LockState::Ending { is_lapsing: true, .. }),
             stop: stop.map(Stopping::describe).unwrap_or_default(),
             awaits_stops: !self.known_databases.is_empty(),
-            is_stop_blocked: stop.is_some_and(Stopping::has_failed_again)
-                || self.has_unsaved_data() && self.activation.is_down(),
+            is_stop_blocked: stop.is_some_and(Stopping::has_failed_again) || self.is_stop_blocked(),
         };
         let details = (details != Details::default()).then(|| details.into());
         Some(Report { state, build, token, priority, failures, since_ms, why, details })

@@ -33,6 +33,10 @@ pub(super) struct Stopping {
     /// When the program was last signalled.
     signalled: Time,
     has_exited: bool,
+    /// Whether the host has taken the stop over, and so reports whether it kills the program.
+    is_followed: bool,
+    /// Whether the lease has run out since the stop began. The cluster may then be gone.
+    has_lost_lease: bool,
     /// How far the replication of its files has come, or empty.
     replicated: String,
     /// Why the latest attempt to save its data has failed, even if a start has saved it since.
@@ -79,6 +83,7 @@ impl Instance {
         if let Some(stop) = &mut self.stop {
             stop.signalled = here.cx.now;
             stop.has_exited = false;
+            stop.is_followed = false;
             stop.failure = stop.record.unsaved.clone();
             return;
         }
@@ -95,6 +100,8 @@ impl Instance {
             is_planned: self.failure.is_none(),
             signalled: here.cx.now,
             has_exited: false,
+            is_followed: false,
+            has_lost_lease: false,
             replicated: String::new(),
             failure: None,
             failures: 0,
@@ -115,7 +122,7 @@ impl Instance {
         self.activation.lift_timeout();
         let Some(stop) = &mut self.stop else { return };
         match progress {
-            Progress::Exiting => {}
+            Progress::Exiting => stop.is_followed = true,
             Progress::Killed => stop.on_killed(self.lock),
             Progress::Saving => stop.has_exited = true,
             Progress::Replicated(text) => stop.replicated = text,
@@ -136,6 +143,7 @@ impl Instance {
         if let Some(stop) = &mut self.stop
             && self.activation.undoing(run) == Some(Step::Start)
             && !stop.has_exited
+            && !stop.is_followed
         {
             stop.on_killed(self.lock);
         }
@@ -161,6 +169,11 @@ impl Instance {
             && self.stop.as_ref().is_some_and(Stopping::is_unsaved)
     }
 
+    /// Returns whether the program is down, and has to start here again to replicate its data.
+    pub(super) fn is_stop_blocked(&self) -> bool {
+        self.activation.is_down() && self.stop.as_ref().is_some_and(Stopping::is_unsaved)
+    }
+
     /// Advances the stop, and returns the duty that applies until it can be completed.
     pub(super) fn reconcile_stop(&mut self, duty: Duty, here: &mut InstanceContext<'_>) -> Duty {
         if let Some(stop) = &mut self.stop {
@@ -168,6 +181,7 @@ impl Instance {
                 node == here.cx.me && it.at_ms == stop.record.at_ms && it.is_forced
             });
             stop.record.is_forced |= is_requested || self.is_forced;
+            stop.has_lost_lease |= matches!(self.lock, LockState::Ending { .. });
             stop.retry_at.take_if(|at| *at <= here.cx.now || stop.record.is_forced);
             if let LockState::Holder { token } = self.lock
                 && token > stop.record.token
@@ -186,7 +200,8 @@ impl Instance {
             self.drive(Input::Command(activation::Command::Down { by }), here);
         }
         let Some(stop) = &self.stop else { return duty };
-        let may_start = !here.stopping && here.view.app(here.name).is_some_and(App::runs);
+        let may_start = !(here.stopping && stop.has_lost_lease)
+            && here.view.app(here.name).is_some_and(App::runs);
         let is_waiting = stop.is_unsaved() || stop.retry_at.is_some();
         let is_over = match self.activation.is_down() {
             true if !stop.is_unsaved() => true,
@@ -206,6 +221,28 @@ impl Instance {
             return Duty::Run { priority: 0, renews: false };
         }
         duty
+    }
+
+    /// Handles the cases in which an ordinary start cannot replicate what a stop has left, and returns
+    /// whether one applies.
+    pub(super) fn retries_stop(&mut self, app: &App, here: &mut InstanceContext<'_>) -> bool {
+        let LockState::Holder { token } = self.lock else { return false };
+        if !self.has_unsaved_data() {
+            return false;
+        }
+        // A replica that has failed, as on a full disk, is reopened, and then needs a new fencing token.
+        // The other nodes leave the lock to this one while it reports that its stop is blocked.
+        if core::mem::take(&mut self.prerequisite_failed) {
+            self.release(here);
+            return true;
+        }
+        // Other databases need another fencing token, so the previous version has to save its data.
+        let has_other_databases = app.definition.database != self.definition.database;
+        if has_other_databases && self.health.until().is_none() {
+            let way = self.definition.way();
+            self.drive(Input::Command(activation::Command::Up { token, way }), here);
+        }
+        has_other_databases
     }
 
     fn end_stop(&mut self, here: &mut InstanceContext<'_>) {

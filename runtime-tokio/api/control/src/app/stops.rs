@@ -92,17 +92,22 @@ fn recorded(
     // A restart under the same lock has replicated what the stop left.
     let has_restarted =
         report.is_some_and(|it| it.state == State::Ready && it.token == Some(stop.token));
+    // After a failed start the node campaigns again. After a lost lease it has yet to try.
+    let is_retrying =
+        is_awaited && view.is_stop_blocked(name, node) && report.is_some_and(|it| it.failures > 0);
     let (state, message) = match &stop.unsaved {
-        _ if view.is_stopping(name, node) => {
+        _ if view.is_stopping(name, node) || is_retrying => {
             let details = report.and_then(|it| it.details.as_deref());
             let text = details.map(|it| it.stop.as_str()).filter(|it| !it.is_empty());
             let text = text.unwrap_or("waiting for the program to exit");
-            match details.is_some_and(|it| it.is_stop_blocked) {
+            let is_stopped = view.app(name).is_some_and(|it| it.stopped);
+            let then = if is_stopped { " and run `quorate app start`" } else { "" };
+            match view.is_stop_blocked(name, node) {
                 true => (
                     StopState::Blocked,
                     format!(
                         "{text}. {place} keeps the application until that succeeds: remove the \
-                         cause, or give that data up with `--force`"
+                         cause{then}, or give that data up with `--force`"
                     ),
                 ),
                 false => (StopState::Stopping, text.to_owned()),

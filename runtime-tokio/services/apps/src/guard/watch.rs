@@ -206,7 +206,11 @@ async fn guard() -> io::Result<()> {
                 }
                 Some(WatchdogCommand::EndInput(number)) => processes.end_input(number),
                 Some(WatchdogCommand::Kill) => {
-                    processes.kill();
+                    processes.reap();
+                    if processes.ended().is_none() {
+                        processes.kill();
+                        let _ = send(&mut node, &WatchdogEvent::Killed).await;
+                    }
                     is_cut_short = true;
                 }
                 Some(WatchdogCommand::Stop | WatchdogCommand::Start(_)) => {

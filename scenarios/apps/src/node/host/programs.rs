@@ -124,10 +124,18 @@ impl Node {
             agent::Event::Report { app, report } if self.sites.zones.is_some() => {
                 self.publish_service(&app, report.is_some_and(|it| it.state == State::Ready));
             }
-            agent::Event::Halt { app, .. } if self.sites.saves.is_some() => {
-                self.exit(&app, "stop cut short", fx);
+            agent::Event::Halt { app, run } => {
+                let process = self.processes.get(&app).filter(|_| app == self.sites.singleton);
+                if process.is_some_and(|it| !it.watchdog.has_exited()) {
+                    self.report_stop(run, Progress::Killed);
+                }
+                let saves = self.sites.saves.is_some();
+                self.exit(
+                    &app,
+                    if saves { "stop cut short" } else { "program killed on stop" },
+                    fx,
+                );
             }
-            agent::Event::Halt { app, .. } => self.exit(&app, "program killed on stop", fx),
             _ => {}
         }
     }

@@ -96,6 +96,10 @@ impl Watchdog {
         self.phase == Phase::Running
     }
 
+    pub(super) fn has_exited(&self) -> bool {
+        matches!(self.phase, Phase::Capturing(_))
+    }
+
     pub(super) fn deadline(&self) -> Option<Time> {
         let next = self.next_at.filter(|_| self.blocked_since.is_none());
         earliest(self.grace.map(|(_, at)| at), next)
