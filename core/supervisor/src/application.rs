@@ -368,7 +368,6 @@ impl Application {
                     .is_some_and(|it| it.must_yield(io, shared.view, self.stops.is_stopping())),
                 is_zone_confirmed: self.zones.is_confirmed(),
                 zone_lease: self.zones.lease(),
-                has_databases: self.databases.is_some(),
                 has_overtime: self.program.is_none_or(|it| matches!(it, Program::Stopping(_)))
                     && self.stops.is_recorded(io.me())
                     && overtime::is_honoured(shared.view, io.app, io.me()),

@@ -42,7 +42,6 @@ pub(crate) struct Conditions {
     pub(crate) is_zone_confirmed: bool,
     /// The end of the lease from the zone witness, if one is needed.
     pub(crate) zone_lease: Option<Time>,
-    pub(crate) has_databases: bool,
     /// Whether this node's program is stopping, and any successor would wait for that.
     pub(crate) has_overtime: bool,
     pub(crate) awaited_stop: Option<AwaitedStop>,
@@ -164,13 +163,10 @@ impl Election {
         departures: &mut Departures,
     ) -> Option<Office> {
         match self.candidate.as_ref().map(Candidate::stage) {
-            Some(Stage::Granted(_)) if conditions.has_databases => {
+            // Even without databases: the version that is stopping may have had some.
+            Some(Stage::Granted(_)) => {
                 self.stops = Some(List::app(io.port, io.app));
                 self.phase = Phase::Waiting { until: io.now(), needs_zone: false };
-                None
-            }
-            Some(Stage::Granted(_)) => {
-                self.read(io, conditions);
                 None
             }
             // A replica that may be missing commits must not take over, so leave the queue to other

@@ -30,8 +30,10 @@ pub(crate) fn is_honoured(view: &View, app: &Name, me: NodeId) -> bool {
         let details = view.report(app, node).and_then(|it| it.details.as_ref());
         node == me || details.is_some_and(|it| it.awaits_stops)
     };
-    let mut databases = record.definition.database.keys();
-    databases.all(|database| Replicas::of(view, app, database).in_sync().all(waits))
+    // Without databases any node may be next, also one of an earlier version.
+    let mut databases = record.definition.database.keys().peekable();
+    databases.peek().is_some()
+        && databases.all(|database| Replicas::of(view, app, database).in_sync().all(waits))
 }
 
 /// Renews a lease that its [`Guard`] has given up. In the registry it has often not expired.

@@ -39,9 +39,12 @@ const SURVEY_STEPS: usize = 256;
 /// Maximum number of further damaged files that are named.
 const MAX_ALSO_DAMAGED: usize = 60;
 
+/// Returns why a path must not be in the directories.
+type Objection = dyn Fn(&std::path::Path) -> Option<String> + Send + Sync;
+
 /// The host's check of the paths in the directories, and the first path that has failed it.
 struct NameCheck {
-    check: Box<dyn Fn(&std::path::Path) -> Option<String> + Send + Sync>,
+    check: Box<Objection>,
     found: Option<(Path, String)>,
 }
 

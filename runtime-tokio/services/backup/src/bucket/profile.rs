@@ -139,7 +139,7 @@ fn section(text: &str, wanted: &str) -> Option<Settings> {
             (None, "") => parent = Some((name, indent)),
             (None, value) => drop(settings.insert(name, value.to_owned())),
             (Some((outer, _)), value) => {
-                drop(settings.insert(format!("{outer}.{name}"), value.into()))
+                drop(settings.insert(format!("{outer}.{name}"), value.into()));
             }
         }
     }
