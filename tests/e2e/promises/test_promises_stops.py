@@ -4,14 +4,13 @@ import json
 import os
 import shutil
 import signal
-import subprocess
 import sys
 import time
 import unittest
 from pathlib import Path
 
 from promise_case import Case, paused, shell, status, words
-from quorate_harness import Node, form_cluster, until
+from quorate_harness import Node, form_cluster, run, until
 
 # At its start it reports the files that it finds. On SIGTERM it writes one file with an fsync, and one without.
 SAVER = """
@@ -71,11 +70,10 @@ class Stops(Case):
     def with_full_disk(self) -> tuple[Node, Node, Path]:
         """Returns a primary, a standby, and a file that leaves room for the final save but not for its capture."""
         for name in "abc":
-            (self.directory / name).mkdir()
-            subprocess.run(
-                ["mount", "-t", "tmpfs", "-o", "size=200m,mode=700", "none", self.directory / name], check=True
-            )
-            self.addCleanup(subprocess.run, ["umount", "--lazy", self.directory / name], check=True)
+            disk = self.directory / name
+            disk.mkdir()
+            run("mount", "-t", "tmpfs", "-o", "size=200m,mode=700", "none", disk)
+            self.addCleanup(run, "umount", "--lazy", disk)
         nodes = self.cluster("abc", "--apps")
         self.apply(nodes[0], *self.saver("large"), 'ttl = "15s"')
         self.await_event("start")

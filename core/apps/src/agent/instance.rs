@@ -77,6 +77,8 @@ pub(crate) struct Instance {
     /// Whether this node has given up on the current build. If so, the instance is retained even
     /// when it has no report.
     gave_up_on_build: bool,
+    /// The highest number of nodes that this instance has seen up together.
+    most_up: usize,
     ring: Ring,
     /// The undo operation that finishes once the ring has handed over this node's partitions.
     handover_run: Option<u64>,
@@ -149,6 +151,7 @@ impl Instance {
             report: None,
             prerequisite_failed: false,
             gave_up_on_build: false,
+            most_up: 0,
             ring: Ring::default(),
             handover_run: None,
             monitor: Monitor::default(),
@@ -182,6 +185,7 @@ impl Instance {
     pub(crate) fn reconcile(&mut self, here: &mut InstanceContext<'_>) {
         let now = here.cx.now;
         self.health.look(now);
+        self.most_up = self.most_up.max(here.view.up.len());
         self.probation.take_if(|until| *until <= now);
         self.failure_expires.take_if(|at| *at <= now);
         let latest = here.view.app(here.name).map(|app| app.build);
@@ -228,7 +232,7 @@ impl Instance {
     }
 
     fn duty(&self, here: &InstanceContext<'_>) -> Duty {
-        if here.stopping || are_last_leaving(here.view, here.name) {
+        if here.stopping || are_last_leaving(here.view, here.name, self.most_up) {
             return Duty::Nothing;
         }
         let now = match self.lock {
