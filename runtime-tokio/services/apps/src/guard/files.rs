@@ -167,8 +167,8 @@ impl FileThread {
         drop(self.requests.send(Request::Verify(index)));
     }
 
-    /// Notes that the program is exiting. Its final save gets the disk and the processor: open files are
-    /// captured only for an fsync, and at the end.
+    /// Notes that the program is exiting. Its final save gets the disk and the processor: files are
+    /// captured only for an fsync or a commit, and at the end.
     pub(super) fn note_exiting(&self) {
         self.is_exiting.store(true, Ordering::Relaxed);
     }
@@ -285,7 +285,6 @@ fn follow(
         }
         let now = Instant::now();
         if is_exiting.load(Ordering::Relaxed) {
-            archiver.capture(Scope::Closed, &mut reporter.progress())?;
             (capture_at, sweep_at) = (now + INTERVAL, now + INTERVAL);
         } else if capture_at <= now {
             archiver.capture(Scope::All, &mut reporter.progress())?;
