@@ -237,6 +237,7 @@ async fn answer_sync(
 }
 
 /// Sends commands to the watchdog and records its messages, until it has exited.
+#[allow(clippy::too_many_lines, reason = "one loop over all of its inputs")]
 async fn supervise(
     (child, binary): (tokio::process::Child, PathBuf),
     (stream, mut requests): (UnixStream, mpsc::Receiver<Request>),

@@ -150,6 +150,7 @@ impl Runner {
     }
 
     /// Runs until `stop` is cancelled and all applications have then stopped gracefully.
+    #[allow(clippy::too_many_lines, reason = "one loop over all of its inputs")]
     pub(crate) async fn serve(
         mut self,
         url: impl Future<Output = Option<String>>,

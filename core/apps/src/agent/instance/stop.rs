@@ -119,8 +119,9 @@ impl Instance {
         if self.activation.undoing(run).is_none() {
             return;
         }
-        self.activation.lift_timeout();
+        // A failover keeps its timeout: the program may be waiting for this node's own hung disk.
         let Some(stop) = &mut self.stop else { return };
+        self.activation.lift_timeout();
         match progress {
             Progress::Exiting => stop.is_followed = true,
             Progress::Killed => stop.on_killed(self.lock),

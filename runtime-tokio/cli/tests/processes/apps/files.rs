@@ -273,9 +273,12 @@ async fn the_status_says_at_once_what_is_not_protected() {
         echo 1 | dd of=state oflag=dsync; exec sleep 1000"#;
     let more = "files = ['data']\ndatabase.main = { path = 'main.db', copies = 1 }\nmax_lag = '3s'";
     node.run(&["app", "apply", &shop.file(script, more)]).ok();
-    let has_both = |it: &Json| it["warnings"].as_array().is_some_and(|all| all.len() == 2);
-    let status = node.until_shop("it has two warnings", has_both).await;
-    assert!(status["warnings"][1].to_string().contains("state is written with O_SYNC"), "{status}");
+    // A start has warnings of its own, which pass.
+    let has_both = |it: &Json| {
+        let warnings = it["warnings"].to_string();
+        warnings.contains("outside") && warnings.contains("state is written with O_SYNC")
+    };
+    let status = node.until_shop("it warns of the link and of the writes", has_both).await;
     let kinds: Vec<_> =
         status["can_lose"].as_array().unwrap().iter().map(|it| &it["kind"]).collect();
     assert_eq!(kinds, ["max_lag", "copies", "copies", "files"]);
