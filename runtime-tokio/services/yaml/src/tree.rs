@@ -76,8 +76,10 @@ pub fn parse(text: &str, dialect: Dialect) -> Result<Vec<Node>, Error> {
     loop {
         match loader.next()? {
             (Event::StreamEnd { .. }, _) => return Ok(documents),
-            (Event::StreamStart { .. } | Event::DocumentStart { .. }, _)
-            | (Event::DocumentEnd { .. }, _) => {}
+            (
+                Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. },
+                _,
+            ) => {}
             (event, line) => documents.push(loader.node(event, line, 0)?),
         }
     }

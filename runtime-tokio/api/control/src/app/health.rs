@@ -66,6 +66,22 @@ pub(super) async fn unreachable(hosted: &Hosted) -> BTreeSet<NodeId> {
     Members::of(hosted).await.unreachable
 }
 
+/// Describes the problems that the instances report, unless `doc` already names them.
+fn instance_warnings(view: &View, names: &NodeNames, name: &Name, doc: &AppDoc) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (node, report) in view.reports(name) {
+        let is_failure = report.state == State::Ready || report.failures > 0;
+        let is_told = |why: &&str| doc.why.as_ref().is_some_and(|reason| reason.contains(*why));
+        if let Some(why) = report.problem().filter(|why| is_failure && !is_told(why)) {
+            let is_past = !report.is_at_work() && doc.state == "ready";
+            let when = if is_past { " (in its last attempt there)" } else { "" };
+            warnings.push(format!("on {}: {why}{when}", names.node(node)));
+        }
+        warnings.extend(details(report).map(|why| format!("on {}: {why}", names.node(node))));
+    }
+    warnings
+}
+
 /// The status of an application, with everything that keeps it from being fully healthy.
 pub(super) fn assess(
     view: &View,
@@ -109,17 +125,7 @@ pub(super) fn assess(
         let why = "its partition policy keeps it stopped until other zones renew its lease";
         (doc.state, doc.why) = ("waiting".to_owned(), Some(why.to_owned()));
     }
-    let mut warnings = Vec::new();
-    for (node, report) in view.reports(name) {
-        let is_failure = report.state == State::Ready || report.failures > 0;
-        let is_told = |why: &&str| doc.why.as_ref().is_some_and(|reason| reason.contains(*why));
-        if let Some(why) = report.problem().filter(|why| is_failure && !is_told(why)) {
-            let is_past = !report.is_at_work() && doc.state == "ready";
-            let when = if is_past { " (in its last attempt there)" } else { "" };
-            warnings.push(format!("on {}: {why}{when}", names.node(node)));
-        }
-        warnings.extend(details(report).map(|why| format!("on {}: {why}", names.node(node))));
-    }
+    let mut warnings = instance_warnings(view, names, name, &doc);
     let (state, warning) = trial(view, name).unzip();
     doc.update = state.map(str::to_owned);
     warnings.extend(warning.or_else(|| update(view, (name, app))));
