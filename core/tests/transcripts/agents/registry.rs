@@ -89,7 +89,6 @@ impl Host for Registry {
                 stage.answer(n, STEP_MS, Command::Ended { app, run, result });
             }
             Event::Hook { .. } => unreachable!("these applications have no hooks"),
-            Event::RecordStop { .. } => {}
             Event::Undo { app, run, .. } | Event::Halt { app, run } => {
                 stage.answer(n, STEP_MS, ended(app, run));
             }
@@ -109,7 +108,7 @@ impl Host for Registry {
                 let news = RingInput::Said { run: stage.host.programs[&n], said: message };
                 stage.answer(n, STEP_MS, Command::Ring { app, news });
             }
-            Event::Ring { .. } | Event::Cancel { .. } => {}
+            Event::Ring { .. } | Event::Cancel { .. } | Event::RecordStop { .. } => {}
         }
     }
 

@@ -586,7 +586,7 @@ async fn stop_apps(apps: RunningApps, signals: &mut StopSignals) {
         }
         warn!("forcing the stop: data that is not replicated yet may be lost");
         handle.force_stop();
-        std::future::pending().await
+        std::future::pending::<()>().await;
     };
     tokio::select! {
         () = apps.stop() => {}
