@@ -24,7 +24,7 @@ const CONDEMNED: &str = "condemned-";
 /// A condemnation names chunks by this many digits of their hash. A collision only makes a backup
 /// avoid another chunk.
 const DIGITS: usize = 14;
-/// How often a survey is repeated because it lacks the caller's own lock.
+/// Maximum number of retries if the listing does not include the caller's own lock.
 const MAX_MISSES: u8 = 3;
 
 /// What the holder of a lock is doing.

@@ -22,7 +22,7 @@ pub(crate) enum Report {
     Reached(&'static str),
 }
 
-/// What has become of the previous actions.
+/// The results of the previous actions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outcome {
     pub(super) replies: Vec<Reply>,

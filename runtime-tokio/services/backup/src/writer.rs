@@ -381,7 +381,7 @@ async fn commit_shared(
 async fn abandon(repository: &Repository, lock: Option<Lock>, error: Error) -> Error {
     let Some(lock) = lock else { return error };
     lock.release().await;
-    // With another passphrase, it cannot tell which chunks are in use.
+    // With the wrong passphrase, the chunks that are in use cannot be identified.
     if !matches!(repository.backend, Backend::Folder(_)) || matches!(error, Error::Passphrase(_)) {
         return error;
     }

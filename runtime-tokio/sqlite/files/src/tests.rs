@@ -780,7 +780,7 @@ fn a_last_capture_is_complete_only_once_it_has_settled() {
     assert_eq!(pair.sh("b", "echo * $(cat busy)"), "busy 40");
 }
 
-/// Returns a callback that cancels the work after so many bytes have been replicated.
+/// Returns a callback that cancels the work after `left` bytes have been replicated.
 fn cancel_after(mut left: usize) -> impl FnMut(&'static str, usize) -> Result<(), String> {
     move |activity, bytes| {
         left = left.saturating_sub(if activity == "replicating" { bytes } else { 0 });

@@ -50,7 +50,7 @@ pub(crate) enum Call {
     },
 }
 
-/// What has ended a wait for a call.
+/// The event that ended a wait for a system call.
 pub(crate) enum Arrival {
     Call(Held),
     Bell,

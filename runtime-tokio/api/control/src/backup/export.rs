@@ -314,7 +314,7 @@ async fn blob(captured: &Capture, reference: &Reference, replies: &Replies) -> R
     Ok(())
 }
 
-/// Reports what the registry itself lacks, and what its part of the backup will.
+/// Reports whether the registry is incomplete, and what the backup omits from it.
 async fn report_gaps(
     snapshot: &RegistrySnapshot,
     items: &[RegistryItem],

@@ -46,7 +46,7 @@ fn take_marks(items: &mut Vec<Item>) -> Result<Option<Incomplete>, Failure> {
 }
 
 pub(super) struct SavedRegistry {
-    /// Why it is not whole. The manifest of an earlier version does not say so.
+    /// Why the registry is incomplete. Manifests of earlier versions do not record this.
     pub(super) incomplete: Option<Incomplete>,
     pub(super) level: Option<u8>,
     pub(super) quota: Option<Quota>,

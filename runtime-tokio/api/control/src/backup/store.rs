@@ -74,7 +74,7 @@ pub(super) async fn open(
 /// Prepares `target` for the backup's store `name`: encrypts it if the original was encrypted, and
 /// marks it as half restored. In the other order, a later member might read the mark but not its deletion.
 pub(super) async fn begin(source: &Source<'_>, name: &str, target: &Hosted) -> Result<(), Failure> {
-    // An incomplete backup may lack the main store, which a full restore marks all the same.
+    // A full restore marks the main store even if an incomplete backup does not contain it.
     let contents = part(source, name).map(|part| &part.contents);
     if let Ok(&Contents::Store { newcomers_read_all: Some(all), .. }) = contents
         && target.node.sealing().await.map_err(node_failure)?.is_none()

@@ -339,7 +339,7 @@ fn serve(
     commits.into_iter().for_each(|reply| _ = reply.send(()));
     fsyncs.into_iter().for_each(Commit::go_on);
     for (event, confirm) in commands {
-        // Nobody waits for that of a job.
+        // A job has no receiver for this confirmation.
         let _ = confirm.send(());
         reporter.send(event);
     }

@@ -11,7 +11,7 @@ use super::Deployment;
 pub(super) struct Stops {
     /// The rows that programs have left in their final saves and their files.
     saved: SortedSet<u32>,
-    /// Whether a program was killed, and the registry has not said so yet.
+    /// Whether a program was killed, and the kill is not yet recorded in the registry.
     has_unreported_kill: bool,
 }
 
