@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 GUARDED = [
-    "runtime-tokio/sqlite/database/src",
+    "runtime-tokio/replication/database/src",
     "runtime-tokio/services/apps/src/databases",
     "runtime-tokio/services/apps/src/zones",
 ]
