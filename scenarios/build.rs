@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 /// Source directories included in the fingerprint.
-const SOURCES: [&str; 17] = [
+const SOURCES: [&str; 19] = [
     "core/machine/src",
     "core/store/src",
     "core/mesh/src",
@@ -19,10 +19,12 @@ const SOURCES: [&str; 17] = [
     "core/supervisor/src",
     "core/etcd/src",
     "core/repository/src",
+    "core/volume/src",
     "core/src",
     "sim/src",
     "scenarios/src",
     "scenarios/apps/src",
+    "scenarios/volume/src",
 ];
 
 fn main() {

@@ -17,6 +17,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
         quorate_supervisor::planted::ALL,
         quorate_etcd_backend::planted::ALL,
         quorate_repository::planted::ALL,
+        quorate_volume::planted::ALL,
     ];
     packages.into_iter().flatten()
 }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The scenario tables. Each is defined in its system's own file.
-static SYSTEMS: [&[Named]; 30] = [
+static SYSTEMS: [&[Named]; 31] = [
     &meshes::SCENARIOS,
     &consensus_faults::SCENARIOS,
     &overload::SCENARIOS,
@@ -42,6 +42,7 @@ static SYSTEMS: [&[Named]; 30] = [
     &secondary::SCENARIOS,
     &key_rotation::SCENARIOS,
     &backups::SCENARIOS,
+    &quorate_volume_scenarios::SCENARIOS,
 ];
 
 /// The scenarios that also run as `NAME+limits`. The others time their steps or fill a limit
@@ -53,7 +54,7 @@ const SMALL_LIMITS: &str = "swarm prune prune_sealed long_absence equivocation m
     content_reads streams_thin apps ring ring_data services databases database_operators \
     directory_captures ranges_alone node_cluster node_zones node_witness node_federation \
     node_stores node_storage node_updates zone_switchover events etcd_backend collections \
-    backup_pauses";
+    backup_pauses volumes volume_power_cuts volume_catch_up volume_damage";
 
 /// Returns all scenarios.
 pub fn catalogue() -> impl Iterator<Item = &'static Named> {

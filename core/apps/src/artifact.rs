@@ -15,7 +15,7 @@ pub const ARTIFACTS: &str = ".quorate/artifact/";
 /// The beginning of the `artifact` of a definition whose files have been uploaded.
 pub const DIGEST_PREFIX: &str = "blake3:";
 /// How a reference to the path of a directory or a database begins.
-const PATH_VARIABLES: [&str; 2] = ["${QUORATE_FILES_", "${QUORATE_DATABASE_"];
+const PATH_VARIABLES: [&str; 3] = ["${QUORATE_FILES_", "${QUORATE_DATABASE_", "${QUORATE_VOLUME_"];
 
 /// Returns the prefix of the keys of an application's artifacts. The digest follows it.
 #[must_use]
@@ -104,8 +104,8 @@ impl Definition {
     /// Returns the paths in the artifact that lead to the program's data, with the directories first.
     #[doc(hidden)]
     pub fn linked_paths(&self) -> impl Iterator<Item = &str> {
-        let databases = self.database.iter().filter(|(name, _)| !self.is_archive(name));
-        let paths = self.files.iter().chain(databases.map(|(_, it)| &it.path));
+        let directories = self.files.iter().chain(self.volume.values().map(|it| &it.path));
+        let paths = directories.chain(self.own_databases().map(|(_, it)| &it.path));
         paths.map(String::as_str).filter(|path| !path.starts_with('/'))
     }
 
@@ -173,7 +173,8 @@ impl Definition {
         let database = |name: &Name| name.as_str().to_uppercase().replace('-', "_");
         let databases = self.database.keys().map(|it| format!("QUORATE_DATABASE_{}", database(it)));
         let files = (1..=self.files.len()).map(|number| format!("QUORATE_FILES_{number}"));
-        databases.chain(files).map(|name| (name, String::new())).collect()
+        let volumes = self.volume.keys().map(crate::volumes::variable);
+        databases.chain(files).chain(volumes).map(|name| (name, String::new())).collect()
     }
 }
 
@@ -191,15 +192,15 @@ fn check_arguments(words: &[String], needs_braces: bool) -> Result<(), Wrong> {
 fn check_expanded(text: &str, needs_braces: bool) -> Result<(), Wrong> {
     let lacks_braces = PATH_VARIABLES.iter().any(|it| text.contains(&it.replace('{', "")));
     let problem = if has_path_variable(text) {
-        "names no entry of `files` or `database`"
+        "names no entry of `files`, `database` or `volume`"
     } else if needs_braces && lacks_braces && !text.contains(char::is_whitespace) {
         "needs braces"
     } else {
         return Ok(());
     };
     Err(Wrong(format!(
-        "`{}` {problem}: the first directory is ${{QUORATE_FILES_1}}, and `database.main` is \
-         ${{QUORATE_DATABASE_MAIN}}",
+        "`{}` {problem}: the first directory is ${{QUORATE_FILES_1}}, `database.main` is \
+         ${{QUORATE_DATABASE_MAIN}}, and `volume.data` is ${{QUORATE_VOLUME_DATA}}",
         text.escape_debug()
     )))
 }

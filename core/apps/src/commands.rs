@@ -18,7 +18,9 @@ impl Definition {
     /// not its other settings.
     #[must_use]
     pub fn release_identity(&self) -> Vec<u8> {
-        let databases: Vec<&String> = self.database.values().map(|it| &it.path).collect();
+        let volumes = self.volume.values().map(|it| &it.path);
+        let databases: Vec<&String> =
+            self.database.values().map(|it| &it.path).chain(volumes).collect();
         encode(&(&self.artifact, &self.run, &self.release, &self.files, databases))
     }
 

@@ -19,7 +19,7 @@ pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
     let snapshots = definition.snapshots.as_ref().map(|it| &it.to);
     if snapshots.is_some_and(|to| replicates(definition, to)) {
         return Err(Wrong(
-            "`snapshots.to` is inside `files`, so each snapshot would contain the earlier ones: \
+            "`snapshots.to` is inside `files` or a volume, so each snapshot would contain the earlier ones: \
              choose another place"
                 .into(),
         ));
@@ -41,7 +41,13 @@ pub(crate) fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
 }
 
 fn paths(definition: &Definition) -> impl Iterator<Item = &String> {
-    definition.files.iter().chain(definition.database.values().map(|it| &it.path))
+    let directories = definition.files.iter().chain(host_volumes(definition));
+    directories.chain(definition.database.values().map(|it| &it.path))
+}
+
+/// Returns the paths of the volumes that are mounted on the machine itself.
+fn host_volumes(definition: &Definition) -> impl Iterator<Item = &String> {
+    definition.volume.values().filter(|it| !definition.is_inside_container(it)).map(|it| &it.path)
 }
 
 fn all_paths(definition: &Definition) -> impl Iterator<Item = &String> {
@@ -86,6 +92,7 @@ pub fn replicates(definition: &Definition, path: &str) -> bool {
         definition.exclude.iter().any(matches)
     };
     definition.files.iter().filter_map(below).any(|rest| !is_excluded(rest))
+        || host_volumes(definition).any(|top| below(top).is_some())
 }
 
 #[cfg(test)]
@@ -127,6 +134,8 @@ mod tests {
         assert_eq!(check(&view, &app.definition), Ok(()));
         for (settings, expected) in [
             (r#""files":["/srv/shop/"]"#, "also replicates"),
+            (r#""volume":{"a":{"path":"/srv/shop/a"}}"#, "also replicates"),
+            (r#""volume":{"a":{"path":"/db"}}"#, "also replicates `/db/shop.db`"),
             (r#""files":["/srv"]"#, "also replicates `/srv/shop`"),
             (r#""files":["/db"]"#, "also replicates `/db/shop.db`"),
             (r#""database":{"main":{"path":"/db/shop.db"}}"#, "also replicates"),

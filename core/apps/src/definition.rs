@@ -33,6 +33,7 @@ use crate::secret_name::SecretName;
 use crate::service::Service;
 use crate::snapshots::Snapshots;
 use crate::strategy::Policy;
+use crate::volumes::{SyncReplies, Volume};
 use crate::window::Window;
 use crate::words::{Label, Mode, Name, Ready, Span, Wrong};
 
@@ -209,6 +210,12 @@ pub struct Definition {
     /// Names and paths in `files` that are not replicated, such as caches. `*` stands for any text.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exclude: Vec<String>,
+    /// The replicated file systems, by name. See [`volumes`](crate::volumes).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volume: BTreeMap<Name, Volume>,
+    /// Which replies through the ingress wait until the volumes are replicated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sync_replies: Option<SyncReplies>,
     /// Where the databases and directories are copied outside the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<Snapshots>,
@@ -247,6 +254,7 @@ impl<'de> Deserialize<'de> for Definition {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Definition, D::Error> {
         let mut definition = Definition::deserialize(deserializer)?;
         definition.add_archive();
+        definition.add_image();
         definition.await_http_port();
         Ok(definition)
     }
@@ -348,15 +356,15 @@ fn one() -> u32 {
     1
 }
 
-fn two() -> u32 {
+pub(crate) fn two() -> u32 {
     2
 }
 
-fn day() -> Span {
+pub(crate) fn day() -> Span {
     Span(RETENTION_MS.0)
 }
 
-fn is_day(span: &Span) -> bool {
+pub(crate) fn is_day(span: &Span) -> bool {
     *span == day()
 }
 
@@ -409,6 +417,8 @@ impl Definition {
             hooks: None,
             files: Vec::new(),
             exclude: Vec::new(),
+            volume: BTreeMap::new(),
+            sync_replies: None,
             snapshots: None,
             max_lag: None,
             service: BTreeMap::new(),
@@ -576,6 +586,7 @@ impl Definition {
         }
         checks::validate(&self.health, self.image.is_some())?;
         self.check_files()?;
+        self.check_volumes()?;
         self.check_databases()?;
         self.check_settings()?;
         self.update.map_or(Ok(()), |policy| policy.check(self.mode, self.instances()))?;
@@ -599,7 +610,6 @@ impl Definition {
         if self.database.len() > MAX_DATABASES {
             return wrong(format!("an application can have at most {MAX_DATABASES} databases"));
         }
-        let most = STANDBYS + 1;
         for (name, Database { path, copies, keep }) in &self.database {
             if !is_path(path) {
                 return wrong(format!(
@@ -607,12 +617,7 @@ impl Definition {
                     path.escape_debug()
                 ));
             }
-            if !(1..=most).contains(&(*copies as usize)) {
-                return wrong(format!(
-                    "`database.{name}`: `copies` must be 1 to {most}, including the primary, not {copies}"
-                ));
-            }
-            keep.check(&format!("database.{name}.keep"), 0..=RETENTION_MS.1)?;
+            check_replication(&format!("database.{name}"), *copies, *keep)?;
         }
         let paths: SortedSet<&String> = self.database.values().map(|it| &it.path).collect();
         if paths.len() < self.database.len() {
@@ -681,6 +686,17 @@ impl Definition {
 
 fn wrong(why: impl Into<String>) -> Result<(), Wrong> {
     Err(Wrong(why.into()))
+}
+
+/// Checks the settings that a database and a volume share. `key` names their table.
+pub(crate) fn check_replication(key: &str, copies: u32, keep: Span) -> Result<(), Wrong> {
+    let most = STANDBYS + 1;
+    if !(1..=most).contains(&(copies as usize)) {
+        return wrong(format!(
+            "`{key}`: `copies` must be 1 to {most}, including the primary, not {copies}"
+        ));
+    }
+    keep.check(&format!("{key}.keep"), 0..=RETENTION_MS.1)
 }
 
 /// Returns whether `path` is valid for a database or a directory.

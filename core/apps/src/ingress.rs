@@ -138,6 +138,7 @@ fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<HostNam
 /// What the ingress knows about a request when it decides how to send it.
 #[derive(Clone, Copy, Debug)]
 pub struct Delivery {
+    is_safe: bool,
     is_repeatable: bool,
     repeats: u32,
 }
@@ -148,7 +149,13 @@ impl Delivery {
     #[must_use]
     pub fn new(method: &str, has_body: bool) -> Delivery {
         let is_safe = ["GET", "HEAD", "OPTIONS"].contains(&method);
-        Delivery { is_repeatable: is_safe && !has_body, repeats: 0 }
+        Delivery { is_safe, is_repeatable: is_safe && !has_body, repeats: 0 }
+    }
+
+    /// Returns whether the request's method has no effect.
+    #[must_use]
+    pub fn is_safe(self) -> bool {
+        self.is_safe
     }
 
     /// Returns whether the request can be sent again if its response is lost.

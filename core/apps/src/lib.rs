@@ -81,6 +81,7 @@ pub mod snapshots;
 pub mod strategy;
 pub mod timeline;
 pub mod update;
+pub mod volumes;
 pub mod window;
 pub mod words;
 pub mod zone;

@@ -6,6 +6,7 @@ use core::fmt;
 
 use crate::definition::Definition;
 use crate::record::App;
+use crate::volumes::SyncReplies;
 use crate::words::{Name, Span};
 
 /// One kind of acknowledged data that a failover can lose. Its text completes "a failover can lose".
@@ -26,6 +27,10 @@ pub enum Loss {
     OneCopyOfFiles,
     /// Only an fsync or a commit waits for the directories.
     UnsyncedFiles,
+    /// Writes to the volumes continue without another replica.
+    OneCopyOfVolumes,
+    /// Only an fsync, and these replies through the ingress, wait for the volumes.
+    UnsyncedVolumes(SyncReplies),
     /// Replication between zones is asynchronous.
     Zone,
 }
@@ -39,7 +44,8 @@ impl Loss {
             Loss::Everything => "everything",
             Loss::Partitions => "partition_data",
             Loss::Lag(_) => "max_lag",
-            Loss::OneCopy(_) | Loss::OneCopyOfFiles => "copies",
+            Loss::OneCopy(_) | Loss::OneCopyOfFiles | Loss::OneCopyOfVolumes => "copies",
+            Loss::UnsyncedVolumes(_) => "volume",
             Loss::UnsyncedFiles => "files",
             Loss::Zone => "zone",
         }
@@ -52,7 +58,7 @@ impl fmt::Display for Loss {
         match self {
             Loss::Nothing => f.write_str("no acknowledged commit"),
             Loss::Everything => f.write_str(
-                "all that the program keeps on its node, since it has no `database` or `files`",
+                "all that the program keeps on its node, since it has no `volume`, `database` or `files`",
             ),
             Loss::Partitions => f.write_str(
                 "the data of a node's partitions, if that node does not return (`partition_data`)",
@@ -63,6 +69,15 @@ impl fmt::Display for Loss {
             Loss::UnsyncedFiles => f.write_str(
                 "changes to `files` that were neither fsynced, nor closed before an fsync or a commit",
             ),
+            Loss::OneCopyOfVolumes => write!(f, "the writes to its volumes {ALONE}"),
+            Loss::UnsyncedVolumes(replies) => {
+                let barrier = match replies {
+                    SyncReplies::Writes => " or a reply through the ingress (except to GET, HEAD and OPTIONS)",
+                    SyncReplies::All => " or any reply through the ingress",
+                    SyncReplies::Off => "",
+                };
+                write!(f, "about the last second of writes to its volumes, but none that preceded an fsync{barrier}")
+            }
             Loss::Zone => f.write_str("the commits that another zone lacks, if that zone takes over"),
         }
     }
@@ -85,12 +100,19 @@ fn losses(definition: &Definition, has_zones: bool) -> Vec<Loss> {
         return vec![Loss::Everything];
     }
     // The archive never lags.
-    let can_lag = definition.database.keys().any(|name| !definition.is_archive(name));
+    let can_lag = definition.own_databases().next().is_some();
     let mut losses = Vec::from_iter(definition.max_lag.filter(|_| can_lag).map(Loss::Lag));
     for (name, _) in definition.database.iter().filter(|(_, it)| it.copies < 2) {
-        let is_archive = definition.is_archive(name);
-        losses.push(if is_archive { Loss::OneCopyOfFiles } else { Loss::OneCopy(name.clone()) });
+        losses.push(match name {
+            _ if definition.is_archive(name) => Loss::OneCopyOfFiles,
+            _ if definition.is_image(name) => Loss::OneCopyOfVolumes,
+            _ => Loss::OneCopy(name.clone()),
+        });
     }
+    let has_ingress = definition.http.is_some() || !definition.tcp.is_empty();
+    let replies =
+        if has_ingress { definition.sync_replies.unwrap_or_default() } else { SyncReplies::Off };
+    losses.extend(definition.volume_image().map(|_| Loss::UnsyncedVolumes(replies)));
     losses.extend(definition.archive().map(|_| Loss::UnsyncedFiles));
     losses.extend(has_zones.then_some(Loss::Zone));
     if losses.is_empty() { vec![Loss::Nothing] } else { losses }
@@ -115,6 +137,7 @@ mod tests {
         let safe = r#","database":{"pages":{"path":"p.db"}}"#;
         let single = r#","database":{"pages":{"path":"p.db","copies":1}}"#;
         let files = r#","files":["media"]"#;
+        let volume = r#","volume":{"data":{"path":"data"}}"#;
         let lag = r#","max_lag":"250ms""#;
         for (settings, expected) in [
             (&[][..], vec![Everything]),
@@ -122,6 +145,11 @@ mod tests {
             (&[safe, lag], vec![Lag(Span(250))]),
             (&[single, lag], vec![Lag(Span(250)), pages()]),
             (&[files], vec![UnsyncedFiles]),
+            (&[volume], vec![UnsyncedVolumes(SyncReplies::Off)]),
+            (
+                &[volume, r#","tcp":[{"listen":1,"port":2}]"#],
+                vec![UnsyncedVolumes(SyncReplies::Writes)],
+            ),
             (&[files, lag], vec![UnsyncedFiles]),
             (&[single, files], vec![OneCopyOfFiles, pages(), UnsyncedFiles]),
             (&[r#","mode":"ring","partition_data":{"path":"parts"}"#], vec![Partitions]),

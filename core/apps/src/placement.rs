@@ -515,6 +515,11 @@ impl<'a> Planner<'a> {
         for (label, nodes) in &rules.need {
             bar(!has(nodes), format_args!("it does not have the label `{label}`"));
         }
+        if let Some(why) =
+            definition.volume_image().and_then(|_| self.view.volume_obstacle(node.id))
+        {
+            bar(true, format_args!("it cannot have volumes, because {why}"));
+        }
         let named = rules.named.as_ref().is_none_or(|named| named.contains(&node.id));
         bar(!named, format_args!("it is not listed in the definition's `place.nodes`"));
         for (other, nodes) in &rules.beside {

@@ -227,6 +227,26 @@ pub struct CopyReport {
     /// On the primary: the progress of long work on the replicated directories. It is no problem.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub progress: String,
+    /// The space that the replica of an application's volumes takes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<VolumeReport>,
+}
+
+/// The space that an application's volumes take on one node, in bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct VolumeReport {
+    /// What the image takes on the node's disk.
+    pub image_bytes: u64,
+    /// What its restore points take there.
+    pub history_bytes: u64,
+    /// While they are mounted on the node: what the file system uses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used_bytes: Option<u64>,
+    /// While they are mounted on the node: what it may use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit_bytes: Option<u64>,
 }
 
 /// Owner and mode of a file or directory.

@@ -141,7 +141,7 @@ pub fn are_complete_where_placed(view: &View, app: &Name) -> bool {
 }
 
 /// Returns whether the machines are being shut down in turn, and one that is leaving now has the last
-/// replica that the files of `app` need. Without it and a quorum, the program would be killed in the
+/// replica that the files or volumes of `app` need. Without it and a quorum, the program would be killed in the
 /// middle of its final save. So it stops now, for which that node waits. `most_up` is the highest
 /// number of nodes that were up together.
 pub(crate) fn are_last_leaving(view: &View, app: &Name, most_up: usize) -> bool {
@@ -149,12 +149,13 @@ pub(crate) fn are_last_leaving(view: &View, app: &Name, most_up: usize) -> bool 
         return false;
     }
     let Some(definition) = view.app(app).map(|it| &it.definition) else { return false };
-    let Some(archive) = definition.archive() else { return false };
-    let replicas = Replicas::of(view, app, archive);
-    // A node that has failed takes its reports with it.
-    let is_leaving = |node: NodeId| !view.is_up(node) && replicas.report(node).is_some();
-    let staying = replicas.in_sync().filter(|node| view.is_up(*node)).count();
-    replicas.in_sync().any(is_leaving) && staying < definition.database[archive].copies as usize
+    definition.archive().into_iter().chain(definition.volume_image()).any(|name| {
+        let replicas = Replicas::of(view, app, name);
+        // A node that has failed takes its reports with it.
+        let is_leaving = |node: NodeId| !view.is_up(node) && replicas.report(node).is_some();
+        let staying = replicas.in_sync().filter(|node| view.is_up(*node)).count();
+        replicas.in_sync().any(is_leaving) && staying < definition.database[name].copies as usize
+    })
 }
 
 /// Returns a database of `app` that should have several replicas, but is in sync only on `node`.

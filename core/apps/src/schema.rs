@@ -10,6 +10,7 @@ use crate::ingress::HostName;
 use crate::jobs::Schedule;
 use crate::process::{Cpu, Memory, StopSignal};
 use crate::secrets::SecretName;
+use crate::volumes::Size;
 use crate::window::Window;
 use crate::words::{Id, Label, Mode, Name, Ready, Span};
 
@@ -67,6 +68,10 @@ strings! {
     Memory {
         "pattern": r"^[0-9]+(\.[0-9]+)? ?([KMGTkmgt]([Ii]?[Bb])?|[Bb])?$",
         "examples": ["512M", "1.5GiB"]
+    }
+    Size {
+        "pattern": r"^[0-9]+(\.[0-9]+)? ?([KMGTkmgt]([Ii]?[Bb])?|[Bb])?$",
+        "examples": ["500MB", "2GiB"]
     }
     HostName {
         "pattern": r"^(\*\.)?([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?\.)*[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?\.?$",

@@ -99,7 +99,7 @@ impl Definition {
         self.hooks.iter().try_for_each(|hooks| hooks.check(self.mode))?;
         self.snapshots.iter().try_for_each(|it| it.check(!self.database.is_empty()))?;
         match self.max_lag {
-            Some(_) if self.database.is_empty() => {
+            Some(_) if !self.needs_commit_gate() => {
                 wrong("`max_lag` applies only to a `database`: add one, or remove it")
             }
             Some(Span(ms)) if !(1..=MAX_LAG_MS).contains(&ms) => Err(Wrong(format!(
@@ -182,6 +182,9 @@ impl Definition {
                 .any(|check| !check.services.is_empty())
                 .then_some("health.*.services")
         };
+        self.check_feature(view, unreachable, crate::volumes::FEATURE, |it| {
+            it.volume_image().and(Some("volume"))
+        })?;
         self.check_feature(view, unreachable, SETTINGS, Definition::new_setting)?;
         self.check_feature(view, unreachable, DEPLOYS, Definition::deploy_key)?;
         self.check_feature(view, unreachable, SERVICE_CHECKS, checks_services)?;

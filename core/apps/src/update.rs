@@ -81,13 +81,18 @@ pub fn skip_replaced(last: &Update, next: &mut Update) {
 
 fn check_reversible(from: &Definition, to: &Definition) -> Result<(), Wrong> {
     let paths = |of: &Definition| -> Vec<(Name, String)> {
-        of.database.iter().map(|(name, it)| (name.clone(), it.path.clone())).collect()
+        let volumes = of.volume.iter().map(|(name, it)| (name.clone(), it.path.clone()));
+        of.database
+            .iter()
+            .map(|(name, it)| (name.clone(), it.path.clone()))
+            .chain(volumes)
+            .collect()
     };
     if from.mode == to.mode && paths(from) == paths(to) && from.files == to.files {
         return Ok(());
     }
     Err(Wrong(
-        "a change of `mode`, `files` or the database files cannot be rolled back automatically: apply it \
+        "a change of `mode`, `files`, the volumes or the database files cannot be rolled back automatically: apply it \
          without `update` first"
             .into(),
     ))

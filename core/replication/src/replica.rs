@@ -146,6 +146,12 @@ impl Replication {
         self.state.promised
     }
 
+    /// Returns the request ID of the [`Event::Fetch`] whose result is still wanted, if any.
+    #[must_use]
+    pub fn awaited_fetch(&self) -> Option<u64> {
+        self.fetching.map(|(ticket, _)| ticket)
+    }
+
     /// Returns the last known registry entry.
     #[must_use]
     pub fn registered(&self) -> &Registered {

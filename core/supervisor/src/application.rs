@@ -9,6 +9,7 @@
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use quorate_apps::activation::Step;
@@ -211,7 +212,7 @@ impl Application {
         &mut self,
         io: &mut Io<'_>,
         (run, step, token): (u64, Step, u64),
-        definition: &Definition,
+        definition: &Arc<Definition>,
     ) -> Result<bool, String> {
         let operations = match step {
             Step::Seal => &[Operation::Lead(token)][..],
@@ -231,8 +232,11 @@ impl Application {
         if step == Step::Start {
             databases.check_attached()?;
             self.program = Some(Program::Starting(run));
-            self.may_lag = definition.max_lag.is_some();
+            self.may_lag = definition.max_lag.is_some() || !definition.volume.is_empty();
             return Ok(false);
+        }
+        if step == Step::Replicate && !definition.volume.is_empty() {
+            io.events.push(Event::UseVolumes(Arc::clone(definition)));
         }
         let on_each =
             |name: &Name| operations.iter().map(|it| (name.clone(), *it)).collect::<Vec<_>>();

@@ -159,6 +159,8 @@ const CASUAL: &[&str] = &[
     "app snapshot create shop",
     "app snapshot list shop",
     "app snapshot export shop exported.db",
+    "app volume import shop --from imported",
+    "app volume export shop --to exported",
     "node status @host",
     "node label @host rack=1",
     "node window @host 02:00-04:00",

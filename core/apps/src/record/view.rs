@@ -82,6 +82,12 @@ impl View {
         self.up.iter().chain(idle).filter(move |node| !has(*node)).copied()
     }
 
+    /// Returns why `node` cannot mount volumes, if it has said so.
+    #[must_use]
+    pub fn volume_obstacle(&self, node: NodeId) -> Option<&str> {
+        self.features.get(&node)?.iter().find_map(|it| it.strip_prefix(crate::volumes::UNSUPPORTED))
+    }
+
     fn take_app(&mut self, name: Name, value: Option<&[u8]>) {
         let Some(value) = value else {
             self.undecodable.remove(&name);

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use quorate_machine::{Cx, Effects, Input, Machine, NodeId, Through, Time};
 
-use crate::{ChangeId, Command, Event, Message, Position, Record, Replication};
+use crate::{ChangeId, Command, Config, Event, Message, Position, Record, Replication};
 
 /// The replication state machine, and whether a program has the database file.
 #[derive(Clone, Debug)]
@@ -39,6 +39,16 @@ impl ReplicaMachine {
             is_registered: false,
             status,
         }
+    }
+
+    /// Returns the machine of a volume's replica, before its records are restored. Such a replica
+    /// never takes over while it is lost, because nothing but its checksums vouches for its image.
+    #[must_use]
+    pub fn of_volume(config: Config) -> ReplicaMachine {
+        ReplicaMachine::new(
+            Replication { has_damaged_file: true, ..Replication::new(config) },
+            false,
+        )
     }
 
     /// Returns the replication protocol's state.
@@ -236,8 +246,8 @@ mod tests {
     use quorate_machine::{Recorded, WallTime};
 
     use super::*;
+    use crate::Registered;
     use crate::local::{ReplicaProgress, Wait};
-    use crate::{Config, Registered};
 
     #[test]
     fn repeating_a_takeover_does_not_change_its_outcome() {

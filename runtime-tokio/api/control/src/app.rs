@@ -19,6 +19,7 @@ pub(crate) mod secrets;
 mod status;
 mod stops;
 mod usage;
+mod volumes;
 
 use std::time::Duration;
 
@@ -109,6 +110,12 @@ pub(super) async fn answer(
         AppAsk::Remove { name } => apps.remove(&name).await,
         AppAsk::Restore { name, database, at_ms, from, yes } => {
             apps.restore(&name, database.as_ref(), restore::source(at_ms, from)?, yes).await
+        }
+        AppAsk::ImportVolume { name, volume, from, overwrite } => {
+            apps.import_volume(&name, volume, from, overwrite).await
+        }
+        AppAsk::ExportVolume { name, volume, to, path, at_ms } => {
+            apps.export_volume(&name, volume, to, path, at_ms).await
         }
         AppAsk::Nodes => apps.nodes().await,
         AppAsk::Node { node, change } => {

@@ -301,6 +301,9 @@ fn is_followable(definition: &Definition) -> Result<(), Failure> {
             "an `artifact` is not copied to other zones: install the program on the nodes",
         ));
     }
+    if !definition.volume.is_empty() {
+        return Err(Failure::refused(quorate_core::apps::volumes::NO_ZONES));
+    }
     if definition.mode == Mode::Singleton {
         return Ok(());
     }

@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use hyper::client::conn::http1::SendRequest;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::routes::Use;
-use crate::upload::Upload;
+use crate::routes::{Connection, Use};
 
 #[derive(Debug)]
 pub(crate) enum ResponseBody {
@@ -23,7 +21,7 @@ pub(crate) enum ResponseBody {
 #[derive(Debug)]
 pub(crate) struct Relayed {
     body: Incoming,
-    sender: Option<SendRequest<Upload>>,
+    connection: Option<Connection>,
     used: Use,
     has_ended: bool,
     /// The application's `drain`, if only the end of the connection marks the end of the body.
@@ -35,13 +33,13 @@ pub(crate) struct Relayed {
 impl Relayed {
     pub(crate) fn new(
         body: Incoming,
-        sender: SendRequest<Upload>,
+        connection: Connection,
         used: Use,
         is_endless: bool,
         drain: Option<Duration>,
     ) -> Relayed {
         let withdrawn = is_endless.then(|| Box::pin(used.0.withdrawn.clone().cancelled_owned()));
-        Relayed { body, sender: Some(sender), used, has_ended: false, drain, withdrawn }
+        Relayed { body, connection: Some(connection), used, has_ended: false, drain, withdrawn }
     }
 }
 
@@ -100,10 +98,10 @@ impl Body for ResponseBody {
 
 impl Drop for Relayed {
     fn drop(&mut self) {
-        if let Some(sender) =
-            self.sender.take().filter(|_| self.has_ended || self.body.is_end_stream())
+        if let Some(connection) =
+            self.connection.take().filter(|_| self.has_ended || self.body.is_end_stream())
         {
-            self.used.0.keep(sender);
+            self.used.0.keep(connection);
         }
     }
 }

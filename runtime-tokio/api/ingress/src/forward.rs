@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1::{Builder, SendRequest};
+use hyper::client::conn::http1::Builder;
 use hyper::upgrade::{self, OnUpgrade};
 use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
 use crate::body::{Relayed, ResponseBody};
-use crate::routes::{Backend, Route, Routes, Use};
+use crate::routes::{Backend, Connection, Route, Routes, Use};
 use crate::upload::Upload;
 use crate::{Shared, headers};
 
@@ -122,6 +122,15 @@ impl<'a> Search<'a> {
         listen: Option<u16>,
     ) -> Option<(Box<dyn Duplex>, Guard)> {
         let connect = self.shared.instances.connect(backend.node, &self.route.app, listen);
+        self.await_connection(backend, listen, connect).await
+    }
+
+    async fn await_connection(
+        &self,
+        backend: &Arc<Backend>,
+        listen: Option<u16>,
+        connect: impl Future<Output = Result<(Box<dyn Duplex>, Guard), Refusal>>,
+    ) -> Option<(Box<dyn Duplex>, Guard)> {
         let mut connect = pin!(backend.withdrawn.run_until_cancelled(connect));
         let connected = match timeout(SLOW_CONNECT, &mut connect).await {
             Ok(connected) => connected?,
@@ -149,8 +158,13 @@ impl<'a> Search<'a> {
         is_new
     }
 
-    async fn open(&self, backend: &Arc<Backend>) -> Option<SendRequest<Upload>> {
-        let (stream, guard) = self.connect(backend, None).await?;
+    async fn open(&self, backend: &Arc<Backend>, is_read_only: bool) -> Option<Connection> {
+        let (stream, guard) = if is_read_only {
+            let connect = self.shared.instances.connect_read_only(backend.node, &self.route.app);
+            self.await_connection(backend, None, connect).await?
+        } else {
+            self.connect(backend, None).await?
+        };
         let mut builder = Builder::new();
         builder
             .title_case_headers(true)
@@ -164,7 +178,7 @@ impl<'a> Search<'a> {
             let _ = connection.with_upgrades().await;
             drop(guard);
         });
-        Some(sender)
+        Some(Connection { sender, is_read_only })
     }
 }
 
@@ -190,6 +204,7 @@ pub(crate) async fn forward(
     let has_body = !request.body().is_end_stream();
     let mut delivery = Delivery::new(request.method().as_str(), has_body);
     let is_get = request.method() == Method::GET;
+    let is_read_only = route.separates_reads && delivery.is_safe() && upgrade.is_none();
     let mut request = Upload::wrap(request);
     // Without either header, hyper drops the body of a GET.
     if has_body && !request.headers().contains_key(header::CONTENT_LENGTH) {
@@ -207,16 +222,17 @@ pub(crate) async fn forward(
         let backend = &used.0;
         let max_idle =
             Duration::from_millis(delivery.max_idle_ms(backend.node == shared.node.id()));
-        let sender = match backend.reuse(max_idle) {
-            Some(sender) => Some(sender),
-            None => search.open(backend).await,
+        let connection = match backend.reuse(max_idle, is_read_only) {
+            Some(connection) => Some(connection),
+            None => search.open(backend, is_read_only).await,
         };
-        let Some(mut sender) = sender else { continue };
+        let Some(mut connection) = connection else { continue };
         let copy = delivery.is_repeatable().then(|| copy_of(&request));
-        let sent = backend.lost.run_until_cancelled(sender.try_send_request(request)).await;
+        let sent =
+            backend.lost.run_until_cancelled(connection.sender.try_send_request(request)).await;
         let unsent = match sent {
             Some(Ok(response)) => {
-                return Ok(relay(shared, route, response, (sender, used), upgrade, is_get));
+                return Ok(relay(shared, route, response, (connection, used), upgrade, is_get));
             }
             Some(Err(error)) if error.error().is_parse() => {
                 return Err(Undelivered::Invalid(error.into_error()));
@@ -244,7 +260,7 @@ fn relay(
     shared: &Arc<Shared>,
     route: &Route,
     mut response: Response<Incoming>,
-    (sender, used): (SendRequest<Upload>, Use),
+    (connection, used): (Connection, Use),
     client: Option<OnUpgrade>,
     is_get: bool,
 ) -> Response<ResponseBody> {
@@ -265,7 +281,8 @@ fn relay(
     // Events that answer a POST come to an end, and their client cannot reconnect.
     let is_endless =
         is_get && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
-    response.map(|body| ResponseBody::Relayed(Relayed::new(body, sender, used, is_endless, drain)))
+    response
+        .map(|body| ResponseBody::Relayed(Relayed::new(body, connection, used, is_endless, drain)))
 }
 
 /// Joins the two sides of an upgraded connection, until the instance or this node stops.

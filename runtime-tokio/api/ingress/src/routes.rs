@@ -41,8 +41,18 @@ pub(crate) struct Route {
     /// How long a request waits for an instance. It is zero if none is meant to run.
     pub(crate) hold: Duration,
     pub(crate) drain: Duration,
+    /// Whether only the responses to requests that may change something wait for its volumes.
+    pub(crate) separates_reads: bool,
     pub(crate) traffic: Arc<AppTraffic>,
     backends: Vec<(Availability, Arc<Backend>)>,
+}
+
+/// A connection to an instance.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    pub(crate) sender: SendRequest<Upload>,
+    /// Whether its responses do not wait for the program's volumes, although those of others do.
+    pub(crate) is_read_only: bool,
 }
 
 /// One run of an instance.
@@ -50,7 +60,7 @@ pub(crate) struct Route {
 pub(crate) struct Backend {
     pub(crate) node: NodeId,
     ready_ms: u64,
-    idle: Mutex<Vec<(SendRequest<Upload>, Instant)>>,
+    idle: Mutex<Vec<(Connection, Instant)>>,
     active: AtomicUsize,
     /// When it was last chosen, by a counter.
     last_chosen: AtomicU64,
@@ -111,6 +121,7 @@ impl Routes {
                 plain_hosts: plain_hosts(view, name).iter().map(ToString::to_string).collect(),
                 hold: Duration::from_millis(if app.runs() { hold_ms } else { 0 }),
                 drain: Duration::from_millis(definition.http.as_ref().map_or(0, |it| it.drain.0)),
+                separates_reads: definition.syncs_replies(false) && !definition.syncs_replies(true),
                 traffic: Arc::clone(traffic.entry(name.clone()).or_default()),
                 backends,
             };
@@ -200,30 +211,33 @@ impl Backend {
     }
 
     /// Takes a connection that has been idle for less than `max_idle`.
-    pub(crate) fn reuse(&self, max_idle: Duration) -> Option<SendRequest<Upload>> {
+    pub(crate) fn reuse(&self, max_idle: Duration, is_read_only: bool) -> Option<Connection> {
         let mut idle = lock(&self.idle);
-        let found = idle.iter().rposition(|(sender, _)| sender.is_ready())?;
-        let (sender, since) = idle.remove(found);
-        // An older one is closed. Its replacement would otherwise add to a server's connections, and some
-        // serve only one at a time.
-        (since.elapsed() < max_idle).then_some(sender)
+        let fits = |it: &Connection| it.is_read_only == is_read_only;
+        let fitting = idle.iter().rposition(|(it, _)| it.sender.is_ready() && fits(it));
+        let found = fitting.or_else(|| idle.iter().rposition(|(it, _)| it.sender.is_ready()))?;
+        let (connection, since) = idle.remove(found);
+        // An unsuitable one is closed. Its replacement would otherwise add to a server's connections, and
+        // some serve only one at a time.
+        (since.elapsed() < max_idle && fits(&connection)).then_some(connection)
     }
 
     /// Keeps a connection whose response has ended.
-    pub(crate) fn keep(&self, sender: SendRequest<Upload>) {
+    pub(crate) fn keep(&self, connection: Connection) {
         let mut idle = lock(&self.idle);
         if idle.len() >= MAX_IDLE {
-            idle.retain(|(sender, _)| !sender.is_closed());
+            idle.retain(|(it, _)| !it.sender.is_closed());
         }
-        if !self.withdrawn.is_cancelled() && !sender.is_closed() && idle.len() < MAX_IDLE {
-            idle.push((sender, Instant::now()));
+        if !self.withdrawn.is_cancelled() && !connection.sender.is_closed() && idle.len() < MAX_IDLE
+        {
+            idle.push((connection, Instant::now()));
         }
     }
 
     fn close_unused(&self) {
         let is_open = !self.withdrawn.is_cancelled();
-        lock(&self.idle).retain(|(sender, since)| {
-            is_open && !sender.is_closed() && since.elapsed() < IDLE_TIMEOUT
+        lock(&self.idle).retain(|(it, since)| {
+            is_open && !it.sender.is_closed() && since.elapsed() < IDLE_TIMEOUT
         });
     }
 }

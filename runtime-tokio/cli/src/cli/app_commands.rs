@@ -8,6 +8,7 @@ use clap::Subcommand;
 use quorate_core::apps::window::Window;
 use quorate_core::apps::words::{Label, Name};
 
+use super::app::volume::{VolumeCommand, absolute};
 use super::app::{
     APPLY_HELP, AppName, NodeName, SnapshotCommand, exec, file, import, init, parse_point_in_time,
     print, wrap_request,
@@ -119,7 +120,7 @@ pub(super) enum AppCommand {
     },
     /// Start a stopped application
     Start(AppName),
-    /// Restore an application's SQLite database to a point in time or from a file. Run this on the
+    /// Restore an application's volumes or SQLite database to a point in time or from a file. Run this on the
     /// primary; the replicas follow
     #[command(group = clap::ArgGroup::new("source").required(true).args(["at", "from", "before_release"]))]
     Restore {
@@ -131,7 +132,7 @@ pub(super) enum AppCommand {
         /// Restore to the moment before the latest release command
         #[arg(long)]
         before_release: bool,
-        /// Restore from this SQLite file on the local machine
+        /// Restore from this SQLite file, or this snapshot or image of volumes, on the local machine
         #[arg(long, value_name = "FILE")]
         from: Option<PathBuf>,
         /// The database to restore, if the application has several
@@ -144,6 +145,9 @@ pub(super) enum AppCommand {
     /// Create, list and export snapshots of an application's data
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Copy plain files into or out of an application's volume
+    #[command(subcommand)]
+    Volume(VolumeCommand),
     /// Stop an application, wait for it to exit and delete its definition; its data remains
     #[command(aliases = ["rm", "delete"])]
     Remove {
@@ -221,6 +225,7 @@ pub(super) async fn run(
         AppCommand::Apply { file } => return deploy::run(data, &file, out).await.map(success),
         AppCommand::Exec(exec) => return exec::run(data, exec).await,
         AppCommand::Snapshot(it) => return backup::snapshot::run(data, it, out).await.map(success),
+        AppCommand::Volume(command) => command.request()?,
         AppCommand::List => AppAsk::Status { name: None },
         AppCommand::Status { name } | AppCommand::Check { name } => AppAsk::Status { name },
         AppCommand::Show(AppName { name }) => AppAsk::Show { name },
@@ -263,10 +268,7 @@ pub(super) async fn run(
         AppCommand::Restore { name, at, from, database, yes, before_release } => {
             let at =
                 if before_release { Some(deploy::release_time(data, &name).await?) } else { at };
-            let from = from.map(std::path::absolute).transpose().map_err(|error| {
-                Failure::usage(format!("cannot determine the file's absolute path: {error}"))
-            })?;
-            let from = from.map(|path| path.display().to_string());
+            let from = from.map(absolute).transpose()?;
             AppAsk::Restore { name, database, at_ms: at, from, yes }
         }
     };
@@ -364,9 +366,11 @@ fn print_outcome(name: &str, done: &str, out: &mut Output) -> io::Result<()> {
         "unchanged" => writeln!(out, "{name} is unchanged"),
         "restored" => writeln!(
             out,
-            "{name} is restored. Any previous database is quarantined, and `quorate \
+            "{name} is restored. Any previous SQLite database is quarantined, and `quorate \
              app status {name}` then shows its path"
         ),
+        "imported" => writeln!(out, "copied the files into the volume of {name}"),
+        "exported" => writeln!(out, "copied the files out of the volume of {name}"),
         "removed" => writeln!(out, "{name} is removed; its data was not deleted"),
         "ending" => writeln!(
             out,

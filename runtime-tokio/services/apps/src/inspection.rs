@@ -137,7 +137,8 @@ impl Inspector {
     /// Returns whether a takeover creates `path`.
     fn is_replicated(&self, path: &Path) -> bool {
         let resolve = |it: &String| path_of(&self.folder, &self.definition.name, it);
-        self.definition.files.iter().any(|directory| path.starts_with(resolve(directory)))
+        let volumes = self.definition.volume.values().map(|it| &it.path);
+        self.definition.files.iter().chain(volumes).any(|it| path.starts_with(resolve(it)))
     }
 
     fn check_user(&self) -> Result<(), String> {

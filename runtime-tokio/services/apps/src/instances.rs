@@ -4,6 +4,7 @@
 //! Each stream begins with a request and its verdict. Nothing reaches the program before that.
 
 pub mod exec;
+mod synced;
 pub mod traffic;
 pub mod tunnel;
 mod usage;
@@ -57,6 +58,8 @@ enum Request {
     Usage(Name),
     /// Check that a program can have a host name. Only nodes with that feature are asked.
     HostNames,
+    /// Connect to the port for HTTP, for requests that change nothing. It is sent only for volumes.
+    ConnectReadOnly(Name),
 }
 
 /// Why a request to a node failed. Nothing was sent to the program, so a retry is safe.
@@ -197,7 +200,8 @@ impl Instances {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         match timeout(TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await?? {
-            Request::Connect(app, listen) => tunnel::serve(apps, &app, listen, stream).await,
+            Request::Connect(app, listen) => tunnel::serve(apps, &app, listen, false, stream).await,
+            Request::ConnectReadOnly(app) => tunnel::serve(apps, &app, None, true, stream).await,
             _ if !self.may_run_commands(peer).await => {
                 let why = "only a member of the cluster can do that".to_owned();
                 send_verdict(&mut stream, Err(&Refusal::Failed(why))).await

@@ -102,7 +102,9 @@ pub use databases::damage::Damage;
 pub use databases::ownership::apply_ownership;
 pub use databases::pending_restore::{PreparedRestore, ReplaceError};
 pub use databases::restore::{RestoreError, Source};
-pub use databases::snapshot::SnapshotFile;
+pub use databases::snapshot::{Baseline, SnapshotFile};
+#[doc(hidden)]
+pub use databases::volume::{Export, Import, VolumeError};
 pub use handle::{Apps, promote_zone};
 #[doc(hidden)]
 pub use provision::remove_leftover_secrets;
@@ -193,6 +195,7 @@ impl Host<'_> {
             identity,
             rooms,
             folder,
+            binary: guard.clone(),
             paused,
             damage,
             restore_points: <_>::default(),

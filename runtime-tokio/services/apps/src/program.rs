@@ -31,6 +31,7 @@ use self::commands::{CommandError, Commands, MAX_COMMANDS, Request, RunningComma
 use self::stop::StopStatus;
 use crate::backend;
 use crate::databases::Database;
+use crate::databases::volume::Barrier;
 use crate::guard::commands::SideCommand;
 use crate::guard::{GUARD, KILL_WATCHDOG, Spec, WatchdogCommand, WatchdogEvent, group};
 use crate::probe::Probe;
@@ -77,8 +78,10 @@ pub(crate) struct Program {
     requests: mpsc::Sender<Request>,
     last_command: Arc<AtomicU64>,
     stop_ms: u64,
-    /// Whether it has replicated databases or files.
+    /// Whether it has replicated databases, files or volumes.
     has_data: bool,
+    /// The barrier of its volumes.
+    pub(crate) barrier: Option<Barrier>,
 }
 
 impl Program {
@@ -89,12 +92,12 @@ impl Program {
         folder: &Path,
         mut spec: Spec,
         until: Option<watch::Receiver<Option<u64>>>,
-        databases: Vec<Database>,
+        (databases, barrier): (Vec<Database>, Option<Barrier>),
         probe: Option<Probe>,
     ) -> io::Result<Program> {
         crate::private::create(folder)?;
         let stop_ms = spec.stop_ms;
-        let has_data = !databases.is_empty();
+        let has_data = !databases.is_empty() || barrier.is_some();
         let until = until.map(|until| LeaseDeadline {
             until,
             kill_margin_ns: backend::kill_margin_ns(&spec.env),
@@ -134,7 +137,15 @@ impl Program {
             )
             .await;
         });
-        Ok(Program { end, status, requests, last_command: Arc::default(), stop_ms, has_data })
+        Ok(Program {
+            end,
+            status,
+            requests,
+            last_command: Arc::default(),
+            stop_ms,
+            has_data,
+            barrier,
+        })
     }
 
     /// Starts a command beside the program.

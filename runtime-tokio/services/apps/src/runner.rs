@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::apps::activation::Step;
@@ -311,6 +312,12 @@ impl Runner {
                 };
             }),
             Event::Open(definition) => self.databases.open(&definition),
+            Event::UseVolumes(definition) => {
+                let image = definition
+                    .volume_image()
+                    .and_then(|it| self.databases.get(&definition.name, it));
+                image.inspect(|it| it.set_definition(Arc::clone(&definition)));
+            }
             Event::Close { app, stopped } => self.databases.close(&app, stopped),
             Event::Context(app, database, context) => {
                 self.databases.get(&app, &database).inspect(|it| it.set_context(context));

@@ -33,7 +33,7 @@ use crate::address::VirtualIps;
 use crate::artifact::placeholders;
 use crate::artifact::writes;
 use crate::checks::Checker;
-use crate::databases::{Database, directories, path_of, variables};
+use crate::databases::{Database, directories, path_of, variables, volume};
 use crate::guard::{Spec, group};
 use crate::inspection::Inspector;
 use crate::probe::Probe;
@@ -133,6 +133,9 @@ impl Steps {
     /// have no lease.
     pub(crate) async fn kill_leftovers(&self) {
         crate::private::close_all(&self.folder);
+        if !cfg!(madsim) {
+            volume::clean_up_all(&self.guard, &self.folder).await;
+        }
         for folder in backend::unsupervised_apps(&self.folder) {
             if let Some(app) = folder.file_name().and_then(|name| name.to_str()?.parse().ok()) {
                 self.provisions.remove_secret_files(&app);
@@ -261,7 +264,12 @@ impl Steps {
             let why = format!("cannot write the files of its secrets: {error}");
             return self.spawn(app, run, async move { Err(why) });
         }
+        let host_path = |name: &Name| volume::host_path(&self.folder, definition, name);
+        located.mount_volumes(|name| host_path(name).to_string_lossy().into_owned());
         let mut spec = self.spec(self.environment(token, definition), &located);
+        let image = databases.extract_if(.., |it| it.is_volume()).next();
+        spec.volumes = definition.volume.keys().map(host_path).collect();
+        spec.device = image.as_ref().map(|_| volume::device_directory(&self.folder, app));
         let archive = databases.extract_if(.., |it| definition.is_archive(it.name())).next();
         spec.files = directories(&self.folder, self.node.id(), definition);
         spec.placeholders =
@@ -292,8 +300,14 @@ impl Steps {
         }
         let probe = matches!(definition.ready, Ready::Tcp(_) | Ready::Http { .. })
             .then(|| Probe::of_app(definition, self.node.address()));
-        let migrated = if located.release.is_empty() { Vec::new() } else { databases.clone() };
-        let started = Program::start(&self.guard, &folder, spec, until, databases, probe);
+        let migrated = databases.iter().chain(&image).filter(|_| !located.release.is_empty());
+        let migrated = migrated.cloned().collect();
+        let barrier = image.as_ref().and_then(Database::barrier);
+        if image.is_some() && barrier.is_none() {
+            return self.spawn(app, run, async { Err("its volumes are no longer mounted".into()) });
+        }
+        let started =
+            Program::start(&self.guard, &folder, spec, until, (databases, barrier), probe);
         let program = match started {
             Ok(program) => program,
             Err(error) => {

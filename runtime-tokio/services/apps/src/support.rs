@@ -6,13 +6,21 @@ use quorate_core::apps::record::{
     DEPLOYS, EXCLUSIONS, SERVICE_CHECKS, SETTINGS, encode, features_key,
 };
 use quorate_core::apps::settings::HOST_NAMES;
+use quorate_core::apps::volumes;
 use quorate_core::machine::NodeId;
 
 use crate::presence::EphemeralKeys;
 
 /// Advertises this version's features for as long as the node is up.
 pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
-    let features = [SETTINGS, EXCLUSIONS, DEPLOYS, SERVICE_CHECKS, HOST_NAMES];
+    let known = [SETTINGS, EXCLUSIONS, DEPLOYS, SERVICE_CHECKS, HOST_NAMES, volumes::FEATURE];
+    let mut features = Vec::from(known.map(str::to_owned));
+    // A simulation must not depend on the machine that runs it.
+    if !cfg!(madsim)
+        && let Err(why) = quorate_volume_host::check_support()
+    {
+        features.push(format!("{}{why}", volumes::UNSUPPORTED));
+    }
     keys.set(features_key(me), Some(encode(&features)));
 }
 
@@ -25,6 +33,7 @@ pub fn check_platform(definition: &Definition) -> Result<(), String> {
     let feature = match definition.backend() {
         _ if !quorate_platform::is_portable() => return Ok(()),
         _ if !definition.files.is_empty() => "`files`",
+        _ if !definition.volume.is_empty() => "a `volume`",
         _ if definition.backend.is_some() => "a custom `backend`",
         _ if !definition.database.is_empty() => "a replicated database",
         _ if !definition.address.is_empty() => "a virtual IP",

@@ -396,6 +396,7 @@ impl Node {
                     self.tell_database(self.sites.database_index(name), open, fx);
                 }
             }
+            Event::UseVolumes(_) => unreachable!("these programs have no volumes"),
             Event::Close { stopped, .. } => {
                 self.tell_databases(&DatabaseCommand::Close { stopped }, fx);
             }

@@ -1,5 +1,7 @@
 //! `quorate app apply`, `rollback` and `renew`.
 
+use std::path::Path;
+
 use quorate_app_host::check_platform;
 use quorate_app_host::jobs::{check_zone, release_version};
 use quorate_backup::Location;
@@ -203,7 +205,8 @@ fn check_no_credentials(location: &str) -> Result<(), Failure> {
 
 /// Refuses a path that the program would not use, so that nothing would be replicated.
 fn check_spelling(definition: &Definition) -> Result<(), Failure> {
-    let mut paths = definition.files.iter().chain(definition.database.values().map(|it| &it.path));
+    let directories = definition.files.iter().chain(definition.volume.values().map(|it| &it.path));
+    let mut paths = directories.chain(definition.database.values().map(|it| &it.path));
     let is_url = |path: &str| path.starts_with("file:") || path.starts_with("sqlite:");
     let Some(path) = paths.find(|it| it.trim() != *it || is_url(it)) else { return Ok(()) };
     let message =
@@ -225,12 +228,26 @@ fn owner_note(view: &View, next: &Definition) -> Option<String> {
 /// Warns of a directory or a database that the new definition no longer has, as after a typing error.
 fn dropped_note(view: &View, next: &Definition) -> Option<String> {
     let earlier = &view.app(&next.name)?.definition;
-    let is_dropped = |name| !earlier.is_archive(name) && !next.database.contains_key(name);
-    let databases = earlier.database.iter().filter(|(name, _)| is_dropped(name));
+    if let Some(volume) = earlier.volume.keys().find(|name| !next.volume.contains_key(*name)) {
+        return Some(format!(
+            "the volume `{volume}` is no longer mounted. Its files are kept, and return with a volume of that name"
+        ));
+    }
+    let databases = earlier.own_databases().filter(|(name, _)| !next.database.contains_key(*name));
     let directories = earlier.files.iter().filter(|path| !next.files.contains(path));
-    let dropped = directories.chain(databases.map(|(_, it)| &it.path));
-    let dropped =
-        dropped.map(|it| it.escape_debug().to_string()).reduce(|all, it| all + "`, `" + &it)?;
+    let dropped: Vec<&String> = directories.chain(databases.map(|(_, it)| &it.path)).collect();
+    let is_converted =
+        |path: &&String| next.volume.values().any(|it| Path::new(path).starts_with(&it.path));
+    if !dropped.is_empty() && dropped.iter().all(is_converted) {
+        let name = &next.name;
+        return Some(format!(
+            "to move its data into the volume, run `quorate app volume import {name}` on the node where it last ran"
+        ));
+    }
+    let dropped = dropped
+        .iter()
+        .map(|it| it.escape_debug().to_string())
+        .reduce(|all, it| all + "`, `" + &it)?;
     Some(format!(
         "`{dropped}` is no longer replicated, and only the current primary keeps its latest contents. If \
          that is a mistake, roll back before the application moves"

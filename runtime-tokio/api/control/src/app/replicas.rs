@@ -22,6 +22,10 @@ pub(super) fn database(
     let lag = replicas.primary().and_then(|node| reports.get(&node)).map(|report| &report.behind);
     let mut nodes: BTreeSet<NodeId> = replicas.in_sync().chain(reports.keys().copied()).collect();
     nodes.extend(view.table(app).iter().map(|id| id.0));
+    let space = |node: NodeId| reports.get(&node)?.volume.as_ref();
+    let mounted = replicas.primary().and_then(space);
+    let image_of = view.app(app).map(|it| &it.definition).filter(|it| it.is_image(name));
+    let volumes = image_of.into_iter().flat_map(|it| &it.volume);
     let copy = |node: NodeId| CopyDoc {
         node: node.to_string(),
         state: match () {
@@ -39,6 +43,8 @@ pub(super) fn database(
         },
         progress: reports.get(&node).map_or_else(String::new, |report| report.progress.clone()),
         aside: reports.get(&node).map_or_else(String::new, |report| report.aside.clone()),
+        image_bytes: space(node).map(|it| it.image_bytes),
+        history_bytes: space(node).map(|it| it.history_bytes),
     };
     DatabaseDoc {
         name: name.to_string(),
@@ -50,6 +56,9 @@ pub(super) fn database(
             .filter(|it| it.definition.is_archive(name))
             .flat_map(|it| it.definition.files.clone())
             .collect(),
+        volumes: volumes.map(|(name, it)| (name.clone(), it.path.clone())).collect(),
+        used_bytes: mounted.and_then(|it| it.used_bytes),
+        limit_bytes: mounted.and_then(|it| it.limit_bytes),
         snapshot_ms: reports.values().filter_map(|report| report.snapshot_ms).max(),
         copies: nodes.into_iter().map(copy).collect(),
     }
@@ -138,7 +147,20 @@ impl Diagnosis<'_> {
             return None;
         }
         // Prefer reporting an unusable file on one node over a missing file on another.
-        let (node, report) = reports().min_by_key(|(_, report)| report.absent)?;
+        let (node, report) = reports().min_by_key(|(_, it)| (it.absent, !it.has_files))?;
+        if report.absent && report.volume.is_some() {
+            let name = self.name;
+            let help = match report.has_files {
+                true => format!(
+                    "on that node, run `quorate app volume import {name}` to copy them in, or move them away"
+                ),
+                false => format!(
+                    "a new application gets empty volumes within seconds. To fill one instead, run \
+                     `quorate app volume import {name} --from DIRECTORY`"
+                ),
+            };
+            return Some((format!("on {}, {}", (self.called)(node), report.why), help));
+        }
         let has_zones = self.view.app(self.name).is_some_and(|app| app.zone.is_some());
         let help = match report.absent {
             true if has_zones => format!(
@@ -242,10 +264,13 @@ impl Diagnosis<'_> {
             (self.called)(node),
             self.replicas.report(node)?.why
         );
-        Some((
-            why,
-            format!("correct `path` in the definition, or put the file back. Otherwise {accept}"),
-        ))
+        let help = match self.replicas.report(node)?.volume {
+            Some(_) => accept,
+            None => format!(
+                "correct `path` in the definition, or put the file back. Otherwise {accept}"
+            ),
+        };
+        Some((why, help))
     }
 
     /// Returns the cause and a suggested fix if the application is placed on none of `nodes`, the

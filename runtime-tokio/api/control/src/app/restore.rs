@@ -70,11 +70,7 @@ impl Apps<'_> {
             bug!(restore_leaves_the_files => if app.definition.is_archive(database) {
                 continue;
             });
-            let copy =
-                self.hosted.apps.as_ref().and_then(|it| it.database(&app.definition, database));
-            let copy = copy.ok_or_else(|| {
-                Failure::refused("this node does not run applications: run the command on a node that was started with `--apps`")
-            })?;
+            let copy = self.replica(app, database)?;
             if token.is_none() {
                 self.may_take_over(&view, &names, app, database)?;
             }
@@ -109,6 +105,13 @@ impl Apps<'_> {
         self.done(name, "restored", note).await
     }
 
+    pub(super) fn replica(&self, app: &App, database: &Name) -> Result<Database, Failure> {
+        let found = self.hosted.apps.as_ref().and_then(|it| it.database(&app.definition, database));
+        found.ok_or_else(|| {
+            Failure::refused("this node does not run applications: run the command on a node that was started with `--apps`")
+        })
+    }
+
     async fn update_releases(
         &self,
         view: &View,
@@ -131,20 +134,30 @@ impl Apps<'_> {
         plan: Vec<(Database, Source)>,
         point: Option<String>,
     ) -> Result<Option<String>, Failure> {
-        let (name, me) = (&app.definition.name, self.hosted.node.id());
+        let name = &app.definition.name;
         if plan.len() > 1 && !app.stopped {
             return Err(Failure::refused(format!(
                 "`{name}` could start with only a part of its data restored: run `quorate app stop {name}` first"
             )));
         }
-        // The lock becomes free once the program exits or a dead node's lease expires. If it is
-        // held for longer, the program has restarted.
-        let is_stopping = view.reports(name).any(|(_, report)| report.is_at_work());
-        let exit_ms = if is_stopping { app.definition.stop_within.0 } else { 0 };
-        let limit = PROPAGATION_DELAY + Duration::from_millis(app.definition.ttl.0 + exit_ms);
         for (copy, source) in plan {
-            copy.restore_offline(source, limit).await.map_err(Failure::refused)?;
+            copy.restore_offline(source, lock_timeout(view, app))
+                .await
+                .map_err(Failure::refused)?;
         }
+        self.start_from_here(view, app, point).await
+    }
+
+    /// Lets an application start from the data that only this node has. Returns a note that begins with
+    /// `point`.
+    pub(super) async fn start_from_here(
+        &self,
+        view: &View,
+        app: &App,
+        point: Option<String>,
+    ) -> Result<Option<String>, Failure> {
+        let name = &app.definition.name;
+        let me = self.hosted.node.id();
         // Only this node has the database now. A new build clears earlier failures.
         let is_placed = view.table(name).contains(&Id(me));
         self.write(name, |existing, at| {
@@ -162,7 +175,7 @@ impl Apps<'_> {
         }
         let stopped = app.stopped.then(|| {
             format!(
-                "the application is stopped; only this node has the restored database until \
+                "the application is stopped; only this node has the new data until \
                      you run `quorate app start {name}`"
             )
         });
@@ -286,7 +299,7 @@ impl Apps<'_> {
 
     /// Fails if the application could not start on this node, which will be the only node with the
     /// restored database.
-    fn may_take_over(
+    pub(super) fn may_take_over(
         &self,
         view: &View,
         names: &NodeNames,
@@ -315,18 +328,29 @@ impl Apps<'_> {
     }
 }
 
+/// Returns how long to wait for an application's lock. It becomes free once the program exits or a dead
+/// node's lease expires. If it is held for longer, the program has restarted.
+pub(super) fn lock_timeout(view: &View, App { definition, .. }: &App) -> Duration {
+    let is_stopping = view.reports(&definition.name).any(|(_, report)| report.is_at_work());
+    let exit_ms = if is_stopping { definition.stop_within.0 } else { 0 };
+    PROPAGATION_DELAY + Duration::from_millis(definition.ttl.0 + exit_ms)
+}
+
 /// Returns the databases to restore: the requested one, or the only one. An application with `files`
-/// goes back in time as a whole, and its archive comes first.
+/// or volumes goes back in time as a whole, and its archive comes first.
 fn select_databases<'a>(
     app: &'a App,
     requested: Option<&'a Name>,
     source: &Source,
 ) -> Result<Vec<&'a Name>, Failure> {
-    let (name, has_files) = (&app.definition.name, app.definition.archive().is_some());
+    let name = &app.definition.name;
+    let has_files = app.definition.archive().or(app.definition.volume_image()).is_some();
     let all: Vec<&Name> = app.definition.copy_order().collect();
     let named = || all.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
     match (requested, &all[..]) {
-        (_, []) => Err(Failure::refused(format!("`{name}` has no replicated `database`"))),
+        (_, []) => {
+            Err(Failure::refused(format!("`{name}` has no replicated `volume` or `database`")))
+        }
         (None, _) if has_files && matches!(source, Source::Time(_)) => {
             Ok(all.into_iter().rev().collect())
         }
@@ -346,7 +370,7 @@ fn select_databases<'a>(
 }
 
 /// Validates the restore source and describes what the restore would do.
-async fn document(
+pub(super) async fn document(
     name: &Name,
     copy: &Database,
     source: &Source,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_app_host::Damage;
 use quorate_app_host::registry::Registry;
-use quorate_app_host::{Pages, find_corruption};
+use quorate_app_host::{Baseline, find_corruption};
 use quorate_backup::{Contents, FileOwner};
 use quorate_core::apps::record::View;
 use quorate_core::apps::replicas::Replicas;
@@ -51,7 +51,7 @@ struct Header {
     #[serde(default)]
     corruption: Option<String>,
     #[serde(skip)]
-    pages: Option<Pages>,
+    baseline: Option<Baseline>,
 }
 
 /// Exports the databases of all applications in `view`.
@@ -106,13 +106,13 @@ fn warning_about_files(view: &View, app: &Name, archive: Option<&Name>) -> Optio
 }
 
 /// Exports a database from the first replica that delivers it. The outer error aborts the export;
-/// the inner error explains why every replica failed. Returns the page checksums of a local copy.
+/// the inner error explains why every replica failed. Returns the baseline of a local copy.
 pub(super) async fn from_any_replica(
     hosted: &Hosted,
     view: &View,
     (app, name): (&Name, &Name),
     replies: &Replies,
-) -> Result<Result<Option<Pages>, String>, Failure> {
+) -> Result<Result<Option<Baseline>, String>, Failure> {
     let me = hosted.node.id();
     let synced = view.synced(app, name);
     let mut nodes: Vec<NodeId> = match synced {
@@ -120,6 +120,13 @@ pub(super) async fn from_any_replica(
         None => view.table(app).iter().map(|id| id.0).collect(),
     };
     let migrated = Replicas::of(view, app, name).may_be_migrated_on().filter(|it| view.is_up(*it));
+    // Only the primary of volumes can first sync what its program has written.
+    let mounts = |node: &NodeId| {
+        view.copies(app, name).any(|(of, it)| {
+            of == *node && it.volume.as_ref().is_some_and(|it| it.used_bytes.is_some())
+        })
+    };
+    let migrated = nodes.iter().copied().find(mounts).or(migrated);
     nodes.sort_by_key(|node| (Some(*node) != migrated, *node != me, !view.is_up(*node)));
     let mut reasons = Vec::new();
     for round in 0..if synced.is_some() { ROUNDS.0 } else { 1 } {
@@ -129,7 +136,7 @@ pub(super) async fn from_any_replica(
         reasons.clear();
         for node in nodes.clone() {
             match from_replica(hosted, node, (app, name), replies).await {
-                Ok(Header { owners, corruption, pages, .. }) => {
+                Ok(Header { owners, corruption, baseline, .. }) => {
                     let contents =
                         Contents::Database { app: app.to_string(), name: name.to_string(), owners };
                     reply(replies, BackupAnswer::PartEnd { contents, keys: 0 }).await?;
@@ -141,7 +148,7 @@ pub(super) async fn from_any_replica(
                         );
                         reply(replies, BackupAnswer::Missing { what }).await?;
                     }
-                    return Ok(Ok(pages));
+                    return Ok(Ok(baseline));
                 }
                 Err(error) => reasons.push(format!("node {}: {error}", node.short())),
             }
@@ -165,8 +172,15 @@ async fn from_replica(
     if node == hosted.node.id() {
         let (header, file) = snapshot(hosted, app, name).await?;
         start(Some(header.bytes)).await.map_err(to_io_error)?;
+        let mut sent = 0;
         while let Some(piece) = next_piece(&file).await? {
+            sent += piece.len() as u64;
             send_bytes(replies, piece.into()).await.map_err(to_io_error)?;
+        }
+        if sent != header.bytes {
+            return Err(io::Error::other(
+                "its replica has failed meanwhile: its log has the cause",
+            ));
         }
         return Ok(header);
     }
@@ -203,10 +217,16 @@ async fn snapshot(hosted: &Hosted, app: &Name, name: &Name) -> io::Result<(Heade
     let database = database.ok_or_else(|| {
         io::Error::other("it has no open replica, and cannot open one without a quorum")
     })?;
+    if database.is_volume() {
+        let (bytes, pipe, baseline) = database.archive_volumes().await.map_err(io::Error::other)?;
+        let header =
+            Header { bytes, owners: Vec::new(), corruption: None, baseline: Some(baseline) };
+        return Ok((header, Arc::new(pipe)));
+    }
     let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&hosted.data)?;
     let path = directory.path().join("snapshot.db");
     let pages = timeout(SNAPSHOT_TIMEOUT, database.snapshot(&path)).await?;
-    let pages = Some(pages.map_err(io::Error::other)?);
+    let baseline = Some(pages.map_err(io::Error::other)?.into());
     let file = File::open(&path)?;
     let corruption = blocking(move || Ok(find_corruption(&path))).await?;
     // The last replica is copied even if it is not trusted.
@@ -220,7 +240,7 @@ async fn snapshot(hosted: &Hosted, app: &Name, name: &Name) -> io::Result<(Heade
     let owners =
         owners.map(|owner| FileOwner { user: owner.user, group: owner.group, mode: owner.mode });
     let header =
-        Header { bytes: file.metadata()?.len(), owners: owners.collect(), corruption, pages };
+        Header { bytes: file.metadata()?.len(), owners: owners.collect(), corruption, baseline };
     Ok((header, Arc::new(file)))
 }
 

@@ -309,7 +309,7 @@ impl Shipper {
             return Ok(None);
         };
         let (mut increment, mut has_changed) = (Increment { at_ms, changes: Vec::new() }, false);
-        for (name, pages) in &mut checksums {
+        for (name, baseline) in &mut checksums {
             // A later database may have changed since its position was read, and rows of an earlier
             // one may refer to that change.
             let before = chain.positions.as_ref().and_then(|it| it.get(name));
@@ -321,16 +321,16 @@ impl Shipper {
                 return Ok(None);
             };
             let room = MAX_INCREMENT_BYTES.saturating_sub(increment.bytes());
-            let change = database.change_since(pages.clone(), room).await;
+            let change = database.increment(baseline.clone(), room).await;
             let Some((change, now)) = change.map_err(|why| Failure::new(Code::Failed, why))? else {
                 chain.checksums = None;
                 self.request_snapshot();
                 return Ok(None);
             };
-            if now != *pages {
+            if !change.is_empty() {
                 increment.changes.push((name.to_string(), change.into()));
-                *pages = now;
             }
+            *baseline = now;
         }
         (chain.checksums, chain.positions) = (Some(checksums), Some(positions));
         Ok(Some(increment).filter(|it| !it.changes.is_empty()))

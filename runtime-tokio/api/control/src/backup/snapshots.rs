@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_app_host::Pages;
+use quorate_app_host::Baseline;
 use quorate_app_host::registry::Registry;
 use quorate_backup::{Contents, Listing, Location, Origin, Passphrase, Repository, Writer};
 use quorate_core::apps::record::{Key, View};
@@ -27,8 +27,8 @@ use crate::protocol::{Code, Failure};
 /// The longest time for which a restore waits to list an application's snapshots.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The page checksums of each database, in the order in which they are copied.
-pub(super) type Checksums = Vec<(Name, Pages)>;
+/// The state of each database, in the order in which they are copied.
+pub(super) type Checksums = Vec<(Name, Baseline)>;
 
 /// Where an application's snapshots are.
 pub(super) struct Destination {
@@ -250,7 +250,7 @@ async fn current(
     view: &View,
     (app, name): (&Name, &Name),
     replies: &Replies,
-) -> Result<Option<Pages>, Failure> {
+) -> Result<Option<Baseline>, Failure> {
     let copied = from_any_replica(hosted, view, (app, name), replies).await?;
     copied.map_err(|why| {
         Failure::new(

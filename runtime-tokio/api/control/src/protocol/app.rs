@@ -109,6 +109,28 @@ pub enum AppAsk {
         #[serde(default)]
         yes: bool,
     },
+    /// Copies a directory on this machine into a volume of a stopped application.
+    ImportVolume {
+        name: Name,
+        /// Required if the application has several.
+        volume: Option<Name>,
+        /// An absolute path. By default it is the volume's own.
+        from: Option<String>,
+        /// Whether the volume's present files may be deleted.
+        overwrite: bool,
+    },
+    /// Copies files out of a volume, to this machine.
+    ExportVolume {
+        name: Name,
+        /// Required if the application has several.
+        volume: Option<Name>,
+        /// The absolute path of the copy, which must not exist.
+        to: String,
+        /// A file or directory in the volume. By default it is all of it.
+        path: Option<String>,
+        /// A past time, in milliseconds since the Unix epoch.
+        at_ms: Option<u64>,
+    },
     /// Returns the last lines of a job's output: from `node` if given, else from where it last ran.
     JobLogs {
         name: Name,
@@ -191,6 +213,13 @@ impl AppAsk {
             AppAsk::Restore { name, yes: true, .. } => {
                 change().audited("restore database of", name.as_str())
             }
+            AppAsk::ImportVolume { name, .. } => {
+                change().audited("import volume of", name.as_str())
+            }
+            // It creates files on the node.
+            AppAsk::ExportVolume { name, .. } => {
+                change().audited("export volume of", name.as_str())
+            }
             AppAsk::Node { node, change: what } => {
                 let action = match what {
                     NodeChange::Drain => "drain node",
@@ -266,7 +295,7 @@ tagged! { "answer", JsonSchema
         Done {
             name: String,
             /// The outcome: `defined`, `changed`, `unchanged`, `moves`, `restarts`, `stops`,
-            /// `starts`, `restored`, `rolled_back`, `renews`, `forced`, `removed`, or `ending` (removed, but some instances are still
+            /// `starts`, `restored`, `imported`, `exported`, `rolled_back`, `renews`, `forced`, `removed`, or `ending` (removed, but some instances are still
             /// running).
             done: String,
             /// An additional note for the user.
@@ -523,6 +552,15 @@ pub struct DatabaseDoc {
     /// The replicated directories, if this database is their archive.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<String>,
+    /// The path of each volume by its name, if this is their image.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<Name, String>,
+    /// What the volumes hold, in bytes, while they are mounted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_bytes: Option<u64>,
+    /// What they may hold then: their `size`, or what fits on their replicas' disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit_bytes: Option<u64>,
     /// The last time at which the latest snapshot had every commit, in milliseconds since the Unix
     /// epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -549,6 +587,12 @@ pub struct CopyDoc {
     /// diverged from the other replicas. A directory with quarantined files ends with `/`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub aside: String,
+    /// The space that the volumes' image takes on the node's disk, in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_bytes: Option<u64>,
+    /// The space that their restore points take there, in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history_bytes: Option<u64>,
 }
 
 /// The status of an application's instance on one node.

@@ -155,6 +155,7 @@ pub(super) async fn export(out: &mut Exposition, state: &Front, caller: &Caller)
     }
     applications(out, &overview);
     databases(out, &overview);
+    volumes(out, &overview);
     nodes(out, &overview);
     let zones = zones::for_monitoring(state, &overview).await;
     for (name, help, read) in OF_ZONES {
@@ -230,6 +231,48 @@ fn databases(out: &mut Exposition, overview: &Overview) {
         for (copy, lag) in database.copies.iter().filter_map(|it| Some((it, it.lacks?))) {
             out.sample(&[app, name, ("node", &copy.node)], lag);
         }
+    }
+}
+
+fn volumes(out: &mut Exposition, overview: &Overview) {
+    let all = || {
+        overview
+            .apps
+            .iter()
+            .flat_map(|(app, _)| app.databases.iter().map(|it| (("app", &*app.name), it)))
+    };
+    out.gauge(
+        "quorate_volume_used_bytes",
+        "What the application's volumes hold, while they are mounted",
+    );
+    for (app, bytes) in all().filter_map(|(app, it)| Some((app, it.used_bytes?))) {
+        out.sample(&[app], bytes);
+    }
+    out.gauge(
+        "quorate_volume_limit_bytes",
+        "What they may hold: their `size`, or what fits on their replicas' disks",
+    );
+    for (app, bytes) in all().filter_map(|(app, it)| Some((app, it.limit_bytes?))) {
+        out.sample(&[app], bytes);
+    }
+    let copies = || {
+        all().flat_map(|(app, it)| {
+            it.copies.iter().map(move |copy| ([app, ("node", &*copy.node)], copy))
+        })
+    };
+    out.gauge(
+        "quorate_volume_image_bytes",
+        "Space that the volumes' image takes on the node's disk",
+    );
+    for (labels, bytes) in copies().filter_map(|(labels, it)| Some((labels, it.image_bytes?))) {
+        out.sample(&labels, bytes);
+    }
+    out.gauge(
+        "quorate_volume_history_bytes",
+        "Space that the volumes' restore points take on the node's disk",
+    );
+    for (labels, bytes) in copies().filter_map(|(labels, it)| Some((labels, it.history_bytes?))) {
+        out.sample(&labels, bytes);
     }
 }
 

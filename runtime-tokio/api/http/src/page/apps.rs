@@ -173,7 +173,11 @@ fn instances(html: &mut Html, view: &View, app: &AppDoc) {
 }
 
 fn database(html: &mut Html, view: &View, doc: &DatabaseDoc) {
+    let volumes: Vec<&str> = doc.volumes.keys().map(|name| name.as_str()).collect();
     match doc.files.is_empty() {
+        true if !volumes.is_empty() => {
+            html.raw("<p class=\"quiet\">Volume ").text(volumes.join(", ")).raw(": ")
+        }
         true => html.raw("<p class=\"quiet\">Database ").text(&doc.name).raw(": "),
         false => html.raw("<p class=\"quiet\">Files in ").text(doc.files.join(", ")).raw(": "),
     };

@@ -56,6 +56,33 @@ struct Maintenance {
     window: Option<Window>,
 }
 
+/// A directory to copy into a volume.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct VolumeImport {
+    /// Required if the application has several.
+    volume: Option<Name>,
+    /// An absolute path on the node. By default it is the volume's own.
+    from: Option<String>,
+    /// Whether the volume's present files may be deleted.
+    #[serde(default)]
+    overwrite: bool,
+}
+
+/// Files to copy out of a volume.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct VolumeExport {
+    /// Required if the application has several.
+    volume: Option<Name>,
+    /// The absolute path of the copy on the node. It must not exist.
+    to: String,
+    /// A file or directory in the volume. By default it is all of it.
+    path: Option<String>,
+    /// A past time, in milliseconds since the Unix epoch.
+    at_ms: Option<u64>,
+}
+
 /// The state to which a database is restored: a time or a file.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -228,6 +255,24 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .accepts(of::<Restore>)
         .returns(|it| it.variant::<AppAnswer>("done"))
         .cli(&["app restore"]),
+    post("/v1/apps/{name}/volume/import", "importVolume", Owner)
+        .summary("Copy a directory on the node into a volume of a stopped application")
+        .sends(|it| {
+            let VolumeImport { volume, from, overwrite } = it.body()?;
+            Ok(app(AppAsk::ImportVolume { name: it.segment()?, volume, from, overwrite }))
+        })
+        .accepts(of::<VolumeImport>)
+        .returns(|it| it.variant::<AppAnswer>("done"))
+        .cli(&["app volume import"]),
+    post("/v1/apps/{name}/volume/export", "exportVolume", Owner)
+        .summary("Copy files out of a volume, or out of a past state of it, to the node")
+        .sends(|it| {
+            let VolumeExport { volume, to, path, at_ms } = it.body()?;
+            Ok(app(AppAsk::ExportVolume { name: it.segment()?, volume, to, path, at_ms }))
+        })
+        .accepts(of::<VolumeExport>)
+        .returns(|it| it.variant::<AppAnswer>("done"))
+        .cli(&["app volume export"]),
     post("/v1/nodes/{node}/labels", "labelNode", Owner)
         .summary("Change a node's labels and capacity")
         .sends(|it| {

@@ -6,6 +6,7 @@ pub(super) mod import;
 pub(super) mod init;
 pub(super) mod print;
 pub(super) mod secret;
+pub(super) mod volume;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,6 +32,7 @@ pub(super) const APPLY_HELP: &str = r#"A minimal definition, shop.toml, keeps on
 Optional keys include:
 
   ready = "http://127.0.0.1:8080/health"                  # health check
+  volume.data = { path = "data" }                         # disk replication
   database.main = { path = "main.db", copies = 2 }        # SQLite replication
   files = ["/var/lib/shop/uploads"]                       # file replication
   address = { ip = "10.0.0.100/32", interface = "eth0" }  # virtual IP

@@ -60,6 +60,12 @@ pub(in crate::cli) fn describe_restore(doc: &RestoreDoc) -> String {
             (format!("its state {ago} ago, at {at}"), "Everything committed since then".to_owned())
         }
     };
+    if database == quorate_core::apps::volumes::IMAGE {
+        return format!(
+            "{name} will be restarted with its volumes restored to {what}. {lost} will no longer be \
+             visible to the program; the current state stays in the history for as long as `keep` says."
+        );
+    }
     format!(
         "{name} will be restarted with its database {database} restored to {what}. {lost} will no \
          longer be visible to the program; the current database is quarantined as a file."
@@ -138,13 +144,41 @@ fn print_stops(stops: &[StopDoc], warnings: &[String], out: &mut Output) -> io::
     Ok(())
 }
 
+fn describe_database(database: &DatabaseDoc) -> String {
+    let DatabaseDoc { name, path, wanted, files, volumes, used_bytes, limit_bytes, .. } = database;
+    let needs = format!("needs {wanted} {}", if *wanted == 1 { "replica" } else { "replicas" });
+    if !volumes.is_empty() {
+        let listed: Vec<String> =
+            volumes.iter().map(|(name, path)| format!("{name} at {path}")).collect();
+        let usage = used_bytes.zip(*limit_bytes);
+        let usage = usage
+            .map(|(used, limit)| format!(" {} of {} used,", format_size(used), format_size(limit)));
+        return format!(
+            "volume {}:{} each fsync {needs}",
+            listed.join(", "),
+            usage.unwrap_or_default()
+        );
+    }
+    match files.is_empty() {
+        true => format!("database {name}: {path}, each commit {needs}"),
+        false => format!("database {name}: the files in {}, each commit {needs}", files.join(", ")),
+    }
+}
+
 fn print_database(app: &str, database: &DatabaseDoc, out: &mut Output) -> io::Result<()> {
-    let DatabaseDoc { name, path, wanted, copies, files, snapshot_ms } = database;
-    let path =
-        &if files.is_empty() { path.clone() } else { format!("the files in {}", files.join(", ")) };
-    let copies_of = if *wanted == 1 { "replica" } else { "replicas" };
-    writeln!(out, "  database {name}: {}, each commit needs {wanted} {copies_of}", plain(path))?;
-    for CopyDoc { node, state, lacks, progress, why, aside: quarantined } in copies {
+    let DatabaseDoc { name, copies, snapshot_ms, .. } = database;
+    writeln!(out, "  {}", plain(&describe_database(database)))?;
+    for CopyDoc {
+        node,
+        state,
+        lacks,
+        progress,
+        why,
+        aside: quarantined,
+        image_bytes,
+        history_bytes,
+    } in copies
+    {
         let state = match (&state[..], lacks) {
             ("writes", _) => "primary".to_owned(),
             (_, Some(1)) => "1 change behind".to_owned(),
@@ -152,7 +186,10 @@ fn print_database(app: &str, database: &DatabaseDoc, out: &mut Output) -> io::Re
             ("in_sync", _) => "in sync, has every commit".to_owned(),
             _ => "not in sync".to_owned(),
         };
-        writeln!(out, "    {}  {state}", column(node))?;
+        let space = image_bytes.zip(*history_bytes).map(|(image, history)| {
+            format!("; {} on its disk, and {} of history", format_size(image), format_size(history))
+        });
+        writeln!(out, "    {}  {state}{}", column(node), space.unwrap_or_default())?;
         for line in progress.lines().chain(why.lines()) {
             writeln!(out, "      {}", plain(line))?;
         }

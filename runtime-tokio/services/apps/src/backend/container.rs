@@ -287,7 +287,7 @@ impl ExternalWorkload for Container<'_> {
         self.remove().await;
         let path = format!("/containers/create?name={}", self.name);
         let mut request = self.create_request();
-        if !self.definition.database.is_empty() {
+        if self.definition.needs_commit_gate() {
             let path = format!("/images/{}/json", engine_name(self.image));
             let found = self.engine.request(Method::GET, &path, None).await?;
             if !found.status.is_success() {

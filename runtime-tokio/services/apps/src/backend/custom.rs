@@ -82,7 +82,7 @@ impl ExternalWorkload for Custom<'_> {
         }
         begins().map_err(|error| error.to_string())?;
         let mut words = self.1.start.clone();
-        if !self.0.database.is_empty() {
+        if self.0.needs_commit_gate() {
             words.splice(..0, [wrapper::binary()?, wrapper::WRAPPER.to_owned()]);
         }
         // Its descendants stay alive, and share the program's output.

@@ -125,7 +125,7 @@ impl<'a> Unit<'a> {
         if needs_credentials {
             drop_in += &load_credentials(self.name, &self.definition.secret_files, &mut env);
         }
-        let is_wrapped = !self.definition.database.is_empty() || self.definition.hostname.is_some();
+        let is_wrapped = self.definition.needs_commit_gate() || self.definition.hostname.is_some();
         let wrapper = is_wrapped.then(wrapper::binary).transpose()?;
         if let Some(binary) = &wrapper {
             let unit = systemctl(&["cat", "--", self.name]).await?;

@@ -1,5 +1,7 @@
 //! The set of replicas that are open on this node.
 
+use std::sync::Arc;
+
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
@@ -27,6 +29,8 @@ pub(super) struct Context {
     /// On the primary: when the latest snapshot was last known to be current, and why no newer one
     /// was taken.
     pub(super) snapshot: (Option<u64>, String),
+    /// On the primary: the definition with which the volumes are mounted.
+    pub(super) definition: Option<Arc<Definition>>,
 }
 
 /// All database replicas that are open on this node.

@@ -50,7 +50,7 @@ fn reserve(disk_bytes: u64, database_bytes: u64) -> u64 {
 
 /// Interval at which an out-of-sync replica checks whether it is back in sync.
 const IN_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(100);
-const TIMELINE: &str = "timeline";
+pub(super) const TIMELINE: &str = "timeline";
 
 /// Reads the timeline in `folder`. If there is none, all states up to `legacy` are treated as
 /// recorded by an earlier version of Quorate.
@@ -99,6 +99,9 @@ impl Database {
     pub(crate) async fn record_restore_point(&self) -> Result<(), String> {
         if self.spec.retention.is_zero() {
             return Ok(());
+        }
+        if self.is_volume() {
+            return async { self.volume()?.record_point_now().await }.await.map_err(error_text);
         }
         let (reply, recorded) = oneshot::channel();
         self.node_context.restore_points.send_modify(|all| {

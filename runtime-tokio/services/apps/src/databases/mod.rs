@@ -19,6 +19,7 @@
 //! - `ownership`: the owner and mode of the files.
 //! - `history`: point-in-time history; `restore` restores one of its states.
 //! - `snapshot`: a consistent copy for backups.
+//! - `volume`: the replica of an application's volumes, which has the same handle.
 //!
 //! ```text
 //! DATA/apps/NAME/database/DB/      the replica's log and related files
@@ -51,6 +52,7 @@ pub(crate) mod scrub;
 mod serve;
 pub(crate) mod snapshot;
 mod staged;
+pub(crate) mod volume;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -59,6 +61,7 @@ use std::time::Duration;
 
 use quorate_core::apps::definition::{self, Definition};
 use quorate_core::apps::record::Key;
+use quorate_core::apps::volumes;
 use quorate_core::apps::words::Name;
 use quorate_core::apps::zone::proof::Positions;
 use quorate_core::machine::{NodeId, Time};
@@ -100,6 +103,8 @@ pub(crate) struct NodeContext {
     pub(crate) rooms: Rooms<TcpStream>,
     /// The directory that contains all applications' directories.
     pub(crate) folder: PathBuf,
+    /// The binary of the node's helper processes.
+    pub(crate) binary: PathBuf,
     /// The directories of the replicas that must stay closed, whichever handle has opened them.
     pub(crate) paused: watch::Sender<Vec<PathBuf>>,
     pub(crate) damage: DamageLog,
@@ -115,6 +120,8 @@ pub(crate) struct NodeContext {
 struct DatabaseSpec {
     app: Name,
     name: Name,
+    is_volume: bool,
+    /// The database file. For volumes, it is where the restore of a backup leaves their archive.
     path: PathBuf,
     copies: usize,
     /// Retention period of the point-in-time history.
@@ -137,7 +144,11 @@ impl DatabaseSpec {
         Some(DatabaseSpec {
             app: app.clone(),
             name: name.clone(),
-            path: path_of(&node_context.folder, app, &database.path),
+            is_volume: definition.is_image(name),
+            path: match definition.is_image(name) {
+                true => below("database").join(volume::BACKUP),
+                false => path_of(&node_context.folder, app, &database.path),
+            },
             copies: database.copies as usize,
             retention: Duration::from_millis(database.keep.0),
             folder: below("database"),
@@ -177,6 +188,13 @@ struct OpenReplica {
     log: Option<Probe>,
 }
 
+/// An open replica of either kind.
+#[derive(Clone, Debug)]
+enum Open {
+    Database(OpenReplica),
+    Volume(volume::OpenVolume),
+}
+
 /// Handle to this node's replica of one database. Clones share the replica, which is closed when
 /// the last one is dropped.
 #[derive(Clone, Debug)]
@@ -184,7 +202,7 @@ pub struct Database {
     node_context: NodeContext,
     spec: Arc<DatabaseSpec>,
     /// `None` while the replica is closed or being opened; an error after it has failed.
-    open: watch::Receiver<Option<Result<OpenReplica, String>>>,
+    open: watch::Receiver<Option<Result<Open, String>>>,
     status: watch::Receiver<Option<Status>>,
     /// The registry's in-sync set, once it is known.
     registered: watch::Sender<Option<Registered>>,
@@ -233,7 +251,7 @@ pub(crate) fn check_path(folder: &Path, path: &Path) -> Result<(), String> {
     quorate_platform::own_files::check(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Returns the environment variables that give a program the paths of its databases.
+/// Returns the environment variables that give a program the paths of its data.
 pub(crate) fn variables(folder: &Path, definition: &Definition) -> Vec<(String, String)> {
     let variable = |(name, database): (&Name, &definition::Database)| {
         let name = name.as_str().to_uppercase().replace('-', "_");
@@ -244,8 +262,16 @@ pub(crate) fn variables(folder: &Path, definition: &Definition) -> Vec<(String, 
         let path = path_of(folder, &definition.name, path);
         (format!("QUORATE_FILES_{number}"), path.to_string_lossy().into_owned())
     };
-    let databases = definition.database.iter().filter(|(name, _)| !definition.is_archive(name));
-    databases.map(variable).chain((1..).zip(&definition.files).map(directory)).collect()
+    let volume = |(name, settings)| {
+        let host = || volume::host_path(folder, definition, name).to_string_lossy().into_owned();
+        (
+            volumes::variable(name),
+            definition.container_path(settings).map_or_else(host, str::to_owned),
+        )
+    };
+    let directories = (1..).zip(&definition.files).map(directory);
+    let databases = definition.own_databases().map(variable);
+    databases.chain(directories).chain(definition.volume.iter().map(volume)).collect()
 }
 
 /// Returns an application's replicated directories on node `me`, if it has any.
@@ -364,8 +390,10 @@ impl Database {
     }
 
     fn now(&self) -> Result<OpenReplica, String> {
-        let open = self.open.borrow().clone();
-        open.unwrap_or_else(|| Err(format!("{} is not open on this node", self.path().display())))
+        match self.open.borrow().clone().transpose()? {
+            Some(Open::Database(open)) => Ok(open),
+            _ => Err(format!("{} is not open on this node", self.path().display())),
+        }
     }
 
     /// Returns the last transaction ID and page checksum of each replica, if all are trusted.
@@ -375,7 +403,10 @@ impl Database {
             let me = database.node_context.node.id();
             let query =
                 move |machine: &ReplicaMachine, _: &mut ReplicaEdge| machine.in_sync_position(me);
-            let position = database.now().ok()?.handle.query(query).await.ok()??;
+            let position = match database.is_volume() {
+                true => database.volume().ok()?.in_sync_position().await?,
+                false => database.now().ok()?.handle.query(query).await.ok()??,
+            };
             positions.insert(database.name().clone(), (position.txid, position.checksum));
         }
         Some(positions).filter(|positions| !positions.is_empty())
@@ -389,7 +420,14 @@ impl Database {
 
     /// Executes an operation on the replica. Dropping the future cancels its remaining steps.
     pub(crate) async fn perform(&self, operation: Operation) -> Result<(), String> {
-        self.perform_with(operation, |wait| wait).await
+        if !self.is_volume() {
+            return self.perform_with(operation, |wait| wait).await;
+        }
+        if operation.waits_until_open() {
+            let _ = self.open.clone().wait_for(Option::is_some).await;
+        }
+        let performed = async { self.volume()?.perform(operation, &self.pending_restore).await };
+        performed.await.map_err(error_text)
     }
 
     /// Waits until the in-sync replicas have every change that this primary has now.
@@ -398,6 +436,9 @@ impl Database {
     ///
     /// Fails if the replica is not the primary, or stops being it.
     pub async fn replicated(&self) -> Result<(), String> {
+        if self.is_volume() {
+            return async { self.volume()?.replicated().await }.await.map_err(error_text);
+        }
         let (OpenReplica { handle, mut progress, .. }, me) =
             (self.now()?, self.node_context.node.id());
         let position = handle.query(move |machine, _| machine.in_sync_position(me)).await;

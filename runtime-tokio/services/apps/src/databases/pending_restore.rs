@@ -8,6 +8,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::quarantine::with_suffix;
+use super::volume::Prepared;
 
 /// Why a database was not replaced.
 #[derive(Debug, thiserror::Error)]
@@ -43,12 +44,14 @@ pub enum ReplaceError {
 #[derive(Debug)]
 pub(super) struct Staged {
     file: Option<PathBuf>,
+    /// The new contents of volumes.
+    pub(super) prepared: Option<Prepared>,
     _busy: OwnedMutexGuard<()>,
 }
 
 impl Staged {
     pub(super) fn new(file: PathBuf, busy: OwnedMutexGuard<()>) -> Staged {
-        Staged { file: Some(file), _busy: busy }
+        Staged { file: Some(file), prepared: None, _busy: busy }
     }
 }
 
@@ -62,6 +65,7 @@ impl Drop for Staged {
 #[derive(Debug)]
 pub(super) struct Replacement {
     pub(super) file: PathBuf,
+    pub(super) prepared: Option<Prepared>,
     /// The fencing token under which the program must restart, if that matters.
     pub(super) token: Option<u64>,
     pub(super) done: oneshot::Sender<Result<(), ReplaceError>>,
@@ -88,7 +92,7 @@ impl PendingRestore {
     pub(super) fn insert(&self, mut staged: Staged, token: Option<u64>) -> PreparedRestore {
         let file = staged.file.take().expect("a staged file is inserted once");
         let (done, result) = oneshot::channel();
-        *self.slot() = Some(Replacement { file, token, done });
+        *self.slot() = Some(Replacement { file, prepared: staged.prepared.take(), token, done });
         PreparedRestore { pending: self.clone(), result, is_detached: false }
     }
 

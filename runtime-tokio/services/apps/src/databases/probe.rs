@@ -11,7 +11,7 @@ use quorate_platform::fs;
 use tokio::time::sleep;
 use tracing::debug;
 
-use super::{Database, blocking, path_of};
+use super::{Database, Open, blocking, path_of};
 
 /// A disk with fewer free bytes cannot take an ordinary commit.
 const FULL_BELOW_BYTES: u128 = 64 << 10;
@@ -62,8 +62,13 @@ impl Database {
                 return Ok(Output::Full);
             }
             let Some(Ok(open)) = open.borrow().clone() else { return Ok(Output::Done) };
-            let is_isolated = open.handle.query(|it, _| it.replication().is_isolated()).await;
-            Ok(if is_isolated == Ok(true) { Output::Isolated } else { Output::Done })
+            let is_isolated = match open {
+                Open::Database(open) => {
+                    open.handle.query(|it, _| it.replication().is_isolated()).await == Ok(true)
+                }
+                Open::Volume(volume) => volume.is_isolated().await,
+            };
+            Ok(if is_isolated { Output::Isolated } else { Output::Done })
         }
     }
 }

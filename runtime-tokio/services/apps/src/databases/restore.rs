@@ -31,6 +31,7 @@ use tracing::warn;
 use super::damage::DamageReporter;
 use super::job::Job;
 use super::pending_restore::{PreparedRestore, ReplaceError, Replacement, Staged, remove};
+use super::volume::Import;
 use super::{
     Database, DatabaseSpec, blocking, error_text, history, last_path, ownership, quarantine,
     restored, run_job, serve,
@@ -51,6 +52,13 @@ pub enum Source {
     Time(u64),
     /// The contents of this file on this machine.
     File(PathBuf),
+}
+
+/// What replaces the contents while no program runs.
+#[derive(Debug)]
+pub(super) enum Change {
+    Restore(Source),
+    Import(Box<Import>),
 }
 
 /// The reason why a database cannot be restored to a given time.
@@ -77,6 +85,11 @@ impl Database {
     ///
     /// Fails if the history has no state for that time, or cannot be read.
     pub async fn kept_at(&self, at_ms: u64) -> Result<u64, RestoreError> {
+        if self.is_volume() {
+            let found = async { self.borrow_volume().await?.volume.point_at(at_ms).await };
+            let found = found.await.map_err(|why| RestoreError::Other(why.to_string()))?;
+            return found.map(|(_, taken_ms)| taken_ms).map_err(RestoreError::Earlier);
+        }
         let path = self.spec.history_dir.clone();
         let lookup = move || {
             let earliest = Folder::beside_its_writer(&path).earliest().map_err(error_text)?;
@@ -105,6 +118,10 @@ impl Database {
     ) -> Result<PreparedRestore, ReplaceError> {
         let busy = Arc::clone(&self.pending_restore.busy).lock_owned().await;
         self.pending_restore.cancel();
+        if self.is_volume() {
+            let staged = async { self.volume()?.stage(source, busy).await }.await;
+            return Ok(self.pending_restore.insert(staged?, token));
+        }
         let spec = Arc::clone(&self.spec);
         let damage = spec.history_damage(&self.node_context);
         // The thread outlives an interrupted caller, so it holds the lock, and does not fill the slot.
@@ -146,6 +163,20 @@ impl Database {
     ///
     /// The message states what failed, and whether the database was changed.
     pub async fn restore_offline(&self, source: Source, timeout: Duration) -> Result<(), String> {
+        self.change_offline(Change::Restore(source), timeout).await
+    }
+
+    /// Copies a directory into a volume, in the same way as [`restore_offline`](Self::restore_offline).
+    ///
+    /// # Errors
+    ///
+    /// The message states what failed, and whether the volume was changed.
+    #[doc(hidden)]
+    pub async fn import_volume(&self, import: Import, timeout: Duration) -> Result<(), String> {
+        self.change_offline(Change::Import(Box::new(import)), timeout).await
+    }
+
+    async fn change_offline(&self, change: Change, timeout: Duration) -> Result<(), String> {
         let (database, (done, result)) = (self.clone(), oneshot::channel());
         // Run in a task, so that the restore completes even if the caller is cancelled.
         task::spawn(async move {
@@ -157,7 +188,7 @@ impl Database {
                 async { cluster.campaign(campaign).await?.wait_for_leadership(timeout).await };
             let restored = match lock.await {
                 Ok(guard) => {
-                    let restored = database.take_over(source, &guard).await;
+                    let restored = database.take_over(change, &guard).await;
                     // If this fails, the lock is released when its lease expires.
                     let _ = guard.release().await;
                     restored
@@ -187,10 +218,39 @@ impl Database {
         }
     }
 
-    async fn take_over(&self, source: Source, guard: &Guard) -> Result<(), String> {
-        let (spec, token) = (Arc::clone(&self.spec), guard.token());
-        let unchanged = |why: String| format!("`{}` is unchanged: {why}", self.spec.name);
-        self.check_other_databases().await.map_err(unchanged)?;
+    fn unchanged(&self, why: impl std::fmt::Display) -> String {
+        match self.is_volume() {
+            true => format!("the volumes are unchanged: {why}"),
+            false => format!("`{}` is unchanged: {why}", self.spec.name),
+        }
+    }
+
+    fn unfinished(&self, why: impl std::fmt::Display) -> String {
+        format!(
+            "the restore of `{}` is not complete ({why}): run the command again",
+            self.spec.name
+        )
+    }
+
+    async fn take_over(&self, change: Change, guard: &Guard) -> Result<(), String> {
+        self.check_other_databases().await.map_err(|why| self.unchanged(why))?;
+        match change {
+            Change::Restore(source) if !self.is_volume() => {
+                self.take_over_database(source, guard).await
+            }
+            change => {
+                let borrowed = self.borrow_volume().await.map_err(|why| self.unchanged(why))?;
+                let replaced = borrowed.volume.replace_offline(change, guard).await;
+                replaced.map_err(|why| self.unchanged(why))?;
+                self.become_only_replica(guard).await
+            }
+        }
+    }
+
+    async fn take_over_database(&self, source: Source, guard: &Guard) -> Result<(), String> {
+        let spec = Arc::clone(&self.spec);
+        let token = guard.token();
+        let unchanged = |why: String| self.unchanged(why);
         let _paused = Paused::new(self);
         let closed = timeout(CLOSE_TIMEOUT, serve::lock(&spec.folder)).await;
         let closed = closed.map_err(|_| unchanged("its replica is still in use".to_owned()))?;
@@ -204,12 +264,6 @@ impl Database {
             remove(&prepared);
             return Err(unchanged("this node has lost the application's lock".to_owned()));
         }
-        let unfinished = |why: String| {
-            format!(
-                "the restore of `{}` is not complete ({why}): run the command again",
-                self.spec.name
-            )
-        };
         // Install the file first. Until the registry is updated, this replica counts as lost and
         // the others are untouched.
         let spec = Arc::clone(&self.spec);
@@ -217,12 +271,16 @@ impl Database {
             install(&spec, &prepared, &source, token).map_err(error_text)?;
             restored::record(&spec)
         };
-        blocking(install).await.map_err(unfinished)?;
+        blocking(install).await.map_err(|why| self.unfinished(why))?;
+        self.become_only_replica(guard).await
+    }
+
+    async fn become_only_replica(&self, guard: &Guard) -> Result<(), String> {
         let (cluster, me) = (self.node_context.node.cluster(), Id(self.node_context.node.id()));
-        let synced = Synced { token, primary: me, members: [me].into() };
+        let synced = Synced { token: guard.token(), primary: me, members: [me].into() };
         let options = WriteOptions { fence: Some(guard.fence()), ..WriteOptions::default() };
         let written = cluster.put(self.spec.key(), encode(&synced), options).await;
-        written.map(drop).map_err(|error| unfinished(error_text(error)))
+        written.map(drop).map_err(|error| self.unfinished(error))
     }
 
     /// Returns whether a restore is being prepared, or waits for the program's next start.
@@ -239,7 +297,7 @@ impl Database {
     /// program may be using the database.
     pub(super) async fn apply_pending_restore(&self, jobs: &Sender<Job>, current: Option<u64>) {
         let busy = Arc::clone(&self.pending_restore.busy).lock_owned().await;
-        let Some(Replacement { file, token, done }) = self.pending_restore.take() else {
+        let Some(Replacement { file, token, done, .. }) = self.pending_restore.take() else {
             return;
         };
         if !local::may_restore(token, current) {

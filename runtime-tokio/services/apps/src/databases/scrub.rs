@@ -86,6 +86,12 @@ impl DatabasePart {
 
     pub(crate) async fn scrub(&self, index: u64) -> Progress {
         match self {
+            DatabasePart::Replica(it) if it.is_volume() => {
+                async { it.volume()?.scrub_image(index).await }.await.map_err(error_text)
+            }
+            DatabasePart::Log(it) if it.is_volume() => {
+                async { it.volume()?.scrub_history(index).await }.await.map_err(error_text)
+            }
             DatabasePart::Replica(it) => {
                 run_job(&it.now()?.jobs, |reply| Job::Scrub(index, reply)).await
             }
@@ -242,7 +248,7 @@ impl ClosedReplica {
             .keys()
             .filter_map(|name| DatabaseSpec::of(node_context, definition, name));
         let mut parts = Vec::new();
-        for spec in specs {
+        for spec in specs.filter(|spec| !spec.is_volume) {
             let synced = view.synced(&spec.app, &spec.name);
             let is_relied_on =
                 synced.is_some_and(|it| it.members.contains(&Id(node_context.node.id())));
@@ -293,7 +299,8 @@ impl Database {
     pub(crate) fn parts(&self) -> Vec<(String, DatabasePart)> {
         let name = format!("{}/database/{}", self.spec.app, self.spec.name);
         let mut parts = vec![(format!("{name}/log"), DatabasePart::Log(self.clone()))];
-        if !self.spec.retention.is_zero() {
+        // The history of volumes is a part of their log.
+        if !self.spec.retention.is_zero() && !self.is_volume() {
             parts.push((format!("{name}/past"), DatabasePart::History(self.clone())));
         }
         if self.watchdog.borrow().as_ref().is_some_and(|it| !it.is_closed()) {

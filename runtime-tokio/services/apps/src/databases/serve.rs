@@ -34,8 +34,8 @@ use super::log_check::open_log;
 use super::probe::has_less_space;
 use super::scrub::verify_stopped;
 use super::{
-    DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, last_path, log_check, old_copy,
-    restored,
+    DatabaseSpec, NodeContext, Open, OpenReplica, blocking, error_text, last_path, log_check,
+    old_copy, restored,
 };
 use crate::presence::EphemeralKeys;
 
@@ -55,7 +55,7 @@ pub(super) struct ReplicaTask {
     pub(super) node_context: NodeContext,
     pub(super) spec: Arc<DatabaseSpec>,
     /// `None` while the replica is being opened; an error after it has failed.
-    pub(super) open: watch::Sender<Option<Result<OpenReplica, String>>>,
+    pub(super) open: watch::Sender<Option<Result<Open, String>>>,
     pub(super) status: watch::Sender<Option<Status>>,
     pub(super) registered: watch::Receiver<Option<Registered>>,
     pub(super) context: watch::Receiver<Context>,
@@ -83,8 +83,10 @@ pub(super) async fn lock(folder: &Path) -> io::Result<File> {
 pub(crate) async fn until_closed(folder: &Path) -> Result<(), String> {
     if folder.is_dir() {
         let _lock = lock(folder).await.map_err(error_text)?;
-        // A damaged log is closed too.
-        open_log(folder, log_check::find_damage).await?;
+        // A damaged log is closed too. The lock covers all files of volumes.
+        if !folder.join(quorate_volume::File::Checkpoint.to_string()).exists() {
+            open_log(folder, log_check::find_damage).await?;
+        }
     }
     Ok(())
 }
@@ -107,6 +109,10 @@ impl ReplicaTask {
                 () = self.until_unwanted() => continue,
             };
             let result = match &locked {
+                Ok(lock) if self.spec.is_volume => {
+                    let opening = OPENINGS.fetch_add(1, Ordering::Relaxed);
+                    self.serve_volume(lock, opening).await.map_err(error_text)
+                }
                 Ok(lock) => self.serve(lock, &last).await,
                 Err(why) => Err(why.clone()),
             };
@@ -114,7 +120,7 @@ impl ReplicaTask {
             self.open.send_replace(result.clone().err().map(Err));
             let Err(why) = result else {
                 self.report(None);
-                if self.is_dropped() && self.context.borrow().stopped {
+                if self.is_dropped() && self.is_stopped_database() {
                     task::spawn(verify_stopped(self.node_context.clone(), Arc::clone(&self.spec)));
                 }
                 continue;
@@ -133,7 +139,7 @@ impl ReplicaTask {
                 self.report(None);
                 let me = self.node_context.node.id();
                 let registered = self.registered.borrow().clone();
-                if self.context.borrow().stopped
+                if self.is_stopped_database()
                     && let Err(error) = local::note_stop_after_failure(
                         &mut self.spec.disk(),
                         me,
@@ -146,8 +152,13 @@ impl ReplicaTask {
         }
     }
 
+    /// Returns whether this is an SQLite database that someone may now change by hand.
+    fn is_stopped_database(&self) -> bool {
+        self.context.borrow().stopped && !self.spec.is_volume
+    }
+
     /// Waits until the replica must be closed, temporarily or permanently.
-    async fn until_unwanted(&self) {
+    pub(super) async fn until_unwanted(&self) {
         self.until_paused_is(true).await;
     }
 
@@ -165,7 +176,7 @@ impl ReplicaTask {
         self.handles.has_changed().is_err()
     }
 
-    fn report(&self, report: Option<CopyReport>) {
+    pub(super) fn report(&self, report: Option<CopyReport>) {
         if let Some(notes) = &self.notes {
             notes.set(
                 self.spec.report_key(self.node_context.node.id()),
@@ -284,7 +295,7 @@ impl ReplicaTask {
 
     async fn publish_open(&self, open: OpenReplica, opening: u64) {
         let handle = open.handle.clone();
-        self.open.send_replace(Some(Ok(open)));
+        self.open.send_replace(Some(Ok(Open::Database(open))));
         self.status.send_replace(Some(Status { opening, ..Status::default() }));
         // If the host has stopped, `serve` notices that.
         let _ = handle.tell_edge(|edge, _| edge.publish()).await;

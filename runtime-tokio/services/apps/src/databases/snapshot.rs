@@ -12,6 +12,7 @@ use quorate_core::apps::record::FileOwner;
 use quorate_core::apps::replicas::Replicas;
 use quorate_database::{Gathered, Pages, Replica};
 use quorate_platform::fs::{self, File};
+use quorate_volume_host::{View, archive};
 use tokio::time::timeout;
 
 use super::all::Context;
@@ -26,7 +27,51 @@ const BUFFER: usize = 256 << 10;
 /// Time that the replica of an application that has just stopped gets to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The state that a backup has, against which the next increment is made.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Baseline(pub(super) State);
+
+#[derive(Clone, Debug)]
+pub(super) enum State {
+    Database(Pages),
+    Volume(Arc<View>),
+}
+
+impl From<Pages> for Baseline {
+    fn from(pages: Pages) -> Baseline {
+        Baseline(State::Database(pages))
+    }
+}
+
 impl Database {
+    /// Like [`change_since`](Self::change_since), but also for volumes. The change is empty if there is none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the replica is closed or cannot be read.
+    #[doc(hidden)]
+    pub async fn increment(
+        &self,
+        since: Baseline,
+        max_bytes: u64,
+    ) -> Result<Option<(Vec<u8>, Baseline)>, String> {
+        match since.0 {
+            State::Database(pages) => {
+                let found = self.change_since(pages.clone(), max_bytes).await?;
+                Ok(found.map(|(change, now)| {
+                    (if now == pages { Vec::new() } else { change }, now.into())
+                }))
+            }
+            State::Volume(view) => {
+                let found = async { self.volume()?.increment(view, max_bytes).await }.await;
+                Ok(found
+                    .map_err(error_text)?
+                    .map(|(change, now)| (change, Baseline(State::Volume(now)))))
+            }
+        }
+    }
+
     /// Writes a standalone SQLite file to `to`, which must not exist. The file contains every
     /// commit that was acknowledged before the call. The application may be running, on this node
     /// or another, or stopped. Returns the file's page checksums.
@@ -137,7 +182,14 @@ impl Database {
 
 /// A file from [`Database::snapshot`], to which changes are applied.
 #[derive(Debug)]
-pub struct SnapshotFile(Replica);
+pub struct SnapshotFile(Format);
+
+#[derive(Debug)]
+enum Format {
+    Database(Box<Replica>),
+    /// An archive of volumes is extended by its increments, and verified when it is extracted.
+    Volume(File),
+}
 
 impl SnapshotFile {
     /// Opens and reads the file.
@@ -146,8 +198,13 @@ impl SnapshotFile {
     ///
     /// Fails if it is not a database.
     pub fn open(path: &Path) -> Result<SnapshotFile, String> {
+        if archive::is_archive(path).unwrap_or(false) {
+            let file = fs::open_with(File::options().append(true), path).map_err(error_text)?;
+            return Ok(SnapshotFile(Format::Volume(file)));
+        }
         let replica = Replica::take(path).map_err(error_text)?;
-        replica.map_or_else(|| Replica::open(path, 0).map_err(error_text), Ok).map(SnapshotFile)
+        let replica = replica.map_or_else(|| Replica::open(path, 0).map_err(error_text), Ok)?;
+        Ok(SnapshotFile(Format::Database(Box::new(replica))))
     }
 
     /// Applies a change from [`Database::change_since`].
@@ -156,8 +213,12 @@ impl SnapshotFile {
     ///
     /// Fails if the file cannot be written, or the change was not made for its contents.
     pub fn apply(&mut self, change: &[u8]) -> Result<(), String> {
-        let header = self.0.apply(change).map_err(error_text)?;
-        match header.checksum == self.0.checksum() {
+        let replica = match &mut self.0 {
+            Format::Database(replica) => replica,
+            Format::Volume(file) => return file.write_all(change).map_err(error_text),
+        };
+        let header = replica.apply(change).map_err(error_text)?;
+        match header.checksum == replica.checksum() {
             true => Ok(()),
             false => Err("an increment does not lead to its recorded checksum".to_owned()),
         }

@@ -31,6 +31,7 @@
 
 mod backup;
 pub(crate) mod commands;
+mod device;
 mod files;
 mod gate_socket;
 pub(crate) mod group;
@@ -51,6 +52,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use nix::unistd::getppid;
@@ -59,6 +61,7 @@ pub(crate) use quorate_platform::clock::boot_ns;
 use quorate_platform::fs::Entry;
 use quorate_platform::limits::close_inherited_files;
 use quorate_platform::process::{PROC_SELF_EXE, signal_on_parent_death};
+use quorate_volume_host::helper;
 use serde::{Deserialize, Serialize};
 
 use crate::backend;
@@ -97,6 +100,8 @@ pub(crate) enum WatchdogCommand {
     EndInput(u64),
     /// Stop the program gracefully, and kill it once it has used up [`Spec::stop_ms`].
     Stop,
+    /// The program has waited this long for its volumes since it was asked to stop.
+    Waited(Duration),
     /// Kill the program, and do not replicate its last files.
     Kill,
 }
@@ -179,6 +184,10 @@ pub(crate) struct Spec {
     pub(crate) databases: Vec<PathBuf>,
     /// The program's replicated directories. Their archive has the index after the last database.
     pub(crate) files: Option<quorate_files::Config>,
+    /// Where the program's volumes are on the machine.
+    pub(crate) volumes: Vec<PathBuf>,
+    /// Where the node serves their device.
+    pub(crate) device: Option<PathBuf>,
     /// How far replication may lag behind the commits, in milliseconds. Only the node uses this.
     pub(crate) max_lag_ms: u64,
     pub(crate) user: Option<String>,
@@ -203,7 +212,7 @@ pub fn run_if_asked() -> Option<ExitCode> {
     let mut args = env::args_os().skip(1);
     let role = args.next()?;
     // The node may have been given a secret as an open file, such as `/dev/fd/7`.
-    if [GUARD, crate::command::RUNNER].iter().any(|it| role == *it)
+    if [GUARD, crate::command::RUNNER, helper::ARGUMENT].iter().any(|it| role == *it)
         && let Err(error) = close_inherited_files()
     {
         let _ = writeln!(io::stderr(), "cannot close the node's open files: {error}");
@@ -215,6 +224,7 @@ pub fn run_if_asked() -> Option<ExitCode> {
         PROGRAM => Some(exec_program(args)),
         backend::wrapper::WRAPPER => Some(backend::wrapper::run(args)),
         crate::command::RUNNER => Some(exec_command(args)),
+        helper::ARGUMENT => Some(helper::run(args)),
         backend::END => Some(backend::end()),
         _ => None,
     }

@@ -44,7 +44,7 @@ impl Account {
         };
         give(spec, (account.uid, account.gid))?;
         let directories = spec.files.iter().flat_map(|files| &files.directories);
-        let directories = directories.map(|(_, path)| path.clone()).collect();
+        let directories = directories.map(|(_, path)| path).chain(&spec.volumes).cloned().collect();
         let is_confined = spec.confined_user.is_some();
         Ok(Some(Account { databases: spec.databases.clone(), directories, is_confined, ..account }))
     }
@@ -94,7 +94,7 @@ fn admit_owner(spec: &Spec) -> Result<(), String> {
         return Ok(());
     }
     let directories = spec.files.iter().flat_map(|files| &files.directories).map(|(_, path)| path);
-    let paths = spec.databases.iter().chain(directories).map(PathBuf::as_path);
+    let paths = spec.databases.iter().chain(directories).chain(&spec.volumes).map(PathBuf::as_path);
     let mut found = [Path::new("files")].into_iter().chain(paths).flat_map(Path::symlink_metadata);
     let Some(file) = found.find(|file| file.uid() != 0) else { return Ok(()) };
     let admitted = fs::open(".").and_then(|own| users::admit(&own, file.uid(), file.gid()));
@@ -194,7 +194,7 @@ pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<
         check_passage(&name, &current, "its `dir`")?;
     }
     for parent in directories.iter().filter_map(|directory| directory.parent()) {
-        check_passage(&name, parent, "its `files`")?;
+        check_passage(&name, parent, "its data")?;
     }
     // SQLite creates the WAL next to the database, and would only report "unable to open".
     for directory in databases.iter().filter_map(|database| database.parent()) {

@@ -26,6 +26,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 use super::commands::SideCommand;
+use super::device::DeviceFence;
 use super::files::{FileEvent, FileThread};
 use super::last_capture::{self, CUT_SHORT, LEASE_ENDED, Permit};
 use super::link::{CommandLines, MAX_SLEEP, connect, next, send, sleep_until_boot_time};
@@ -82,30 +83,33 @@ struct StopTimer {
     grace: Option<Grace>,
     /// When to call `has_expired`.
     check_at: Option<u64>,
+    /// How long the program has waited for its volumes.
+    volume_wait: Duration,
 }
 
 impl StopTimer {
     fn new(limit_ms: u64) -> StopTimer {
-        StopTimer { limit_ms, grace: None, check_at: None }
+        StopTimer { limit_ms, grace: None, check_at: None, volume_wait: Duration::ZERO }
     }
 
     /// Returns the time, and for how many microseconds the program has waited for the replicas.
-    fn read(syncs: Option<&Syncs>) -> (Time, u64) {
+    fn read(&self, syncs: Option<&Syncs>) -> (Time, u64) {
         let now = Time(boot_ns() / 1_000);
-        (now, syncs.map_or(0, |it| it.waited().as_micros() as u64))
+        let waited = syncs.map_or(Duration::ZERO, Syncs::waited) + self.volume_wait;
+        (now, waited.as_micros() as u64)
     }
 
     /// Does nothing if the timer has been started before.
     fn start(&mut self, syncs: Option<&Syncs>) {
         if self.grace.is_none() {
-            let (now, waited_us) = StopTimer::read(syncs);
+            let (now, waited_us) = self.read(syncs);
             self.grace = Some(Grace::new(now, waited_us, self.limit_ms));
             self.check_at = Some(boot_ns());
         }
     }
 
     fn has_expired(&mut self, syncs: Option<&Syncs>) -> bool {
-        let (now, waited_us) = StopTimer::read(syncs);
+        let (now, waited_us) = self.read(syncs);
         let next = self.grace.and_then(|grace| grace.check(now, waited_us));
         self.check_at = next.map(|at| at.0.saturating_mul(1_000));
         next.is_none()
@@ -123,6 +127,8 @@ async fn guard() -> io::Result<()> {
     adopt_orphans()?;
     let secret_files = SecretFiles::open();
     let Some(lock) = lock(&mut orders).await? else { return Ok(()) };
+    let fence = spec.device.clone().zip(spec.until);
+    let fence = fence.map(|(device, until)| DeviceFence::start(device, until)).transpose()?;
     let (mut program, mut syncs) = match launch(&spec, &lock) {
         Ok(launched) => launched,
         Err(why) => return send(&mut node, &WatchdogEvent::Ended(why)).await,
@@ -185,6 +191,7 @@ async fn guard() -> io::Result<()> {
             order = next(&mut orders), if connected => match order {
                 Some(WatchdogCommand::Until(time)) => {
                     (until, parting) = (Some(time), Some(terminate_at(time, spec.stop_ms)));
+                    fence.iter().for_each(|fence| fence.set(time));
                 }
                 Some(WatchdogCommand::Synced(number, may)) => {
                     syncs.iter_mut().for_each(|syncs| syncs.answer(number, may));
@@ -204,11 +211,13 @@ async fn guard() -> io::Result<()> {
                 Some(WatchdogCommand::Signal(number, kills)) => {
                     processes.signal_command(number, if kills { Signal::SIGKILL } else { Signal::SIGTERM });
                 }
+                Some(WatchdogCommand::Waited(time)) => timer.volume_wait = time,
                 Some(WatchdogCommand::EndInput(number)) => processes.end_input(number),
                 Some(WatchdogCommand::Kill) => {
                     processes.reap();
                     if processes.ended().is_none() {
                         processes.kill();
+                        fence.iter().for_each(|fence| fence.set(0));
                         let _ = send(&mut node, &WatchdogEvent::Killed).await;
                     }
                     is_cut_short = true;

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::synced::Synced;
 use super::{Instances, Refusal, Request, TIMEOUT, send_verdict};
 use crate::Apps;
 use crate::probe::Probe;
@@ -79,9 +80,24 @@ impl Instances {
         listen: Option<u16>,
     ) -> Result<(Box<dyn Duplex>, Guard), Refusal> {
         if node == self.node.id() {
-            return connect(self.apps.as_ref().ok_or(Refusal::NotReady)?, app, listen).await;
+            return connect(self.apps.as_ref().ok_or(Refusal::NotReady)?, app, listen, false).await;
         }
         let stream = self.request(node, Request::Connect(app.clone(), listen), TIMEOUT).await?;
+        Ok((Box::new(stream), Guard(None)))
+    }
+
+    /// Connects to the HTTP port of a program with volumes, for requests that change nothing. Their
+    /// responses do not wait for the volumes.
+    #[doc(hidden)]
+    pub async fn connect_read_only(
+        &self,
+        node: NodeId,
+        app: &Name,
+    ) -> Result<(Box<dyn Duplex>, Guard), Refusal> {
+        if node == self.node.id() {
+            return connect(self.apps.as_ref().ok_or(Refusal::NotReady)?, app, None, true).await;
+        }
+        let stream = self.request(node, Request::ConnectReadOnly(app.clone()), TIMEOUT).await?;
         Ok((Box::new(stream), Guard(None)))
     }
 
@@ -96,6 +112,7 @@ async fn connect(
     apps: &Apps,
     app: &Name,
     listen: Option<u16>,
+    is_read_only: bool,
 ) -> Result<(Box<dyn Duplex>, Guard), Refusal> {
     let (served, guard) = apps.local.serving.get(app).ok_or(Refusal::NotReady)?;
     let port = served.definition.forwarded_port(listen).ok_or(Refusal::NotReady)?;
@@ -103,10 +120,14 @@ async fn connect(
     let connected = timeout(TIMEOUT, probe.connect_tcp(port)).await.map_err(io::Error::from)?;
     let stream = connected.map_err(Refusal::Failed)?;
     stream.set_nodelay(true)?;
-    Ok(match listen {
+    let (stream, guard): (Box<dyn Duplex>, _) = match listen {
         None => (Box::new(HttpStream(stream)), Guard(Some(guard))),
         // Only the program knows when a plain TCP connection is between two requests.
         Some(_) => (Box::new(stream), Guard(None)),
+    };
+    Ok(match served.program.barrier.filter(|_| served.definition.syncs_replies(is_read_only)) {
+        Some(barrier) => (Box::new(Synced::new(stream, move || barrier.pass())), guard),
+        None => (stream, guard),
     })
 }
 
@@ -114,9 +135,10 @@ pub(super) async fn serve(
     apps: &Apps,
     app: &Name,
     listen: Option<u16>,
+    is_read_only: bool,
     mut stream: Stream,
 ) -> io::Result<()> {
-    let connected = connect(apps, app, listen).await;
+    let connected = connect(apps, app, listen, is_read_only).await;
     send_verdict(&mut stream, connected.as_ref().map(drop)).await?;
     let Ok((mut program, _guard)) = connected else { return Ok(()) };
     copy_bidirectional(&mut stream, &mut program).await.map(drop)

@@ -31,6 +31,7 @@ type Progress = Option<Option<Result<Exit, CommandError>>>;
 #[derive(Debug)]
 pub(super) enum Request {
     Begin,
+    Waited(std::time::Duration),
     Start(u64, SideCommand, watch::Sender<Progress>),
     Signal(u64, bool),
     EndInput(u64),
@@ -49,6 +50,7 @@ impl Commands {
     ) -> Option<WatchdogCommand> {
         match request {
             Request::Begin => Some(WatchdogCommand::Begin),
+            Request::Waited(time) => Some(WatchdogCommand::Waited(time)),
             Request::Start(_, _, progress) if self.0.len() >= MAX_COMMANDS => {
                 let why = format!("{MAX_COMMANDS} commands are already running beside the program");
                 progress.send_replace(Some(Some(Err(CommandError::NotStarted(why)))));

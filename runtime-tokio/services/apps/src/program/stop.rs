@@ -1,11 +1,21 @@
 //! Stops a program, and passes the watchdog's reports about that on to the agent.
 
+use std::time::Duration;
+
 use quorate_core::apps::activation::stop::Progress;
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::words::Name;
+use quorate_runtime_tokio::task;
 use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::Program;
+use super::commands::Request;
+use crate::databases::volume::Barrier;
+
+/// Interval at which the watchdog learns how long a stopping program has waited for its volumes.
+const WAIT_REPORT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What the watchdog has reported about the end of its program.
 #[derive(Clone, Debug, Default)]
@@ -56,6 +66,9 @@ impl Program {
         self.stop();
         let mut updates = self.status.clone();
         let mut reported = StopStatus::default();
+        let _waits = self.barrier.clone().map(|barrier| {
+            AbortOnDropHandle::new(task::spawn(report_waits(barrier, self.requests.clone())))
+        });
         loop {
             let status = updates.borrow_and_update().clone();
             for progress in status.stop.changes_since(&reported) {
@@ -66,5 +79,13 @@ impl Program {
                 return;
             }
         }
+    }
+}
+
+/// Keeps the time that the program waits for its volumes from counting against `stop_within`.
+async fn report_waits(barrier: Barrier, requests: mpsc::Sender<Request>) {
+    let before = barrier.waited();
+    while requests.send(Request::Waited(barrier.waited() - before)).await.is_ok() {
+        sleep(WAIT_REPORT_INTERVAL).await;
     }
 }

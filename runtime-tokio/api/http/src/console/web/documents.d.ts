@@ -133,7 +133,21 @@ interface Database {
   name: string;
   path: string;
   wanted: number;
-  copies: { node: string; state: string; lacks?: number; progress?: string; why?: string; aside?: string }[];
+  copies: Replica[];
+  volumes?: Record<string, string>;
+  used_bytes?: number;
+  limit_bytes?: number;
+}
+
+interface Replica {
+  node: string;
+  state: string;
+  lacks?: number;
+  progress?: string;
+  why?: string;
+  aside?: string;
+  image_bytes?: number;
+  history_bytes?: number;
 }
 
 interface Share {

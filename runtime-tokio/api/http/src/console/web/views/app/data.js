@@ -37,10 +37,10 @@ let range = { startMs: 0, endMs: 0 };
  */
 export function dataTab(app, context) {
   // The status of a stopped application lists no databases.
-  const show = (/** @type {{ definition: { database?: object, files?: unknown[] } }} */ { definition }) => {
+  const show = (/** @type {{ definition: { database?: object, files?: unknown[], volume?: object } }} */ { definition }) => {
     const names = app.databases?.map((it) => it.name) ?? Object.keys(definition.database ?? {});
-    const parts = definition.files?.length ? [EVERYTHING, ...names] : names;
-    if (parts.length === 0) return empty('It has no replicated database or files.');
+    const parts = definition.files?.length || (definition.volume && names.length > 1) ? [EVERYTHING, ...names] : names;
+    if (parts.length === 0) return empty('It has no replicated volume, database or files.');
     return [panel('Point-in-time restore', restoreForm(app, parts, context)), snapshots(app.name)];
   };
   return loaded(watch(url`/v1/apps/${app.name}/definition`), show);

@@ -134,13 +134,15 @@ function certificates({ deployment }) {
 
 /** @param {App} app */
 function databases({ databases = [] }) {
-  return databases.map(({ name, path, wanted, copies }) =>
+  return databases.map(({ name, path, wanted, copies, volumes, used_bytes, limit_bytes }) =>
     panel(
-      `Database ${name}`,
+      volumes ? `Volume ${Object.keys(volumes).join(', ')}` : `Database ${name}`,
       table(copies, [
         ['Replica', (it) => nodeLink(it.node)],
         ['State', (it) => badge(it.state)],
         ['Lag', (it) => (it.lacks === undefined ? NONE : counted(it.lacks, 'change'))],
+        volumes !== undefined && ['On disk', (it) => (it.image_bytes === undefined ? NONE : size(it.image_bytes))],
+        volumes !== undefined && ['History', (it) => (it.history_bytes === undefined ? NONE : size(it.history_bytes))],
         copies.some((it) => it.progress) && ['Progress', (it) => it.progress ?? NONE],
         copies.some((it) => it.why) && [
           'Problem',
@@ -148,7 +150,9 @@ function databases({ databases = [] }) {
         ],
         copies.some((it) => it.aside) && ['Quarantined', (it) => it.aside && html`<code>${it.aside}</code>`],
       ]),
-      html`<small><code>${path}</code>, a commit needs ${counted(wanted, 'node')}</small>`,
+      volumes
+        ? html`<small>${limit_bytes ? `${size(used_bytes ?? 0)} of ${size(limit_bytes)} used, ` : ''}an fsync needs ${counted(wanted, 'node')}</small>`
+        : html`<small><code>${path}</code>, a commit needs ${counted(wanted, 'node')}</small>`,
     ),
   );
 }

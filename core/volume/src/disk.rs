@@ -1,0 +1,120 @@
+//! The files of a replica, and the operations that a host provides on them.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+use core::ops::Range;
+
+/// A file of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum File {
+    /// The device's contents as of the last checkpoint.
+    Image,
+    /// The checksum of each block of the image.
+    Checksums,
+    /// The total of each leaf of checksums.
+    Index,
+    /// Two copies of the record of the last checkpoint.
+    Checkpoint,
+    /// One of the two logs, which take turns.
+    Log(u8),
+    /// What the image had at the restore point with this number, where it has changed before the next.
+    Undo(u64),
+    /// An image that the host has prepared to replace the contents. It is only read.
+    Seed,
+}
+
+impl fmt::Display for File {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            File::Image => f.write_str("image"),
+            File::Checksums => f.write_str("checksums"),
+            File::Index => f.write_str("index"),
+            File::Checkpoint => f.write_str("checkpoint"),
+            File::Log(number) => write!(f, "log-{number}"),
+            File::Undo(point) => write!(f, "undo-{point}"),
+            File::Seed => f.write_str("seed"),
+        }
+    }
+}
+
+/// Why an operation on a replica has failed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Error {
+    /// The disk has no space for a write to this file.
+    Full(File),
+    /// The disk has failed an operation on this file, for this reason.
+    Io(File, String),
+    /// The file does not match its checksums.
+    Damaged(File),
+    /// The checkpoint has the format of a later version.
+    TooNew(u32),
+    /// The primary's change does not lead to the checksum that it states.
+    Diverged,
+    /// The history does not have this restore point, or no view has this ID.
+    NoPoint(u64),
+    /// Another primary or another replacement has come before a replacement could finish.
+    Superseded,
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::Full(file) => write!(f, "the disk has no space for `{file}`: free some"),
+            Error::Io(file, why) => write!(f, "cannot access `{file}`: {why}"),
+            Error::Damaged(file) => write!(f, "`{file}` does not match its checksums"),
+            Error::TooNew(version) => {
+                write!(f, "its format {version} is that of a later version: upgrade this node")
+            }
+            Error::Diverged => f.write_str("it differs from the primary, and is compared with it"),
+            Error::NoPoint(_) => f.write_str("this node no longer has the state at that time"),
+            Error::Superseded => {
+                f.write_str("the application has moved, or another restore has begun: try again")
+            }
+        }
+    }
+}
+
+impl core::error::Error for Error {}
+
+/// The files of one replica. A missing file is like an empty one.
+///
+/// A power failure may undo any of the writes since a file's last [`sync`](Disk::sync), in sectors of
+/// 512 bytes.
+pub trait Disk {
+    /// Fills `buffer`, with zeros past the end of the file. A bad sector may yield any bytes.
+    fn read(&mut self, file: File, offset: u64, buffer: &mut [u8]) -> Result<(), Error>;
+    /// Writes all of `data`, and creates or extends the file if necessary.
+    fn write(&mut self, file: File, offset: u64, data: &[u8]) -> Result<(), Error>;
+    /// Makes a range of the image read as zeros, and frees its space.
+    fn punch(&mut self, range: Range<u64>) -> Result<(), Error>;
+    /// Returns the length of a file.
+    fn size(&mut self, file: File) -> Result<u64, Error>;
+    /// Truncates a file, or extends it with a hole.
+    fn resize(&mut self, file: File, bytes: u64) -> Result<(), Error>;
+    /// Returns the first offset from `offset` on that may not be in a hole.
+    fn next_data(&mut self, file: File, offset: u64) -> Result<Option<u64>, Error>;
+    /// Makes a file's contents and its name durable.
+    fn sync(&mut self, file: File) -> Result<(), Error>;
+    /// Deletes a file durably.
+    fn remove(&mut self, file: File) -> Result<(), Error>;
+    /// Returns the numbers of the [`File::Undo`] files, in ascending order.
+    fn undo_files(&mut self) -> Result<Vec<u64>, Error>;
+}
+
+/// Prefixes a small record with its length and checksum.
+pub(crate) fn frame(record: &impl serde::Serialize) -> Vec<u8> {
+    let body = postcard::to_allocvec(record).expect("a record can be encoded");
+    let length = (body.len() as u32).to_le_bytes();
+    [&length[..], &crc32fast::hash(&body).to_le_bytes(), &body].concat()
+}
+
+/// Returns the encoded record of a [`frame`] at the start of `bytes`, if it is intact.
+pub(crate) fn unframe(bytes: &[u8]) -> Option<&[u8]> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    let (stated, rest) = rest.split_first_chunk()?;
+    let body = rest.get(..u32::from_le_bytes(*length) as usize)?;
+    (!body.is_empty() && crc32fast::hash(body) == u32::from_le_bytes(*stated)).then_some(body)
+}

@@ -1,0 +1,313 @@
+//! The block device that the primary serves: reads, writes, discards and flushes.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+use bytes::Bytes;
+use quorate_replication::local::LeadOutcome;
+use quorate_replication::{Command, Position};
+
+use super::{Closing, Io, Replica};
+use crate::disk::{Error, File};
+use crate::patch::{BLOCK_BYTES, ENTRY_BYTES, MAX_VOLUME_BYTES, Patch, ZEROS, checksum, offset_of};
+use crate::tree::{LEAF_BLOCKS, LEAF_SPAN, children, leaf_of};
+
+/// Size from which the writes since the last flush are sent ahead as a change, in bytes.
+const PIECE_BYTES: usize = 256 << 10;
+quorate_machine::limit!(PIECE_BYTES: usize, 1..=16_384);
+/// Writes wait while this many bytes of changes are not durable on the in-sync set. It bounds the wait
+/// of a flush, and keeps the members within the changes that the primary retains.
+const MAX_UNREPLICATED_BYTES: usize = 4 << 20;
+quorate_machine::limit!(MAX_UNREPLICATED_BYTES: usize, 1..=32_768);
+const BLOCK: u64 = BLOCK_BYTES as u64;
+
+/// The right to use the device, from [`Replica::attach`] until the next [`Replica::detach`] or the
+/// end of this node's term as the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Session {
+    token: u64,
+    serial: u64,
+}
+
+/// The result of a request to the device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+#[must_use]
+pub enum Outcome {
+    /// It has succeeded.
+    Done,
+    /// It must be repeated after the replica's next input.
+    Wait,
+    /// The session has ended. All later requests fail too.
+    Fenced,
+    /// A block is damaged, and no replica has supplied it. Or the request is beyond the device's end.
+    Unreadable,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Device {
+    session: Option<Session>,
+    sessions: u64,
+    /// The checksum and the data of each block that was written since the last change.
+    piece: BTreeMap<u32, (u64, Bytes)>,
+    piece_bytes: usize,
+    /// The number and the size of each change that may not be durable on the in-sync set.
+    unreplicated: VecDeque<(u64, usize)>,
+    /// The number of log entries that flushes wait for.
+    pub(super) flushed: u64,
+}
+
+/// The writes that a flush waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Flush {
+    session: Session,
+    txid: u64,
+    entries: u64,
+}
+
+impl Replica {
+    /// Starts a session of the primary with this fencing token. Returns `None` while the image is
+    /// not whole, or if this replica is not that primary.
+    pub fn attach(&mut self, token: u64) -> Option<Session> {
+        let is_ready = self.progress.lead == Some(LeadOutcome::Ready)
+            && self.machine.replication().writes_under() == Some(token);
+        if !is_ready || !self.replacing.is_idle() {
+            return None;
+        }
+        self.detach();
+        self.device.sessions += 1;
+        self.device.session = Some(Session { token, serial: self.device.sessions });
+        self.device.session
+    }
+
+    /// Ends the session. Writes that were not flushed may be lost.
+    pub fn detach(&mut self) {
+        let Device { sessions, flushed, .. } = self.device;
+        self.device = Device { sessions, flushed, ..Device::default() };
+    }
+
+    /// Returns whether requests of this session can still succeed.
+    #[must_use]
+    pub fn is_attached(&self, session: Session) -> bool {
+        self.device.session == Some(session)
+            && self.machine.replication().writes_under() == Some(session.token)
+            && self.closing == Closing::No
+    }
+
+    /// Reads and verifies a range. A damaged block is repaired first.
+    pub fn read(
+        &mut self,
+        io: &mut Io<'_>,
+        session: Session,
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> Result<Outcome, Error> {
+        let blocks = match self.admit(session, offset, buffer.len() as u64) {
+            Ok(blocks) => blocks,
+            Err(outcome) => return Ok(outcome),
+        };
+        let skipped = (offset % BLOCK) as usize;
+        if skipped == 0 && buffer.len().is_multiple_of(BLOCK_BYTES) {
+            return self.read_blocks(io, blocks, buffer);
+        }
+        let mut whole = vec![0; blocks.len() * BLOCK_BYTES];
+        let outcome = self.read_blocks(io, blocks, &mut whole)?;
+        buffer.copy_from_slice(&whole[skipped..skipped + buffer.len()]);
+        Ok(outcome)
+    }
+
+    /// Writes a range. It is durable after the next flush.
+    pub fn write(
+        &mut self,
+        io: &mut Io<'_>,
+        session: Session,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<Outcome, Error> {
+        let blocks = match self.admit(session, offset, data.len() as u64) {
+            Ok(_) if self.is_congested() => return Ok(Outcome::Wait),
+            Ok(blocks) => blocks,
+            Err(outcome) => return Ok(outcome),
+        };
+        let skipped = (offset % BLOCK) as usize;
+        let whole = if skipped == 0 && data.len().is_multiple_of(BLOCK_BYTES) {
+            Bytes::copy_from_slice(data)
+        } else {
+            let mut whole = vec![0; blocks.len() * BLOCK_BYTES];
+            match self.read_blocks(io, blocks.clone(), &mut whole)? {
+                Outcome::Done => whole[skipped..skipped + data.len()].copy_from_slice(data),
+                outcome => return Ok(outcome),
+            }
+            Bytes::from(whole)
+        };
+        for (block, data) in blocks.zip(whole.chunks(BLOCK_BYTES)) {
+            let sum = checksum(block, data);
+            self.stage(block, sum, if sum == 0 { Bytes::new() } else { whole.slice_ref(data) });
+        }
+        self.send_ahead(io).map(|()| Outcome::Done)
+    }
+
+    /// Makes a range read as zeros, and frees its space. What is done is removed from `range`.
+    pub fn discard(
+        &mut self,
+        io: &mut Io<'_>,
+        session: Session,
+        range: &mut Range<u64>,
+    ) -> Result<Outcome, Error> {
+        if let Err(outcome) = self.admit(session, range.start, range.end - range.start) {
+            return Ok(outcome);
+        }
+        while !range.is_empty() {
+            let whole_end = range.end / BLOCK * BLOCK;
+            if !range.start.is_multiple_of(BLOCK) || whole_end <= range.start {
+                let end = range.end.min((range.start / BLOCK + 1) * BLOCK);
+                match self.write(
+                    io,
+                    session,
+                    range.start,
+                    &ZEROS[..(end - range.start) as usize],
+                )? {
+                    Outcome::Done => range.start = end,
+                    outcome => return Ok(outcome),
+                }
+                continue;
+            }
+            if self.is_congested() {
+                return Ok(Outcome::Wait);
+            }
+            let end = whole_end.min((range.start / LEAF_SPAN + 1) * LEAF_SPAN);
+            self.discard_blocks(io, (range.start / BLOCK) as u32..(end / BLOCK) as u32)?;
+            range.start = end;
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Commits all writes so far. Returns `None` if the session has ended.
+    pub fn flush(&mut self, io: &mut Io<'_>, session: Session) -> Result<Option<Flush>, Error> {
+        if !self.is_attached(session) {
+            return Ok(None);
+        }
+        self.commit_piece(io)?;
+        self.device.flushed = self.log.appended;
+        Ok(Some(Flush { session, txid: self.position().txid, entries: self.log.appended }))
+    }
+
+    /// Returns whether the writes of a flush are durable, here and on the rest of the in-sync set.
+    pub fn poll_flush(&self, flush: Flush) -> Outcome {
+        let is_local = self.log.synced >= flush.entries || bug!(flush_skips_the_local_log);
+        let is_remote = self.progress.durable >= flush.txid || bug!(flush_skips_the_replicas);
+        match self.is_attached(flush.session) {
+            true if is_local && is_remote => Outcome::Done,
+            true => Outcome::Wait,
+            false => Outcome::Fenced,
+        }
+    }
+
+    /// Returns the blocks that a request touches.
+    fn admit(&self, session: Session, offset: u64, bytes: u64) -> Result<Range<u32>, Outcome> {
+        if !self.is_attached(session) {
+            return Err(Outcome::Fenced);
+        }
+        let end = offset.checked_add(bytes).filter(|end| *end <= MAX_VOLUME_BYTES);
+        Ok((offset / BLOCK) as u32..end.ok_or(Outcome::Unreadable)?.div_ceil(BLOCK) as u32)
+    }
+
+    fn is_congested(&mut self) -> bool {
+        let unreplicated = &mut self.device.unreplicated;
+        while unreplicated.pop_front_if(|(txid, _)| *txid <= self.progress.durable).is_some() {}
+        let bytes: usize = unreplicated.iter().map(|(_, bytes)| bytes).sum();
+        bytes >= MAX_UNREPLICATED_BYTES::get() || self.is_full()
+    }
+
+    fn stage(&mut self, block: u32, sum: u64, data: Bytes) {
+        self.device.piece_bytes += ENTRY_BYTES + data.len();
+        self.device.piece.insert(block, (sum, data));
+    }
+
+    /// Discards blocks of one leaf.
+    fn discard_blocks(&mut self, io: &mut Io<'_>, blocks: Range<u32>) -> Result<(), Error> {
+        let number = leaf_of(blocks.start);
+        let is_staged = self.device.piece.range(children(number)).next().is_some();
+        if !is_staged && self.overlay.totals.get(number) == 0 {
+            return Ok(());
+        }
+        let leaf = self.overlay.leaf(io.disk, number)?.into_owned();
+        for block in blocks {
+            if leaf.get(block) != 0 {
+                self.stage(block, 0, Bytes::new());
+            } else if !bug!(discard_misses_recent_writes) {
+                self.device.piece.remove(&block);
+            }
+        }
+        self.send_ahead(io)
+    }
+
+    fn send_ahead(&mut self, io: &mut Io<'_>) -> Result<(), Error> {
+        let is_large = self.device.piece_bytes >= PIECE_BYTES::get()
+            || self.device.piece.len() >= 8 * LEAF_BLOCKS as usize;
+        if is_large { self.commit_piece(io) } else { self.settle(io) }
+    }
+
+    /// Turns the writes since the last change into a change.
+    fn commit_piece(&mut self, io: &mut Io<'_>) -> Result<(), Error> {
+        let piece = core::mem::take(&mut self.device.piece);
+        self.device.piece_bytes = 0;
+        if piece.is_empty() {
+            return Ok(());
+        }
+        let blocks: Vec<(u32, u64, &[u8])> =
+            piece.iter().map(|(block, (sum, data))| (*block, *sum, &data[..])).collect();
+        let mut root = self.overlay.totals.root();
+        for run in blocks.chunk_by(|left, right| leaf_of(left.0) == leaf_of(right.0)) {
+            let leaf = self.overlay.leaf(io.disk, leaf_of(run[0].0))?;
+            for (block, sum, _) in run {
+                root = root.wrapping_sub(leaf.get(*block)).wrapping_add(*sum);
+            }
+        }
+        let body = Patch::new(blocks.into_iter()).bytes().clone();
+        let position = Position { txid: self.position().txid + 1, checksum: root };
+        self.device.unreplicated.push_back((position.txid, body.len()));
+        self.submit(io, Command::Changed { position, body })?;
+        self.settle(io)
+    }
+
+    /// Reads whole blocks, and starts the repair of those that are damaged.
+    pub(super) fn read_blocks(
+        &mut self,
+        io: &mut Io<'_>,
+        blocks: Range<u32>,
+        buffer: &mut [u8],
+    ) -> Result<Outcome, Error> {
+        let place = |block: u32| (block - blocks.start) as usize * BLOCK_BYTES;
+        let mut stored = Vec::new();
+        let all: Vec<u32> = blocks.clone().collect();
+        for run in all.chunk_by(|left, right| leaf_of(*left) == leaf_of(*right)) {
+            let leaf = self.overlay.leaf(io.disk, leaf_of(run[0]))?.into_owned();
+            for block in run.iter().copied() {
+                let staged = self.device.piece.get(&block).map(|(_, data)| data);
+                let target = &mut buffer[place(block)..place(block + 1)];
+                match staged.or_else(|| self.overlay.block(block)) {
+                    Some(data) if !data.is_empty() => target.copy_from_slice(data),
+                    None if leaf.get(block) != 0 => stored.push((block, leaf.get(block))),
+                    _ => target.fill(0),
+                }
+            }
+        }
+        let mut outcome = Outcome::Done;
+        for run in stored.chunk_by(|left, right| left.0 + 1 == right.0) {
+            let first = run[0].0;
+            let target = &mut buffer[place(first)..place(first + run.len() as u32)];
+            io.disk.read(File::Image, offset_of(first), target)?;
+            for ((block, sum), data) in run.iter().zip(target.chunks(BLOCK_BYTES)) {
+                if checksum(*block, data) != *sum && !bug!(reads_are_not_verified) {
+                    let may_come = self.repair(io, *block, *sum);
+                    let is_hopeless = !may_come || outcome == Outcome::Unreadable;
+                    outcome = if is_hopeless { Outcome::Unreadable } else { Outcome::Wait };
+                }
+            }
+        }
+        Ok(outcome)
+    }
+}

@@ -1,0 +1,188 @@
+//! Repairs damaged blocks of the image from other replicas.
+//!
+//! A block is requested by its checksum. Any replica that has those contents may answer, whatever its
+//! position, and a wrong answer is recognized.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use quorate_machine::{NodeId, Time};
+
+use super::{Io, Outcome, Replica};
+use crate::disk::{Error, File};
+use crate::message::Message;
+use crate::patch::{BLOCK_BYTES, MAX_VOLUME_BYTES, checksum, offset_of};
+use crate::tree::{LEAF_BLOCKS, leaf_of};
+
+/// Maximum number of blocks that are being repaired. Further ones are found again by the next read.
+const MAX_REPAIRS: usize = 4_096;
+/// Interval at which a request for a block is repeated, in milliseconds.
+const RETRY_MS: u64 = 1_000;
+/// Time after which a read of a damaged block fails, in milliseconds. The repair goes on.
+const GIVE_UP_MS: u64 = 30_000;
+/// Number of blocks that one step of a scrub reads. Commits wait for it.
+const SCRUB_BLOCKS: u32 = LEAF_BLOCKS / 4;
+
+/// The damage that a replica has found since it was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Damage {
+    /// The number of blocks and of leaves of checksums that were repaired.
+    pub repaired: u64,
+    /// The number of blocks that no replica has supplied yet.
+    pub unrepaired: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Repairs {
+    /// The checksum of each damaged block, and when it was found.
+    wanted: BTreeMap<u32, (u64, Time)>,
+    /// The blocks to verify once the image is whole.
+    suspects: BTreeSet<u32>,
+    retry_at: Option<Time>,
+    repaired: u64,
+}
+
+impl Repairs {
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.retry_at
+    }
+
+    pub(super) fn suspect(&mut self, blocks: Vec<u32>) {
+        let room = MAX_REPAIRS.saturating_sub(self.suspects.len());
+        self.suspects.extend(blocks.into_iter().take(room));
+    }
+
+    /// Has the damaged blocks verified again, because they may have been overwritten.
+    pub(super) fn doubt_all(&mut self) {
+        let blocks = core::mem::take(&mut self.wanted).into_keys().collect();
+        self.suspect(blocks);
+    }
+}
+
+impl Replica {
+    /// Returns the damage found so far.
+    #[must_use]
+    pub fn damage(&self) -> Damage {
+        let repaired = self.repairs.repaired + self.overlay.repaired_leaves;
+        Damage { repaired, unrepaired: self.repairs.wanted.len() as u64 }
+    }
+
+    /// Returns the blocks that the next step of a scrub reads from `block` on, or `None` at the end.
+    #[must_use]
+    pub fn next_scrubbed(&self, block: u32) -> Option<core::ops::Range<u32>> {
+        let first = block.max(self.overlay.totals.next(leaf_of(block))? * LEAF_BLOCKS);
+        Some(first..(first / SCRUB_BLOCKS + 1) * SCRUB_BLOCKS)
+    }
+
+    /// Verifies blocks from [`next_scrubbed`](Self::next_scrubbed), and starts the repair of damaged
+    /// ones. Returns [`Outcome::Wait`] if it cannot do so now.
+    pub fn scrub(
+        &mut self,
+        io: &mut Io<'_>,
+        blocks: core::ops::Range<u32>,
+    ) -> Result<Outcome, Error> {
+        if !self.replacing.is_idle() || self.repairs.wanted.len() + blocks.len() > MAX_REPAIRS {
+            return Ok(Outcome::Wait);
+        }
+        let mut buffer = vec![0; blocks.len() * BLOCK_BYTES];
+        let _ = self.read_blocks(io, blocks, &mut buffer)?;
+        self.settle(io).map(|()| Outcome::Done)
+    }
+
+    /// Starts the repair of a block. Returns whether a read should wait for it.
+    pub(super) fn repair(&mut self, io: &mut Io<'_>, block: u32, sum: u64) -> bool {
+        let now = io.cx.now;
+        let is_new = self.repairs.wanted.get(&block).is_none_or(|(wanted, _)| *wanted != sum);
+        if is_new && self.repairs.wanted.len() < MAX_REPAIRS {
+            self.repairs.wanted.insert(block, (sum, now));
+            self.repairs.retry_at.get_or_insert(now.after_ms(RETRY_MS));
+            self.machine
+                .replication()
+                .peers()
+                .for_each(|peer| io.send(*peer, Message::Want(block, sum)));
+        }
+        let copy = self.machine.replication();
+        let has_members =
+            copy.registered().in_sync.as_ref().is_some_and(|set| set.members.len() > 1);
+        // If the table is full, its oldest entry tells whether repairs make progress.
+        let wanted = &self.repairs.wanted;
+        let found_at = wanted.get(&block).or(wanted.values().min_by_key(|it| it.1)).map(|it| it.1);
+        (has_members || copy.peers().next().is_some())
+            && found_at.is_some_and(|at| now < at.after_ms(GIVE_UP_MS))
+    }
+
+    pub(super) fn request_repairs(&mut self, io: &mut Io<'_>) -> Result<(), Error> {
+        if self.repairs.retry_at.take_if(|at| *at <= io.cx.now).is_none() {
+            return Ok(());
+        }
+        for (block, (sum, _)) in self.repairs.wanted.clone() {
+            if self.replacing.is_partial || self.still_wants(io, block, sum)? {
+                self.repairs.retry_at = Some(io.cx.now.after_ms(RETRY_MS));
+                let peers = self.machine.replication().peers();
+                peers.for_each(|peer| io.send(*peer, Message::Want(block, sum)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends a repair if the block has been overwritten.
+    fn still_wants(&mut self, io: &mut Io<'_>, block: u32, sum: u64) -> Result<bool, Error> {
+        let is_current = self.overlay.leaf(io.disk, leaf_of(block))?.get(block) == sum;
+        if !is_current {
+            self.repairs.wanted.remove(&block);
+        }
+        Ok(is_current)
+    }
+
+    pub(super) fn verify_suspects(&mut self, io: &mut Io<'_>) -> Result<(), Error> {
+        while self.replacing.is_idle()
+            && let Some(block) = self.repairs.suspects.pop_first()
+        {
+            let _ = self.read_blocks(io, block..block + 1, &mut [0; BLOCK_BYTES])?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_want(
+        &mut self,
+        io: &mut Io<'_>,
+        from: NodeId,
+        block: u32,
+        sum: u64,
+    ) -> Result<(), Error> {
+        if offset_of(block) >= MAX_VOLUME_BYTES {
+            return Ok(());
+        }
+        let has_sum = |data: &Bytes| data.len() == BLOCK_BYTES && checksum(block, data) == sum;
+        let mut data = self.overlay.block(block).cloned().filter(has_sum);
+        if data.is_none() {
+            let mut stored = vec![0; BLOCK_BYTES];
+            io.disk.read(File::Image, offset_of(block), &mut stored)?;
+            data = Some(Bytes::from(stored)).filter(has_sum);
+        }
+        data.into_iter().for_each(|data| io.send(from, Message::Have(block, data)));
+        Ok(())
+    }
+
+    pub(super) fn on_have(
+        &mut self,
+        io: &mut Io<'_>,
+        block: u32,
+        data: Bytes,
+    ) -> Result<(), Error> {
+        let Some((sum, _)) = self.repairs.wanted.get(&block).copied() else { return Ok(()) };
+        if !self.replacing.is_idle() || data.len() != BLOCK_BYTES || checksum(block, &data) != sum {
+            return Ok(());
+        }
+        if self.still_wants(io, block, sum)? || bug!(late_repair_overwrites_a_write) {
+            self.repairs.wanted.remove(&block);
+            self.repairs.repaired += 1;
+            // It needs no log entry: after a crash the damage is found again.
+            self.overlay.put(io.disk, block, sum, data)?;
+        }
+        Ok(())
+    }
+}

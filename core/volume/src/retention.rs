@@ -1,0 +1,59 @@
+//! Which restore points a replica keeps.
+
+use crate::job::Point;
+
+const MINUTE_MS: u64 = 60_000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+/// Up to each age, the time for which one point is kept. Both are in milliseconds.
+const TIERS: [(u64, u64); 4] = [
+    (5 * MINUTE_MS, 5_000),
+    (HOUR_MS, MINUTE_MS),
+    (24 * HOUR_MS, 15 * MINUTE_MS),
+    (u64::MAX, HOUR_MS),
+];
+
+/// The limits of a history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Retention {
+    /// The present, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// How far back the history reaches, in milliseconds.
+    pub keep_ms: u64,
+    /// A time whose state is kept exactly, such as that before a release.
+    pub exact_ms: Option<u64>,
+    /// The disk's free space beyond its reserve, in bytes. The history takes no more than it leaves.
+    pub spare_bytes: u64,
+}
+
+/// A restore point to remove.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Surplus {
+    Oldest(u64),
+    /// One that is not the newest either, and the point before it.
+    Between {
+        earlier: u64,
+        point: u64,
+    },
+}
+
+impl Retention {
+    pub(crate) fn surplus(&self, points: &[Point], history_bytes: u64) -> Option<Surplus> {
+        let age_ms = |point: &Point| self.now_ms.saturating_sub(point.at_ms);
+        // The oldest point stands for the time until the next.
+        let has_expired =
+            self.keep_ms == 0 || points.get(1).is_some_and(|next| age_ms(next) >= self.keep_ms);
+        if has_expired || history_bytes > self.spare_bytes {
+            return Some(Surplus::Oldest(points.first()?.number));
+        }
+        // Of each period, the last point stays: it has what was written during it.
+        points.array_windows().find_map(|[earlier, point, next]| {
+            let (_, period_ms) =
+                TIERS.into_iter().find(|(limit_ms, _)| age_ms(next) <= *limit_ms)?;
+            let is_exact = self.exact_ms.is_some_and(|at| (point.at_ms..next.at_ms).contains(&at));
+            let is_close = point.at_ms / period_ms == next.at_ms / period_ms;
+            let between = Surplus::Between { earlier: earlier.number, point: point.number };
+            (is_close && !is_exact).then_some(between)
+        })
+    }
+}

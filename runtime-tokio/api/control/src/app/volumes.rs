@@ -1,0 +1,153 @@
+//! `quorate app volume`: copies plain files into and out of a volume.
+
+use std::path::{Component, Path, PathBuf};
+
+use quorate_app_host::{Export, Import, Source};
+use quorate_core::apps::record::{App, View};
+use quorate_core::apps::replicas::Replicas;
+use quorate_core::apps::words::Name;
+
+use super::restore::{document, lock_timeout};
+use super::{Apps, missing, node_names};
+use crate::date::utc;
+use crate::protocol::{Code, Failure};
+
+/// Returns the image's name, and the requested volume or else the only one.
+fn select(app: &App, requested: Option<Name>) -> Result<(&Name, Name), Failure> {
+    let name = &app.definition.name;
+    let all: Vec<&Name> = app.definition.volume.keys().collect();
+    let listed = || all.iter().map(|it| format!("`{it}`")).collect::<Vec<_>>().join(", ");
+    let Some(image) = app.definition.volume_image() else {
+        return Err(Failure::refused(format!(
+            "`{name}` has no volume: add one to its definition, as in volume.data = {{ path = \"data\" }}"
+        )));
+    };
+    match (requested, &all[..]) {
+        (None, [only]) => Ok((image, (*only).clone())),
+        (None, _) => Err(Failure::usage(format!(
+            "`{name}` has several volumes: add `--volume` with one of {}",
+            listed()
+        ))),
+        (Some(volume), _) if all.contains(&&volume) => Ok((image, volume)),
+        (Some(volume), _) => Err(Failure::not_found(format!(
+            "`{name}` has no volume `{volume}`; its volumes are: {}",
+            listed()
+        ))),
+    }
+}
+
+fn absolute(path: String) -> Result<PathBuf, Failure> {
+    match path.starts_with('/') {
+        true => Ok(path.into()),
+        false => Err(Failure::usage(format!("`{}` is not an absolute path", path.escape_debug()))),
+    }
+}
+
+/// Returns a path relative to the volume. It may be given as the program sees it.
+fn inside(app: &App, volume: &Name, path: &str) -> Result<PathBuf, Failure> {
+    let settings = &app.definition.volume[volume];
+    let top = app.definition.container_path(settings).unwrap_or(&settings.path);
+    let path = Path::new(path);
+    let relative = path.strip_prefix(top).ok().filter(|_| path.is_absolute()).unwrap_or(path);
+    let parts = relative.components().filter(|part| *part != Component::CurDir);
+    let plain = parts.map(|part| matches!(part, Component::Normal(_)).then_some(part));
+    plain.collect::<Option<PathBuf>>().ok_or_else(|| {
+        let path = path.display();
+        Failure::usage(format!(
+            "`{path}` is not in the volume: give a path relative to it, such as uploads/a.png"
+        ))
+    })
+}
+
+impl Apps<'_> {
+    pub(super) async fn import_volume(
+        &self,
+        name: &Name,
+        volume: Option<Name>,
+        from: Option<String>,
+        overwrite: bool,
+    ) -> Result<(), Failure> {
+        let view = self.view().await?;
+        let app = view.app(name).ok_or_else(|| missing(name))?;
+        let (image, volume) = select(app, volume)?;
+        let replica = self.replica(app, image)?;
+        if !app.stopped && view.reports(name).any(|(_, report)| report.token.is_some()) {
+            return Err(Failure::refused(format!(
+                "`{name}` is running: run `quorate app stop {name}` first"
+            )));
+        }
+        let from = from.map(absolute).transpose()?;
+        if from.is_none() {
+            self.check_has_own_files(&view, app, &volume).await?;
+        }
+        self.may_take_over(&view, &node_names(self.hosted).await?, app, image)?;
+        let mut import = Import::new(app.definition.clone(), volume, from);
+        import.overwrite = overwrite;
+        replica.import_volume(import, lock_timeout(&view, app)).await.map_err(Failure::refused)?;
+        let note = self.start_from_here(&view, app, None).await?;
+        self.done(name, "imported", note).await
+    }
+
+    /// Checks that the files at a volume's own path are the current ones. After a change from `files`, only
+    /// the last primary has those.
+    async fn check_has_own_files(
+        &self,
+        view: &View,
+        app: &App,
+        volume: &Name,
+    ) -> Result<(), Failure> {
+        let name = &app.definition.name;
+        if app.definition.is_inside_container(&app.definition.volume[volume]) {
+            let why =
+                format!("the path of `{volume}` is inside the container: add `--from DIRECTORY`");
+            return Err(Failure::usage(why));
+        }
+        let archive = quorate_core::apps::files::ARCHIVE.parse().expect("it is a valid name");
+        let last = Replicas::of(view, name, &archive).primary();
+        let Some(node) = last.filter(|node| *node != self.hosted.node.id()) else { return Ok(()) };
+        Err(Failure::refused(format!(
+            "`{name}` last had its `files` on {}, and this node's may be outdated: run the command there, \
+             or choose a directory with `--from`",
+            node_names(self.hosted).await?.node(node)
+        )))
+    }
+
+    pub(super) async fn export_volume(
+        &self,
+        name: &Name,
+        volume: Option<Name>,
+        to: String,
+        path: Option<String>,
+        at_ms: Option<u64>,
+    ) -> Result<(), Failure> {
+        let view = self.view().await?;
+        let app = view.app(name).ok_or_else(|| missing(name))?;
+        let (image, volume) = select(app, volume)?;
+        let replica = self.replica(app, image)?;
+        let to = absolute(to)?;
+        if to.symlink_metadata().is_ok() {
+            return Err(Failure::refused(format!(
+                "{} already exists: choose a new name",
+                to.display()
+            )));
+        }
+        if !to.parent().is_some_and(Path::is_dir) {
+            return Err(Failure::not_found(format!(
+                "the directory of {} does not exist: create it",
+                to.display()
+            )));
+        }
+        if let Some(at_ms) = at_ms {
+            // This explains a time that the history lacks.
+            document(name, &replica, &Source::Time(at_ms), &[]).await?;
+        }
+        let relative = inside(app, &volume, &path.unwrap_or_default())?;
+        let mut export = Export::new(volume, to);
+        export.path = relative;
+        export.at_ms = at_ms;
+        let exported = replica.export_volume(export).await;
+        let taken_ms = exported.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
+        self.done(name, "exported", taken_ms.map(|ms| format!("the files are as of {}", utc(ms))))
+            .await
+    }
+}

@@ -1,0 +1,131 @@
+//! The block device of a primary. Its calls block until the replica has an answer.
+
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use quorate_volume::{Error, Io, Outcome, Replica, Session};
+
+use crate::host::{Failure, Volume};
+
+/// Why a device has failed a request.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Refusal {
+    /// The replica has stopped.
+    #[error(transparent)]
+    Stopped(#[from] Failure),
+    /// This node is no longer the primary.
+    #[error("another node has taken over the volume")]
+    Fenced,
+    /// The request has failed, but others may succeed.
+    #[error("a block is damaged, and no replica has supplied it")]
+    Unreadable,
+    /// A temporary file cannot be read or written.
+    #[error("cannot use a temporary file: {0}")]
+    Scratch(String),
+}
+
+/// What [`serve`](crate::serve) shows as a file.
+pub trait Device: Send + Sync + 'static {
+    /// Fills `buffer`.
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), Refusal>;
+    /// Writes all of `data`.
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), Refusal>;
+    /// Makes a range read as zeros.
+    fn discard(&self, range: Range<u64>) -> Result<(), Refusal>;
+    /// Makes the earlier writes durable.
+    fn flush(&self) -> Result<(), Refusal>;
+}
+
+/// The time during which at least one request was in progress.
+#[derive(Debug, Default)]
+struct BusyTime {
+    requests: usize,
+    since: Option<Instant>,
+    earlier: Duration,
+}
+
+/// The device of one session of the primary.
+#[derive(Debug)]
+pub struct Live {
+    volume: Volume,
+    session: Session,
+    busy: Mutex<BusyTime>,
+}
+
+impl Live {
+    /// Returns the device of a session from [`Replica::attach`].
+    #[must_use]
+    pub fn new(volume: Volume, session: Session) -> Live {
+        Live { volume, session, busy: Mutex::default() }
+    }
+
+    /// Returns for how long the device has kept its users waiting.
+    #[must_use]
+    pub fn busy_time(&self) -> Duration {
+        let busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
+        busy.earlier + busy.since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Repeats a request until it has an answer.
+    fn request(
+        &self,
+        attempt: impl FnMut(&mut Replica, &mut Io<'_>) -> Result<Outcome, Error>,
+    ) -> Result<(), Refusal> {
+        let busy = || self.busy.lock().unwrap_or_else(PoisonError::into_inner);
+        {
+            let mut busy = busy();
+            busy.requests += 1;
+            busy.since.get_or_insert_with(Instant::now);
+        }
+        let result = self.repeat(attempt);
+        let mut busy = busy();
+        busy.requests -= 1;
+        if busy.requests == 0 {
+            let spent = busy.since.take().map_or(Duration::ZERO, |since| since.elapsed());
+            busy.earlier += spent;
+        }
+        result
+    }
+
+    fn repeat(
+        &self,
+        mut attempt: impl FnMut(&mut Replica, &mut Io<'_>) -> Result<Outcome, Error>,
+    ) -> Result<(), Refusal> {
+        let mut state = self.volume.lock()?;
+        loop {
+            state = match self.volume.call(&mut state, &mut attempt)? {
+                Outcome::Done => return Ok(()),
+                Outcome::Wait if state.may_sync() => self.volume.sync(state)?,
+                Outcome::Wait => self.volume.wait(state)?,
+                Outcome::Unreadable => return Err(Refusal::Unreadable),
+                _ => return Err(Refusal::Fenced),
+            };
+        }
+    }
+}
+
+impl Device for Live {
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), Refusal> {
+        self.request(|replica, io| replica.read(io, self.session, offset, buffer))
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), Refusal> {
+        self.request(|replica, io| replica.write(io, self.session, offset, data))
+    }
+
+    fn discard(&self, mut range: Range<u64>) -> Result<(), Refusal> {
+        self.request(|replica, io| replica.discard(io, self.session, &mut range))
+    }
+
+    fn flush(&self) -> Result<(), Refusal> {
+        let mut begun = None;
+        self.request(|replica, io| {
+            if begun.is_none() {
+                begun = replica.flush(io, self.session)?;
+            }
+            Ok(begun.map_or(Outcome::Fenced, |flush| replica.poll_flush(flush)))
+        })
+    }
+}

@@ -1,0 +1,170 @@
+//! Mounts, syncs and unmounts the file system of a program's volumes.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use quorate_platform::fs::Entry;
+use quorate_volume::BLOCK_BYTES;
+use quorate_volume::ext4::Superblock;
+use rustix::fs::StatVfsMountFlags;
+
+use super::table::{self, Mount};
+use super::{Directory, HelperError, Owner, Result, Synced, contents, failed, tools};
+use crate::kernel;
+
+/// Maximum size of the volume's dirty pages, in bytes. An fsync may have to write all of them, and by
+/// default they can fill a fifth of the memory.
+const MAX_DIRTY_BYTES: u64 = 16 << 20;
+/// The number of blocks that ext4 withholds by default, for metadata that cannot fail.
+const MIN_RESERVED_BLOCKS: u64 = 4_096;
+
+pub(super) fn mount(
+    image: &Path,
+    root: &Path,
+    volumes: &[Directory],
+    owner: Option<Owner>,
+) -> Result<()> {
+    tools::mount(image, root)?;
+    let mount = table::find(root)?.ok_or_else(|| HelperError::Unmounted(root.to_owned()))?;
+    limit_dirty_pages(&mount, true);
+    for Directory { name, path } in volumes {
+        let source = root.join(name);
+        if !source.exists() {
+            if let Some(path) = path.as_ref().filter(|path| contents::has_files(path)) {
+                return Err(HelperError::WouldHide(name.clone(), path.clone()));
+            }
+            contents::create(&source)?;
+        }
+        owner.into_iter().try_for_each(|owner| contents::give(root, name, owner))?;
+        let Some(path) = path else { continue };
+        contents::create(path)?;
+        // The program's user may have put a link on the way.
+        let target = Entry::inside(path).map_err(failed("enter", path))?;
+        kernel::bind(&source, target.path()).map_err(failed("mount the volume at", path))?;
+    }
+    Ok(())
+}
+
+/// Sets or lifts the limit. It belongs to the loop device, which outlives the mount.
+fn limit_dirty_pages(mount: &Mount, is_limited: bool) {
+    let settings = Path::new("/sys/class/bdi").join(&mount.device);
+    let set = |name: &str, value: u64| fs::write(settings.join(name), value.to_string());
+    // Without a limit, commits only wait longer beside a large write. Before Linux 6.2 the smallest is
+    // one percent.
+    let _ = set("strict_limit", is_limited.into());
+    let _ = match is_limited {
+        true => set("max_bytes", MAX_DIRTY_BYTES).or_else(|_| set("max_ratio", 1)),
+        false => set("max_ratio", 100),
+    };
+}
+
+/// Makes the file system on the loop device with this minor number refuse its last `bytes` to everyone.
+/// It does not touch the mount.
+pub fn withhold(device: u32, bytes: u64) -> io::Result<()> {
+    let name = fs::read_link(format!("/sys/dev/block/7:{device}"))?;
+    let setting = Path::new("/sys/fs/ext4").join(name.file_name().unwrap_or_default());
+    let blocks = (bytes / BLOCK_BYTES as u64).max(MIN_RESERVED_BLOCKS);
+    fs::write(setting.join("reserved_clusters"), blocks.to_string())
+}
+
+/// Writes all dirty data of a mount to its device, and flushes that.
+fn sync(root: &Path, directory: &File) -> Result<rustix::fs::StatVfs> {
+    kernel::sync_file_system(directory).map_err(failed("sync", root))?;
+    let status =
+        rustix::fs::fstatvfs(directory).map_err(|error| failed("examine", root)(error.into()))?;
+    // `syncfs` succeeds on such a file system, although it has dropped the data.
+    match status.f_flag.contains(StatVfsMountFlags::RDONLY) {
+        true => Err(HelperError::ReadOnly),
+        false => Ok(status),
+    }
+}
+
+pub(super) fn serve_syncs(image: &Path, root: &Path, paths: &[PathBuf]) -> Result<()> {
+    let directory = File::open(root).map_err(failed("open", root))?;
+    let device_file = File::open(image).map_err(failed("open", image))?;
+    let device = directory.metadata().map_err(failed("examine", root))?.dev();
+    let mut size = 0;
+    let mut blocks = 0;
+    let mut request = [0];
+    while io::stdin().read(&mut request).map_err(failed("read", "stdin".as_ref()))? > 0 {
+        let status = sync(root, &directory)?;
+        // Some kernels report success after the device has failed. A device never recovers, so one that
+        // still answers has received everything.
+        device_file.sync_data().map_err(failed("flush", image))?;
+        let is_mounted = |path: &&PathBuf| fs::metadata(path).is_ok_and(|it| it.dev() == device);
+        if let Some(path) = paths.iter().find(|path| !is_mounted(path)) {
+            return Err(HelperError::Unmounted(path.clone()));
+        }
+        if std::mem::replace(&mut blocks, status.f_blocks) != blocks {
+            size = size_on(&device_file).map_err(failed("read", image))?;
+        }
+        let synced = Synced {
+            device: rustix::fs::minor(device as _),
+            size: size.max(blocks * status.f_frsize),
+            used: (status.f_blocks - status.f_bfree) * status.f_frsize,
+            free: status.f_bfree * status.f_frsize,
+        };
+        let line = serde_json::to_string(&synced).expect("numbers can be encoded");
+        writeln!(io::stdout(), "{line}").map_err(failed("write", "stdout".as_ref()))?;
+    }
+    Ok(())
+}
+
+/// Returns the size in a device's superblock. The journal may have a larger one.
+pub(super) fn size_on(device: &File) -> io::Result<u64> {
+    let mut first = [0; BLOCK_BYTES];
+    device.read_exact_at(&mut first, 0)?;
+    Ok(Superblock::read(&first).map_or(0, |superblock| superblock.bytes))
+}
+
+pub(super) fn unmount(root: &Path) -> Result<()> {
+    let mount = table::find(root)?.ok_or_else(|| HelperError::Unmounted(root.to_owned()))?;
+    // Whoever still uses a mount, also in another namespace, keeps the unmount from writing anything.
+    sync(root, &File::open(root).map_err(failed("open", root))?)?;
+    remove(&mount)
+}
+
+/// Removes every mount of a file system. The first is removed last, because it leads to the others.
+fn remove(first: &Mount) -> Result<()> {
+    limit_dirty_pages(first, false);
+    for mount in table::read()?.iter().rev().filter(|mount| mount.device == first.device) {
+        kernel::unmount(&mount.target).map_err(failed("unmount", &mount.target))?;
+        // This also ends the copies of the mount in other namespaces, and leaves no directory in which a
+        // program could start without its data. A directory that has files stays.
+        let _ = fs::remove_dir(&mount.target);
+    }
+    Ok(())
+}
+
+pub(super) fn clean_up(directory: &Path) -> Result<()> {
+    let mut own = table::read()?;
+    own.retain(|mount| mount.target.starts_with(directory));
+    own.iter().filter(|mount| mount.is_fuse).for_each(|mount| kernel::abort(&mount.target));
+    own.sort_by_key(|mount| mount.is_fuse);
+    for mount in own {
+        if mount.is_fuse {
+            // The abort may have unmounted it, and its number may already be another connection's.
+            kernel::unmount(&mount.target).map_err(failed("unmount", &mount.target))?;
+        } else {
+            remove(&mount)?;
+        }
+    }
+    remove_empty(directory);
+    Ok(())
+}
+
+/// Removes a tree of empty directories. It never descends into a mount, which is not empty or is busy.
+fn remove_empty(directory: &Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir())
+            && fs::remove_dir(entry.path())
+                .is_err_and(|error| error.kind() == ErrorKind::DirectoryNotEmpty)
+        {
+            remove_empty(&entry.path());
+        }
+    }
+    // What remains does no harm.
+    let _ = fs::remove_dir(directory);
+}

@@ -1,0 +1,72 @@
+//! Runs the system's tools for ext4 and for loop devices.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use super::{HelperError, Result, failed, table};
+use crate::support::find_tool;
+
+/// The features are listed, because each distribution has its own defaults, and any node must be able to
+/// mount the result. With `meta_bg`, growth needs no space that was reserved for it.
+const FEATURES: &str = "none,has_journal,ext_attr,dir_index,filetype,meta_bg,extent,64bit,flex_bg,\
+    sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
+/// With `nodelalloc`, a file's data reaches the device before the transaction that has its size, so a
+/// crash leaves no new file empty. The inode tables need no zeros, because the image has them.
+const MOUNT_OPTIONS: &str =
+    "loop,noatime,nodev,nosuid,nodelalloc,discard,noinit_itable,errors=remount-ro";
+/// Bounds of the journal's size, in MiB.
+const JOURNAL_MIB: (u64, u64) = (16, 64);
+
+/// Runs a tool. It succeeds if its exit code is below `first_failure`.
+fn run(name: &'static str, arguments: &[&dyn AsRef<OsStr>], first_failure: i32) -> Result<()> {
+    let program =
+        find_tool(name).ok_or_else(|| HelperError::Tool(name, "it is not installed".into()))?;
+    let mut command = Command::new(&program);
+    command
+        .args(arguments.iter().map(|argument| argument.as_ref()))
+        .env("LC_ALL", "C")
+        .stdin(Stdio::null());
+    let output = command.output().map_err(failed("run", &program))?;
+    if output.status.code().is_some_and(|code| code < first_failure) {
+        return Ok(());
+    }
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    Err(HelperError::Tool(name, lines[lines.len().saturating_sub(3)..].join(" ")))
+}
+
+pub(super) fn format(image: &Path, bytes: u64) -> Result<()> {
+    let created = File::options().write(true).create_new(true).mode(0o600).open(image);
+    created.and_then(|file| file.set_len(bytes)).map_err(failed("create", image))?;
+    let journal = format!("size={}", (bytes >> 26).clamp(JOURNAL_MIB.0, JOURNAL_MIB.1));
+    let lazy = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
+    let layout = [
+        "-q", "-F", "-b4096", "-I256", "-i16384", "-m0", "-O", FEATURES, "-E", lazy, "-J", &journal,
+    ];
+    let mut arguments: Vec<&dyn AsRef<OsStr>> = layout.iter().map(|it| it as _).collect();
+    arguments.push(&image);
+    run("mke2fs", &arguments, 1)
+}
+
+pub(super) fn repair(image: &Path, may_lose: bool) -> Result<()> {
+    // The codes below 4 mean that errors were corrected.
+    run("e2fsck", &[&"-f", &if may_lose { "-y" } else { "-p" }, &image], 4)
+}
+
+/// Mounts through a new loop device, which the kernel removes with the last mount.
+pub(super) fn mount(image: &Path, root: &Path) -> Result<()> {
+    run("mount", &[&"-t", &"ext4", &"-o", &MOUNT_OPTIONS, &image, &root], 1)
+}
+
+pub(super) fn grow(root: &Path, bytes: u64) -> Result<()> {
+    let mount = table::find(root)?.ok_or_else(|| HelperError::Unmounted(root.to_owned()))?;
+    run("resize2fs", &[&mount.source, &format!("{}K", bytes >> 10)], 1)
+}
+
+/// Copies with owners, times, links, holes and extended attributes.
+pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
+    run("cp", &[&"--archive", &"--no-target-directory", &"--", &from, &to], 1)
+}

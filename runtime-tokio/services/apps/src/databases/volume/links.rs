@@ -1,0 +1,177 @@
+//! The connections between the replicas of a volume. Of two nodes, the one with the lower ID dials.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use quorate_core::hash::Hash;
+use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::net::streams::{Stream, Streams};
+use quorate_runtime_tokio::task;
+use quorate_volume::Message;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, split};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use tracing::debug;
+
+use super::{OpenVolume, lock};
+
+/// Maximum size of a message, in bytes. A change has at most one request of the kernel's beyond a piece.
+const MAX_MESSAGE_BYTES: usize = 20 << 20;
+/// Maximum number of messages that wait for a peer. The protocols limit their size.
+const MAX_QUEUED: usize = 8_192;
+/// Delay before a peer is dialled again.
+const REDIAL: Duration = Duration::from_millis(200);
+/// Timeout for a peer to accept a connection.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Removes a link when its task ends or is aborted.
+struct Registered<'a> {
+    volume: &'a OpenVolume,
+    peer: NodeId,
+    queue: mpsc::Sender<Message>,
+}
+
+impl Registered<'_> {
+    fn tell(&self, up: bool) {
+        let peer = self.peer;
+        if let Err(failure) =
+            self.volume.volume.submit(move |replica, io| replica.on_link(io, peer, up))
+        {
+            self.volume.outputs.fail(failure.to_string());
+        }
+    }
+}
+
+impl Drop for Registered<'_> {
+    fn drop(&mut self) {
+        let mut links = lock(&self.volume.outputs.links);
+        // The peer may have connected again.
+        if links.get(&self.peer).is_some_and(|current| current.same_channel(&self.queue)) {
+            links.remove(&self.peer);
+            self.tell(false);
+        }
+    }
+}
+
+impl OpenVolume {
+    fn room(&self) -> String {
+        format!("volume-{}", &Hash::of(self.spec.app.as_str().as_bytes()).to_string()[..32])
+    }
+
+    fn streams(&self) -> Streams {
+        Streams::new(self.node_context.identity.clone(), self.node_context.rooms.clone())
+    }
+
+    /// Keeps the replica connected to the others that the supervisor names.
+    pub(super) async fn maintain_links(&self) {
+        let me = self.node_context.node.id();
+        let mut context = self.context.clone();
+        let mut incoming = self.streams().listen(&self.room());
+        let mut tasks = BTreeMap::<NodeId, AbortOnDropHandle<()>>::new();
+        loop {
+            let peers = context.borrow_and_update().others.peers.clone();
+            tasks.retain(|peer, _| peers.contains(peer));
+            for peer in peers.iter().filter(|peer| me < **peer) {
+                let dial = || AbortOnDropHandle::new(task::spawn(self.clone().dial(*peer)));
+                tasks.entry(*peer).or_insert_with(dial);
+            }
+            tokio::select! {
+                Some((peer, mut stream)) = incoming.next() => if peer < me && peers.contains(&peer) {
+                    let volume = self.clone();
+                    let accept = async move {
+                        if stream.write_u8(0).await.is_ok() {
+                            volume.run_link(peer, stream).await;
+                        }
+                    };
+                    tasks.insert(peer, AbortOnDropHandle::new(task::spawn(accept)));
+                },
+                Ok(()) = context.changed() => {}
+                else => return std::future::pending().await,
+            }
+        }
+    }
+
+    async fn dial(self, peer: NodeId) {
+        loop {
+            let connect = async {
+                let contacts = self.node_context.node.contacts().await.map_err(io::Error::other)?;
+                let contact = contacts.into_iter().find(|contact| contact.node == peer);
+                let address = contact.ok_or(io::ErrorKind::AddrNotAvailable)?.address;
+                let mut stream =
+                    self.streams().open(&format!("{address}/{}", self.room()), peer).await?;
+                // A node whose replica is closed resets the stream instead.
+                stream.read_u8().await.map(|_| stream)
+            };
+            if let Ok(Ok(stream)) = timeout(ACCEPT_TIMEOUT, connect).await {
+                self.run_link(peer, stream).await;
+            }
+            sleep(REDIAL).await;
+        }
+    }
+
+    async fn run_link(&self, peer: NodeId, stream: Stream) {
+        let (queue, queued) = mpsc::channel(MAX_QUEUED);
+        let link = Registered { volume: self, peer, queue: queue.clone() };
+        {
+            let mut links = lock(&self.outputs.links);
+            if links.insert(peer, queue).is_some() {
+                link.tell(false);
+            }
+            link.tell(true);
+        }
+        let error = self.exchange(peer, stream, queued).await;
+        debug!(app = %self.spec.app, peer = %peer.short(), %error, "a volume's link has ended");
+    }
+
+    /// Moves messages in both directions until that fails.
+    async fn exchange(
+        &self,
+        peer: NodeId,
+        stream: Stream,
+        queued: mpsc::Receiver<Message>,
+    ) -> io::Error {
+        let (reader, writer) = split(stream);
+        let ended = tokio::select! {
+            ended = self.receive(peer, reader) => ended,
+            ended = send(writer, queued) => ended,
+        };
+        ended.err().unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    }
+
+    async fn receive(&self, peer: NodeId, reader: impl AsyncRead + Unpin) -> io::Result<()> {
+        let mut reader = BufReader::with_capacity(64 << 10, reader);
+        let mut frame = Vec::new();
+        loop {
+            let length = reader.read_u32_le().await? as usize;
+            if length > MAX_MESSAGE_BYTES {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            if frame.len() < length {
+                frame = vec![0; length];
+            }
+            reader.read_exact(&mut frame[..length]).await?;
+            let message = postcard::from_bytes(&frame[..length]).map_err(io::Error::other)?;
+            self.volume
+                .submit(move |replica, io| replica.on_message(io, peer, message))
+                .map_err(io::Error::other)?;
+        }
+    }
+}
+
+async fn send(
+    mut writer: impl AsyncWrite + Unpin,
+    mut queued: mpsc::Receiver<Message>,
+) -> io::Result<()> {
+    let mut frame = Vec::new();
+    while let Some(message) = queued.recv().await {
+        frame.clear();
+        frame.resize(4, 0);
+        frame = postcard::to_extend(&message, frame).map_err(io::Error::other)?;
+        let length = (frame.len() - 4) as u32;
+        frame[..4].copy_from_slice(&length.to_le_bytes());
+        writer.write_all(&frame).await?;
+    }
+    Ok(())
+}

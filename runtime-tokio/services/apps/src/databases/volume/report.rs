@@ -1,0 +1,138 @@
+//! The status that a node publishes for its replica of a volume.
+
+use std::time::Duration;
+
+use quorate_core::apps::record::{CopyReport, VolumeReport};
+use quorate_core::apps::words::Id;
+use quorate_core::machine::NodeId;
+use quorate_units::format_size;
+use quorate_volume::Replica;
+use quorate_volume::capacity::is_nearly_full;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::contents::NotCreated;
+use super::{OpenVolume, Result, lock};
+
+/// Interval at which the report is refreshed.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which changed figures are published. Each change is a write to the registry.
+const FIGURES_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The replica's part of the report.
+fn describe(replica: &Replica, me: NodeId, copies: usize, earlier_txid: u64) -> CopyReport {
+    let copy = replica.machine().replication();
+    let is_member = copy.registered().in_sync.as_ref().is_some_and(|set| set.members.contains(&me));
+    let mut report = CopyReport {
+        lost: is_member && !replica.exists(),
+        absent: !replica.exists(),
+        ..CopyReport::default()
+    };
+    if replica.is_catching_up() {
+        report.progress = format!("catching up: {} so far", format_size(replica.received_bytes()));
+    }
+    if report.lost {
+        report.why = "the volumes' image is missing, damaged or was changed by hand".to_owned();
+    }
+    if copy.writes_under().is_none() {
+        return report;
+    }
+    let lag = |(node, acked): (NodeId, u64)| (Id(node), earlier_txid.saturating_sub(acked));
+    report.behind = copy.copies().into_iter().map(lag).collect();
+    let is_running = replica.machine().is_attached();
+    let short = match is_running {
+        true => replica.progress().short,
+        false => Some((copy.ready_copies(), copies)).filter(|(have, want)| have < want),
+    };
+    if let Some((have, want)) = short {
+        let what =
+            if is_running { "writes are blocked" } else { "the program is waiting to start" };
+        let help = match copy.peers().next() {
+            None => "Start another node as root with `quorate up --apps`, or lower `copies`",
+            Some(_) => "A replica is catching up or is not responding: see the status of its node",
+        };
+        report.waits = !is_running;
+        report.why = format!("{what}: {have} of {want} replicas are in sync. {help}");
+    }
+    report
+}
+
+impl OpenVolume {
+    fn figures(&self) -> VolumeReport {
+        let space = self.space.borrow().0;
+        let mut figures = VolumeReport::default();
+        figures.image_bytes = space.image;
+        figures.history_bytes = space.history;
+        figures.used_bytes = self.mounts.latest.borrow().as_ref().map(|synced| synced.usage().used);
+        figures.limit_bytes = figures.used_bytes.map(|_| self.limit(self.definition().as_deref()));
+        figures
+    }
+
+    /// Returns the warning for volumes that are nearly full.
+    fn space_warning(&self, figures: &VolumeReport) -> Option<String> {
+        let (used, limit) = figures.used_bytes.zip(figures.limit_bytes)?;
+        let remedy = match self.definition()?.volume_bytes() == Some(limit) {
+            true => "raise their `size`",
+            false => "free space on the smallest of their replicas' disks",
+        };
+        is_nearly_full(used, limit).then(|| {
+            let [used, limit] = [used, limit].map(format_size);
+            format!("the volumes have {used} of the {limit} that they may hold: delete data, or {remedy}")
+        })
+    }
+
+    /// Publishes the report until the replica fails.
+    pub(super) async fn report(
+        &self,
+        not_created: &watch::Sender<NotCreated>,
+        publish: impl Fn(CopyReport),
+    ) -> Result<()> {
+        let me = self.node_context.node.id();
+        let copies = self.spec.copies;
+        let mut status = self.outputs.status.subscribe();
+        // The lag is measured against an earlier sample, so that changes in flight do not count.
+        let mut earlier_txid = 0;
+        let mut figures = self.figures();
+        let mut measured_at = Instant::now();
+        loop {
+            let unrepaired = self.note_damage().await?;
+            let sample = move |replica: &Replica| {
+                let has_set = replica.machine().replication().registered().in_sync.is_some();
+                (describe(replica, me, copies, earlier_txid), replica.position().txid, has_set)
+            };
+            let (mut report, txid, has_set) = self.query(sample).await?;
+            earlier_txid = txid;
+            let now = self.figures();
+            let is_urgent = now.used_bytes.is_some() != figures.used_bytes.is_some()
+                || self.space_warning(&now).is_some() != self.space_warning(&figures).is_some();
+            if is_urgent || measured_at.elapsed() >= FIGURES_INTERVAL {
+                figures = now;
+                measured_at = Instant::now();
+            }
+            if report.absent && !has_set {
+                let NotCreated { has_files, why } = not_created.borrow().clone();
+                let why = why.map(|why| format!(", and is not created because {why}"));
+                report.why =
+                    format!("the volumes' image does not exist{}", why.unwrap_or_default());
+                report.has_files = has_files;
+            }
+            let mut notes =
+                vec![std::mem::take(&mut report.why), lock(&self.mounts.warning).clone()];
+            notes.extend(self.space_warning(&figures));
+            notes.extend((unrepaired > 0).then(|| {
+                format!(
+                    "{unrepaired} blocks are damaged, and no other replica has supplied them yet"
+                )
+            }));
+            if figures.used_bytes.is_some() {
+                let (snapshot_ms, warning) = self.context.borrow().snapshot.clone();
+                report.snapshot_ms = snapshot_ms;
+                notes.push(warning);
+            }
+            notes.retain(|note| !note.is_empty());
+            publish(CopyReport { why: notes.join("\n"), volume: Some(figures.clone()), ..report });
+            // Other nodes may be waiting for a change of the status.
+            let _ = timeout(INTERVAL, status.changed()).await;
+        }
+    }
+}

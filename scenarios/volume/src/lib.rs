@@ -1,0 +1,24 @@
+//! Replicated volumes in the simulator. The production replica and store run on simulated disks, which
+//! can lose power at any operation. A program on the primary writes, discards, flushes and reads.
+//!
+//! - A program starts with a state that an earlier one had, which includes every flushed write.
+//! - So does every member of the in-sync set after a restart, unless it reports itself as lost.
+//! - A read returns what was last written, although blocks are damaged.
+//! - A view or a restore point has exactly a state that the volume once had.
+//! - No crash, power failure or full disk is taken for damage.
+//!
+//! At the end, every replica's plain image equals the program's last state.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
+mod disk;
+mod faults;
+mod history;
+mod host;
+mod model;
+mod plans;
+mod program;
+mod registry;
+mod relay;
+mod system;
+
+pub use plans::SCENARIOS;

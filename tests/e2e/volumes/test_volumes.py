@@ -1,0 +1,285 @@
+"""What the manual promises about volumes.
+
+QUORATE=BINARY PYTHONPATH=tests/harness python3 -m unittest discover -s tests/e2e/volumes
+"""
+
+import hashlib
+import json
+import os
+import signal
+import time
+import unittest
+from datetime import UTC, datetime
+from http.client import HTTPException
+from pathlib import Path
+
+from quorate_harness import run, until
+from volume_site import CONNECTION_ERRORS, FILE_SERVER, HTTP, NAME, Site, isolate, machines
+
+BINARY = Path(os.environ["QUORATE"]).resolve()
+MB = 1_000_000
+
+
+def setUpModule():
+    isolate()
+
+
+def now():
+    return datetime.now(UTC).strftime("%Y-%m-%d %H:%M:%S")
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.lan = self.enterContext(machines(self._testMethodName[5:40]))
+        self.site = Site(self.lan, BINARY)
+        self.home = self.lan.home
+        self.expected = {}
+
+    def start(self, *lines, **options):
+        self.site.deploy(*lines, **options)
+        return self.site.settled()
+
+    def put(self, machine, name, size=20_000):
+        body = os.urandom(size)
+        self.site.digests(machine) if not self.expected else None
+        self.site.ask(machine, "PUT", f"/{name}", body)
+        self.expected[name] = hashlib.sha1(body).hexdigest()
+        return body
+
+    def delete(self, machine, name):
+        self.site.ask(machine, "DELETE", f"/{name}")
+        del self.expected[name]
+
+    def assert_intact(self, machine):
+        self.assertEqual(self.site.digests(machine), self.expected)
+
+    def assert_refused(self, machine, text, *words):
+        done = self.site.attempt(machine, *words)
+        self.assertNotEqual(done.returncode, 0)
+        self.assertIn(text, done.stderr.decode())
+
+    def await_point(self):
+        """Returns a time whose restore point has the current state."""
+        time.sleep(12)
+        return now()
+
+    def await_clean(self, machine):
+        until("nothing is left mounted", lambda: not self.site.mounts(machine))
+        until("no process is in state D", lambda: not self.site.stuck_processes(machine))
+
+
+class Failover(Case):
+    def test_an_acknowledged_write_survives_its_machine(self):
+        primary = self.start()
+        for number in range(3):
+            # The ingress is on the primary, and then on each of the others.
+            self.put((primary + number - 1) % 3 + 1, f"file{number}")
+            self.site.kill(primary)
+            self.assert_intact(self.site.await_takeover(primary))
+            self.site.start(primary)
+            self.await_clean(primary)
+            primary = self.site.settled()
+
+    def test_other_writes_are_replicated_soon_and_before_a_move(self):
+        primary = self.start()
+        (self.site.mount_point(primary) / "quiet").write_text("unsynced")
+        time.sleep(2)
+        self.site.kill(primary)
+        successor = self.site.await_takeover(primary)
+        self.assertEqual((self.site.mount_point(successor) / "quiet").read_text(), "unsynced")
+        self.site.start(primary)
+        self.site.settled()
+        last = os.urandom(50 * MB)
+        (self.site.mount_point(successor) / "last").write_bytes(last)
+        self.site.run(primary, "app", "move", NAME, self.site.ids[primary])
+        until("it has moved", lambda: self.site.settled() == primary)
+        self.assertEqual((self.site.mount_point(primary) / "last").read_bytes(), last)
+        self.await_clean(successor)
+        self.assertFalse(self.site.mount_point(successor).exists())
+
+    def test_only_a_reply_to_a_write_waits_for_the_replicas(self):
+        primary = self.start(volume="copies = 3")
+        body = self.put(primary, "old")
+        standby = self.site.other_than(primary)
+        self.lan.pause(standby)
+        with self.assertRaises(TimeoutError):
+            self.site.ask(primary, "PUT", "/new", b"new", timeout_s=1.5)
+        self.assertEqual(self.site.ask(primary, "GET", "/old", timeout_s=1.5), body)
+        self.lan.resume(standby)
+        self.put(primary, "new")
+        self.assertEqual(self.site.settled(), primary)
+
+    def test_a_stopped_node_leaves_no_process_waiting(self):
+        writer = 'cd "$QUORATE_VOLUME_DATA"; while dd if=/dev/urandom of=f bs=4k count=1 conv=fsync; do :; done'
+        primary = self.start(program=["sh", "-c", writer])
+        os.kill(self.site.node_process(primary), signal.SIGSTOP)
+        self.site.await_takeover(primary)
+        until("only the node is left", lambda: len(self.lan.processes(primary)) <= 2)
+        self.assertEqual(self.site.stuck_processes(primary), [])
+        os.kill(self.site.node_process(primary), signal.SIGCONT)
+        self.await_clean(primary)
+        self.site.settled()
+
+    def test_a_killed_node_or_helper_loses_nothing(self):
+        primary = self.start()
+        self.put(primary, "first")
+        for how in (signal.SIGKILL, signal.SIGSTOP):
+            names = {it: Path(f"/proc/{it}/comm").read_text() for it in self.lan.processes(primary)}
+            os.kill(next(it for it, name in names.items() if name == "quorate-volume\n"), how)
+            self.put(primary, how.name)
+        os.kill(self.site.node_process(primary), signal.SIGKILL)
+        self.assert_intact(self.site.await_takeover(primary))
+        until("its processes have ended", lambda: not self.lan.processes(primary))
+        self.site.start(primary)
+        self.await_clean(primary)
+
+    def test_a_replica_that_returns_receives_only_what_has_changed(self):
+        primary = self.start()
+        self.put(primary, "large", 100 * MB)
+        standby = self.site.other_than(primary)
+        self.site.settled()
+        self.site.kill(standby)
+        self.put(primary, "changed", 40 * MB)
+        before = self.lan.bytes_over_cable(standby)
+        self.site.start(standby)
+        self.site.settled()
+        self.assertLess(self.lan.bytes_over_cable(standby) - before, 80 * MB)
+
+
+class Space(Case):
+    def test_a_full_volume_refuses_writes_and_frees_what_is_deleted(self):
+        primary = self.start(volume='size = "100MB", keep = "0s"')
+        self.put(primary, "large", 85 * MB)
+        until("doctor warns", lambda: b"raise their `size`" in self.site.attempt(primary, "doctor").stdout)
+        with self.assertRaisesRegex(HTTPException, "No space left"):
+            self.put(primary, "more", 30 * MB)
+        self.site.deploy(volume='size = "1GB", keep = "0s"')
+        until("it has grown", lambda: self.site.volume(primary).get("limit_bytes") == 1000 * MB)
+        self.site.settled()
+        self.assert_intact(primary)
+        self.put(primary, "more", 300 * MB)
+        self.delete(primary, "large")
+        self.delete(primary, "more")
+        images = [self.site.replica(it) / "image" for it in self.lan.machines]
+        until("every image has shrunk", lambda: all(it.stat().st_blocks * 512 < 60 * MB for it in images))
+
+    def test_a_damaged_block_is_repaired_before_the_program_reads_it(self):
+        primary = self.start()
+        body = self.put(primary, "precious", MB)
+        self.site.stop_program()
+        time.sleep(2)
+        with (self.site.replica(primary) / "image").open("r+b") as image:
+            start = image.read(600 * MB).index(body[:4096])
+            times = os.stat(image.fileno())
+            os.pwrite(image.fileno(), b"damage", start)
+            os.utime(image.fileno(), ns=(times.st_atime_ns, times.st_mtime_ns))
+        self.site.run(1, "app", "start", NAME)
+        if self.site.settled() != primary:
+            self.site.run(1, "app", "move", NAME, self.site.ids[primary])
+            until("it has moved", lambda: self.site.settled() == primary)
+        self.assert_intact(primary)
+        until("the repair is logged", lambda: "repaired a damaged file" in self.lan.log(primary, "node").read_text())
+
+
+class Data(Case):
+    def test_a_past_state_is_exported_and_restored(self):
+        primary = self.start()
+        body = self.put(primary, "deleted")
+        then = self.await_point()
+        before = dict(self.expected)
+        self.delete(primary, "deleted")
+        self.put(primary, "later")
+        export = ["app", "volume", "export", NAME, "--to"]
+        standby = self.site.other_than(primary)
+        self.site.run(standby, *export, self.home / "one", "--at", then, "--path", "deleted")
+        self.assertEqual((self.home / "one").read_bytes(), body)
+        self.site.run(primary, *export, self.home / "all")
+        self.assertEqual(sorted(it.name for it in (self.home / "all").iterdir()), ["index.db", "later"])
+        self.assert_refused(primary, "already exists", *export, self.home / "all")
+        self.assert_refused(primary, "did not have", *export, self.home / "no", "--path", "deleted")
+        self.assert_refused(primary, "not in the volume", *export, self.home / "no", "--path", "../data")
+        self.site.run(primary, "app", "restore", NAME, "--at", then, "--yes")
+        self.site.kill(primary)
+        self.assertEqual(self.site.digests(self.site.await_takeover(primary)), before)
+
+    def test_a_stopped_application_is_restored_and_its_image_is_plain_ext4(self):
+        primary = self.start()
+        self.put(primary, "kept")
+        then = self.await_point()
+        self.site.ask(primary, "PUT", "/undone", b"undone")
+        self.site.stop_program()
+        standby = self.site.other_than(primary)
+        self.site.run(standby, "app", "restore", NAME, "--at", then, "--yes")
+        self.site.run(1, "app", "start", NAME)
+        self.assert_intact(self.site.settled())
+        self.site.stop()
+        for machine in self.lan.machines:
+            image = self.site.replica(machine) / "image"
+            run("e2fsck", "-fn", image)
+            self.assertIn("kept", run("debugfs", "-R", "ls /data", image))
+
+    def test_files_are_converted_and_a_directory_is_imported(self):
+        server = ["sh", "-c", f'QUORATE_VOLUME_DATA="$QUORATE_FILES_1" exec {" ".join(FILE_SERVER)}']
+        self.site.apply(server, ['files = ["data"]', HTTP])
+        primary = self.site.settled()
+        self.put(primary, "old")
+        self.site.deploy()
+        until("status explains", lambda: "app volume import" in self.site.status_text(1))
+        command = ["app", "volume", "import", NAME]
+        self.assert_refused(self.site.other_than(primary), "last had its `files`", *command)
+        until("the import succeeds", lambda: self.site.attempt(primary, *command).returncode == 0)
+        self.assert_intact(self.site.settled())
+
+        source = self.home / "source"
+        source.mkdir()
+        (source / "a b\n").write_text("imported")
+        os.setxattr(source / "a b\n", "user.kind", b"text")
+        self.assert_refused(primary, "is running", *command, "--from", source)
+        self.site.stop_program()
+        self.assert_refused(primary, "--overwrite", *command, "--from", source)
+        self.site.run(self.site.other_than(primary), *command, "--from", source, "--overwrite")
+        self.site.run(1, "app", "start", NAME)
+        self.assertEqual(os.getxattr(self.site.mount_point(self.site.settled()) / "a b\n", "user.kind"), b"text")
+
+    def test_snapshots_with_increments_and_backups_restore_it(self):
+        (self.home / "shipped").mkdir()
+        primary = self.start(f'snapshots = {{ to = "{self.home}/shipped", ship = "500ms" }}')
+        until("it has a snapshot", lambda: self.site.volume(primary).get("snapshot_ms"))
+        self.put(primary, "first", 3 * MB)
+        self.site.run(self.site.other_than(primary), "backup", "create", self.home / "backup")
+        at_backup = dict(self.expected)
+        self.put(primary, "second")
+        since_ms = time.time() * 1000
+        until("it has shipped all", lambda: self.site.volume(primary).get("snapshot_ms", 0) > since_ms)
+        for machine in self.lan.machines:
+            self.site.kill(machine)
+        for words, expected in [
+            ([self.home / "shipped" / NAME, "--app", NAME], self.expected),
+            ([self.home / "backup"], at_backup),
+        ]:
+            with machines("new") as others:
+                new = Site(others, BINARY)
+                new.run(2, "backup", "restore", *words, "--yes")
+                self.assertEqual(new.digests(new.settled()), expected)
+
+    def test_a_user_and_commands_beside_the_program_share_the_volumes(self):
+        def append(word):
+            return json.dumps(["sh", "-c", f'echo {word} $(id -un) >> "$QUORATE_VOLUME_LOGS/log"'])
+
+        lines = ['user = "nobody"', 'volume.logs = { path = "logs" }', f"release = {append('release')}"]
+        primary = self.start(*lines, program=["sleep", "infinity"])
+        self.site.run(primary, "app", "exec", NAME, "--", *json.loads(append("exec")))
+        self.site.kill(primary)
+        log = self.site.mount_point(self.site.await_takeover(primary)).with_name("logs") / "log"
+        self.assertEqual(log.read_text(), "release nobody\nexec nobody\n")
+
+    def test_it_shows_in_the_status_and_the_metrics(self):
+        primary = self.start()
+        self.put(primary, "file", 5 * MB)
+        until("the status has its size", lambda: self.site.volume(1).get("used_bytes", 0) > 5 * MB)
+        self.assertRegex(self.site.status_text(1), r"volume data at data: .* used, each fsync needs 2 replicas")
+        self.assertIn("a reply through the ingress", self.site.status_text(1))
+        with self.lan.inside(1):
+            metrics = until("it has metrics", lambda: run("curl", "-sf", "127.0.0.1:4480/metrics"), tolerate=CONNECTION_ERRORS)
+        self.assertIn(f'quorate_volume_used_bytes{{app="{NAME}"}}', metrics)
+        self.site.run(1, "app", "check", NAME)
