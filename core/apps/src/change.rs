@@ -28,11 +28,6 @@ pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
             "an `artifact` is not copied to other zones: install the program on the nodes".into(),
         ));
     }
-    if !definition.volume.is_empty()
-        && view.app(&definition.name).is_some_and(|it| it.zone.is_some())
-    {
-        return Err(Wrong(crate::volumes::NO_ZONES.into()));
-    }
     check_partitions(view, definition)?;
     check_partition_data(view, definition)?;
     if view.app(&definition.name).and_then(|app| app.zone.as_ref()?.third_site()).is_some() {

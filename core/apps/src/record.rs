@@ -44,6 +44,8 @@ pub mod update;
 mod view;
 
 pub use view::View;
+#[doc(hidden)]
+pub use view::node_of_features_key;
 
 /// The prefix of all application keys in the registry.
 pub const APPS: &str = ".quorate/app/";

@@ -30,10 +30,6 @@ pub const FEATURE: &str = "volumes";
 /// The beginning of a feature that says why its node cannot mount a volume.
 pub const UNSUPPORTED: &str = "no-volumes: ";
 
-/// Why an application with volumes cannot have a standby zone.
-#[doc(hidden)]
-pub const NO_ZONES: &str = "a `volume` is not replicated to other zones: ship it with `snapshots`, or use `database` and `files`";
-
 /// A replicated directory on a file system of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -11,7 +11,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use quorate_apps::agent::{Command, Entry};
-use quorate_apps::record::{APPS, Key, NODES};
+use quorate_apps::record::{APPS, Key, NODES, node_of_features_key};
 use quorate_apps::words::Name;
 use quorate_cluster::client::{Port, TIMEOUT_MS};
 use quorate_cluster::cluster::{Error, Read, WatchEnd, WatchUpdate};
@@ -146,7 +146,9 @@ impl Mirror {
         // The agent lets a change wait for a running release, and an operator force a stop.
         let below_app = key.strip_prefix(APPS.as_bytes());
         let kind = below_app.and_then(|it| it.split(|byte| *byte == b'/').nth(1));
-        let is_for_agent = matches!(kind, Some(b"release" | b"stop"));
+        // A node's features say whether it can have volumes.
+        let is_for_agent =
+            matches!(kind, Some(b"release" | b"stop")) || node_of_features_key(key).is_some();
         match Key::read(key) {
             Some(Key::Database(app, database)) => {
                 self.sets.entry(app).or_default().insert(database, registered(item));

@@ -3,6 +3,9 @@
 //! Images are sparse, so a replica's disk could run out of space below a file system that has plenty.
 //! The device could only answer that with an I/O error. The file system therefore offers no more than
 //! every replica can hold, and the program gets ENOSPC from it.
+//!
+//! The file system is as large as the disk below it, and withholds what the replicas lack. So it never
+//! has to grow while it is mounted, and its free space means what it would on that disk.
 
 use crate::patch::MAX_VOLUME_BYTES;
 
@@ -10,9 +13,6 @@ use crate::patch::MAX_VOLUME_BYTES;
 const GROUP_BYTES: u64 = 128 << 20;
 /// Bounds of the space that volumes leave free on a disk, in bytes. The logs and the node need it.
 const RESERVE_BYTES: (u64, u64) = (96 << 20, 2 << 30);
-/// A file system is at least this much larger than its contents, if it may be. A program can
-/// preallocate as much in one call, and takes many seconds to write it.
-const HEADROOM_BYTES: u64 = 64 << 30;
 
 /// The space on a replica's disk, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +39,19 @@ impl Space {
         self.free.saturating_sub(self.reserve())
     }
 
+    /// Returns the size of a new file system on this disk. `size` is the definition's limit.
+    #[must_use]
+    pub fn file_system_bytes(&self, size: Option<u64>) -> u64 {
+        size_for(self.total.min(size.unwrap_or(u64::MAX)))
+    }
+
+    /// Returns the size to which a file system of `current` bytes grows before it is mounted, if it is
+    /// too small to hold `limit`.
+    #[must_use]
+    pub fn growth(&self, current: u64, size: Option<u64>, limit: u64) -> Option<u64> {
+        (size_for(limit) > current).then(|| self.file_system_bytes(size).max(size_for(limit)))
+    }
+
     /// Returns the size that the image can reach. The history gives way to it. The result is rounded down
     /// to 7 bits, so that it rarely changes while the volume is written.
     #[must_use]
@@ -53,8 +66,6 @@ impl Space {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Usage {
-    /// Its size on the device.
-    pub size: u64,
     /// What its files and directories take.
     pub used: u64,
     /// What it has not allocated.
@@ -62,31 +73,21 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Returns the size to which the file system grows now, if any. `limit` is what it may hold.
+    /// Returns what it can hold.
     #[must_use]
-    pub fn growth(&self, limit: u64) -> Option<u64> {
-        let wanted = limit.min(self.used + HEADROOM_BYTES.max(self.used));
-        let is_tight = self.used + self.free < wanted;
-        let size = size_for(limit.min(2 * wanted));
-        (is_tight && size > self.size).then_some(size)
+    pub fn capacity(&self) -> u64 {
+        self.used + self.free
     }
 
     /// Returns how much of the free space must be withheld from the program.
     #[must_use]
     pub fn withheld(&self, limit: u64) -> u64 {
-        (self.used + self.free).saturating_sub(limit).min(self.free)
+        self.capacity().saturating_sub(limit).min(self.free)
     }
 }
 
-/// Returns the size of a new file system that may hold `limit`.
-#[must_use]
-pub fn first_size(limit: u64) -> u64 {
-    size_for(limit.min(HEADROOM_BYTES))
-}
-
 /// Returns a size that leaves `bytes` beside the journal and the inode tables.
-#[must_use]
-pub fn size_for(bytes: u64) -> u64 {
+fn size_for(bytes: u64) -> u64 {
     (bytes + bytes / 8 + GROUP_BYTES).next_multiple_of(GROUP_BYTES).min(MAX_VOLUME_BYTES)
 }
 
@@ -94,4 +95,24 @@ pub fn size_for(bytes: u64) -> u64 {
 #[must_use]
 pub fn is_nearly_full(used: u64, limit: u64) -> bool {
     used >= limit - limit / 5
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GB: u64 = 1_000_000_000;
+
+    #[test]
+    fn a_file_system_grows_only_for_a_larger_disk_or_size() {
+        let disk = Space { total: 100 * GB, free: 10 * GB, ..Space::default() };
+        let first = disk.file_system_bytes(None);
+        assert_eq!(Space { free: 100 * GB, ..disk }.growth(first, None, 100 * GB), None);
+        let larger = Space { total: 400 * GB, free: 300 * GB, ..disk };
+        assert!(larger.growth(first, None, larger.room()).unwrap() > 400 * GB);
+        let small = disk.file_system_bytes(Some(GB));
+        assert!((GB..2 * GB).contains(&small));
+        assert_eq!(disk.growth(small, Some(GB), GB), None);
+        assert!(disk.growth(small, Some(5 * GB), 5 * GB).unwrap() > 5 * GB);
+    }
 }

@@ -57,6 +57,8 @@ pub enum Error {
     NoPoint(u64),
     /// Another primary or another replacement has come before a replacement could finish.
     Superseded,
+    /// The source of a copy has failed, or no longer answers.
+    Interrupted,
 }
 
 impl fmt::Display for Error {
@@ -70,6 +72,9 @@ impl fmt::Display for Error {
             }
             Error::Diverged => f.write_str("it differs from the primary, and is compared with it"),
             Error::NoPoint(_) => f.write_str("this node no longer has the state at that time"),
+            Error::Interrupted => {
+                f.write_str("the transfer was interrupted, and is continued later")
+            }
             Error::Superseded => {
                 f.write_str("the application has moved, or another restore has begun: try again")
             }

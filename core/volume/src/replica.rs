@@ -73,7 +73,7 @@ pub enum Output {
     Job(Job),
     /// The view that [`Replica::snapshot`] has requested under this ID is open.
     Snapshot(u64, Point),
-    /// The result of [`Replica::load`], once it is durable on this replica.
+    /// The result of [`Replica::load`] or of a step of a copy, once it is durable on this replica.
     Loaded(Result<(), Error>),
 }
 
@@ -214,6 +214,20 @@ impl Replica {
             Message::Room(bytes) => drop(self.rooms.insert(from, bytes)),
         }
         self.settle(io)
+    }
+
+    /// Handles a message from a replica in another zone, which takes no part in the replication. The end
+    /// of its connection is reported to [`on_link`](Self::on_link).
+    pub fn on_zone_message(
+        &mut self,
+        io: &mut Io<'_>,
+        from: NodeId,
+        message: Message,
+    ) -> Result<(), Error> {
+        match message {
+            Message::Replication(_) | Message::Room(_) => Ok(()),
+            message => self.on_message(io, from, message),
+        }
     }
 
     /// Handles a result of the store.

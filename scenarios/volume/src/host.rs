@@ -290,17 +290,20 @@ impl Volumes {
 }
 
 impl Node {
-    /// Closes a copy of the replica, and compares its plain image with `expected`.
+    /// Closes a copy of the replica, and compares its plain image with `expected`. A block that
+    /// `had_one_copy` may be damaged, if the replica reports that.
     pub(crate) fn check_image(
         &self,
         number: usize,
         expected: &Contents,
+        had_one_copy: &dyn Fn(u32) -> bool,
         view: &View<'_, Volumes>,
     ) -> Result<(), String> {
         let mut disk = self.disk.clone();
         disk.fuse = None;
         disk.is_full = false;
         let open = self.open.clone().ok_or("every replica must end up open")?;
+        let reports_damage = open.replica.damage().unrepaired > 0;
         open.close(&mut disk, context(number, 0, view)).map_err(|error| error.to_string())?;
         let stored = disk.sectors(File::Image).into_iter();
         let stored = stored.map(|offset| (offset / BLOCK_BYTES as u64) as u32);
@@ -308,7 +311,7 @@ impl Node {
         for block in stored.chain(expected.blocks()) {
             let offset = u64::from(block) * BLOCK_BYTES as u64;
             disk.read(File::Image, offset, &mut found).map_err(|error| error.to_string())?;
-            if found[..] != expected.block(block) {
+            if found[..] != expected.block(block) && !(reports_damage && had_one_copy(block)) {
                 return Err(format!(
                     "every image must end up current: block {block} of node {number} is not"
                 ));

@@ -101,6 +101,16 @@ impl Model {
         state == ancestor
     }
 
+    /// Returns whether a write that `state` does not include has replaced its contents of `block`. The
+    /// replicas that had that write have lost their copy of the block.
+    pub(crate) fn was_overwritten_in_vain(&self, state: StateId, block: u32) -> bool {
+        let has_it = |id: StateId| {
+            self.states[id].contents.0.get(&block) == self.states[state].contents.0.get(&block)
+        };
+        let mut abandoned = (0..self.states.len()).filter(|id| !self.includes(state, *id));
+        abandoned.any(|id| has_it(self.states[id].parent) && !has_it(id))
+    }
+
     /// Returns the latest state with this root that includes `ancestor`.
     pub(crate) fn find(&self, root: u64, ancestor: StateId) -> Option<StateId> {
         let mut later = (ancestor..self.states.len()).rev();

@@ -137,8 +137,11 @@ impl System for Volumes {
             return Err("all replicas must end up in the in-sync set".to_owned());
         }
         let contents = &self.model.states[program.state].contents;
-        (0..self.nodes.len())
-            .try_for_each(|node| self.nodes[node].check_image(node, contents, view))
+        let had_one_copy = |block| {
+            self.bad_disk.is_some() && self.model.was_overwritten_in_vain(program.state, block)
+        };
+        let mut nodes = self.nodes.iter().enumerate();
+        nodes.try_for_each(|(number, node)| node.check_image(number, contents, &had_one_copy, view))
     }
 
     fn describe(&self, node: usize, _: &View<'_, Self>) -> Vec<(&'static str, String)> {

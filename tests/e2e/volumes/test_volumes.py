@@ -12,9 +12,10 @@ import unittest
 from datetime import UTC, datetime
 from http.client import HTTPException
 from pathlib import Path
+from urllib.request import urlopen
 
-from quorate_harness import run, until
-from volume_site import CONNECTION_ERRORS, FILE_SERVER, HTTP, NAME, Site, isolate, machines
+from quorate_harness import Node, free_address, run, until
+from volume_site import FILE_SERVER, HTTP, NAME, Site, isolate, machines
 
 BINARY = Path(os.environ["QUORATE"]).resolve()
 MB = 1_000_000
@@ -155,7 +156,6 @@ class Space(Case):
             self.put(primary, "more", 30 * MB)
         self.site.deploy(volume='size = "1GB", keep = "0s"')
         until("it has grown", lambda: self.site.volume(primary).get("limit_bytes") == 1000 * MB)
-        self.site.settled()
         self.assert_intact(primary)
         self.put(primary, "more", 300 * MB)
         self.delete(primary, "large")
@@ -168,8 +168,10 @@ class Space(Case):
         body = self.put(primary, "precious", MB)
         self.site.stop_program()
         time.sleep(2)
-        with (self.site.replica(primary) / "image").open("r+b") as image:
-            start = image.read(600 * MB).index(body[:4096])
+        path = self.site.replica(primary) / "image"
+        start = 4096 * int(run("debugfs", "-R", "bmap /data/precious 0", path))
+        with path.open("r+b") as image:
+            self.assertEqual(os.pread(image.fileno(), 4096, start), body[:4096])
             times = os.stat(image.fileno())
             os.pwrite(image.fileno(), b"damage", start)
             os.utime(image.fileno(), ns=(times.st_atime_ns, times.st_mtime_ns))
@@ -241,26 +243,21 @@ class Data(Case):
         self.site.run(1, "app", "start", NAME)
         self.assertEqual(os.getxattr(self.site.mount_point(self.site.settled()) / "a b\n", "user.kind"), b"text")
 
-    def test_snapshots_with_increments_and_backups_restore_it(self):
+    def test_a_snapshot_with_its_increments_restores_it(self):
         (self.home / "shipped").mkdir()
         primary = self.start(f'snapshots = {{ to = "{self.home}/shipped", ship = "500ms" }}')
         until("it has a snapshot", lambda: self.site.volume(primary).get("snapshot_ms"))
         self.put(primary, "first", 3 * MB)
-        self.site.run(self.site.other_than(primary), "backup", "create", self.home / "backup")
-        at_backup = dict(self.expected)
         self.put(primary, "second")
         since_ms = time.time() * 1000
         until("it has shipped all", lambda: self.site.volume(primary).get("snapshot_ms", 0) > since_ms)
+        self.assertIn("increments up to", self.site.run(1, "backup", "list", self.home / "shipped" / NAME))
         for machine in self.lan.machines:
             self.site.kill(machine)
-        for words, expected in [
-            ([self.home / "shipped" / NAME, "--app", NAME], self.expected),
-            ([self.home / "backup"], at_backup),
-        ]:
-            with machines("new") as others:
-                new = Site(others, BINARY)
-                new.run(2, "backup", "restore", *words, "--yes")
-                self.assertEqual(new.digests(new.settled()), expected)
+        with machines("new") as others:
+            new = Site(others, BINARY)
+            new.run(2, "backup", "restore", self.home / "shipped" / NAME, "--app", NAME, "--yes")
+            self.assertEqual(new.digests(new.settled()), self.expected)
 
     def test_a_user_and_commands_beside_the_program_share_the_volumes(self):
         def append(word):
@@ -280,6 +277,70 @@ class Data(Case):
         self.assertRegex(self.site.status_text(1), r"volume data at data: .* used, each fsync needs 2 replicas")
         self.assertIn("a reply through the ingress", self.site.status_text(1))
         with self.lan.inside(1):
-            metrics = until("it has metrics", lambda: run("curl", "-sf", "127.0.0.1:4480/metrics"), tolerate=CONNECTION_ERRORS)
+            metrics = urlopen("http://127.0.0.1:4480/metrics").read().decode()
         self.assertIn(f'quorate_volume_used_bytes{{app="{NAME}"}}', metrics)
         self.site.run(1, "app", "check", NAME)
+
+
+class Clusters(unittest.TestCase):
+    """Each cluster is one node."""
+
+    def setUp(self):
+        self.home = self.enterContext(machines(self._testMethodName[5:40])).home
+        self.definition = self.home / "shop.toml"
+        self.definition.write_text(
+            'name = "shop"\nrun = ["sleep", "infinity"]\nvolume.data = { path = "data", copies = 1 }'
+        )
+
+    def node(self, name, **options):
+        return self.enterContext(Node(BINARY, self.home / name, "--apps", listen=free_address()).start(**options))
+
+    def shell(self, node, script):
+        command = ["app", "exec", NAME, "--", "sh", "-c", f'cd "$QUORATE_VOLUME_DATA"; {script}']
+        until("it runs there", lambda: node.succeeds("app", "exec", NAME, "--", "true"))
+        return node.run(*command)
+
+    def founded(self, name):
+        node = self.node(name)
+        node.run("cluster", "init")
+        node.retry("app", "apply", self.definition)
+        self.shell(node, "echo first > log; head -c 20000000 /dev/urandom > large; sha1sum large > sum")
+        return node
+
+    def test_a_full_backup_restores_it(self):
+        old = self.founded("old")
+        old.run("backup", "create", self.home / "backup")
+        old.kill()
+        new = self.node("new")
+        new.run("backup", "restore", self.home / "backup", "--yes")
+        self.assertEqual(self.shell(new, "cat log; sha1sum -c sum"), "first\nlarge: OK\n")
+
+    def test_a_standby_zone_takes_over_and_quarantines_what_a_failover_undoes(self):
+        first = self.founded("first")
+        second = self.node("second")
+        second.run("cluster", "init")
+        second.retry("zone", "follow", first.text("zone", "invite", NAME))
+        self.shell(first, "echo second >> log")
+        second.retry("zone", "promote", NAME, "--lossless")
+        self.assertEqual(self.shell(second, "cat log; sha1sum -c sum; echo third >> log"), "first\nsecond\nlarge: OK\n")
+        first.retry("zone", "promote", NAME, "--lossless")
+        self.assertEqual(self.shell(first, "cat log"), "first\nsecond\nthird\n")
+
+        until("the standby is current", lambda: "behind" in second.run("zone", "status", NAME))
+        second.kill()
+        self.shell(first, "echo lost >> log")
+        first.kill()
+        second.start().retry("zone", "promote", NAME, "--yes")
+        self.assertEqual(self.shell(second, "cat log"), "first\nsecond\nthird\n")
+        quarantine = first.start().data / "apps" / NAME / "quarantine"
+        until("the old primary is a standby", lambda: b"is quarantined" in first.attempt("zone", "status").stdout)
+        [image] = quarantine.iterdir()
+        run("e2fsck", "-p", "-E", "journal_only", image)
+        self.assertIn("lost", run("debugfs", "-R", "cat /data/log", image))
+
+    def test_a_machine_that_cannot_have_volumes_says_why(self):
+        node = self.node("limited", wrapper=["setpriv", "--bounding-set", "-sys_admin"])
+        node.run("cluster", "init")
+        node.retry("app", "apply", self.definition)
+        until("it says why", lambda: b"CAP_SYS_ADMIN" in node.attempt("app", "status", NAME).stdout)
+        self.assertFalse((node.data / "apps" / NAME / "mounts").exists())

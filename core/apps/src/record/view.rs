@@ -309,7 +309,10 @@ impl View {
     }
 }
 
-fn node_of_features_key(key: &[u8]) -> Option<NodeId> {
+/// Returns the node whose [features](super::features_key) `key` has.
+#[doc(hidden)]
+#[must_use]
+pub fn node_of_features_key(key: &[u8]) -> Option<NodeId> {
     let node =
         core::str::from_utf8(key).ok()?.strip_prefix(NODES)?.strip_suffix(FEATURES_SUFFIX)?;
     node.parse::<Id>().ok().map(|id| id.0)

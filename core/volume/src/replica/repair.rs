@@ -92,6 +92,13 @@ impl Replica {
         self.settle(io).map(|()| Outcome::Done)
     }
 
+    /// Asks a replica in another zone for the damaged blocks.
+    pub fn request_repairs_from(&self, io: &mut Io<'_>, source: NodeId) {
+        for (block, (sum, _)) in &self.repairs.wanted {
+            io.send(source, Message::Want(*block, *sum));
+        }
+    }
+
     /// Starts the repair of a block. Returns whether a read should wait for it.
     pub(super) fn repair(&mut self, io: &mut Io<'_>, block: u32, sum: u64) -> bool {
         let now = io.cx.now;

@@ -32,6 +32,18 @@ enum Goal {
     /// The state machine's request with this ticket.
     Fetch(u64, NodeId),
     Load(Source, Install),
+    /// The contents of a replica in another zone.
+    Copy(NodeId),
+}
+
+impl Goal {
+    /// Returns the source of a transfer.
+    fn peer(self) -> Option<NodeId> {
+        match self {
+            Goal::Fetch(_, peer) | Goal::Copy(peer) => Some(peer),
+            Goal::Load(..) => None,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +65,8 @@ pub(super) struct Replacing {
     has_refused: bool,
     /// The index of a finished replacement, while the state machine decides about it.
     offered: Option<Totals>,
+    /// The index and the source's position of a finished copy from another zone, until it is adopted.
+    copied: Option<(Totals, Position)>,
     timeouts: u32,
     /// The size of the blocks that transfers have received, in bytes.
     received_bytes: u64,
@@ -87,6 +101,30 @@ impl Replica {
         self.settle(io)
     }
 
+    /// Receives the contents of `source`, a replica in another zone. An [`Output::Loaded`] follows. They
+    /// count only after [`adopt_copy`](Self::adopt_copy): until then, views and a crash leave the earlier ones.
+    pub fn copy_from(&mut self, io: &mut Io<'_>, source: NodeId) -> Result<(), Error> {
+        self.begin(io, Goal::Copy(source));
+        self.settle(io)
+    }
+
+    /// Returns the position that the source of a finished copy had.
+    #[must_use]
+    pub fn copied(&self) -> Option<Position> {
+        self.replacing.copied.as_ref().map(|(_, position)| *position)
+    }
+
+    /// Makes a finished copy this replica's contents, as a new history. An [`Output::Loaded`] follows.
+    pub fn adopt_copy(&mut self, io: &mut Io<'_>) -> Result<(), Error> {
+        let install = Install::AsOnlyCopy(self.machine.replication().promised());
+        match self.replacing.copied.take() {
+            Some((totals, position)) => self.install(io, totals, position.txid, install)?,
+            None => io.outputs.push(Output::Loaded(Err(Error::Superseded))),
+        }
+        self.replacing.offered = None;
+        self.settle(io)
+    }
+
     /// Returns whether the replica is catching up with another.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
@@ -104,6 +142,7 @@ impl Replica {
     }
 
     fn begin(&mut self, io: &mut Io<'_>, goal: Goal) {
+        self.replacing.copied = None;
         match self.replacing.current.replace(Replacement { goal, id: None, deadline: None }) {
             Some(Replacement { goal: Goal::Load(..), .. }) => {
                 io.outputs.push(Output::Loaded(Err(Error::Superseded)));
@@ -140,7 +179,7 @@ impl Replica {
             _ if replacing.is_rolling_back => {}
             Some(Replacement { goal, id: id @ None, deadline }) => {
                 let origin = match *goal {
-                    Goal::Fetch(_, from) => {
+                    Goal::Fetch(_, from) | Goal::Copy(from) => {
                         *deadline = Some(io.cx.now.after_ms(patience_ms));
                         Origin::Peer(from)
                     }
@@ -152,6 +191,7 @@ impl Replica {
             }
             None if replacing.is_partial && (is_primary || replacing.has_refused) => {
                 replacing.is_rolling_back = true;
+                replacing.copied = None;
                 io.start(Work::RollBack);
             }
             _ => {}
@@ -174,10 +214,7 @@ impl Replica {
         response: Response,
     ) {
         let deadline = io.cx.now.after_ms(self.replacing.patience_ms());
-        let is_awaited = |current: &&mut Replacement| {
-            current.id == Some(id)
-                && matches!(current.goal, Goal::Fetch(_, source) if source == from)
-        };
+        let is_awaited = |it: &&mut Replacement| it.id == Some(id) && it.goal.peer() == Some(from);
         let Some(current) = self.replacing.current.as_mut().filter(is_awaited) else { return };
         current.deadline = Some(deadline);
         if let Response::Blocks(_, patch) = &response {
@@ -187,15 +224,12 @@ impl Replica {
     }
 
     pub(super) fn expire_transfer(&mut self, io: &mut Io<'_>) -> Result<(), Error> {
-        match self.replacing.current {
-            Some(Replacement { goal: Goal::Fetch(_, from), deadline: Some(at), .. })
-                if at <= io.cx.now =>
-            {
-                self.replacing.timeouts += 1;
-                self.fail_transfer_from(io, from)
-            }
-            _ => Ok(()),
-        }
+        let is_due = |it: &Replacement| it.deadline.is_some_and(|at| at <= io.cx.now);
+        let Some(peer) = self.replacing.current.filter(is_due).and_then(|it| it.goal.peer()) else {
+            return Ok(());
+        };
+        self.replacing.timeouts += 1;
+        self.fail_transfer_from(io, peer)
     }
 
     pub(super) fn fail_transfer_from(
@@ -203,14 +237,15 @@ impl Replica {
         io: &mut Io<'_>,
         peer: NodeId,
     ) -> Result<(), Error> {
-        match self.replacing.current {
-            Some(Replacement { goal: Goal::Fetch(ticket, from), .. }) if from == peer => {
-                self.replacing.current = None;
-                io.start(Work::Abandon);
-                self.submit(io, Command::Fetched { ticket, found: None })
-            }
-            _ => Ok(()),
-        }
+        let Some(failed) = self.replacing.current.take_if(|it| it.goal.peer() == Some(peer)) else {
+            return Ok(());
+        };
+        io.start(Work::Abandon);
+        let Goal::Fetch(ticket, _) = failed.goal else {
+            io.outputs.push(Output::Loaded(Err(Error::Interrupted)));
+            return Ok(());
+        };
+        self.submit(io, Command::Fetched { ticket, found: None })
     }
 
     pub(super) fn submit(&mut self, io: &mut Io<'_>, command: Command) -> Result<(), Error> {
@@ -236,16 +271,30 @@ impl Replica {
             (Goal::Fetch(ticket, _), _) => {
                 self.submit(io, Command::Fetched { ticket, found: None })?
             }
-            (Goal::Load(_, install), Ok((totals, _))) => self.install(io, totals, install)?,
+            (Goal::Copy(_), Ok((totals, Some(history)))) => {
+                self.replacing.timeouts = 0;
+                self.replacing.copied = Some((totals, history.stand().position));
+                io.outputs.push(Output::Loaded(Ok(())));
+            }
+            (Goal::Copy(_), _) => io.outputs.push(Output::Loaded(Err(Error::Interrupted))),
+            (Goal::Load(_, install), Ok((totals, _))) => {
+                self.install(io, totals, self.position().txid + 1, install)?;
+            }
             (Goal::Load(..), Err(error)) => io.outputs.push(Output::Loaded(Err(error))),
         }
         self.replacing.offered = None;
         Ok(())
     }
 
-    fn install(&mut self, io: &mut Io<'_>, totals: Totals, install: Install) -> Result<(), Error> {
+    fn install(
+        &mut self,
+        io: &mut Io<'_>,
+        totals: Totals,
+        txid: u64,
+        install: Install,
+    ) -> Result<(), Error> {
         let copy = self.machine.replication();
-        let position = Position { txid: self.position().txid + 1, checksum: totals.root() };
+        let position = Position { txid, checksum: totals.root() };
         self.replacing.offered = Some(totals);
         match install {
             Install::AsPrimary(token) if copy.writes_under() == Some(token) => {

@@ -214,6 +214,11 @@ impl Zones<'_> {
             let message = "the definition's `files` differ from those in the other zone: their paths must match";
             return Err(Failure::usage(message));
         }
+        if theirs.as_ref().is_some_and(|theirs| !theirs.volume.keys().eq(definition.volume.keys()))
+        {
+            let message = "the definition's volumes differ from those in the other zone: their names must match";
+            return Err(Failure::usage(message));
+        }
         if theirs.is_some_and(|theirs| !theirs.database.keys().eq(definition.database.keys())) {
             let message = "the definition's databases differ from those in the other zone: their names must match";
             return Err(Failure::usage(message));
@@ -300,9 +305,6 @@ fn is_followable(definition: &Definition) -> Result<(), Failure> {
         return Err(Failure::refused(
             "an `artifact` is not copied to other zones: install the program on the nodes",
         ));
-    }
-    if !definition.volume.is_empty() {
-        return Err(Failure::refused(quorate_core::apps::volumes::NO_ZONES));
     }
     if definition.mode == Mode::Singleton {
         return Ok(());

@@ -66,7 +66,7 @@ pub enum Task {
         /// The volumes' paths, which must stay mounted.
         paths: Vec<PathBuf>,
     },
-    /// Grows the file system at a mount point to this many bytes.
+    /// Grows the file system in a file, which is not mounted, to this many bytes.
     Grow(PathBuf, u64),
     /// Unmounts the file system at a mount point, and fails unless the device has all its data.
     Unmount(PathBuf),
@@ -108,7 +108,6 @@ pub enum Task {
 pub struct Synced {
     /// The minor number of the loop device.
     pub device: u32,
-    size: u64,
     used: u64,
     free: u64,
 }
@@ -118,7 +117,6 @@ impl Synced {
     #[must_use]
     pub fn usage(&self) -> Usage {
         let mut usage = Usage::default();
-        usage.size = self.size;
         usage.used = self.used;
         usage.free = self.free;
         usage
@@ -173,7 +171,7 @@ impl Task {
                 mounts::mount(image, root, volumes, *owner)
             }
             Task::Sync { image, root, paths } => mounts::serve_syncs(image, root, paths),
-            Task::Grow(root, bytes) => tools::grow(root, *bytes),
+            Task::Grow(image, bytes) => tools::grow(image, *bytes),
             Task::Unmount(root) => mounts::unmount(root),
             Task::CleanUp(directory) => mounts::clean_up(directory),
             Task::Import { image, root, volume, from, limit, overwrite } => {

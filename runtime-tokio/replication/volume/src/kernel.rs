@@ -20,7 +20,7 @@ pub fn abort(directory: &Path) {
 /// Tells the kernel that this thread serves a block device, so that its allocations do not wait for that
 /// device's dirty pages.
 pub(crate) fn become_io_flusher() {
-    // Without the capability, the node serves no device either.
+    // It needs CAP_SYS_RESOURCE. Without that, only the limit on the device's dirty pages protects it.
     let _ = rustix::process::configure_io_flusher_behavior(true);
 }
 

@@ -8,7 +8,6 @@ use nix::unistd::{AccessFlags, access, geteuid};
 /// The oldest kernel whose `syncfs` reports errors.
 const MIN_KERNEL: (u32, u32) = (5, 8);
 const CAP_SYS_ADMIN: u32 = 21;
-const CAP_SYS_RESOURCE: u32 = 24;
 /// The programs that volumes need, each with its package.
 const TOOLS: [(&str, &str); 5] = [
     ("mke2fs", "e2fsprogs"),
@@ -29,7 +28,7 @@ pub enum Unsupported {
     #[error("they need Linux 5.8 or later")]
     Kernel,
     /// The node may not mount file systems.
-    #[error("its node does not run as root with CAP_SYS_ADMIN and CAP_SYS_RESOURCE")]
+    #[error("its node does not run as root with CAP_SYS_ADMIN")]
     Privileges,
     /// A device is missing, as in most containers.
     #[error("its node cannot open {0}: {1}")]
@@ -63,8 +62,7 @@ pub fn check_support() -> Result<(), Unsupported> {
     if kernel_version().is_none_or(|version| version < MIN_KERNEL) {
         return Err(Unsupported::Kernel);
     }
-    let needed = 1 << CAP_SYS_ADMIN | 1 << CAP_SYS_RESOURCE;
-    if !geteuid().is_root() || capabilities().is_none_or(|all| all & needed != needed) {
+    if !geteuid().is_root() || capabilities().is_none_or(|all| all & 1 << CAP_SYS_ADMIN == 0) {
         return Err(Unsupported::Privileges);
     }
     for device in ["/dev/fuse", "/dev/loop-control"] {

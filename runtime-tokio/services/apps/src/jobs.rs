@@ -217,7 +217,7 @@ pub(crate) async fn release(
     match program.run(command).await?.ended().await? {
         Exit::Code(0) => {
             // With `max_lag`, the replicas may not have its last commits yet.
-            for database in databases {
+            for database in databases.iter().filter(|it| !it.is_volume()) {
                 database.commit(&Mutex::new(Lag::new(0))).await.map_err(ReleaseError::Replicas)?;
             }
             let now_ms = wall().0;

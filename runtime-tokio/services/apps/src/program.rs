@@ -151,7 +151,14 @@ impl Program {
     /// Starts a command beside the program.
     pub(crate) async fn run(&self, command: SideCommand) -> Result<RunningCommand, CommandError> {
         let id = self.last_command.fetch_add(1, Ordering::Relaxed);
-        RunningCommand::start(self.requests.clone(), id, command, self.stop_ms).await
+        RunningCommand::start(
+            self.requests.clone(),
+            id,
+            command,
+            self.stop_ms,
+            self.barrier.clone(),
+        )
+        .await
     }
 
     /// Waits until the program is [held](Spec::hold).

@@ -111,7 +111,7 @@ impl Runner {
             (mpsc::channel(QUEUE), mpsc::channel(QUEUE));
         let offers = Offers::new(node.clone(), keys_tx.clone());
         let databases = Databases::new(node_context.clone(), keys_tx, replica_tx);
-        let standbys = Standbys::new(folder.clone(), streams.clone(), node_context.damage.clone());
+        let standbys = Standbys::new(node_context.clone(), streams.clone());
         let config =
             Config { replicates: !quorate_platform::is_portable(), standby: standbys.marked() };
         let partitions =

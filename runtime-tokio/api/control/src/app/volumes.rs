@@ -15,6 +15,11 @@ use crate::protocol::{Code, Failure};
 /// Returns the image's name, and the requested volume or else the only one.
 fn select(app: &App, requested: Option<Name>) -> Result<(&Name, Name), Failure> {
     let name = &app.definition.name;
+    if app.zone.as_ref().is_some_and(|zone| !zone.owns()) {
+        return Err(Failure::refused(format!(
+            "`{name}` runs in another zone: run the command there"
+        )));
+    }
     let all: Vec<&Name> = app.definition.volume.keys().collect();
     let listed = || all.iter().map(|it| format!("`{it}`")).collect::<Vec<_>>().join(", ");
     let Some(image) = app.definition.volume_image() else {

@@ -5,8 +5,6 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::Path;
 
-use quorate_volume::capacity::Usage;
-
 use super::{HelperError, Owner, Result, failed, mounts, tools};
 use crate::kernel;
 
@@ -80,15 +78,6 @@ fn mount_privately(image: &Path, root: &Path) -> Result<()> {
     tools::mount(image, root)
 }
 
-fn usage(root: &Path) -> Result<Usage> {
-    let status =
-        rustix::fs::statvfs(root).map_err(|error| failed("examine", root)(error.into()))?;
-    let mut usage = Usage::default();
-    usage.used = (status.f_blocks - status.f_bfree) * status.f_frsize;
-    usage.free = status.f_bfree * status.f_frsize;
-    Ok(usage)
-}
-
 /// Returns about how much space a copy of `top` takes. A file with several names counts in shares.
 fn measure(top: &Path) -> io::Result<u64> {
     let mut pending = vec![top.to_owned()];
@@ -114,11 +103,6 @@ pub(super) fn import(
 ) -> Result<()> {
     let from = &from.canonicalize().map_err(failed("find", from))?;
     let needed = measure(from).map_err(failed("read", from))?;
-    let file = File::options().read(true).write(true).open(image).map_err(failed("open", image))?;
-    let size = mounts::size_on(&file).map_err(failed("read", image))?;
-    // The loop device takes its size from the file.
-    let largest = quorate_volume::capacity::size_for(limit).max(size);
-    file.set_len(largest).map_err(failed("extend", image))?;
     mount_privately(image, root)?;
     let target = root.join(volume);
     if has_files(&target) && !overwrite {
@@ -134,15 +118,11 @@ pub(super) fn import(
     let directory = File::open(root).map_err(failed("open", root))?;
     kernel::sync_file_system(&directory).map_err(failed("sync", root))?;
     drop(directory);
-    let mut planned = usage(root)?;
-    planned.size = size;
-    planned.used += needed;
-    planned.free = planned.free.saturating_sub(needed);
-    if planned.used > limit {
+    let status =
+        rustix::fs::statvfs(root).map_err(|error| failed("examine", root)(error.into()))?;
+    if (status.f_blocks - status.f_bfree) * status.f_frsize + needed > limit {
         return Err(HelperError::TooLarge(from.clone(), limit / 1_000_000));
     }
-    let growth = planned.growth(limit).or((planned.free == 0 && largest > size).then_some(largest));
-    growth.into_iter().try_for_each(|bytes| tools::grow(root, bytes))?;
     tools::copy(from, &target)?;
     mounts::unmount(root)
 }

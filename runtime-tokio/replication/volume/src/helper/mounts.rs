@@ -2,12 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_platform::fs::Entry;
 use quorate_volume::BLOCK_BYTES;
-use quorate_volume::ext4::Superblock;
 use rustix::fs::StatVfsMountFlags;
 
 use super::table::{self, Mount};
@@ -85,8 +84,6 @@ pub(super) fn serve_syncs(image: &Path, root: &Path, paths: &[PathBuf]) -> Resul
     let directory = File::open(root).map_err(failed("open", root))?;
     let device_file = File::open(image).map_err(failed("open", image))?;
     let device = directory.metadata().map_err(failed("examine", root))?.dev();
-    let mut size = 0;
-    let mut blocks = 0;
     let mut request = [0];
     while io::stdin().read(&mut request).map_err(failed("read", "stdin".as_ref()))? > 0 {
         let status = sync(root, &directory)?;
@@ -97,12 +94,8 @@ pub(super) fn serve_syncs(image: &Path, root: &Path, paths: &[PathBuf]) -> Resul
         if let Some(path) = paths.iter().find(|path| !is_mounted(path)) {
             return Err(HelperError::Unmounted(path.clone()));
         }
-        if std::mem::replace(&mut blocks, status.f_blocks) != blocks {
-            size = size_on(&device_file).map_err(failed("read", image))?;
-        }
         let synced = Synced {
             device: rustix::fs::minor(device as _),
-            size: size.max(blocks * status.f_frsize),
             used: (status.f_blocks - status.f_bfree) * status.f_frsize,
             free: status.f_bfree * status.f_frsize,
         };
@@ -110,13 +103,6 @@ pub(super) fn serve_syncs(image: &Path, root: &Path, paths: &[PathBuf]) -> Resul
         writeln!(io::stdout(), "{line}").map_err(failed("write", "stdout".as_ref()))?;
     }
     Ok(())
-}
-
-/// Returns the size in a device's superblock. The journal may have a larger one.
-pub(super) fn size_on(device: &File) -> io::Result<u64> {
-    let mut first = [0; BLOCK_BYTES];
-    device.read_exact_at(&mut first, 0)?;
-    Ok(Superblock::read(&first).map_or(0, |superblock| superblock.bytes))
 }
 
 pub(super) fn unmount(root: &Path) -> Result<()> {

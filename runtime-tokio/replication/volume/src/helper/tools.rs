@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::{HelperError, Result, failed, table};
+use super::{HelperError, Result, failed};
 use crate::support::find_tool;
 
 /// The features are listed, because each distribution has its own defaults, and any node must be able to
@@ -61,9 +61,10 @@ pub(super) fn mount(image: &Path, root: &Path) -> Result<()> {
     run("mount", &[&"-t", &"ext4", &"-o", &MOUNT_OPTIONS, &image, &root], 1)
 }
 
-pub(super) fn grow(root: &Path, bytes: u64) -> Result<()> {
-    let mount = table::find(root)?.ok_or_else(|| HelperError::Unmounted(root.to_owned()))?;
-    run("resize2fs", &[&mount.source, &format!("{}K", bytes >> 10)], 1)
+/// An interrupted run leaves the file system marked as having errors, and a repair then completes it.
+pub(super) fn grow(image: &Path, bytes: u64) -> Result<()> {
+    run("e2fsck", &[&"-p", &"-E", &"journal_only", &image], 4)?;
+    run("resize2fs", &[&"-f", &image, &format!("{}K", bytes >> 10)], 1)
 }
 
 /// Copies with owners, times, links, holes and extended attributes.

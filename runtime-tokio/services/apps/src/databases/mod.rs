@@ -414,6 +414,10 @@ impl Database {
 
     /// Sends another zone the pages that differ from its own.
     pub(crate) async fn send_pages(&self, stream: Stream) -> io::Result<()> {
+        if self.is_volume() {
+            self.volume().map_err(io::Error::other)?.serve_zone(stream).await;
+            return Ok(());
+        }
         let OpenReplica { jobs, .. } = self.now().map_err(io::Error::other)?;
         pages::serve(stream, &jobs, &self.spec.folder, self.path()).await
     }

@@ -5,6 +5,7 @@
 //! - `operations` executes the supervisor's operations; `mount` and `syncs` keep the file system mounted
 //!   and synced, through the processes of `helper`.
 //! - `history` records restore points; `contents` creates, restores, imports, exports and archives.
+//! - `zone` copies it from another zone.
 //!
 //! ```text
 //! DATA/apps/NAME/database/volume-image/   the image, its checksums, logs and history
@@ -21,6 +22,7 @@ mod report;
 mod scrub;
 mod serve;
 mod syncs;
+mod zone;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,6 +44,7 @@ pub(super) use contents::Prepared;
 pub use contents::{Export, Import};
 pub(crate) use mount::{clean_up_all, device_directory, host_path};
 pub(crate) use syncs::Barrier;
+pub(crate) use zone::StandbyVolume;
 
 use super::all::Context;
 use super::damage::DamageReporter;
@@ -85,6 +88,9 @@ pub enum VolumeError {
     /// The history has no state for the requested time.
     #[error("this node has no state of the volumes for that time")]
     NoState,
+    /// The connection to another zone has ended.
+    #[error("the connection to the other zone has ended: {0}")]
+    Zone(io::Error),
     /// The file system was unmounted while a reply waited for it.
     #[error("the volumes are no longer mounted")]
     Unmounted,
@@ -258,9 +264,21 @@ impl OpenVolume {
 
     /// Replaces the contents.
     async fn load(&self, source: Source, install: Install) -> Result<()> {
+        self.until_loaded(move |replica, io| replica.load(io, source, install)).await
+    }
+
+    /// Makes a call that ends with an [`Output::Loaded`](quorate_volume::Output::Loaded).
+    async fn until_loaded(
+        &self,
+        start: impl FnOnce(&mut Replica, &mut Io<'_>) -> std::result::Result<(), Error> + Send + 'static,
+    ) -> Result<()> {
         let (reply, result) = oneshot::channel();
-        *lock(&self.outputs.loaded) = Some(reply);
-        self.volume.submit(move |replica, io| replica.load(io, source, install))?;
+        let outputs = Arc::clone(&self.outputs);
+        // The end of an earlier call may be queued ahead of this one.
+        self.volume.submit(move |replica, io| {
+            *lock(&outputs.loaded) = Some(reply);
+            start(replica, io)
+        })?;
         Ok(self.answer(result).await?.map_err(Failure::from)?)
     }
 
@@ -281,7 +299,7 @@ async fn detached<T: Send + 'static>(
 #[derive(Debug)]
 pub(super) struct Borrowed {
     pub(super) volume: OpenVolume,
-    _handle: Database,
+    handle: Database,
 }
 
 impl Database {
@@ -314,7 +332,7 @@ impl Database {
                 "the volumes' replica is in use: try again".to_owned(),
             ));
         }
-        Ok(Borrowed { volume: handle.volume()?, _handle: handle })
+        Ok(Borrowed { volume: handle.volume()?, handle })
     }
 
     /// Sets the definition with which the volumes are next mounted.

@@ -8,6 +8,7 @@ use quorate_runtime_tokio::task;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
+use crate::databases::volume::Barrier;
 use crate::guard::commands::SideCommand;
 use crate::guard::{Exit, WatchdogCommand};
 
@@ -85,6 +86,7 @@ pub(crate) struct RunningCommand {
     requests: mpsc::Sender<Request>,
     progress: watch::Receiver<Progress>,
     stop_timeout: Duration,
+    barrier: Option<Barrier>,
 }
 
 impl RunningCommand {
@@ -93,10 +95,11 @@ impl RunningCommand {
         id: u64,
         command: SideCommand,
         stop_ms: u64,
+        barrier: Option<Barrier>,
     ) -> Result<RunningCommand, CommandError> {
         let (sender, progress) = watch::channel(None);
         let stop_timeout = MIN_STOP_TIMEOUT.max(Duration::from_millis(stop_ms));
-        let mut running = RunningCommand { id, requests, progress, stop_timeout };
+        let mut running = RunningCommand { id, requests, progress, stop_timeout, barrier };
         let sent = running.requests.send(Request::Start(id, command, sender)).await;
         sent.map_err(|_| CommandError::ProgramStopped)?;
         let started = running.progress.wait_for(Option::is_some).await.map(|it| it.clone());
@@ -106,8 +109,13 @@ impl RunningCommand {
         }
     }
 
+    /// Waits for the command's exit. That acknowledges its work, so its volumes are replicated first.
     pub(crate) async fn ended(&self) -> Result<Exit, CommandError> {
-        ended(self.progress.clone()).await
+        let exit = ended(self.progress.clone()).await?;
+        if let Some(barrier) = &self.barrier {
+            barrier.pass().await.map_err(|_| CommandError::ProgramStopped)?;
+        }
+        Ok(exit)
     }
 
     /// Closes the command's stdin. It still reads the data that was already sent.

@@ -23,10 +23,13 @@ use tracing::warn;
 
 use super::file::{OpenStandby, own_folder, remove_folder};
 use super::transport::{PAGES_TIMEOUT, exchange};
-use crate::databases::damage::{DamageLog, DamageReporter};
+use crate::databases::damage::DamageReporter;
 use crate::databases::disk::DatabaseDisk;
 use crate::databases::ownership::apply_ownership;
-use crate::databases::{blocking, check_path, error_text, pages, path_of, until_closed};
+use crate::databases::volume::StandbyVolume;
+use crate::databases::{
+    self, NodeContext, blocking, check_path, error_text, pages, path_of, until_closed,
+};
 
 /// The subdirectory of an application's directory that marks its databases as standby replicas.
 const DIR: &str = "zone";
@@ -68,19 +71,17 @@ impl StandbyScrubber {
 
 /// The tasks of all applications that have had standby replicas.
 pub(crate) struct Standbys {
-    /// The directory that contains all applications' directories.
-    folder: PathBuf,
+    node_context: NodeContext,
     streams: Streams,
     /// The queues stay short, because the supervisor waits for a task in each round.
     workers: SortedMap<Name, mpsc::UnboundedSender<Request>>,
     scrubbers: watch::Sender<SortedMap<Name, StandbyScrubber>>,
-    damage: DamageLog,
 }
 
 impl Standbys {
-    pub(crate) fn new(folder: PathBuf, streams: Streams, damage: DamageLog) -> Standbys {
+    pub(crate) fn new(node_context: NodeContext, streams: Streams) -> Standbys {
         let (workers, scrubbers) = Default::default();
-        Standbys { folder, streams, workers, scrubbers, damage }
+        Standbys { node_context, streams, workers, scrubbers }
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<SortedMap<Name, StandbyScrubber>> {
@@ -89,7 +90,7 @@ impl Standbys {
 
     /// Returns the applications whose databases are marked as standby replicas.
     pub(crate) fn marked(&self) -> BTreeSet<Name> {
-        let folders = fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        let folders = fs::read_dir(&self.node_context.folder).into_iter().flatten().flatten();
         // Releasing a replica that has no mark does no harm, unlike opening one that has.
         let may_be_marked =
             |path| fs::lookup(path).map_or(true, |it| it.is_some_and(|it| it.is_dir()));
@@ -123,12 +124,15 @@ impl Standbys {
     fn send(&mut self, app: &Name, request: Request) {
         let worker = self.workers.entry(app.clone()).or_insert_with(|| {
             let (sender, requests) = mpsc::unbounded_channel();
-            let damage = self.damage.reporter(app, &self.folder.join(app.as_str()).join(DIR));
+            let NodeContext { damage, folder, .. } = &self.node_context;
+            let damage = damage.reporter(app, &folder.join(app.as_str()).join(DIR));
             let scrubber = StandbyScrubber { worker: sender.downgrade(), damage: damage.clone() };
             self.scrubbers.send_modify(|all| drop(all.insert(app.clone(), scrubber)));
             let worker = Worker {
                 damage,
-                apps: self.folder.clone(),
+                node_context: self.node_context.clone(),
+                apps: folder.clone(),
+                volume: None,
                 app: app.clone(),
                 streams: self.streams.clone(),
                 files: SortedMap::new(),
@@ -143,10 +147,13 @@ impl Standbys {
 }
 
 struct Worker {
+    node_context: NodeContext,
     apps: PathBuf,
     app: Name,
     streams: Streams,
     files: SortedMap<Name, OpenStandby>,
+    /// The replica of the volumes, with its name among the databases.
+    volume: Option<(Name, StandbyVolume)>,
     damage: DamageReporter,
     /// The ownership that was last applied to the files.
     ownership: Ownership,
@@ -179,15 +186,22 @@ impl Worker {
                 }
                 Request::Chown(ownership) => self.chown(ownership),
                 Request::Scrub(index, reply) => drop(reply.send(self.scrub(index).await)),
-                Request::Close => self.files.clear(),
+                Request::Close => self.close(),
             }
         }
+    }
+
+    fn close(&mut self) {
+        self.files.clear();
+        self.volume = None;
     }
 
     async fn scrub(&mut self, index: u64) -> Result<(u64, Option<u64>), String> {
         let (ordinal, page) = (index >> INDEX_BITS, index & ((1 << INDEX_BITS) - 1));
         let Some(name) = self.files.keys().nth(ordinal as usize).cloned() else {
-            return Ok((0, None));
+            let Some((_, volume)) = &self.volume else { return Ok((0, None)) };
+            let (bytes, next) = volume.scrub(page).await.map_err(error_text)?;
+            return Ok((bytes, next.map(|next| index - page + next)));
         };
         let mut open = self.files.remove(&name).expect("the name is a key");
         let damage = self.damage.clone();
@@ -218,7 +232,8 @@ impl Worker {
     }
 
     fn states(&self) -> Files {
-        self.files.iter().map(|(name, file)| (name.clone(), file.state())).collect()
+        let volume = self.volume.iter().map(|(name, volume)| (name.clone(), volume.state));
+        self.files.iter().map(|(name, file)| (name.clone(), file.state())).chain(volume).collect()
     }
 
     async fn perform(&mut self, task: Task) -> Result<Output, String> {
@@ -239,7 +254,18 @@ impl Worker {
                 };
                 self.files = blocking(inspect).await?;
                 self.note_repairs();
+                if let Some((_, volume)) = &mut self.volume {
+                    volume.inspect().await.map_err(error_text)?;
+                }
                 Ok(Output::Files(self.states(), None))
+            }
+            Task::Apply { database, to, is_lost }
+                if let Some((_, volume)) = self.volume.as_mut().filter(|it| it.0 == database) =>
+            {
+                let saved = volume.apply(to, is_lost).await.map_err(error_text)?;
+                let saved = saved.map(|path| path.display().to_string());
+                saved.iter().for_each(|file| warn!(app = %self.app, %file, "the volumes have unreplicated writes: they were quarantined, and replaced by the primary zone's"));
+                Ok(Output::Files(self.states(), saved))
             }
             Task::Apply { database, to, is_lost } => {
                 let mut open =
@@ -267,13 +293,22 @@ impl Worker {
     }
 
     async fn open(&mut self, definition: &Definition) -> Result<(), String> {
-        self.files.clear();
+        self.close();
         self.ownership.clear();
         crate::private::create(&self.apps.join(self.app.as_str())).map_err(error_text)?;
         let mut files = SortedMap::new();
         for (name, database) in &definition.database {
             check_path(&self.apps, &path_of(&self.apps, &self.app, &database.path))?;
             let mut disk = self.disk(name, database);
+            if definition.is_image(name) {
+                let marker = blocking(move || disk.mark_standby().map(|()| disk.folder)).await?;
+                let closed =
+                    databases::Database::find(&self.node_context, Vec::new(), definition, name);
+                let closed = closed.expect("the definition has this database");
+                let volume = StandbyVolume::open(&closed, marker).await.map_err(error_text)?;
+                self.volume = Some((name.clone(), volume));
+                continue;
+            }
             until_closed(&own_folder(&disk)).await?;
             let damage = self.damage.clone();
             let open = move || {
@@ -290,7 +325,9 @@ impl Worker {
 
     async fn release(&mut self, definition: &Definition) -> Result<(), String> {
         let mut files = std::mem::take(&mut self.files);
-        for (name, database) in &definition.database {
+        // A replica of volumes is whole at any time.
+        self.volume = None;
+        for (name, database) in definition.database.iter().filter(|it| !definition.is_image(it.0)) {
             let closed = self.disk(name, database);
             let open = files.remove(name).filter(|open| open.disk.path == closed.path);
             let (file, mut disk) = open.map_or((None, closed), |it| (Some(it.file), it.disk));
@@ -305,15 +342,21 @@ impl Worker {
 
     /// Fetches the pages in which a database differs from the primary's, and returns the position
     /// that they lead to.
-    async fn fetch(&self, gate: &Gate, request: &ZoneRequest) -> io::Result<Position> {
+    async fn fetch(&mut self, gate: &Gate, request: &ZoneRequest) -> io::Result<Position> {
         let RequestKind::Pages(database) = &request.what else {
             unreachable!("a fetch requests pages")
         };
+        let connect = async || match exchange(&self.streams, gate, request).await? {
+            (ZoneResponse::Pages, _, stream) => Ok(stream),
+            _ => Err(io::Error::other("the primary zone did not send the database")),
+        };
+        if let Some((_, volume)) = self.volume.as_mut().filter(|(name, _)| name == database) {
+            volume.pace().await;
+            return volume.fetch(connect().await?).await.map_err(io::Error::other);
+        }
         let open = self.files.get(database).ok_or_else(|| io::Error::other("it is not open"))?;
         let disk = &open.disk;
-        let (ZoneResponse::Pages, _, stream) = exchange(&self.streams, gate, request).await? else {
-            return Err(io::Error::other("the primary zone did not send the database"));
-        };
+        let stream = connect().await?;
         let paths = (disk.folder.as_path(), disk.path.as_path());
         let (change, _) = pages::fetch(stream, disk.pages(), paths, PAGES_TIMEOUT, |_| {}).await?;
         Ok(change.stand.position)

@@ -1,6 +1,7 @@
 //! Gets data into and out of a volume's image: creates, restores, imports, exports and archives it.
 
 use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use quorate_core::apps::words::Name;
 use quorate_core::replication::Registered;
 use quorate_platform::fs::{self, File};
 use quorate_runtime_tokio::node::leadership::Guard;
-use quorate_volume::capacity::first_size;
-use quorate_volume::{Install, Source};
+use quorate_volume::ext4::Superblock;
+use quorate_volume::{BLOCK_BYTES, Install, Source};
 use quorate_volume_host::helper::Task;
 use quorate_volume_host::{Scratch, View, archive};
 use tokio::sync::{OwnedMutexGuard, watch};
@@ -116,7 +117,8 @@ impl OpenVolume {
     async fn format_seed(&self, definition: &Definition) -> Result<Prepared> {
         let seed = std::path::absolute(self.seed()).map_err(failed("find", &self.seed()))?;
         remove(&seed);
-        let task = Task::Format(seed, first_size(self.limit(Some(definition))));
+        let task =
+            Task::Format(seed, self.space.borrow().0.file_system_bytes(definition.volume_bytes()));
         helper::run(&self.node_context.binary, &task).await.map(|()| Prepared(None))
     }
 
@@ -202,15 +204,15 @@ impl OpenVolume {
         fs::create_private_dir_all(&root).map_err(failed("create", &root))?;
         let [image, from] = [self.seed(), from]
             .map(|path| std::path::absolute(&path).map_err(failed("find", &path)));
+        let image = image?;
+        let mut first = [0; BLOCK_BYTES];
+        fs::open(&image)
+            .and_then(|it| it.read_exact_at(&mut first, 0))
+            .map_err(failed("read", &image))?;
+        self.grow_if_due(&image, Superblock::read(&first), &definition).await?;
         let limit = self.limit(Some(&definition));
-        let task = Task::Import {
-            image: image?,
-            root,
-            volume: volume.to_string(),
-            from: from?,
-            limit,
-            overwrite,
-        };
+        let task =
+            Task::Import { image, root, volume: volume.to_string(), from: from?, limit, overwrite };
         helper::run(&self.node_context.binary, &task).await.map(|()| prepared)
     }
 

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
 use quorate_runtime_tokio::task;
-use quorate_volume::Message;
+use quorate_volume::{Error, Io, Message, Replica};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, split};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -25,6 +26,11 @@ const MAX_QUEUED: usize = 8_192;
 const REDIAL: Duration = Duration::from_millis(200);
 /// Timeout for a peer to accept a connection.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
+
+type Handler = fn(&mut Replica, &mut Io<'_>, NodeId, Message) -> Result<(), Error>;
+
+/// Counts the connections to other zones.
+static ZONE_LINKS: AtomicU64 = AtomicU64::new(0);
 
 /// Removes a link when its task ends or is aborted.
 struct Registered<'a> {
@@ -121,8 +127,24 @@ impl OpenVolume {
             }
             link.tell(true);
         }
-        let error = self.exchange(peer, stream, queued).await;
+        let error = self.exchange(peer, stream, queued, Replica::on_message).await;
         debug!(app = %self.spec.app, peer = %peer.short(), %error, "a volume's link has ended");
+    }
+
+    /// Connects the replica to one in another zone. Returns the ID that stands for that, and the future
+    /// that moves their messages until the connection ends.
+    pub(super) fn link_zone(&self, stream: Stream) -> (NodeId, impl Future<Output = io::Error>) {
+        // Its node's own ID could be that of a peer, and it may have several connections.
+        let mut peer = NodeId([0; 32]);
+        peer.0[..8].copy_from_slice(&ZONE_LINKS.fetch_add(1, Ordering::Relaxed).to_le_bytes());
+        let (queue, queued) = mpsc::channel(MAX_QUEUED);
+        lock(&self.outputs.links).insert(peer, queue.clone());
+        let link = Registered { volume: self, peer, queue };
+        let run = async move {
+            let _link = link;
+            self.exchange(peer, stream.in_bulk(), queued, Replica::on_zone_message).await
+        };
+        (peer, run)
     }
 
     /// Moves messages in both directions until that fails.
@@ -131,16 +153,22 @@ impl OpenVolume {
         peer: NodeId,
         stream: Stream,
         queued: mpsc::Receiver<Message>,
+        handler: Handler,
     ) -> io::Error {
         let (reader, writer) = split(stream);
         let ended = tokio::select! {
-            ended = self.receive(peer, reader) => ended,
+            ended = self.receive(peer, reader, handler) => ended,
             ended = send(writer, queued) => ended,
         };
         ended.err().unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
-    async fn receive(&self, peer: NodeId, reader: impl AsyncRead + Unpin) -> io::Result<()> {
+    async fn receive(
+        &self,
+        peer: NodeId,
+        reader: impl AsyncRead + Unpin,
+        handler: Handler,
+    ) -> io::Result<()> {
         let mut reader = BufReader::with_capacity(64 << 10, reader);
         let mut frame = Vec::new();
         loop {
@@ -154,7 +182,7 @@ impl OpenVolume {
             reader.read_exact(&mut frame[..length]).await?;
             let message = postcard::from_bytes(&frame[..length]).map_err(io::Error::other)?;
             self.volume
-                .submit(move |replica, io| replica.on_message(io, peer, message))
+                .submit(move |replica, io| handler(replica, io, peer, message))
                 .map_err(io::Error::other)?;
         }
     }

@@ -1,4 +1,4 @@
-//! Mounts the primary's image for its program, keeps the file system's size right, and unmounts it.
+//! Mounts the primary's image for its program, keeps the file system's free space right, and unmounts it.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -29,10 +29,8 @@ use crate::databases::path_of;
 const MOUNTS: &str = "mounts";
 /// The part of it that the program uses. Exports have the others.
 const LIVE: &str = "live";
-/// Interval at which the file system's size is adjusted.
+/// Interval at which the file system's free space is adjusted.
 const ADJUST_INTERVAL: Duration = Duration::from_millis(500);
-/// Delay before a failed adjustment is tried again.
-const ADJUST_RETRY: Duration = Duration::from_secs(10);
 /// Interval at which a takeover checks whether the image has been rolled back.
 const ATTACH_POLL: Duration = Duration::from_millis(20);
 
@@ -44,7 +42,7 @@ pub(super) struct Mounts {
     barrier: Mutex<Option<Barrier>>,
     /// The result of the last sync, while it is mounted.
     pub(super) latest: watch::Sender<Option<Synced>>,
-    /// Why its size cannot be adjusted, or empty.
+    /// Why its free space cannot be adjusted, or empty.
     pub(super) warning: Mutex<String>,
 }
 
@@ -152,7 +150,10 @@ impl OpenVolume {
         let definition = self.definition().expect("the supervisor has named the program");
         let device = Arc::new(self.attach(token).await?);
         let (image, root) = serve(device.clone(), self.live_directory()).await?;
-        self.repair_if_marked(&device, &image).await?;
+        // The program must not start with more space than the replicas have, or with less.
+        self.measure_space().await?;
+        let superblock = self.repair_if_marked(&device, &image).await?;
+        self.grow_if_due(&image, superblock, &definition).await?;
         let volumes = self.directories(&definition)?;
         let paths = volumes.iter().filter_map(|it| it.path.clone()).chain([root.clone()]).collect();
         let owner = owner(&definition)?;
@@ -164,10 +165,7 @@ impl OpenVolume {
         .await?;
         let task = Task::Sync { image, root, paths };
         let (mut syncer, barrier) = Syncer::new(binary.clone(), task, Arc::clone(&device));
-        // The program must not start with more space than the replicas have, or with less.
-        self.measure_space().await?;
-        self.adjust(&syncer.sync().await?, &definition).await?;
-        self.adjust(&syncer.sync().await?, &definition).await?;
+        self.adjust(&syncer.sync().await?, &definition)?;
         *lock(&self.mounts.barrier) = Some(barrier);
         let stop = CancellationToken::new();
         let task = task::spawn(self.clone().attend(syncer, definition, stop.clone()));
@@ -209,16 +207,22 @@ impl OpenVolume {
         Ok(all)
     }
 
-    /// Repairs a file system in which the kernel has found an inconsistency.
-    async fn repair_if_marked(&self, device: &Arc<Live>, image: &Path) -> Result<()> {
+    /// Repairs a file system in which the kernel has found an inconsistency. Returns its superblock from
+    /// before that.
+    async fn repair_if_marked(
+        &self,
+        device: &Arc<Live>,
+        image: &Path,
+    ) -> Result<Option<Superblock>> {
         let device = Arc::clone(device);
         let read = move || {
             let mut first = [0; BLOCK_BYTES];
             device.read(0, &mut first).map_err(|why| VolumeError::Helper(why.to_string()))?;
             Ok(Superblock::read(&first))
         };
-        if blocking(read).await?.is_some_and(|superblock| !superblock.has_errors) {
-            return Ok(());
+        let superblock = blocking(read).await?;
+        if superblock.is_some_and(|superblock| !superblock.has_errors) {
+            return Ok(superblock);
         }
         // A repair that may delete files needs a way back.
         let has_history = !self.spec.retention.is_zero();
@@ -226,7 +230,25 @@ impl OpenVolume {
             self.record_point().await?;
         }
         warn!(app = %self.spec.app, has_history, "the volumes' file system has errors: running e2fsck");
-        helper::run(&self.node_context.binary, &Task::Repair(image.to_owned(), has_history)).await
+        helper::run(&self.node_context.binary, &Task::Repair(image.to_owned(), has_history))
+            .await?;
+        Ok(superblock)
+    }
+
+    /// Grows the file system in `image`, if `size` was raised or the disks have become larger.
+    pub(super) async fn grow_if_due(
+        &self,
+        image: &Path,
+        superblock: Option<Superblock>,
+        definition: &Definition,
+    ) -> Result<()> {
+        let space = self.space.borrow().0;
+        let limit = self.limit(Some(definition));
+        let growth =
+            superblock.and_then(|it| space.growth(it.bytes, definition.volume_bytes(), limit));
+        let Some(bytes) = growth else { return Ok(()) };
+        info!(app = %self.spec.app, bytes, "growing the volumes' file system");
+        helper::run(&self.node_context.binary, &Task::Grow(image.to_owned(), bytes)).await
     }
 
     /// Syncs and adjusts the mounted file system until `stop`.
@@ -240,14 +262,11 @@ impl OpenVolume {
             loop {
                 sleep(ADJUST_INTERVAL).await;
                 let Some(synced) = self.mounts.latest.borrow().clone() else { continue };
-                let warning = self.adjust(&synced, &definition).await.err();
-                *lock(&self.mounts.warning) = warning
-                    .as_ref()
-                    .map(|why| format!("the volumes cannot grow: {why}"))
-                    .unwrap_or_default();
-                if warning.is_some() {
-                    sleep(ADJUST_RETRY).await;
-                }
+                let error = self.adjust(&synced, &definition).err();
+                let warning = error.map(|why| {
+                    format!("the volumes may offer more space than their replicas have: {why}")
+                });
+                *lock(&self.mounts.warning) = warning.unwrap_or_default();
             }
         };
         tokio::select! {
@@ -261,15 +280,10 @@ impl OpenVolume {
         self.mounts.latest.send_replace(None);
     }
 
-    async fn adjust(&self, synced: &Synced, definition: &Definition) -> Result<()> {
-        let limit = self.limit(Some(definition));
-        let usage = synced.usage();
-        withhold(synced.device, usage.withheld(limit))
-            .map_err(failed("write to", "/sys/fs/ext4".as_ref()))?;
-        let Some(bytes) = usage.growth(limit) else { return Ok(()) };
-        info!(app = %self.spec.app, bytes, "growing the volumes' file system");
-        helper::run(&self.node_context.binary, &Task::Grow(self.live_directory().join(ROOT), bytes))
-            .await
+    /// Withholds the free space that the volumes may not use.
+    fn adjust(&self, synced: &Synced, definition: &Definition) -> Result<()> {
+        let bytes = synced.usage().withheld(self.limit(Some(definition)));
+        withhold(synced.device, bytes).map_err(failed("write to", "/sys/fs/ext4".as_ref()))
     }
 
     /// Unmounts the volumes, if they are mounted, and waits until the replicas have all their data.

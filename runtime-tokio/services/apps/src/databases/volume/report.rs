@@ -8,6 +8,7 @@ use quorate_core::machine::NodeId;
 use quorate_units::format_size;
 use quorate_volume::Replica;
 use quorate_volume::capacity::is_nearly_full;
+use quorate_volume_host::helper::Synced;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -63,17 +64,23 @@ impl OpenVolume {
         let mut figures = VolumeReport::default();
         figures.image_bytes = space.image;
         figures.history_bytes = space.history;
-        figures.used_bytes = self.mounts.latest.borrow().as_ref().map(|synced| synced.usage().used);
-        figures.limit_bytes = figures.used_bytes.map(|_| self.limit(self.definition().as_deref()));
+        let usage = self.mounts.latest.borrow().as_ref().map(Synced::usage);
+        figures.used_bytes = usage.map(|usage| usage.used);
+        figures.limit_bytes =
+            usage.map(|it| it.capacity().min(self.limit(self.definition().as_deref())));
         figures
     }
 
     /// Returns the warning for volumes that are nearly full.
     fn space_warning(&self, figures: &VolumeReport) -> Option<String> {
         let (used, limit) = figures.used_bytes.zip(figures.limit_bytes)?;
-        let remedy = match self.definition()?.volume_bytes() == Some(limit) {
-            true => "raise their `size`",
-            false => "free space on the smallest of their replicas' disks",
+        let definition = self.definition()?;
+        let remedy = if limit < self.limit(Some(&definition)) {
+            "restart the application, so that they grow to the size of their disks"
+        } else if definition.volume_bytes() == Some(limit) {
+            "raise their `size`"
+        } else {
+            "free space on the smallest of their replicas' disks"
         };
         is_nearly_full(used, limit).then(|| {
             let [used, limit] = [used, limit].map(format_size);
