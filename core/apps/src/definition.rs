@@ -29,6 +29,7 @@ use crate::jobs::Job;
 use crate::partition_data::PartitionData;
 use crate::process::{Commands, Limits, StopSignal};
 use crate::release::RELEASE_TIMEOUT_MS;
+use crate::replication_defaults::{RETENTION_MS, day, is_day, two};
 use crate::secret_name::SecretName;
 use crate::service::Service;
 use crate::snapshots::Snapshots;
@@ -80,8 +81,6 @@ const REPLICAS_TIMEOUT_MS: u64 = 365 * 24 * 3_600_000;
 const FILES_TIMEOUT_MS: u64 = 24 * 3_600_000;
 /// Timeout in milliseconds for fetching and extracting an artifact.
 pub const ARTIFACT_TIMEOUT_MS: u64 = 900_000;
-/// Default and maximum retention of a database's point-in-time history, in milliseconds.
-const RETENTION_MS: (u64, u64) = (24 * 3_600_000, 365 * 24 * 3_600_000);
 
 /// The definition of an application.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -354,18 +353,6 @@ fn stop_within() -> Span {
 
 fn one() -> u32 {
     1
-}
-
-pub(crate) fn two() -> u32 {
-    2
-}
-
-pub(crate) fn day() -> Span {
-    Span(RETENTION_MS.0)
-}
-
-pub(crate) fn is_day(span: &Span) -> bool {
-    *span == day()
 }
 
 impl Definition {

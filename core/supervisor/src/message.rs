@@ -88,8 +88,6 @@ pub enum Event {
     ZoneLease(Name, Option<Time>),
     /// Opens this node's replicas of the databases in a definition.
     Open(Arc<Definition>),
-    /// Names the definition with which the open volumes are next mounted.
-    UseVolumes(Arc<Definition>),
     /// Closes an application's replicas. No program is using them.
     Close {
         /// The application.
@@ -127,6 +125,8 @@ pub enum Event {
     Notice(Name, Notice),
     /// The graceful shutdown is complete.
     Stopped,
+    /// Names the definition with which the open volumes are next mounted.
+    UseVolumes(Arc<Definition>),
 }
 
 /// What a replica needs to know about the other replicas.

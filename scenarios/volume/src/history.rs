@@ -3,8 +3,8 @@
 use quorate_volume::{Error, Install, Point, Source};
 
 use crate::disk::SimDisk;
-use crate::host::Open;
 use crate::model::Model;
+use crate::state::Open;
 use crate::system::{Host, Volumes};
 
 const SNAPSHOT_VIEW: u64 = 1;

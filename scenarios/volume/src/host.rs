@@ -3,53 +3,21 @@
 
 use std::collections::VecDeque;
 
-use quorate_machine::{Cx, Time, WallTime};
-use quorate_sim::{SimTime, View, ms};
+use quorate_machine::{Cx, WallTime};
+use quorate_sim::{View, ms};
 use quorate_volume::{
-    BLOCK_BYTES, Disk, Done, Error, File, Install, Io, Job, Opened, Options, Outcome, Output,
-    Replica, Source, Store, retention::Retention,
+    BLOCK_BYTES, Disk, Error, File, Install, Io, Opened, Options, Outcome, Output, Source,
+    retention::Retention,
 };
 
 use crate::disk::SimDisk;
 use crate::model::Contents;
-use crate::program::Program;
 use crate::relay::{Activity, Command, Event};
+use crate::state::{Node, Open, Program};
 use crate::system::{Host, Volumes};
 
 /// The wall clock runs this much faster, so that restore points age within a run.
 const WALL_SPEED: u64 = 30;
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Node {
-    pub(crate) disk: SimDisk,
-    pub(crate) open: Option<Open>,
-    /// Counts the attempts to open the replica, so that the timers of earlier ones are ignored.
-    pub(crate) opening: u64,
-    /// Whether the machine loses its page cache when the disk's fuse has burnt.
-    pub(crate) loses_power: bool,
-    pub(crate) full_until: SimTime,
-    /// The file that disappears before the next opening.
-    pub(crate) doomed: Option<File>,
-    /// Whether the replica has reported that it has contents.
-    has_existed: bool,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct Open {
-    pub(crate) replica: Replica,
-    pub(crate) store: Store,
-    pub(crate) jobs: VecDeque<Job>,
-    done: VecDeque<Done>,
-    pub(crate) program: Option<Program>,
-    /// The view that was requested, and whether it is open.
-    pub(crate) view: Option<bool>,
-    pub(crate) is_loading: bool,
-    pub(crate) is_closing: bool,
-    is_syncing: bool,
-    tick_at: Option<Time>,
-    registry_writes: u64,
-    scrubbed: u32,
-}
 
 fn context(node: usize, entropy: u64, view: &View<'_, Volumes>) -> Cx {
     let wall = WallTime(view.wall(node).0 * WALL_SPEED);

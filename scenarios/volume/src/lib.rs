@@ -19,6 +19,7 @@ mod plans;
 mod program;
 mod registry;
 mod relay;
+mod state;
 mod system;
 
 pub use plans::SCENARIOS;

@@ -1,12 +1,12 @@
 //! The program on the primary, and the properties that it observes.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 
 use quorate_sim::Rng;
-use quorate_volume::{Flush, LEAF_BLOCKS, Outcome, Session};
+use quorate_volume::{LEAF_BLOCKS, Outcome};
 
 use crate::model::{SECTOR_BYTES, StateId, filled, sectors_of};
+use crate::state::{Program, Request};
 use crate::system::{Host, Volumes};
 
 /// The blocks around which the program works: across the bounds of a leaf and of a group, and near the
@@ -15,40 +15,6 @@ const AREAS: [u32; 4] = [0, LEAF_BLOCKS - 2, LEAF_BLOCKS * LEAF_BLOCKS - 2, 4_00
 /// The block that each program writes first, as mounting a file system does.
 const MOUNT_BLOCK: u32 = 9;
 const MAX_QUEUED: usize = 16;
-
-/// A request to the device, with its range of sectors.
-#[derive(Clone, Debug)]
-enum Request {
-    Read(Range<u64>),
-    Write(Range<u64>),
-    Discard(Range<u64>),
-    Flush,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct Program {
-    token: u64,
-    session: Session,
-    /// The state after its last write.
-    pub(crate) state: StateId,
-    queue: VecDeque<Request>,
-    /// The flushes in progress, each with the state that it makes durable. Other requests go on.
-    flushes: VecDeque<(Flush, StateId)>,
-    is_flushed: bool,
-}
-
-impl Program {
-    pub(crate) fn is_idle(&self) -> bool {
-        self.queue.is_empty() && self.flushes.is_empty()
-    }
-
-    /// Flushes the last writes.
-    pub(crate) fn finish(&mut self) {
-        if self.is_idle() && !self.is_flushed {
-            self.queue.push_back(Request::Flush);
-        }
-    }
-}
 
 fn draw(rng: &mut Rng) -> Request {
     let first = sectors_of(rng.any(&AREAS) + rng.below(4) as u32).start;

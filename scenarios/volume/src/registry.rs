@@ -6,19 +6,10 @@ use quorate_replication::local::{LeadOutcome, ReplicaCommand};
 use quorate_replication::{Command, InSync, Registered};
 use quorate_sim::{SimTime, ms};
 
+use crate::state::Registry;
 use crate::system::{Host, Volumes};
 
 const LEASE_US: u64 = ms(1_000);
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Registry {
-    entry: Registered,
-    /// The writes in flight, each with its time of arrival and the expected revision.
-    writes: Vec<(SimTime, u64, InSync)>,
-    /// The lock's holder and opening, and the end of its lease.
-    lease: Option<((usize, u64), SimTime)>,
-    token: u64,
-}
 
 impl Registry {
     pub(crate) fn members(&self) -> impl Iterator<Item = &NodeId> {

@@ -4,10 +4,9 @@ use quorate_replication::Config;
 use quorate_sim::{HostCx, Loss, Rng, SimTime, System, View};
 use serde::{Deserialize, Serialize};
 
-use crate::host::Node;
 use crate::model::{Model, StateId};
-use crate::registry::Registry;
 use crate::relay::{Event, Relay};
+use crate::state::{Node, Registry};
 
 pub(crate) type Host<'a> = HostCx<'a, Volumes>;
 

@@ -64,6 +64,7 @@ LIMITS: dict[str, list[Row]] = {
         ("instances of a pool or ring", f"{APPS}/definition.rs:MAX_COUNT"),
         ("partitions of a ring", f"{APPS}/definition.rs:MAX_PARTITIONS"),
         ("databases", f"{APPS}/definition.rs:MAX_DATABASES"),
+        ("volumes", f"{APPS}/volumes.rs:MAX_VOLUMES"),
         ("replicated directories", f"{APPS}/files.rs:MAX_DIRECTORIES"),
         ("services", f"{APPS}/definition.rs:MAX_SERVICES"),
         ("virtual IPs", f"{APPS}/address.rs:MAX_ADDRESSES"),

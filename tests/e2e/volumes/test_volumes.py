@@ -12,6 +12,7 @@ import unittest
 from datetime import UTC, datetime
 from http.client import HTTPException
 from pathlib import Path
+from typing import Any
 from urllib.request import urlopen
 
 from quorate_harness import Node, free_address, run, until
@@ -21,56 +22,58 @@ BINARY = Path(os.environ["QUORATE"]).resolve()
 MB = 1_000_000
 
 
-def setUpModule():
+def setUpModule() -> None:
     isolate()
 
 
-def now():
+def now() -> str:
     return datetime.now(UTC).strftime("%Y-%m-%d %H:%M:%S")
 
 
 class Case(unittest.TestCase):
-    def setUp(self):
+    def setUp(self) -> None:
         self.lan = self.enterContext(machines(self._testMethodName[5:40]))
         self.site = Site(self.lan, BINARY)
         self.home = self.lan.home
-        self.expected = {}
+        self.expected: dict[str, str] = {}
 
-    def start(self, *lines, **options):
+    def start(self, *lines: str, **options: Any) -> int:
         self.site.deploy(*lines, **options)
         return self.site.settled()
 
-    def put(self, machine, name, size=20_000):
+    def put(self, machine: int, name: str, size: int = 20_000) -> bytes:
         body = os.urandom(size)
-        self.site.digests(machine) if not self.expected else None
+        if not self.expected:
+            # The program may not be listening yet.
+            self.site.digests(machine)
         self.site.ask(machine, "PUT", f"/{name}", body)
         self.expected[name] = hashlib.sha1(body).hexdigest()
         return body
 
-    def delete(self, machine, name):
+    def delete(self, machine: int, name: str) -> None:
         self.site.ask(machine, "DELETE", f"/{name}")
         del self.expected[name]
 
-    def assert_intact(self, machine):
+    def assert_intact(self, machine: int) -> None:
         self.assertEqual(self.site.digests(machine), self.expected)
 
-    def assert_refused(self, machine, text, *words):
+    def assert_refused(self, machine: int, text: str, *words: object) -> None:
         done = self.site.attempt(machine, *words)
         self.assertNotEqual(done.returncode, 0)
         self.assertIn(text, done.stderr.decode())
 
-    def await_point(self):
+    def await_point(self) -> str:
         """Returns a time whose restore point has the current state."""
         time.sleep(12)
         return now()
 
-    def await_clean(self, machine):
+    def await_clean(self, machine: int) -> None:
         until("nothing is left mounted", lambda: not self.site.mounts(machine))
         until("no process is in state D", lambda: not self.site.stuck_processes(machine))
 
 
 class Failover(Case):
-    def test_an_acknowledged_write_survives_its_machine(self):
+    def test_an_acknowledged_write_survives_its_machine(self) -> None:
         primary = self.start()
         for number in range(3):
             # The ingress is on the primary, and then on each of the others.
@@ -81,7 +84,7 @@ class Failover(Case):
             self.await_clean(primary)
             primary = self.site.settled()
 
-    def test_other_writes_are_replicated_soon_and_before_a_move(self):
+    def test_other_writes_are_replicated_soon_and_before_a_move(self) -> None:
         primary = self.start()
         (self.site.mount_point(primary) / "quiet").write_text("unsynced")
         time.sleep(2)
@@ -98,7 +101,20 @@ class Failover(Case):
         self.await_clean(successor)
         self.assertFalse(self.site.mount_point(successor).exists())
 
-    def test_only_a_reply_to_a_write_waits_for_the_replicas(self):
+    def test_a_file_that_was_appended_to_does_not_end_in_zeros(self) -> None:
+        primary = self.start()
+        home = self.site.mount_point(primary)
+        for name, text, is_synced in [("log", "first", True), ("log", "second", False), ("other", "", True)]:
+            with (home / name).open("a") as file:
+                file.write(text)
+                if is_synced:
+                    file.flush()
+                    os.fsync(file)
+        self.site.kill(primary)
+        found = (self.site.mount_point(self.site.await_takeover(primary)) / "log").read_text()
+        self.assertIn(found, ["first", "firstsecond"])
+
+    def test_only_a_reply_to_a_write_waits_for_the_replicas(self) -> None:
         primary = self.start(volume="copies = 3")
         body = self.put(primary, "old")
         standby = self.site.other_than(primary)
@@ -110,7 +126,7 @@ class Failover(Case):
         self.put(primary, "new")
         self.assertEqual(self.site.settled(), primary)
 
-    def test_a_stopped_node_leaves_no_process_waiting(self):
+    def test_a_stopped_node_leaves_no_process_waiting(self) -> None:
         writer = 'cd "$QUORATE_VOLUME_DATA"; while dd if=/dev/urandom of=f bs=4k count=1 conv=fsync; do :; done'
         primary = self.start(program=["sh", "-c", writer])
         os.kill(self.site.node_process(primary), signal.SIGSTOP)
@@ -121,7 +137,7 @@ class Failover(Case):
         self.await_clean(primary)
         self.site.settled()
 
-    def test_a_killed_node_or_helper_loses_nothing(self):
+    def test_a_killed_node_or_helper_loses_nothing(self) -> None:
         primary = self.start()
         self.put(primary, "first")
         for how in (signal.SIGKILL, signal.SIGSTOP):
@@ -134,7 +150,7 @@ class Failover(Case):
         self.site.start(primary)
         self.await_clean(primary)
 
-    def test_a_replica_that_returns_receives_only_what_has_changed(self):
+    def test_a_replica_that_returns_receives_only_what_has_changed(self) -> None:
         primary = self.start()
         self.put(primary, "large", 100 * MB)
         standby = self.site.other_than(primary)
@@ -148,7 +164,7 @@ class Failover(Case):
 
 
 class Space(Case):
-    def test_a_full_volume_refuses_writes_and_frees_what_is_deleted(self):
+    def test_a_full_volume_refuses_writes_and_frees_what_is_deleted(self) -> None:
         primary = self.start(volume='size = "100MB", keep = "0s"')
         self.put(primary, "large", 85 * MB)
         until("doctor warns", lambda: b"raise their `size`" in self.site.attempt(primary, "doctor").stdout)
@@ -163,7 +179,7 @@ class Space(Case):
         images = [self.site.replica(it) / "image" for it in self.lan.machines]
         until("every image has shrunk", lambda: all(it.stat().st_blocks * 512 < 60 * MB for it in images))
 
-    def test_a_damaged_block_is_repaired_before_the_program_reads_it(self):
+    def test_a_damaged_block_is_repaired_before_the_program_reads_it(self) -> None:
         primary = self.start()
         body = self.put(primary, "precious", MB)
         self.site.stop_program()
@@ -182,9 +198,19 @@ class Space(Case):
         self.assert_intact(primary)
         until("the repair is logged", lambda: "repaired a damaged file" in self.lan.log(primary, "node").read_text())
 
+    def test_an_inconsistent_file_system_is_repaired(self) -> None:
+        primary = self.start()
+        self.put(primary, "kept")
+        device = run("findmnt", "--noheadings", "--output", "SOURCE", "--nofsroot", self.site.mount_point(primary))
+        Path("/sys/fs/ext4", Path(device.strip()).name, "trigger_fs_error").write_text("a test")
+        logs = [self.lan.log(it, "node") for it in self.lan.machines]
+        until("it is repaired", lambda: any("running e2fsck" in it.read_text() for it in logs))
+        self.put(self.site.settled(), "later")
+        self.assert_intact(primary)
+
 
 class Data(Case):
-    def test_a_past_state_is_exported_and_restored(self):
+    def test_a_past_state_is_exported_and_restored(self) -> None:
         primary = self.start()
         body = self.put(primary, "deleted")
         then = self.await_point()
@@ -200,11 +226,13 @@ class Data(Case):
         self.assert_refused(primary, "already exists", *export, self.home / "all")
         self.assert_refused(primary, "did not have", *export, self.home / "no", "--path", "deleted")
         self.assert_refused(primary, "not in the volume", *export, self.home / "no", "--path", "../data")
+        latest = self.await_point()
         self.site.run(primary, "app", "restore", NAME, "--at", then, "--yes")
+        self.site.run(primary, *export, self.home / "undone", "--at", latest, "--path", "later")
         self.site.kill(primary)
         self.assertEqual(self.site.digests(self.site.await_takeover(primary)), before)
 
-    def test_a_stopped_application_is_restored_and_its_image_is_plain_ext4(self):
+    def test_a_stopped_application_is_restored_and_its_image_is_plain_ext4(self) -> None:
         primary = self.start()
         self.put(primary, "kept")
         then = self.await_point()
@@ -220,7 +248,7 @@ class Data(Case):
             run("e2fsck", "-fn", image)
             self.assertIn("kept", run("debugfs", "-R", "ls /data", image))
 
-    def test_files_are_converted_and_a_directory_is_imported(self):
+    def test_files_are_converted_and_a_directory_is_imported(self) -> None:
         server = ["sh", "-c", f'QUORATE_VOLUME_DATA="$QUORATE_FILES_1" exec {" ".join(FILE_SERVER)}']
         self.site.apply(server, ['files = ["data"]', HTTP])
         primary = self.site.settled()
@@ -243,7 +271,7 @@ class Data(Case):
         self.site.run(1, "app", "start", NAME)
         self.assertEqual(os.getxattr(self.site.mount_point(self.site.settled()) / "a b\n", "user.kind"), b"text")
 
-    def test_a_snapshot_with_its_increments_restores_it(self):
+    def test_a_snapshot_with_its_increments_restores_it(self) -> None:
         (self.home / "shipped").mkdir()
         primary = self.start(f'snapshots = {{ to = "{self.home}/shipped", ship = "500ms" }}')
         until("it has a snapshot", lambda: self.site.volume(primary).get("snapshot_ms"))
@@ -259,8 +287,8 @@ class Data(Case):
             new.run(2, "backup", "restore", self.home / "shipped" / NAME, "--app", NAME, "--yes")
             self.assertEqual(new.digests(new.settled()), self.expected)
 
-    def test_a_user_and_commands_beside_the_program_share_the_volumes(self):
-        def append(word):
+    def test_a_user_and_commands_beside_the_program_share_the_volumes(self) -> None:
+        def append(word: str) -> str:
             return json.dumps(["sh", "-c", f'echo {word} $(id -un) >> "$QUORATE_VOLUME_LOGS/log"'])
 
         lines = ['user = "nobody"', 'volume.logs = { path = "logs" }', f"release = {append('release')}"]
@@ -269,8 +297,11 @@ class Data(Case):
         self.site.kill(primary)
         log = self.site.mount_point(self.site.await_takeover(primary)).with_name("logs") / "log"
         self.assertEqual(log.read_text(), "release nobody\nexec nobody\n")
+        self.site.start(primary)
+        self.site.deploy('user = "daemon"', lines[1], program=["sleep", "infinity"])
+        until("the new user has the files", lambda: log.owner() == "daemon", tolerate=(OSError,))
 
-    def test_it_shows_in_the_status_and_the_metrics(self):
+    def test_it_shows_in_the_status_and_the_metrics(self) -> None:
         primary = self.start()
         self.put(primary, "file", 5 * MB)
         until("the status has its size", lambda: self.site.volume(1).get("used_bytes", 0) > 5 * MB)
@@ -282,32 +313,53 @@ class Data(Case):
         self.site.run(1, "app", "check", NAME)
 
 
+class SmallDisks(Case):
+    def setUp(self) -> None:
+        self.lan = self.enterContext(machines("small"))
+        for machine, size in zip(self.lan.machines, ("2G", "400M", "2G"), strict=True):
+            directory = self.lan.home / f"n{machine}"
+            directory.mkdir()
+            run("mkfs.ext4", "-q", directory.with_suffix(".disk"), size)
+            run("mount", "-o", "loop", directory.with_suffix(".disk"), directory)
+        self.site = Site(self.lan, BINARY)
+        self.expected = {}
+
+    def test_the_smallest_disk_bounds_the_volume(self) -> None:
+        primary = self.start(volume="copies = 3")
+        with self.assertRaisesRegex(HTTPException, "No space left"):
+            for number in range(40):
+                self.put(primary, f"file{number}", 10 * MB)
+        until("it says so", lambda: "free space on the smallest" in self.site.status_text(1))
+        self.assertEqual(self.site.settled(), primary)
+        self.assert_intact(primary)
+
+
 class Clusters(unittest.TestCase):
     """Each cluster is one node."""
 
-    def setUp(self):
+    def setUp(self) -> None:
         self.home = self.enterContext(machines(self._testMethodName[5:40])).home
         self.definition = self.home / "shop.toml"
         self.definition.write_text(
             'name = "shop"\nrun = ["sleep", "infinity"]\nvolume.data = { path = "data", copies = 1 }'
         )
 
-    def node(self, name, **options):
+    def node(self, name: str, **options: Any) -> Node:
         return self.enterContext(Node(BINARY, self.home / name, "--apps", listen=free_address()).start(**options))
 
-    def shell(self, node, script):
+    def shell(self, node: Node, script: str) -> str:
         command = ["app", "exec", NAME, "--", "sh", "-c", f'cd "$QUORATE_VOLUME_DATA"; {script}']
         until("it runs there", lambda: node.succeeds("app", "exec", NAME, "--", "true"))
         return node.run(*command)
 
-    def founded(self, name):
+    def founded(self, name: str) -> Node:
         node = self.node(name)
         node.run("cluster", "init")
         node.retry("app", "apply", self.definition)
         self.shell(node, "echo first > log; head -c 20000000 /dev/urandom > large; sha1sum large > sum")
         return node
 
-    def test_a_full_backup_restores_it(self):
+    def test_a_full_backup_restores_it(self) -> None:
         old = self.founded("old")
         old.run("backup", "create", self.home / "backup")
         old.kill()
@@ -315,7 +367,7 @@ class Clusters(unittest.TestCase):
         new.run("backup", "restore", self.home / "backup", "--yes")
         self.assertEqual(self.shell(new, "cat log; sha1sum -c sum"), "first\nlarge: OK\n")
 
-    def test_a_standby_zone_takes_over_and_quarantines_what_a_failover_undoes(self):
+    def test_a_standby_zone_takes_over_and_quarantines_what_a_failover_undoes(self) -> None:
         first = self.founded("first")
         second = self.node("second")
         second.run("cluster", "init")
@@ -338,7 +390,7 @@ class Clusters(unittest.TestCase):
         run("e2fsck", "-p", "-E", "journal_only", image)
         self.assertIn("lost", run("debugfs", "-R", "cat /data/log", image))
 
-    def test_a_machine_that_cannot_have_volumes_says_why(self):
+    def test_a_machine_that_cannot_have_volumes_says_why(self) -> None:
         node = self.node("limited", wrapper=["setpriv", "--bounding-set", "-sys_admin"])
         node.run("cluster", "init")
         node.retry("app", "apply", self.definition)

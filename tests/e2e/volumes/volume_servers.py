@@ -224,7 +224,9 @@ class H2(Sql):
 
 class Redis(Server):
     def script(self) -> str:
-        return f"exec redis-server --port {PORT} --protected-mode no --dir {DATA} --appendonly yes"
+        # With the default, `everysec`, it sometimes replies before it writes, and also loses that to a SIGKILL.
+        log = "--appendonly yes --appendfsync no"
+        return f"exec redis-server --port {PORT} --protected-mode no --dir {DATA} {log}"
 
     def ask(self, address: Address, *command: str) -> str:
         return run("redis-cli", "-e", "-h", address[0], "-p", address[1], *command)

@@ -1,5 +1,6 @@
 """Three machines whose nodes have an ingress, and one application with a volume. It needs root, `ip` and FUSE."""
 
+import ctypes
 import json
 import os
 import subprocess
@@ -30,8 +31,6 @@ __all__ = ["NAME", "PORT", "ip_of"]
 
 def isolate() -> None:
     """Gives this process a mount namespace, so that no mount outlives it. Call it before any thread starts."""
-    import ctypes
-
     prepare()
     if ctypes.CDLL(None).unshare(CLONE_NEWNS) != 0:
         sys.exit("cannot create a mount namespace")

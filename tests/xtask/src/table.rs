@@ -44,6 +44,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("tutorial",       Nightly, Timing, e2e::tutorial,          "BINARY [binary | compose]"),
     suite("damage",         Nightly, Timing, e2e::damage,            "BINARY [OPTION...]"),
     suite("programs",       Nightly, Timing, e2e::programs,          "BINARY [OPTION...]"),
+    suite("volumes",        Nightly, Timing, e2e::volumes,           "BINARY [-k PATTERN]"),
     suite("conditions",     Nightly, Timing, rust::conditions,       "[CONDITION...]"),
     suite("etcd",           Nightly, Timing, e2e::etcd,              "BINARY [TEST...]"),
     suite("traces",         Nightly, Timing, e2e::traces,            "BINARY [EARLIER_BINARY...]"),

@@ -18,6 +18,7 @@ use crate::tree::{LEAF_BLOCKS, leaf_of};
 
 /// Maximum number of blocks that are being repaired. Further ones are found again by the next read.
 const MAX_REPAIRS: usize = 4_096;
+quorate_machine::limit!(MAX_REPAIRS: usize, 128..=160);
 /// Interval at which a request for a block is repeated, in milliseconds.
 const RETRY_MS: u64 = 1_000;
 /// Time after which a read of a damaged block fails, in milliseconds. The repair goes on.
@@ -51,7 +52,7 @@ impl Repairs {
     }
 
     pub(super) fn suspect(&mut self, blocks: Vec<u32>) {
-        let room = MAX_REPAIRS.saturating_sub(self.suspects.len());
+        let room = MAX_REPAIRS::get().saturating_sub(self.suspects.len());
         self.suspects.extend(blocks.into_iter().take(room));
     }
 
@@ -84,7 +85,9 @@ impl Replica {
         io: &mut Io<'_>,
         blocks: core::ops::Range<u32>,
     ) -> Result<Outcome, Error> {
-        if !self.replacing.is_idle() || self.repairs.wanted.len() + blocks.len() > MAX_REPAIRS {
+        if !self.replacing.is_idle()
+            || self.repairs.wanted.len() + blocks.len() > MAX_REPAIRS::get()
+        {
             return Ok(Outcome::Wait);
         }
         let mut buffer = vec![0; blocks.len() * BLOCK_BYTES];
@@ -103,7 +106,7 @@ impl Replica {
     pub(super) fn repair(&mut self, io: &mut Io<'_>, block: u32, sum: u64) -> bool {
         let now = io.cx.now;
         let is_new = self.repairs.wanted.get(&block).is_none_or(|(wanted, _)| *wanted != sum);
-        if is_new && self.repairs.wanted.len() < MAX_REPAIRS {
+        if is_new && self.repairs.wanted.len() < MAX_REPAIRS::get() {
             self.repairs.wanted.insert(block, (sum, now));
             self.repairs.retry_at.get_or_insert(now.after_ms(RETRY_MS));
             self.machine

@@ -4,6 +4,7 @@
 //! start another if it dies. A failed one prints why.
 
 mod contents;
+mod directories;
 mod mounts;
 mod table;
 mod tools;

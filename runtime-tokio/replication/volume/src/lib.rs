@@ -16,19 +16,19 @@ mod device;
 mod files;
 #[cfg(target_os = "linux")]
 mod fuse;
+#[cfg(not(target_os = "linux"))]
+#[path = "fuse/unsupported.rs"]
+mod fuse;
 pub mod helper;
 mod host;
 #[cfg(target_os = "linux")]
 mod kernel;
 #[cfg(not(target_os = "linux"))]
-#[path = "unsupported.rs"]
+#[path = "kernel/unsupported.rs"]
 mod kernel;
 mod scratch;
 mod support;
 mod view;
-
-#[cfg(not(target_os = "linux"))]
-use kernel as fuse;
 
 pub use device::{Device, Live, Refusal};
 pub use files::Files;

@@ -100,8 +100,8 @@ pub mod zones;
 pub use databases::Database;
 pub use databases::damage::Damage;
 pub use databases::ownership::apply_ownership;
-pub use databases::pending_restore::{PreparedRestore, ReplaceError};
-pub use databases::restore::{RestoreError, Source};
+pub use databases::pending_restore::{PreparedRestore, ReplaceError, Source};
+pub use databases::restore::RestoreError;
 pub use databases::snapshot::{Baseline, SnapshotFile};
 #[doc(hidden)]
 pub use databases::volume::{Export, Import, VolumeError};

@@ -100,6 +100,36 @@ pub(crate) fn programs(cx: &Context) -> Result {
     Ok(())
 }
 
+/// Volumes: their promises, random faults below them, and kills of real servers on them.
+pub(crate) fn volumes(cx: &Context) -> Result {
+    let is_root = cmd!(cx.sh, "id -u").read()? == "0";
+    tools::require(is_root, "only root can mount a volume")?;
+    tools::programs(cx, &["ip", "fio", "debugfs"], "iproute2 fio e2fsprogs")?;
+    let binary = cx.binary()?;
+    let patterns = &cx.input.args;
+    let tests = cmd!(cx.sh, "python3 -m unittest discover -v -s tests/e2e/volumes {patterns...}");
+    tests.env("QUORATE", &binary).run()?;
+    if patterns.is_empty() {
+        cmd!(cx.sh, "python3 tests/e2e/volumes/volume_faults.py {binary} --faults 50").run()?;
+        let packages = "postgresql mariadb-server redis-server slapd ldap-utils dovecot-imapd git \
+            prometheus libh2-java default-jre-headless";
+        tools::debian(cx, packages)?;
+        let servers = [
+            "postgres",
+            "mariadb",
+            "redis",
+            "openldap",
+            "dovecot",
+            "git",
+            "prometheus",
+            "h2",
+            "web",
+        ];
+        cmd!(cx.sh, "python3 tests/e2e/volumes/volume_programs.py {binary} {servers...}").run()?;
+    }
+    Ok(())
+}
+
 /// A web application through the ingress, with Pebble as its ACME server.
 pub(crate) fn web(cx: &Context) -> Result {
     tools::programs(cx, &["pebble", "curl", "openssl"], "pebble curl openssl tzdata")?;

@@ -10,7 +10,7 @@ use quorate_volume::BLOCK_BYTES;
 use rustix::fs::StatVfsMountFlags;
 
 use super::table::{self, Mount};
-use super::{Directory, HelperError, Owner, Result, Synced, contents, failed, tools};
+use super::{Directory, HelperError, Owner, Result, Synced, directories, failed, tools};
 use crate::kernel;
 
 /// Maximum size of the volume's dirty pages, in bytes. An fsync may have to write all of them, and by
@@ -31,14 +31,14 @@ pub(super) fn mount(
     for Directory { name, path } in volumes {
         let source = root.join(name);
         if !source.exists() {
-            if let Some(path) = path.as_ref().filter(|path| contents::has_files(path)) {
+            if let Some(path) = path.as_ref().filter(|path| directories::has_files(path)) {
                 return Err(HelperError::WouldHide(name.clone(), path.clone()));
             }
-            contents::create(&source)?;
+            directories::create(&source)?;
         }
-        owner.into_iter().try_for_each(|owner| contents::give(root, name, owner))?;
+        owner.into_iter().try_for_each(|owner| directories::give(root, name, owner))?;
         let Some(path) = path else { continue };
-        contents::create(path)?;
+        directories::create(path)?;
         // The program's user may have put a link on the way.
         let target = Entry::inside(path).map_err(failed("enter", path))?;
         kernel::bind(&source, target.path()).map_err(failed("mount the volume at", path))?;

@@ -13,10 +13,11 @@ use crate::support::find_tool;
 /// mount the result. With `meta_bg`, growth needs no space that was reserved for it.
 const FEATURES: &str = "none,has_journal,ext_attr,dir_index,filetype,meta_bg,extent,64bit,flex_bg,\
     sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
-/// With `nodelalloc`, a file's data reaches the device before the transaction that has its size, so a
-/// crash leaves no new file empty. The inode tables need no zeros, because the image has them.
-const MOUNT_OPTIONS: &str =
-    "loop,noatime,nodev,nosuid,nodelalloc,discard,noinit_itable,errors=remount-ro";
+/// With `data=journal`, a file's data and its size are in one transaction, so a crash leaves no new file
+/// empty, and no zeros at the end of one that was appended to. `journal_async_commit` makes a commit one
+/// flush instead of two. The inode tables need no zeros, because the image has them.
+const MOUNT_OPTIONS: &str = "loop,noatime,nodev,nosuid,data=journal,journal_async_commit,discard,\
+    noinit_itable,errors=remount-ro";
 /// Bounds of the journal's size, in MiB.
 const JOURNAL_MIB: (u64, u64) = (16, 64);
 

@@ -4,11 +4,24 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_platform::fs;
+use quorate_volume_host::View;
 use tokio::sync::OwnedMutexGuard;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::quarantine::with_suffix;
-use super::volume::Prepared;
+
+/// The source of a database restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// The database's state at this time, in milliseconds since the Unix epoch.
+    Time(u64),
+    /// The contents of this file on this machine.
+    File(PathBuf),
+}
+
+/// New contents that are ready to replace the volumes' image: a view of its history, or else its seed.
+#[derive(Debug)]
+pub(super) struct Prepared(pub(super) Option<View>);
 
 /// Why a database was not replaced.
 #[derive(Debug, thiserror::Error)]

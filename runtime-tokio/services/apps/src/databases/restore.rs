@@ -30,8 +30,8 @@ use tracing::warn;
 
 use super::damage::DamageReporter;
 use super::job::Job;
-use super::pending_restore::{PreparedRestore, ReplaceError, Replacement, Staged, remove};
-use super::volume::Import;
+use super::pending_restore::{PreparedRestore, ReplaceError, Replacement, Source, Staged, remove};
+use super::volume::{Change, Import};
 use super::{
     Database, DatabaseSpec, blocking, error_text, history, last_path, ownership, quarantine,
     restored, run_job, serve,
@@ -44,22 +44,6 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// writing its file when an offline one begins.
 const ONLINE_SUFFIX: &str = ".restoring";
 const OFFLINE_SUFFIX: &str = ".restoring-offline";
-
-/// The source of a database restore.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Source {
-    /// The database's state at this time, in milliseconds since the Unix epoch.
-    Time(u64),
-    /// The contents of this file on this machine.
-    File(PathBuf),
-}
-
-/// What replaces the contents while no program runs.
-#[derive(Debug)]
-pub(super) enum Change {
-    Restore(Source),
-    Import(Box<Import>),
-}
 
 /// The reason why a database cannot be restored to a given time.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -40,7 +40,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-pub(super) use contents::Prepared;
+pub(super) use contents::Change;
 pub use contents::{Export, Import};
 pub(crate) use mount::{clean_up_all, device_directory, host_path};
 pub(crate) use syncs::Barrier;

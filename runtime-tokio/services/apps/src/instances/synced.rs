@@ -7,7 +7,6 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::tunnel::Duplex;
 use crate::databases::volume::VolumeError;
 
 /// Maximum number of bytes that wait for one sync. A long response needs a sync for each such part.
@@ -17,8 +16,8 @@ const READ_BYTES: usize = 16 << 10;
 
 type Sync = Pin<Box<dyn Future<Output = Result<(), VolumeError>> + Send>>;
 
-pub(super) struct Synced {
-    program: Box<dyn Duplex>,
+pub(super) struct Synced<S> {
+    program: S,
     begin_sync: Box<dyn Fn() -> Sync + Send>,
     held: BytesMut,
     /// How the program's output has ended, after `held`. Some protocols acknowledge by closing.
@@ -27,11 +26,8 @@ pub(super) struct Synced {
     sync: Option<Sync>,
 }
 
-impl Synced {
-    pub(super) fn new<F>(
-        program: Box<dyn Duplex>,
-        begin_sync: impl Fn() -> F + Send + 'static,
-    ) -> Synced
+impl<S: AsyncRead + Unpin> Synced<S> {
+    pub(super) fn new<F>(program: S, begin_sync: impl Fn() -> F + Send + 'static) -> Synced<S>
     where
         F: Future<Output = Result<(), VolumeError>> + Send + 'static,
     {
@@ -57,7 +53,7 @@ impl Synced {
     }
 }
 
-impl AsyncRead for Synced {
+impl<S: AsyncRead + Unpin> AsyncRead for Synced<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -92,7 +88,7 @@ impl AsyncRead for Synced {
     }
 }
 
-impl AsyncWrite for Synced {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Synced<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -22,8 +22,7 @@ use tracing::{info, warn};
 
 use super::{Borrowed, OpenVolume, Result, VolumeError, blocking, detached, failed, helper, mount};
 use crate::databases::Database;
-use crate::databases::pending_restore::{ReplaceError, Staged, remove};
-use crate::databases::restore;
+use crate::databases::pending_restore::{self, Prepared, ReplaceError, Staged, remove};
 use crate::databases::snapshot::{Baseline, State};
 use crate::registry::Registry;
 
@@ -38,9 +37,12 @@ pub(super) struct NotCreated {
     pub(super) why: Option<String>,
 }
 
-/// New contents that are ready to replace an image: a view of its history, or else its seed.
+/// What replaces the contents while no program runs.
 #[derive(Debug)]
-pub(in crate::databases) struct Prepared(Option<View>);
+pub(in crate::databases) enum Change {
+    Restore(pending_restore::Source),
+    Import(Box<Import>),
+}
 
 /// A directory to copy into a volume.
 #[derive(Clone, Debug)]
@@ -126,7 +128,7 @@ impl OpenVolume {
     /// holds the lock `busy`.
     pub(in crate::databases) async fn stage(
         self,
-        source: restore::Source,
+        source: pending_restore::Source,
         busy: OwnedMutexGuard<()>,
     ) -> Result<Staged> {
         detached(async move {
@@ -137,10 +139,12 @@ impl OpenVolume {
         .await
     }
 
-    async fn prepare(&self, source: restore::Source) -> Result<Prepared> {
+    async fn prepare(&self, source: pending_restore::Source) -> Result<Prepared> {
         match source {
-            restore::Source::Time(at_ms) => Ok(Prepared(Some(self.view_at(at_ms).await?.0))),
-            restore::Source::File(path) => {
+            pending_restore::Source::Time(at_ms) => {
+                Ok(Prepared(Some(self.view_at(at_ms).await?.0)))
+            }
+            pending_restore::Source::File(path) => {
                 let source = fs::open(&path).map_err(failed("open", &path))?;
                 self.write_seed(move |seed| Ok(archive::extract(&source, seed)?)).await
             }
@@ -165,13 +169,13 @@ impl OpenVolume {
     /// Replaces the contents while this node has the application's lock, but runs no program.
     pub(in crate::databases) async fn replace_offline(
         &self,
-        change: restore::Change,
+        change: Change,
         guard: &Guard,
     ) -> Result<()> {
         let _loading = self.loading.lock().await;
         let prepared = match change {
-            restore::Change::Restore(source) => self.prepare(source).await?,
-            restore::Change::Import(import) => {
+            Change::Restore(source) => self.prepare(source).await?,
+            Change::Import(import) => {
                 self.prepare_import(*import).await.inspect_err(|_| remove(&self.seed()))?
             }
         };
@@ -254,7 +258,7 @@ impl OpenVolume {
         if backup.exists() {
             // Until it is loaded, no other node must create an empty image.
             not_created.send_modify(|not_created| not_created.has_files = true);
-            let prepared = self.prepare(restore::Source::File(backup.clone())).await?;
+            let prepared = self.prepare(pending_restore::Source::File(backup.clone())).await?;
             self.replace(&prepared, Install::AsOnlyCopy(0)).await?;
             return fs::remove_file(&backup).map(|()| None).map_err(failed("remove", &backup));
         }

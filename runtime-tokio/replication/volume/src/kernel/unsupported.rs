@@ -1,20 +1,12 @@
-//! Stands for `kernel` and `fuse` on systems other than Linux, where no node has a volume.
+//! Stands for `kernel` on systems other than Linux, where no node has a volume.
 
 use std::fs::File;
 use std::io::{self, ErrorKind::Unsupported};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
-use crate::device::Device;
+use std::path::Path;
 
 /// Does nothing.
 pub fn abort(_: &Path) {}
-
-/// Fails.
-pub fn serve(_: Arc<dyn Device>, _: &Path) -> io::Result<PathBuf> {
-    Err(Unsupported.into())
-}
 
 pub(crate) fn become_io_flusher() {}
 

@@ -1,0 +1,88 @@
+//! The state of a simulated node, of its program, and of the registry.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use quorate_machine::Time;
+use quorate_replication::{InSync, Registered};
+use quorate_sim::SimTime;
+use quorate_volume::{Done, File, Flush, Job, Replica, Session, Store};
+
+use crate::disk::SimDisk;
+use crate::model::StateId;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Node {
+    pub(crate) disk: SimDisk,
+    pub(crate) open: Option<Open>,
+    /// Counts the attempts to open the replica, so that the timers of earlier ones are ignored.
+    pub(crate) opening: u64,
+    /// Whether the machine loses its page cache when the disk's fuse has burnt.
+    pub(crate) loses_power: bool,
+    pub(crate) full_until: SimTime,
+    /// The file that disappears before the next opening.
+    pub(crate) doomed: Option<File>,
+    /// Whether the replica has reported that it has contents.
+    pub(crate) has_existed: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Open {
+    pub(crate) replica: Replica,
+    pub(crate) store: Store,
+    pub(crate) jobs: VecDeque<Job>,
+    pub(crate) done: VecDeque<Done>,
+    pub(crate) program: Option<Program>,
+    /// The view that was requested, and whether it is open.
+    pub(crate) view: Option<bool>,
+    pub(crate) is_loading: bool,
+    pub(crate) is_closing: bool,
+    pub(crate) is_syncing: bool,
+    pub(crate) tick_at: Option<Time>,
+    pub(crate) registry_writes: u64,
+    pub(crate) scrubbed: u32,
+}
+
+/// A request to the device, with its range of sectors.
+#[derive(Clone, Debug)]
+pub(crate) enum Request {
+    Read(Range<u64>),
+    Write(Range<u64>),
+    Discard(Range<u64>),
+    Flush,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Program {
+    pub(crate) token: u64,
+    pub(crate) session: Session,
+    /// The state after its last write.
+    pub(crate) state: StateId,
+    pub(crate) queue: VecDeque<Request>,
+    /// The flushes in progress, each with the state that it makes durable. Other requests go on.
+    pub(crate) flushes: VecDeque<(Flush, StateId)>,
+    pub(crate) is_flushed: bool,
+}
+
+impl Program {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.queue.is_empty() && self.flushes.is_empty()
+    }
+
+    /// Flushes the last writes.
+    pub(crate) fn finish(&mut self) {
+        if self.is_idle() && !self.is_flushed {
+            self.queue.push_back(Request::Flush);
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Registry {
+    pub(crate) entry: Registered,
+    /// The writes in flight, each with its time of arrival and the expected revision.
+    pub(crate) writes: Vec<(SimTime, u64, InSync)>,
+    /// The lock's holder and opening, and the end of its lease.
+    pub(crate) lease: Option<((usize, u64), SimTime)>,
+    pub(crate) token: u64,
+}
