@@ -1,10 +1,11 @@
 //! The block device of a primary. Its calls block until the replica has an answer.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_volume::{Error, Io, Outcome, Replica, Session};
+use quorate_volume::{Error, Io, Outcome, Replica, Session, ext4};
 
 use crate::host::{Failure, Volume};
 
@@ -34,7 +35,7 @@ pub trait Device: Send + Sync + 'static {
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), Refusal>;
     /// Makes a range read as zeros.
     fn discard(&self, range: Range<u64>) -> Result<(), Refusal>;
-    /// Makes the earlier writes durable.
+    /// Makes what the file system has committed durable.
     fn flush(&self) -> Result<(), Refusal>;
 }
 
@@ -52,13 +53,22 @@ pub struct Live {
     volume: Volume,
     session: Session,
     busy: Mutex<BusyTime>,
+    /// The number of writes that [may have committed](ext4::may_commit), and of those that are durable.
+    commits: AtomicU64,
+    durable_commits: AtomicU64,
 }
 
 impl Live {
     /// Returns the device of a session from [`Replica::attach`].
     #[must_use]
     pub fn new(volume: Volume, session: Session) -> Live {
-        Live { volume, session, busy: Mutex::default() }
+        Live {
+            volume,
+            session,
+            busy: Mutex::default(),
+            commits: 0.into(),
+            durable_commits: 0.into(),
+        }
     }
 
     /// Returns for how long the device has kept its users waiting.
@@ -66,6 +76,17 @@ impl Live {
     pub fn busy_time(&self) -> Duration {
         let busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
         busy.earlier + busy.since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Makes all earlier writes durable.
+    pub fn flush_all(&self) -> Result<(), Refusal> {
+        let mut begun = None;
+        self.request(|replica, io| {
+            if begun.is_none() {
+                begun = replica.flush(io, self.session)?;
+            }
+            Ok(begun.map_or(Outcome::Fenced, |flush| replica.poll_flush(flush)))
+        })
     }
 
     /// Repeats a request until it has an answer.
@@ -112,7 +133,9 @@ impl Device for Live {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), Refusal> {
-        self.request(|replica, io| replica.write(io, self.session, offset, data))
+        self.request(|replica, io| replica.write(io, self.session, offset, data))?;
+        self.commits.fetch_add(ext4::may_commit(offset, data).into(), Ordering::SeqCst);
+        Ok(())
     }
 
     fn discard(&self, mut range: Range<u64>) -> Result<(), Refusal> {
@@ -120,12 +143,13 @@ impl Device for Live {
     }
 
     fn flush(&self) -> Result<(), Refusal> {
-        let mut begun = None;
-        self.request(|replica, io| {
-            if begun.is_none() {
-                begun = replica.flush(io, self.session)?;
-            }
-            Ok(begun.map_or(Outcome::Fenced, |flush| replica.poll_flush(flush)))
-        })
+        let commits = self.commits.load(Ordering::SeqCst);
+        if commits <= self.durable_commits.load(Ordering::SeqCst) {
+            let is_attached = self.volume.lock()?.replica.is_attached(self.session);
+            return is_attached.then_some(()).ok_or(Refusal::Fenced);
+        }
+        self.flush_all()?;
+        self.durable_commits.fetch_max(commits, Ordering::SeqCst);
+        Ok(())
     }
 }

@@ -192,11 +192,9 @@ async fn send(
     mut writer: impl AsyncWrite + Unpin,
     mut queued: mpsc::Receiver<Message>,
 ) -> io::Result<()> {
-    let mut frame = Vec::new();
     while let Some(message) = queued.recv().await {
-        frame.clear();
-        frame.resize(4, 0);
-        frame = postcard::to_extend(&message, frame).map_err(io::Error::other)?;
+        // The length comes first, and is filled in below.
+        let mut frame = postcard::to_allocvec(&([0_u8; 4], message)).map_err(io::Error::other)?;
         let length = (frame.len() - 4) as u32;
         frame[..4].copy_from_slice(&length.to_le_bytes());
         writer.write_all(&frame).await?;

@@ -301,7 +301,8 @@ impl OpenVolume {
                 &Task::Unmount(self.live_directory().join(ROOT)),
             )
             .await;
-            let flush = move || device.flush().map_err(|why| VolumeError::Helper(why.to_string()));
+            let flush =
+                move || device.flush_all().map_err(|why| VolumeError::Helper(why.to_string()));
             saved = saved.and(blocking(flush).await);
         }
         self.release().await.and(saved)
