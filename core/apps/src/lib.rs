@@ -60,6 +60,8 @@ pub mod jobs;
 mod limits;
 #[doc(hidden)]
 pub mod loss;
+#[doc(hidden)]
+pub mod new_volume;
 pub mod partition_data;
 pub mod placement;
 pub mod planted;

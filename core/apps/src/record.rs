@@ -234,7 +234,7 @@ pub struct CopyReport {
     pub volume: Option<VolumeReport>,
 }
 
-/// The space that an application's volumes take on one node, in bytes.
+/// The state of an application's volumes on one node. Sizes are in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -249,6 +249,9 @@ pub struct VolumeReport {
     /// While they are mounted on the node: what it may use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit_bytes: Option<u64>,
+    /// For each volume's `path`, whether the node has files there that a mount would hide.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub has_files: BTreeMap<String, bool>,
 }
 
 /// Owner and mode of a file or directory.

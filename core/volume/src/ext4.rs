@@ -1,6 +1,6 @@
 //! The parts of ext4's format on which decisions about a volume depend.
 
-use crate::patch::{BLOCK_BYTES, MAX_VOLUME_BYTES};
+use crate::patch::MAX_VOLUME_BYTES;
 
 /// Offset of the superblock in the device's first block, in bytes.
 const OFFSET: usize = 1_024;
@@ -9,6 +9,8 @@ const STATE_HAS_ERRORS: u32 = 2;
 const FEATURE_64BIT: u32 = 0x80;
 /// The first bytes of each of the journal's own blocks, such as a commit block.
 const JOURNAL_MAGIC: [u8; 4] = [0xc0, 0x3b, 0x39, 0x98];
+/// An image that was made elsewhere may have blocks of this many bytes.
+const SMALLEST_BLOCK: u64 = 1_024;
 
 /// Returns whether a write at `offset` may commit a transaction of the journal.
 ///
@@ -16,8 +18,8 @@ const JOURNAL_MAGIC: [u8; 4] = [0xc0, 0x3b, 0x39, 0x98];
 /// place, and flushes again. That flush only orders writes, as a volume does anyway, so it need not wait.
 #[must_use]
 pub fn may_commit(offset: u64, data: &[u8]) -> bool {
-    !offset.is_multiple_of(BLOCK_BYTES as u64)
-        || data.chunks(BLOCK_BYTES).any(|block| block.starts_with(&JOURNAL_MAGIC))
+    !offset.is_multiple_of(SMALLEST_BLOCK)
+        || data.chunks(SMALLEST_BLOCK as usize).any(|block| block.starts_with(&JOURNAL_MAGIC))
 }
 
 /// An ext4 file system's superblock.

@@ -105,7 +105,7 @@ impl Store {
                 reports.push(Report::RolledBack(self.totals.clone()));
             }
             Work::Request(peer, id, request) => {
-                self.serve(disk, peer, id, request, &mut reports)?
+                self.serve(disk, peer, id, request, &mut reports)?;
             }
             Work::Response(peer, id, response) => {
                 self.receive(disk, peer, id, response, &mut reports)?;

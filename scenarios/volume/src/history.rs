@@ -62,7 +62,7 @@ impl Volumes {
         match open.store.open_view(&mut node.disk, view, point.number) {
             Ok(()) => return Some(point),
             Err(Error::Damaged(_)) if self.bad_disk == Some(cx.node()) => {
-                cx.mark("history damaged")
+                cx.mark("history damaged");
             }
             Err(error) => self.fail(&error, cx),
         }

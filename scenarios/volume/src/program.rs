@@ -1,9 +1,10 @@
 //! The program on the primary, and the properties that it observes.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use quorate_sim::Rng;
-use quorate_volume::{LEAF_BLOCKS, Outcome};
+use quorate_volume::{LEAF_BLOCKS, Outcome, Session};
 
 use crate::model::{SECTOR_BYTES, StateId, filled, sectors_of};
 use crate::state::{Program, Request};

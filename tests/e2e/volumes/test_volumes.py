@@ -271,6 +271,45 @@ class Data(Case):
         self.site.run(1, "app", "start", NAME)
         self.assertEqual(os.getxattr(self.site.mount_point(self.site.settled()) / "a b\n", "user.kind"), b"text")
 
+    def test_a_further_volume_hides_no_files_on_any_node(self) -> None:
+        primary = self.start()
+        holder = self.site.other_than(primary)
+        directory = self.site.mount_point(holder).with_name("more")
+        directory.mkdir(parents=True)
+        (directory / "old").write_text("precious")
+        self.site.deploy('volume.more.path = "more"')
+        until("every node has refused", lambda: self.site.status(1).get("state") == "failed")
+        self.assertIn("would hide", self.site.status_text(1))
+        self.site.stop_program()
+        self.site.run(holder, "app", "volume", "import", NAME, "--volume", "more")
+        self.site.run(1, "app", "start", NAME)
+        self.assertEqual((self.site.mount_point(self.site.settled()).with_name("more") / "old").read_text(), "precious")
+
+    def test_only_a_sound_image_with_the_volume_is_restored(self) -> None:
+        primary = self.start()
+        self.put(primary, "kept")
+        image = self.home / "image"
+        restore = ["app", "restore", NAME, "--yes", "--from", image]
+        run("mkfs.ext4", "-q", image, "64M")
+        self.assert_refused(primary, "no directory for any", *restore)
+        run("debugfs", "-w", "-R", "mkdir data", image)
+        run("debugfs", "-w", "-R", "set_inode_field data links_count 9", image)
+        self.assert_refused(primary, "`e2fsck` has failed", *restore)
+        self.assert_intact(primary)
+        run("debugfs", "-w", "-R", "set_inode_field data links_count 2", image)
+        self.site.run(primary, *restore)
+        self.assertEqual(self.site.digests(primary), {})
+
+    def test_a_path_that_the_program_could_not_keep_using_is_refused(self) -> None:
+        (self.home / "real").mkdir()
+        (self.home / "link").symlink_to(self.home / "real")
+        self.site.apply(["sleep", "infinity"], [f'volume.data.path = "{self.home}/link"'])
+        until("the link is refused", lambda: "is a symbolic link" in self.site.status_text(1))
+        for machine in self.lan.machines:
+            self.site.data(machine).chmod(0o700)
+        self.site.deploy('user = "nobody"', program=["sleep", "infinity"])
+        until("it names the remedy", lambda: "chmod o+x" in self.site.status_text(1))
+
     def test_a_snapshot_with_its_increments_restores_it(self) -> None:
         (self.home / "shipped").mkdir()
         primary = self.start(f'snapshots = {{ to = "{self.home}/shipped", ship = "500ms" }}')

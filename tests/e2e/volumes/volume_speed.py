@@ -3,6 +3,7 @@
 import argparse
 import os
 import re
+import shlex
 import statistics
 import sys
 import tempfile
@@ -87,9 +88,9 @@ def slow_disks(binary: Path) -> None:
 def reads(binary: Path) -> None:
     with machines("reads") as lan:
         site = Site(lan, binary)
-        directory = f'env.QUORATE_VOLUME_DATA = "{lan.home}"'
-        for system, lines in (("plain disk", [directory]), ("volume", ['volume.data.path = "data"'])):
-            site.apply(FILE_SERVER, [HTTP, *lines])
+        plain = ["sh", "-c", f"QUORATE_VOLUME_DATA={lan.home} exec {shlex.join(FILE_SERVER)}"]
+        for system, program, lines in (("plain disk", plain, []), ("volume", FILE_SERVER, ['volume.data.path = "data"'])):
+            site.apply(program, [HTTP, *lines])
             until("it is deployed", lambda: all(it["current"] for it in site.status(1)["instances"]))
             primary = site.settled()
             site.digests(primary)

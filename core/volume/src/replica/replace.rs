@@ -269,7 +269,7 @@ impl Replica {
                 self.submit(io, Command::Fetched { ticket, found: Some((change, history)) })?;
             }
             (Goal::Fetch(ticket, _), _) => {
-                self.submit(io, Command::Fetched { ticket, found: None })?
+                self.submit(io, Command::Fetched { ticket, found: None })?;
             }
             (Goal::Copy(_), Ok((totals, Some(history)))) => {
                 self.replacing.timeouts = 0;

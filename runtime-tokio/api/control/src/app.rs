@@ -51,6 +51,7 @@ const ELECTION_WAIT: Duration = Duration::from_secs(15);
 /// Initial and maximum interval between polls for the completion of a change.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
+#[expect(clippy::too_many_lines, reason = "one arm for each request")]
 pub(super) async fn answer(
     hosted: &Hosted,
     timeout_ms: u64,

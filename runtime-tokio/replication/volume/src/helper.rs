@@ -47,11 +47,13 @@ pub enum Task {
     Format(PathBuf, u64),
     /// Repairs the file system in a file. The flag allows repairs that may lose data.
     Repair(PathBuf, bool),
-    /// Mounts the file system in `image` at `root`, and each volume at its path.
-    Mount {
-        /// The file that shows the device.
-        image: PathBuf,
-        /// The mount point.
+    /// Checks that a file has a sound file system, with one of these volumes. It is mounted at the second path.
+    Check(PathBuf, PathBuf, Vec<String>),
+    /// Mounts the file system in a file at a mount point, and prints the names of its volumes, one on each line.
+    Mount(PathBuf, PathBuf),
+    /// Mounts each volume at its path, and creates those that are new.
+    Bind {
+        /// The file system's mount point.
         root: PathBuf,
         /// The volumes.
         volumes: Vec<Directory>,
@@ -140,6 +142,12 @@ enum HelperError {
          with `quorate app volume import`, or move them away"
     )]
     WouldHide(String, PathBuf),
+    #[error("{0} is a symbolic link: set `path` to the directory itself")]
+    Link(PathBuf),
+    #[error(
+        "the image has no directory for any of the volumes `{0}`: mount it, and use `quorate app volume import`"
+    )]
+    NoVolumes(String),
     #[error("the volume `{0}` is not empty: add `--overwrite` to replace its files")]
     NotEmpty(String),
     #[error("the volume `{0}` did not have `{1}` at that time")]
@@ -168,9 +176,9 @@ impl Task {
         match self {
             Task::Format(image, bytes) => tools::format(image, *bytes),
             Task::Repair(image, may_lose) => tools::repair(image, *may_lose),
-            Task::Mount { image, root, volumes, owner } => {
-                mounts::mount(image, root, volumes, *owner)
-            }
+            Task::Check(image, root, volumes) => contents::check(image, root, volumes),
+            Task::Mount(image, root) => mounts::mount(image, root),
+            Task::Bind { root, volumes, owner } => mounts::bind(root, volumes, *owner),
             Task::Sync { image, root, paths } => mounts::serve_syncs(image, root, paths),
             Task::Grow(image, bytes) => tools::grow(image, *bytes),
             Task::Unmount(root) => mounts::unmount(root),

@@ -38,7 +38,7 @@ pub(crate) fn create_passable(directory: &Path) -> io::Result<()> {
 /// A user cannot pass through these directories.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the user `{0}` cannot reach its artifact or secrets in the node's data directory: run `chmod o+x {1}`"
+    "the user `{0}` cannot reach its artifact, secrets or volumes in the node's data directory: run `chmod o+x {1}`"
 )]
 pub(crate) struct Closed(String, String);
 

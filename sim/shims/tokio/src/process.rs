@@ -7,8 +7,8 @@ use std::ops::Deref;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::ExitStatus;
 
-pub use tokio::io::Empty as ChildOutput;
 use tokio::io::Sink;
+pub use tokio::io::{Empty as ChildOutput, Empty as ChildStdout};
 use tokio::sync::watch;
 
 use crate::os::{exit_code, kernel};
@@ -107,6 +107,11 @@ impl Child {
 
     pub async fn wait(&mut self) -> io::Result<ExitStatus> {
         Ok(status(exit_code(self.exit.clone()).await))
+    }
+
+    pub async fn wait_with_output(mut self) -> io::Result<std::process::Output> {
+        let status = self.wait().await?;
+        Ok(std::process::Output { status, stdout: Vec::new(), stderr: Vec::new() })
     }
 
     pub fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {

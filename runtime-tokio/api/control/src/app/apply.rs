@@ -17,6 +17,7 @@ use quorate_core::apps::release::Releases;
 use quorate_core::apps::routing::former_hosts;
 use quorate_core::apps::strategy::Strategy;
 use quorate_core::apps::update::{self, Trial};
+use quorate_core::apps::volumes::Volume;
 use quorate_core::apps::words::{Id, Name};
 
 use super::deployment::is_releasing;
@@ -231,6 +232,15 @@ fn dropped_note(view: &View, next: &Definition) -> Option<String> {
     if let Some(volume) = earlier.volume.keys().find(|name| !next.volume.contains_key(*name)) {
         return Some(format!(
             "the volume `{volume}` is no longer mounted. Its files are kept, and return with a volume of that name"
+        ));
+    }
+    let has_moved = |(name, it): &(&Name, &Volume)| {
+        earlier.volume.get(*name).is_some_and(|old| old.path != it.path)
+    };
+    if let Some((name, volume)) = next.volume.iter().find(has_moved) {
+        let path = volume.path.escape_debug();
+        return Some(format!(
+            "the volume `{name}` keeps its files, and hides any that `{path}` has now"
         ));
     }
     let databases = earlier.own_databases().filter(|(name, _)| !next.database.contains_key(*name));

@@ -35,7 +35,7 @@ fn select(app: &App, requested: Option<Name>) -> Result<(&Name, Name), Failure> 
         ))),
         (Some(volume), _) if all.contains(&&volume) => Ok((image, volume)),
         (Some(volume), _) => Err(Failure::not_found(format!(
-            "`{name}` has no volume `{volume}`; its volumes are: {}",
+            "`{name}` has no volume `{volume}`; its volumes are: {}. To reach the files of one that was removed, define it again",
             listed()
         ))),
     }

@@ -71,7 +71,7 @@ pub(super) enum SnapshotCommand {
         /// The application's name
         name: Name,
     },
-    /// Write a consistent copy of a database to a new SQLite file
+    /// Write a consistent copy of a database to a new SQLite file, or its volumes to an archive
     Export {
         /// The application's name
         name: Name,

@@ -14,6 +14,15 @@ fn mount_privately(image: &Path, root: &Path) -> Result<()> {
     tools::mount(image, root)
 }
 
+pub(super) fn check(image: &Path, root: &Path, volumes: &[String]) -> Result<()> {
+    tools::check(image)?;
+    mount_privately(image, root)?;
+    if !volumes.iter().any(|name| root.join(name).is_dir()) {
+        return Err(HelperError::NoVolumes(volumes.join("`, `")));
+    }
+    mounts::unmount(root)
+}
+
 /// Returns about how much space a copy of `top` takes. A file with several names counts in shares.
 fn measure(top: &Path) -> io::Result<u64> {
     let mut pending = vec![top.to_owned()];

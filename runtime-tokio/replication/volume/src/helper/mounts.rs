@@ -19,16 +19,23 @@ const MAX_DIRTY_BYTES: u64 = 16 << 20;
 /// The number of blocks that ext4 withholds by default, for metadata that cannot fail.
 const MIN_RESERVED_BLOCKS: u64 = 4_096;
 
-pub(super) fn mount(
-    image: &Path,
-    root: &Path,
-    volumes: &[Directory],
-    owner: Option<Owner>,
-) -> Result<()> {
+pub(super) fn mount(image: &Path, root: &Path) -> Result<()> {
     tools::mount(image, root)?;
     let mount = table::find(root)?.ok_or_else(|| HelperError::Unmounted(root.to_owned()))?;
     limit_dirty_pages(&mount, true);
+    let list = || {
+        fs::read_dir(root)?
+            .try_for_each(|it| writeln!(io::stdout(), "{}", it?.file_name().display()))
+    };
+    list().map_err(failed("list", root))
+}
+
+pub(super) fn bind(root: &Path, volumes: &[Directory], owner: Option<Owner>) -> Result<()> {
     for Directory { name, path } in volumes {
+        // The unmount would remove the link's target.
+        if let Some(path) = path.as_ref().filter(|path| path.is_symlink()) {
+            return Err(HelperError::Link(path.clone()));
+        }
         let source = root.join(name);
         if !source.exists() {
             if let Some(path) = path.as_ref().filter(|path| directories::has_files(path)) {

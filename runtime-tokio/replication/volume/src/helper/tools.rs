@@ -57,6 +57,16 @@ pub(super) fn repair(image: &Path, may_lose: bool) -> Result<()> {
     run("e2fsck", &[&"-f", &if may_lose { "-y" } else { "-p" }, &image], 4)
 }
 
+fn replay_journal(image: &Path) -> Result<()> {
+    run("e2fsck", &[&"-p", &"-E", &"journal_only", &image], 4)
+}
+
+/// Fails if the file system has errors.
+pub(super) fn check(image: &Path) -> Result<()> {
+    replay_journal(image)?;
+    run("e2fsck", &[&"-f", &"-n", &image], 1)
+}
+
 /// Mounts through a new loop device, which the kernel removes with the last mount.
 pub(super) fn mount(image: &Path, root: &Path) -> Result<()> {
     run("mount", &[&"-t", &"ext4", &"-o", &MOUNT_OPTIONS, &image, &root], 1)
@@ -64,7 +74,7 @@ pub(super) fn mount(image: &Path, root: &Path) -> Result<()> {
 
 /// An interrupted run leaves the file system marked as having errors, and a repair then completes it.
 pub(super) fn grow(image: &Path, bytes: u64) -> Result<()> {
-    run("e2fsck", &[&"-p", &"-E", &"journal_only", &image], 4)?;
+    replay_journal(image)?;
     run("resize2fs", &[&"-f", &image, &format!("{}K", bytes >> 10)], 1)
 }
 

@@ -5,7 +5,7 @@
 //! - `operations` executes the supervisor's operations; `mount` and `syncs` keep the file system mounted
 //!   and synced, through the processes of `helper`.
 //! - `history` records restore points; `contents` creates, restores, imports, exports and archives.
-//! - `zone` copies it from another zone.
+//! - `zone` copies it from another zone; `hidden` keeps a new volume from hiding files.
 //!
 //! ```text
 //! DATA/apps/NAME/database/volume-image/   the image, its checksums, logs and history
@@ -14,6 +14,7 @@
 
 mod contents;
 mod helper;
+mod hidden;
 mod history;
 mod links;
 mod mount;

@@ -45,7 +45,7 @@ impl<S: AsyncRead + Unpin> Synced<S> {
             match Pin::new(&mut self.program).poll_read(cx, &mut piece) {
                 Poll::Pending => return,
                 Poll::Ready(Ok(())) if !piece.filled().is_empty() => {
-                    self.held.extend_from_slice(piece.filled())
+                    self.held.extend_from_slice(piece.filled());
                 }
                 Poll::Ready(end) => self.end = Some(end),
             }

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
+use super::hidden::has_files;
 use super::{Borrowed, OpenVolume, Result, VolumeError, blocking, detached, failed, helper, mount};
 use crate::databases::Database;
 use crate::databases::pending_restore::{self, Prepared, ReplaceError, Staged, remove};
@@ -92,10 +93,6 @@ impl From<VolumeError> for ReplaceError {
     }
 }
 
-fn has_files(directory: &Path) -> bool {
-    fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
-}
-
 impl OpenVolume {
     pub(in crate::databases) fn seed(&self) -> PathBuf {
         self.volume.files().path(quorate_volume::File::Seed)
@@ -146,9 +143,32 @@ impl OpenVolume {
             }
             pending_restore::Source::File(path) => {
                 let source = fs::open(&path).map_err(failed("open", &path))?;
-                self.write_seed(move |seed| Ok(archive::extract(&source, seed)?)).await
+                let prepared =
+                    self.write_seed(move |seed| Ok(archive::extract(&source, seed)?)).await?;
+                // An archive has checksums, but an image may be anything.
+                if !archive::is_archive(&path).map_err(failed("read", &path))? {
+                    self.check_seed().await.inspect_err(|_| remove(&self.seed()))?;
+                }
+                Ok(prepared)
             }
         }
+    }
+
+    /// Returns the seed's absolute path, and an empty directory at which a helper can mount it.
+    fn seed_for_helper(&self) -> Result<(PathBuf, PathBuf)> {
+        let root = mount::directory(&self.node_context.folder, &self.spec.app).join("seed");
+        fs::create_private_dir_all(&root).map_err(failed("create", &root))?;
+        Ok((std::path::absolute(self.seed()).map_err(failed("find", &self.seed()))?, root))
+    }
+
+    async fn check_seed(&self) -> Result<()> {
+        let (image, root) = self.seed_for_helper()?;
+        let definition = self.latest_definition().await?;
+        let volumes =
+            definition.iter().flat_map(|it| it.volume.keys().map(Name::to_string)).collect();
+        let checked =
+            helper::run(&self.node_context.binary, &Task::Check(image, root, volumes)).await;
+        checked.map_err(|why| VolumeError::Helper(format!("the image is not used: {why}")))
     }
 
     /// Replaces the contents. The earlier ones stay in the history.
@@ -204,19 +224,15 @@ impl OpenVolume {
             let (view, _) = self.snapshot().await?;
             self.write_seed(move |seed| Ok(archive::write_image(&view, seed)?)).await?
         };
-        let root = mount::directory(apps, &self.spec.app).join("import");
-        fs::create_private_dir_all(&root).map_err(failed("create", &root))?;
-        let [image, from] = [self.seed(), from]
-            .map(|path| std::path::absolute(&path).map_err(failed("find", &path)));
-        let image = image?;
+        let (image, root) = self.seed_for_helper()?;
+        let from = std::path::absolute(&from).map_err(failed("find", &from))?;
         let mut first = [0; BLOCK_BYTES];
         fs::open(&image)
             .and_then(|it| it.read_exact_at(&mut first, 0))
             .map_err(failed("read", &image))?;
         self.grow_if_due(&image, Superblock::read(&first), &definition).await?;
         let limit = self.limit(Some(&definition));
-        let task =
-            Task::Import { image, root, volume: volume.to_string(), from: from?, limit, overwrite };
+        let task = Task::Import { image, root, volume: volume.to_string(), from, limit, overwrite };
         helper::run(&self.node_context.binary, &task).await.map(|()| prepared)
     }
 
@@ -240,7 +256,7 @@ impl OpenVolume {
             not_created.send_modify(|not_created| not_created.why = why);
             sleep(POLL_INTERVAL).await;
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// Returns why an operator must decide, if so. `since` is when the image first became due.

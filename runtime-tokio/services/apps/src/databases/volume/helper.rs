@@ -39,22 +39,24 @@ pub(super) async fn attend<T>(id: Option<u32>, work: impl Future<Output = T>) ->
     }
 }
 
-/// Closes a helper's input, and waits for its exit. Returns `Ok(false)` if it was killed.
-pub(super) async fn finish(child: Child) -> Result<bool> {
+/// Closes a helper's input, and waits for its exit. Returns its output, unless it was killed.
+pub(super) async fn finish(child: Child) -> Result<Option<String>> {
     let output = attend(child.id(), child.wait_with_output()).await;
     let output = output.map_err(failed("wait for", "the volumes' helper".as_ref()))?;
     match output.status.code() {
-        None => Ok(false),
-        Some(0) => Ok(true),
+        None => Ok(None),
+        Some(0) => Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned())),
         Some(_) => {
             Err(VolumeError::Helper(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
         }
     }
 }
 
+pub(super) async fn output(binary: &Path, task: &Task) -> Result<String> {
+    let killed = || VolumeError::Helper("the volumes' helper process was killed".to_owned());
+    finish(spawn(binary, task)?).await?.ok_or_else(killed)
+}
+
 pub(super) async fn run(binary: &Path, task: &Task) -> Result<()> {
-    match finish(spawn(binary, task)?).await? {
-        true => Ok(()),
-        false => Err(VolumeError::Helper("the volumes' helper process was killed".to_owned())),
-    }
+    output(binary, task).await.map(drop)
 }

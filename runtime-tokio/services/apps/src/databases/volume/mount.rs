@@ -24,6 +24,7 @@ use super::syncs::{Barrier, Syncer};
 use super::{OpenVolume, Result, VolumeError, blocking, failed, helper, lock};
 use crate::backend::find_user;
 use crate::databases::path_of;
+use crate::private::check_passable;
 
 /// The directory of the mount points, in an application's directory.
 const MOUNTS: &str = "mounts";
@@ -54,6 +55,11 @@ struct Mounted {
 }
 
 impl Mounts {
+    /// Returns a guard that keeps the volumes unmounted, if they are now.
+    pub(super) fn while_unmounted(&self) -> Option<impl Send> {
+        self.mounted.try_lock().ok().filter(|mounted| mounted.is_none())
+    }
+
     pub(super) fn barrier(&self) -> Option<Barrier> {
         lock(&self.barrier).clone()
     }
@@ -114,10 +120,15 @@ pub(super) async fn serve(
 }
 
 /// Returns who owns the volumes, unless the program chooses that itself.
-fn owner(definition: &Definition) -> Result<Option<Owner>> {
+fn owner(apps: &Path, definition: &Definition) -> Result<Option<Owner>> {
     let Some(user) = &definition.user else { return Ok(None) };
     if definition.image.is_none() {
-        return find_user(user).map(|it| Some((it.uid, it.gid))).map_err(VolumeError::Helper);
+        let account = find_user(user).map_err(VolumeError::Helper)?;
+        if definition.volume.values().any(|volume| !volume.path.starts_with('/')) {
+            check_passable(apps, &account)
+                .map_err(|closed| VolumeError::Helper(closed.to_string()))?;
+        }
+        return Ok(Some((account.uid, account.gid)));
     }
     // Only the image knows the names of a container's users.
     let (uid, gid) = user.split_once(':').unwrap_or((user, "0"));
@@ -156,13 +167,15 @@ impl OpenVolume {
         self.grow_if_due(&image, superblock, &definition).await?;
         let volumes = self.directories(&definition)?;
         let paths = volumes.iter().filter_map(|it| it.path.clone()).chain([root.clone()]).collect();
-        let owner = owner(&definition)?;
+        let owner = owner(&self.node_context.folder, &definition)?;
         let binary = &self.node_context.binary;
-        helper::run(
-            binary,
-            &Task::Mount { image: image.clone(), root: root.clone(), volumes, owner },
-        )
-        .await?;
+        let existing = helper::output(binary, &Task::Mount(image.clone(), root.clone())).await?;
+        for name in
+            definition.volume.keys().filter(|it| existing.lines().all(|name| name != it.as_str()))
+        {
+            self.check_hides_nothing(&definition, name).await?;
+        }
+        helper::run(binary, &Task::Bind { root: root.clone(), volumes, owner }).await?;
         let task = Task::Sync { image, root, paths };
         let (mut syncer, barrier) = Syncer::new(binary.clone(), task, Arc::clone(&device));
         self.adjust(&syncer.sync().await?, &definition)?;

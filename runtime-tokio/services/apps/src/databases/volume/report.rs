@@ -1,5 +1,6 @@
 //! The status that a node publishes for its replica of a volume.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::apps::record::{CopyReport, VolumeReport};
@@ -101,6 +102,7 @@ impl OpenVolume {
         let mut earlier_txid = 0;
         let mut figures = self.figures();
         let mut measured_at = Instant::now();
+        let mut has_files = BTreeMap::new();
         loop {
             let unrepaired = self.note_damage().await?;
             let sample = move |replica: &Replica| {
@@ -116,6 +118,8 @@ impl OpenVolume {
                 figures = now;
                 measured_at = Instant::now();
             }
+            has_files = self.look_for_files().await.unwrap_or(has_files);
+            figures.has_files.clone_from(&has_files);
             if report.absent && !has_set {
                 let NotCreated { has_files, why } = not_created.borrow().clone();
                 let why = why.map(|why| format!(", and is not created because {why}"));
