@@ -23,6 +23,5 @@ quorate_machine::bugs! {
     adopted_image_is_rolled_back in volume: "recovery undoes a catch-up that had finished"
     replacement_loses_its_point in volume: "the retention removes the restore point to which a catch-up would roll back"
     undo_header_precedes_its_records in volume: "an undo file counts records that are not durable"
-    saved_blocks_are_forgotten in volume: "after a restart, blocks are saved again with their later contents"
     merge_keeps_later_blocks in volume: "removing a restore point appends blocks that the earlier one has"
 }

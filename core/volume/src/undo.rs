@@ -121,7 +121,6 @@ pub(crate) struct Writer {
 impl Writer {
     pub(crate) fn open(disk: &mut dyn Disk, point: u64, header: &Header) -> Result<Writer, Error> {
         let mut writer = Writer { point, end: header.end, saved: BTreeMap::new() };
-        bug!(saved_blocks_are_forgotten => return Ok(writer));
         scan(disk, point, header, |_, _, head| {
             head.blocks().for_each(|(block, ..)| writer.note(block));
             Ok(())
@@ -146,7 +145,10 @@ impl Writer {
         disk.write(file, offset, &crc32fast::hash(patch.head()).to_le_bytes())?;
         disk.write(file, offset + CHECKSUM_BYTES as u64, patch.bytes())?;
         self.end += (CHECKSUM_BYTES + patch.bytes().len()) as u64;
-        patch::entries(patch.head()).for_each(|(block, _)| self.note(block));
+        for (block, _) in patch::entries(patch.head()) {
+            assert!(!self.has(block), "an undo file has a block at most once");
+            self.note(block);
+        }
         Ok(offset)
     }
 

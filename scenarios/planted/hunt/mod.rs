@@ -44,6 +44,7 @@ fn main_system(bug: &Bug) -> &'static str {
         "content" => "content",
         "lan" => "lan",
         "repository" => "repository",
+        "volume" => "volume",
         "bootstrap" => "bootstrap",
         "overlay" | "providers" => "crowd",
         "streams" => "streams",
