@@ -89,7 +89,10 @@ def reads(binary: Path) -> None:
     with machines("reads") as lan:
         site = Site(lan, binary)
         plain = ["sh", "-c", f"QUORATE_VOLUME_DATA={lan.home} exec {shlex.join(FILE_SERVER)}"]
-        for system, program, lines in (("plain disk", plain, []), ("volume", FILE_SERVER, ['volume.data.path = "data"'])):
+        for system, program, lines in (
+            ("plain disk", plain, []),
+            ("volume", FILE_SERVER, ['volume.data.path = "data"']),
+        ):
             site.apply(program, [HTTP, *lines])
             until("it is deployed", lambda: all(it["current"] for it in site.status(1)["instances"]))
             primary = site.settled()
