@@ -289,7 +289,7 @@ class Data(Case):
         primary = self.start()
         self.put(primary, "kept")
         image = self.home / "image"
-        restore = ["app", "restore", NAME, "--yes", "--from", image]
+        restore = ["app", "restore", NAME, "--yes", "--from", str(image)]
         run("mkfs.ext4", "-q", image, "64M")
         self.assert_refused(primary, "no directory for any", *restore)
         run("debugfs", "-w", "-R", "mkdir data", image)
