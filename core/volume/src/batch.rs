@@ -61,7 +61,8 @@ impl DirtyLeaf {
             run.iter().for_each(|(_, data)| buffer.extend_from_slice(data));
             if !buffer.is_empty() {
                 disk.write(File::Image, start, &buffer)?;
-            } else if !bug!(discards_keep_their_data) {
+            } else {
+                bug!(discards_keep_their_data => continue);
                 disk.punch(start..start + (run.len() * BLOCK_BYTES) as u64)?;
             }
         }

@@ -127,6 +127,7 @@ impl Log {
 
 /// Makes the generation before `generation` durable.
 pub(crate) fn sync_before(disk: &mut dyn Disk, generation: u64) -> Result<(), Error> {
+    bug!(image_is_written_before_the_log => return Ok(()));
     disk.sync(file_of(generation - 1))
 }
 
@@ -159,6 +160,12 @@ pub(crate) struct Replay {
     pub(crate) next_generation: u64,
 }
 
+/// After a crash of the process, the entries may only be in the page cache.
+fn sync_for_replay(disk: &mut dyn Disk, file: File) -> Result<(), Error> {
+    bug!(replayed_log_is_not_synced => return Ok(()));
+    disk.sync(file)
+}
+
 /// Reads `first` and the following generation. Its first entry continues the checksum `chain`.
 pub(crate) fn replay(disk: &mut dyn Disk, first: u64, mut chain: u32) -> Result<Replay, Error> {
     let mut replay = Replay { entries: Vec::new(), damaged: None, next_generation: first + 2 };
@@ -166,10 +173,7 @@ pub(crate) fn replay(disk: &mut dyn Disk, first: u64, mut chain: u32) -> Result<
     let mut seals = Vec::new();
     for generation in [first, first + 1] {
         let file = file_of(generation);
-        // After a crash of the process, the entries may only be in the page cache.
-        if !bug!(replayed_log_is_not_synced) {
-            disk.sync(file)?;
-        }
+        sync_for_replay(disk, file)?;
         let mut bytes = vec![0; disk.size(file)?.min(MAX_LOG_BYTES) as usize];
         disk.read(file, 0, &mut bytes)?;
         seals.push((file, read_seal(&bytes)));
@@ -182,7 +186,9 @@ pub(crate) fn replay(disk: &mut dyn Disk, first: u64, mut chain: u32) -> Result<
         }
     }
     for (file, seal) in seals {
-        if seal.is_none_or(|seal| seal > end) && !bug!(damaged_log_passes_for_torn) {
+        let is_damaged = seal.is_none_or(|seal| seal > end);
+        bug!(damaged_log_passes_for_torn => let is_damaged = false);
+        if is_damaged {
             replay.damaged = Some(file);
         }
         replay.next_generation = replay.next_generation.max(seal.map_or(0, |seal| seal.0 + 2));

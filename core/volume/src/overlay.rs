@@ -29,7 +29,8 @@ impl Overlay {
 
     /// Returns the versions of a leaf that are in memory, the newest first.
     fn dirty(&self, number: u32) -> impl Iterator<Item = &DirtyLeaf> {
-        let frozen = self.frozen.as_deref().filter(|_| !bug!(reads_skip_the_frozen_batch));
+        let frozen = self.frozen.as_deref();
+        bug!(reads_skip_the_frozen_batch => let frozen = None);
         [&self.active].into_iter().chain(frozen).filter_map(move |batch| batch.leaves.get(&number))
     }
 

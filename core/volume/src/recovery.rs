@@ -82,7 +82,9 @@ pub fn open(disk: &mut dyn Disk, cx: Cx, options: &Options) -> Result<Opened, Er
     let mut store = Store::open(disk, before.clone())?;
     let is_short = disk.size(File::Image)? < before.image_bytes;
     let is_adopted = entries.iter().any(|entry| entry.adopts_image);
-    if before.is_replacing && (!is_adopted || bug!(adopted_image_is_rolled_back)) {
+    let is_interrupted = before.is_replacing && !is_adopted;
+    bug!(adopted_image_is_rolled_back => let is_interrupted = before.is_replacing);
+    if is_interrupted {
         match store.undo_replacement(disk) {
             // The checksums below show what that has done to the image.
             Err(Error::Damaged(_)) => {}

@@ -352,7 +352,8 @@ impl Replica {
         self.verify_suspects(io)?;
         // A replica whose disk falls behind delays its acknowledgements, which slows the primary down.
         let is_behind = self.is_full() && self.overlay.frozen.is_some();
-        let synced = if bug!(acknowledged_before_the_fsync) { u64::MAX } else { self.log.synced };
+        let synced = self.log.synced;
+        bug!(acknowledged_before_the_fsync => let synced = u64::MAX);
         while !is_behind
             && let Some((_, held)) = self.held.pop_front_if(|(entries, _)| *entries <= synced)
         {

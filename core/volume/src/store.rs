@@ -68,9 +68,7 @@ impl Store {
         match work {
             Work::Checkpoint(batch, checkpoint) => {
                 // A block in the image whose change the log has lost could not be told from damage.
-                if !bug!(image_is_written_before_the_log) {
-                    log::sync_before(disk, checkpoint.generation)?;
-                }
+                log::sync_before(disk, checkpoint.generation)?;
                 self.apply(disk, &batch)?;
                 assert_eq!(
                     self.totals.root(),
@@ -188,9 +186,16 @@ impl Store {
         disk: &mut dyn Disk,
         checkpoint: Checkpoint,
     ) -> Result<(), Error> {
-        if !bug!(checkpoint_precedes_the_image) {
-            sync_image(disk)?;
-        }
+        bug!(checkpoint_precedes_the_image => return self.write_checkpoint(disk, checkpoint));
+        sync_image(disk)?;
+        self.write_checkpoint(disk, checkpoint)
+    }
+
+    fn write_checkpoint(
+        &mut self,
+        disk: &mut dyn Disk,
+        checkpoint: Checkpoint,
+    ) -> Result<(), Error> {
         self.checkpoint = Checkpoint { image_bytes: disk.size(File::Image)?, ..checkpoint };
         self.checkpoint.write(disk)
     }

@@ -102,7 +102,8 @@ impl Leaf {
             return Ok(Some((Leaf::default(), false)));
         }
         let stored = Leaf::read(disk, number)?;
-        if stored.total() == total || bug!(leaves_are_not_verified) {
+        bug!(leaves_are_not_verified => return Ok(Some((stored, false))));
+        if stored.total() == total {
             return Ok(Some((stored, false)));
         }
         let (hashed, _) = Leaf::hash(disk, File::Image, number)?;

@@ -157,9 +157,12 @@ impl Writer {
         if header.end == self.end {
             return Ok(());
         }
-        if !bug!(undo_header_precedes_its_records) {
-            disk.sync(File::Undo(self.point))?;
-        }
+        bug!(undo_header_precedes_its_records => return self.count(disk, header));
+        disk.sync(File::Undo(self.point))?;
+        self.count(disk, header)
+    }
+
+    fn count(&self, disk: &mut dyn Disk, header: &mut Header) -> Result<(), Error> {
         header.end = self.end;
         header.write(disk, self.point)
     }

@@ -196,8 +196,10 @@ impl Replica {
 
     /// Returns whether the writes of a flush are durable, here and on the rest of the in-sync set.
     pub fn poll_flush(&self, flush: Flush) -> Outcome {
-        let is_local = self.log.synced >= flush.entries || bug!(flush_skips_the_local_log);
-        let is_remote = self.progress.durable >= flush.txid || bug!(flush_skips_the_replicas);
+        let is_local = self.log.synced >= flush.entries;
+        bug!(flush_skips_the_local_log => let is_local = true);
+        let is_remote = self.progress.durable >= flush.txid;
+        bug!(flush_skips_the_replicas => let is_remote = true);
         match self.is_attached(flush.session) {
             true if is_local && is_remote => Outcome::Done,
             true => Outcome::Wait,
@@ -237,7 +239,8 @@ impl Replica {
         for block in blocks {
             if leaf.get(block) != 0 {
                 self.stage(block, 0, Bytes::new());
-            } else if !bug!(discard_misses_recent_writes) {
+            } else {
+                bug!(discard_misses_recent_writes => continue);
                 self.device.piece.remove(&block);
             }
         }
@@ -301,7 +304,8 @@ impl Replica {
             let target = &mut buffer[place(first)..place(first + run.len() as u32)];
             io.disk.read(File::Image, offset_of(first), target)?;
             for ((block, sum), data) in run.iter().zip(target.chunks(BLOCK_BYTES)) {
-                if checksum(*block, data) != *sum && !bug!(reads_are_not_verified) {
+                bug!(reads_are_not_verified => continue);
+                if checksum(*block, data) != *sum {
                     let may_come = self.repair(io, *block, *sum);
                     let is_hopeless = !may_come || outcome == Outcome::Unreadable;
                     outcome = if is_hopeless { Outcome::Unreadable } else { Outcome::Wait };

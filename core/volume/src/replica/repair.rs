@@ -187,7 +187,9 @@ impl Replica {
         if !self.replacing.is_idle() || data.len() != BLOCK_BYTES || checksum(block, &data) != sum {
             return Ok(());
         }
-        if self.still_wants(io, block, sum)? || bug!(late_repair_overwrites_a_write) {
+        let is_wanted = self.still_wants(io, block, sum)?;
+        bug!(late_repair_overwrites_a_write => let is_wanted = true);
+        if is_wanted {
             self.repairs.wanted.remove(&block);
             self.repairs.repaired += 1;
             // It needs no log entry: after a crash the damage is found again.

@@ -138,7 +138,10 @@ impl Store {
         while merge.offset < pause {
             let head = Head::read(disk, merge.from, merge.offset)?;
             merge.offset = head.end();
-            let is_needed = |block: u32| !merge.into.has(block) || bug!(merge_keeps_later_blocks);
+            let is_needed = |block: u32| {
+                bug!(merge_keeps_later_blocks => return true);
+                !merge.into.has(block)
+            };
             if head.blocks().any(|(block, ..)| is_needed(block)) {
                 let patch = head.patch(disk)?;
                 let needed: Vec<(u32, u64, Bytes)> =

@@ -177,9 +177,7 @@ impl Store {
             return Ok(());
         }
         self.abandon(disk, reports)?;
-        if !bug!(received_image_is_not_synced) {
-            sync_image(disk)?;
-        }
+        sync_received(disk)?;
         let result = match history.filter(|it| it.stand().position.checksum == self.totals.root()) {
             Some(history) => Ok((self.totals.clone(), Some(history))),
             None => Err(Error::Damaged(File::Image)),
@@ -228,4 +226,10 @@ fn report_damage(patch: &Patch, reports: &mut Vec<Report>) {
     if !damaged.is_empty() {
         reports.push(Report::Suspects(damaged));
     }
+}
+
+/// A replica that has caught up joins the in-sync set, and its log does not have what it received.
+fn sync_received(disk: &mut dyn Disk) -> Result<(), Error> {
+    bug!(received_image_is_not_synced => return Ok(()));
+    sync_image(disk)
 }
