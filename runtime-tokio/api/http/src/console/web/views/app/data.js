@@ -37,7 +37,9 @@ let range = { startMs: 0, endMs: 0 };
  */
 export function dataTab(app, context) {
   // The status of a stopped application lists no databases.
-  const show = (/** @type {{ definition: { database?: object, files?: unknown[], volume?: object } }} */ { definition }) => {
+  const show = (
+    /** @type {{ definition: { database?: object, files?: unknown[], volume?: object } }} */ { definition },
+  ) => {
     const names = app.databases?.map((it) => it.name) ?? Object.keys(definition.database ?? {});
     const parts = definition.files?.length || (definition.volume && names.length > 1) ? [EVERYTHING, ...names] : names;
     if (parts.length === 0) return empty('It has no replicated volume, database or files.');
