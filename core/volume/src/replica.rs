@@ -279,7 +279,7 @@ impl Replica {
         (awaited > self.log.synced).then(|| self.log.begin_sync())
     }
 
-    /// Releases what has waited for these fsyncs.
+    /// Records that `sync` has completed, and sends the acknowledgements that waited for it.
     pub fn on_synced(&mut self, io: &mut Io<'_>, sync: LogSync) -> Result<(), Error> {
         self.log.on_synced(io.disk, sync)?;
         self.settle(io)

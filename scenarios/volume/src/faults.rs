@@ -52,7 +52,7 @@ impl Volumes {
                     && found[..] == flushed.block(block as u32)
         });
         let Some(sector) = cx.rng().pick(&sectors).copied() else { return };
-        // Damage within the last unsynced seal cannot be told from a torn write.
+        // Recovery cannot distinguish damage to an unsynced seal from a torn write, so sync first.
         disk.write_back();
         let within = cx.rng().below(512) >> cx.rng().below(5);
         disk.flip(file, sector + within, cx.rng().below(8));

@@ -1,4 +1,4 @@
-//! Reads the state at a restore point while the image goes on changing.
+//! Reads the state at a restore point, concurrently with writes to the image.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,8 +1,8 @@
 //! The threads of an open replica.
 //!
 //! One thread handles its inputs and timers, and one runs its store. The device's threads call the
-//! replica directly, under a lock, which saves two context switches for each request. Whoever has made a
-//! call also performs the fsync that it needs, without the lock.
+//! replica directly, under a lock, which saves two context switches for each request. The calling thread
+//! also performs the fsync that it needs, without the lock.
 
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender, TrySendError};

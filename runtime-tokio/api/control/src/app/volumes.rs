@@ -143,7 +143,7 @@ impl Apps<'_> {
             )));
         }
         if let Some(at_ms) = at_ms {
-            // This explains a time that the history lacks.
+            // Called for its error, which explains why the history does not cover this time.
             document(name, &replica, &Source::Time(at_ms), &[]).await?;
         }
         let relative = inside(app, &volume, &path.unwrap_or_default())?;
