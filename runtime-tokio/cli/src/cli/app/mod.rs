@@ -1,5 +1,6 @@
 //! Definitions, secrets and reports of applications, on which `app_commands` builds.
 
+pub(super) mod artifact;
 pub(super) mod exec;
 pub(super) mod file;
 pub(super) mod import;
