@@ -14,6 +14,11 @@ use crate::protocol::Failure;
 type Answers = Vec<(NodeId, Result<Presence, Refusal>)>;
 
 impl Apps<'_> {
+    /// Pins the definition's image to a digest. Returns a note for the operator.
+    pub(super) async fn pin(&self, definition: &mut Definition) -> Result<Option<String>, Failure> {
+        self.pull(definition).await
+    }
+
     /// Pins the definition's image to a digest, and pulls that on the eligible nodes. If that fails,
     /// a running version keeps its image. Returns a note for the operator.
     pub(super) async fn pull(
