@@ -12,6 +12,7 @@ use crate::secret_name::SecretName;
 use crate::words::{Name, Span, Wrong, as_text};
 
 pub mod certificate;
+pub mod origin;
 
 /// The default `hold`, in milliseconds. It covers a failover with the default `ttl`.
 pub const HOLD_MS: u64 = 30_000;

@@ -1,6 +1,7 @@
 //! Health checks of programs on this machine, over TCP or HTTP.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::ops::Range;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -8,6 +9,8 @@ use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::SockaddrStorage;
 use quorate_core::apps::backend::Port;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::ingress::Http;
+use quorate_core::apps::ingress::origin::Origin;
 use quorate_core::apps::service::host_of;
 use quorate_core::apps::words::Ready;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, copy, sink};
@@ -17,6 +20,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 /// Maximum number of bytes read from an HTTP response.
 const MAX_RESPONSE_BYTES: u64 = 4 << 20;
+/// Maximum number of redirects to another scheme or host name that a check follows.
+const MAX_REDIRECTS: usize = 4;
 /// How long a port forwarder gets to close a connection that it cannot forward.
 const FORWARDING: Duration = Duration::from_millis(500);
 const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
@@ -34,6 +39,25 @@ pub(crate) struct Probe {
     is_container_port: bool,
     /// Whether Docker's proxy listens on the port. Looked up again after each failure.
     has_proxy: Option<bool>,
+    /// The settings of the ingress, which an HTTP check of their port imitates.
+    ingress: Option<Http>,
+    /// Whether the page is not meant as a health check, so that only a server error counts against it.
+    is_lenient: bool,
+}
+
+/// What has arrived of an HTTP response.
+#[derive(Default)]
+struct Response {
+    status: Option<u16>,
+    location: Option<String>,
+    /// Whether a body that it has promised is outstanding.
+    is_unfinished: bool,
+}
+
+impl Response {
+    fn has_status(&self, range: Range<u16>) -> bool {
+        self.status.is_some_and(|it| range.contains(&it))
+    }
 }
 
 impl Probe {
@@ -46,6 +70,8 @@ impl Probe {
             needs_published: false,
             is_container_port: false,
             has_proxy: None,
+            ingress: None,
+            is_lenient: false,
         }
     }
 
@@ -61,7 +87,22 @@ impl Probe {
         let services = definition.service.values().filter_map(|service| service.address.as_deref());
         let published = bound.chain(services).chain(node.map(host_of)).map(str::to_owned);
         let is_container_port = ports().any(|port| definition.ready == Ready::Tcp(port.host));
-        Probe { is_container_port, ..Probe::new(definition.ready.clone(), published.collect()) }
+        let plain = Probe::new(definition.ready.clone(), published.collect());
+        Probe { is_container_port, ingress: definition.http.clone(), ..plain }
+    }
+
+    /// Creates the check of a version that is on trial. An open port does not show that a web application
+    /// works, so one that has no other check must answer `GET /` without a server error.
+    pub(crate) fn of_trial(definition: &Definition, node: Option<&str>) -> Probe {
+        let probe = Probe::of_app(definition, node);
+        match &definition.http {
+            Some(http) if definition.ready == Ready::Tcp(http.port) => {
+                let address = format!("localhost:{}", http.port);
+                let readiness = Ready::Http { address, path: "/".to_owned() };
+                Probe { readiness, is_lenient: true, ..probe }
+            }
+            _ => probe,
+        }
     }
 
     /// Runs the check once. The error is a human-readable cause. A program without a network check
@@ -161,43 +202,96 @@ impl Probe {
     }
 
     async fn http(&self, address: &str, path: &str, deadline: Instant) -> Result<(), String> {
-        let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(80);
+        let ingress = self.ingress.as_ref().filter(|it| it.port == port_of(address));
+        let Some((ingress, mut origin)) = ingress.zip(ingress.and_then(Http::checked_origin))
+        else {
+            let headers = format!("Host: {address}\r\n");
+            return self.judge(&self.get(address, path, &headers, deadline).await?);
+        };
+        let mut visited = Vec::new();
+        loop {
+            let response = self.get(address, path, &forwarding_headers(&origin), deadline).await?;
+            let location = response.location.as_ref().filter(|_| response.has_status(300..400));
+            let Some(next) = location.and_then(|it| ingress.redirected_origin(&origin, path, it))
+            else {
+                return self.judge(&response).map_err(|why| format!("{why}, as {origin}"));
+            };
+            visited.push(origin);
+            if visited.contains(&next) || visited.len() > MAX_REDIRECTS {
+                return if self.is_lenient { Ok(()) } else { Err(explain_loop(&next)) };
+            }
+            origin = next;
+        }
+    }
+
+    fn judge(&self, response: &Response) -> Result<(), String> {
+        let passing = if self.is_lenient { 200..500 } else { 200..400 };
+        match response.status {
+            None => Err("answers with something other than HTTP".to_owned()),
+            Some(status) if !passing.contains(&status) => {
+                Err(format!("answers with status {status}"))
+            }
+            Some(_) if response.is_unfinished && !self.is_lenient => {
+                Err("did not finish its answer in time".to_owned())
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    async fn get(
+        &self,
+        address: &str,
+        path: &str,
+        headers: &str,
+        deadline: Instant,
+    ) -> Result<Response, String> {
         let named = host_of(address).parse::<IpAddr>().ok();
         let loopback = named.as_ref().map_or(&LOOPBACK[..], std::slice::from_ref);
         let request = format!(
-            "GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: quorate\r\nConnection: close\r\n\r\n"
+            "GET {path} HTTP/1.1\r\n{headers}User-Agent: quorate\r\nConnection: close\r\n\r\n"
         );
-        let mut status = None;
-        let mut is_unfinished = false;
+        let mut response = Response::default();
         let exchange = async {
-            let mut stream = self.connect(loopback, port).await?;
+            let mut stream = self.connect(loopback, port_of(address)).await?;
             stream.write_all(request.as_bytes()).await?;
-            read_response(stream, &mut status, &mut is_unfinished).await
+            read_response(stream, &mut response).await
         };
         let ended = timeout_at(deadline, exchange).await;
-        match (status, ended) {
-            (Some(200..400), Err(_)) if is_unfinished => {
-                Err("did not finish its answer in time".to_owned())
-            }
-            (Some(200..400), _) => Ok(()),
-            (Some(status), _) => Err(format!("answers with status {status}")),
-            (None, Ok(Ok(()))) => Err("answers with something other than HTTP".to_owned()),
+        response.is_unfinished &= ended.is_err();
+        match (response.status, ended) {
             (None, Ok(Err(error))) => Err(format!("cannot be reached: {error}")),
             (None, Err(_)) => Err("did not answer in time".to_owned()),
+            _ => Ok(response),
         }
     }
 }
 
-/// Reads a response to its end, so that the server does not see a broken connection. Sets `status`
-/// as soon as it is known, and `is_unfinished` while a body that it has promised is outstanding. A
-/// chunked body may be an endless stream, so its first chunk is enough.
+fn port_of(address: &str) -> u16 {
+    address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(80)
+}
+
+/// Returns the headers that the ingress sets for a client on this machine.
+fn forwarding_headers(Origin { scheme, host, .. }: &Origin) -> String {
+    format!(
+        "Host: {host}\r\nX-Forwarded-Host: {host}\r\nX-Forwarded-Proto: {scheme}\r\n\
+         X-Forwarded-For: 127.0.0.1\r\nX-Real-Ip: 127.0.0.1\r\n"
+    )
+}
+
+fn explain_loop(origin: &Origin) -> String {
+    let remedy = match origin.scheme {
+        "https" => "if it insists on HTTPS, make it trust the header `X-Forwarded-Proto`",
+        _ => "check a page that answers without a redirect",
+    };
+    format!("redirects to itself, as {origin}, so no client would get the page: {remedy}")
+}
+
+/// Reads a response to its end, so that the server does not see a broken connection. Records each fact
+/// as soon as it is known. A chunked body may be an endless stream, so its first chunk is enough.
 ///
 /// hyper would fail checks that are served by a script, which may print only a status line.
-async fn read_response(
-    stream: TcpStream,
-    status: &mut Option<u16>,
-    is_unfinished: &mut bool,
-) -> io::Result<()> {
+async fn read_response(stream: TcpStream, into: &mut Response) -> io::Result<()> {
+    let Response { status, location, is_unfinished } = into;
     let mut response = BufReader::new(stream.take(MAX_RESPONSE_BYTES));
     let (mut line, mut length) = (Vec::new(), MAX_RESPONSE_BYTES);
     let mut is_chunked = false;
@@ -215,9 +309,13 @@ async fn read_response(
         loop {
             line.clear();
             response.read_until(b'\n', &mut line).await?;
-            let header = String::from_utf8_lossy(line.trim_ascii()).to_ascii_lowercase();
+            let spelled = String::from_utf8_lossy(line.trim_ascii());
+            let header = spelled.to_ascii_lowercase();
             if header.is_empty() {
                 break;
+            }
+            if header.starts_with("location:") {
+                *location = spelled.split_once(':').map(|(_, value)| value.trim().to_owned());
             }
             if let Some(value) = header.strip_prefix("content-length:") {
                 length = value.trim().parse().unwrap_or(length);
@@ -286,6 +384,7 @@ fn has_docker_proxy(port: u16) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -330,6 +429,76 @@ mod tests {
                 (Err(error), Some(cause)) => assert!(error.contains(cause), "{error}"),
                 (result, cause) => assert_eq!((result, cause), (Ok(()), None)),
             }
+        }
+    }
+
+    fn web_application(port: u16, is_https: bool, ready: &str) -> Definition {
+        let http = json!({ "port": port, "host": "notes.test", "https": is_https });
+        let definition = json!({ "name": "notes", "run": ["a"], "ready": ready, "http": http });
+        serde_json::from_value(definition).unwrap()
+    }
+
+    /// Runs `probe` against a server whose status line and headers `answer` derives from the request.
+    async fn check_against(
+        mut probe: Probe,
+        listener: &TcpListener,
+        answer: impl Fn(&str) -> &'static str,
+    ) -> Result<(), String> {
+        let mut check = std::pin::pin!(probe.check(LONG));
+        loop {
+            let mut stream = tokio::select! {
+                result = &mut check => return result,
+                accepted = listener.accept() => accepted.unwrap().0,
+            };
+            let mut request = String::new();
+            let read = async {
+                while !request.ends_with("\r\n\r\n") {
+                    request.push(stream.read_u8().await.unwrap().into());
+                }
+            };
+            tokio::select! {
+                result = &mut check => return result,
+                () = read => {}
+            }
+            let response = format!("HTTP/1.1 {}\r\n\r\n", answer(&request));
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_check_of_the_ingress_port_gets_past_the_programs_guards() {
+        const TO_HTTPS: &str = "301 \r\nLocation: https://notes.test/Ping";
+        let (listener, port) = listen("127.0.0.1").await;
+        let url = format!("http://127.0.0.1:{port}/Ping");
+        for (is_https, page, cause) in [
+            (true, "200 ", None),
+            (true, "302 \r\nLocation: /login", None),
+            (true, "500 ", Some("status 500, as https://notes.test")),
+            (true, TO_HTTPS, Some("redirects to itself")),
+            (false, "200 ", None),
+            (false, "500 ", Some("status 500")),
+        ] {
+            let answer = |request: &str| match request {
+                _ if !request.contains("\nHost: notes.test\r") => "421 ",
+                _ if !request.contains("\nX-Forwarded-Proto: https\r") => TO_HTTPS,
+                _ => page,
+            };
+            let probe = Probe::of_app(&web_application(port, is_https, &url), None);
+            match (check_against(probe, &listener, answer).await, cause) {
+                (Err(error), Some(cause)) => assert!(error.contains(cause), "{error}"),
+                (result, cause) => assert_eq!((result, cause), (Ok(()), None)),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_trial_without_an_http_check_fails_only_for_a_server_error() {
+        let (listener, port) = listen("127.0.0.1").await;
+        let definition = web_application(port, true, &format!("tcp:{port}"));
+        for (page, passes) in [("404 ", true), ("503 ", false)] {
+            let result =
+                check_against(Probe::of_trial(&definition, None), &listener, |_| page).await;
+            assert_eq!(result.is_ok(), passes, "{page}: {result:?}");
         }
     }
 
