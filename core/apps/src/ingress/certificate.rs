@@ -66,6 +66,14 @@ impl Certificate {
         !waits && (self.is_superseded || self.validity_ms.is_none_or(is_old))
     }
 
+    /// Learns the `issuer` of a certificate that is older than this record, as when its application was
+    /// removed and applied again. An unknown one differs from every directory.
+    pub fn adopt(&mut self, issuer: Option<&str>) {
+        if self.directory.is_none() && !self.is_superseded {
+            self.directory = Some(issuer.unwrap_or_default().into());
+        }
+    }
+
     /// Makes a certificate due that another directory has issued, such as a staging server.
     pub fn require_directory(&mut self, directory: &str) {
         if self.directory.take_if(|issuer| issuer != directory).is_some() {
@@ -155,6 +163,21 @@ mod tests {
         record.on_failed(String::new(), 2);
         record.require_directory("production");
         assert!(!record.is_due(3) && record.is_due(DAY_MS));
+    }
+
+    #[test]
+    fn a_certificate_that_outlives_its_record_is_kept_only_for_its_own_directory() {
+        for (issuer, is_due) in [(Some("production"), false), (Some("staging"), true), (None, true)]
+        {
+            let mut record = Certificate { validity_ms: Some((0, 90 * DAY_MS)), ..<_>::default() };
+            record.adopt(issuer);
+            record.require_directory("production");
+            assert_eq!(record.is_due(1), is_due, "{issuer:?}");
+            record.on_failed(String::new(), 1);
+            record.adopt(issuer);
+            record.require_directory("production");
+            assert!(!record.is_due(2), "a failed order is followed by its pause");
+        }
     }
 
     #[test]

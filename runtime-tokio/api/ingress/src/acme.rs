@@ -22,7 +22,7 @@ use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use quorate_secrets::Value;
 
-use crate::pem::PemError;
+use crate::pem::{self, PemError};
 use crate::{Config, StartError};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -196,7 +196,7 @@ impl Client {
         }
         let key = order.finalize().await?;
         let chain = order.poll_certificate(&POLLING).await?;
-        Ok(format!("{chain}\n{key}").into_bytes().into())
+        Ok(pem::compose(&self.directory, &chain, &key).into_bytes().into())
     }
 
     /// Returns the cluster's account, which is a secret. Creates one if there is none, or if `is_stale`.

@@ -81,7 +81,8 @@ enum Found {
     Nothing,
     Unreadable(Instant),
     Invalid(Arc<PemError>),
-    Valid((u64, u64)),
+    /// Its validity, and the ACME directory that has issued it, if that is known.
+    Valid((u64, u64), Option<String>),
 }
 
 fn wanted(view: &View) -> Vec<Wanted> {
@@ -168,6 +169,7 @@ fn load_all(
                 lock(&shared.certificates.0).entry(wanted.host.to_string()).or_insert(former);
             }
             let value = sealed.map(|sealed| sealed.open(&wanted.secret, &shared.node.identity()));
+            let issuer = value.as_ref().and_then(|it| pem::issuer(it.as_ref()?.expose()));
             let found =
                 match value.map(|value| value.map(|it| pem::load(it.expose(), &wanted.host))) {
                     None => Found::Nothing,
@@ -181,7 +183,7 @@ fn load_all(
                         if !is_postponed {
                             served.insert(wanted.host.to_string(), certificate);
                         }
-                        Found::Valid(validity)
+                        Found::Valid(validity, issuer)
                     }
                 };
             (sealed.cloned(), found)
@@ -218,11 +220,14 @@ async fn reconcile(
             record.validity_ms = None;
         }
         (Found::Unreadable(_), _) => return Ok(()),
-        (Found::Valid(validity), true) if !is_current(*validity, now_ms) => {
+        (Found::Valid(validity, _), true) if !is_current(*validity, now_ms) => {
             let why = if now_ms < validity.0 { "is not valid yet" } else { "has expired" };
             record.problem = format!("the certificate in the secret {} {why}", wanted.secret);
         }
-        (Found::Valid(validity), is_own) => {
+        (Found::Valid(validity, issuer), is_own) => {
+            if !is_own {
+                record.adopt(issuer.as_deref());
+            }
             record.validity_ms = Some(*validity);
             record.secret = Some(wanted.secret.clone());
             if is_own || record.failures == 0 {

@@ -10,6 +10,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 
+/// Begins the comment that names a certificate's ACME directory.
+const ISSUER_COMMENT: &str = "# ACME directory: ";
+
 /// Why a text is not a usable certificate.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PemError {
@@ -42,6 +45,18 @@ pub(crate) fn load(pem: &[u8], host: &HostName) -> Result<Loaded, PemError> {
     let validity = validity(&chain[0])?;
     let provider = rustls::crypto::ring::default_provider();
     Ok((Arc::new(CertifiedKey::from_der(chain, key, &provider)?), validity))
+}
+
+/// Returns the text of a certificate that `directory` has issued. It names that, because the secret outlives
+/// the application's records.
+pub(crate) fn compose(directory: &str, chain: &str, key: &str) -> String {
+    format!("{ISSUER_COMMENT}{directory}\n{chain}\n{key}")
+}
+
+/// Returns the directory that [`compose`] has recorded.
+pub(crate) fn issuer(pem: &[u8]) -> Option<String> {
+    let first = std::str::from_utf8(pem).ok()?.lines().next()?;
+    first.strip_prefix(ISSUER_COMMENT).map(str::to_owned)
 }
 
 fn validity(certificate: &[u8]) -> der::Result<(u64, u64)> {
