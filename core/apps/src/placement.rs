@@ -62,6 +62,8 @@ pub mod rebalance;
 mod tests;
 mod updates;
 
+pub use affinity::followed_to;
+
 /// Weights of the scoring factors. Each outweighs all lesser factors combined.
 const GIVEN_UP: i64 = -1_000_000_000_000;
 const MOVE_REQUESTED: i64 = 200_000_000_000;

@@ -1,9 +1,53 @@
 //! What `beside` means for the scores of an application and of those that follow it.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use quorate_machine::NodeId;
+
 use super::{IN_SYNC, Planner, Rules, Score};
-use crate::words::{Id, Name};
+use crate::record::{App, View};
+use crate::words::{Id, Mode, Name};
+
+/// Returns the nodes to which a singleton would follow the applications in its `beside`, if it has no
+/// standbys of its own for that reason.
+#[must_use]
+pub fn followed_to(view: &View, name: &Name) -> Vec<NodeId> {
+    if !view.app(name).is_some_and(only_follows) {
+        return Vec::new();
+    }
+    let mut planner = Planner::new(view);
+    let mut nodes: Vec<usize> = (0..planner.nodes.len()).collect();
+    nodes.retain(|at| !planner.is_at(name, *at));
+    let mut seen = BTreeSet::from([name]);
+    let mut left = Vec::from([name]);
+    while let Some(name) = left.pop() {
+        let Some(app) = view.app(name) else { continue };
+        let now = planner.unassign(name, app);
+        let mut rules = planner.rules_without_followers(name, app, &now);
+        let followed = core::mem::take(&mut rules.beside);
+        let needs_standby =
+            app.definition.mode == Mode::Singleton && (followed.is_empty() || !only_follows(app));
+        nodes.retain(|at| {
+            view.table(name).contains(&Id(planner.nodes[*at].id))
+                || !needs_standby && planner.score(&rules, *at, false, &mut |_, _| {}).is_some()
+        });
+        // Those that run nowhere bind nobody.
+        let is_placed = |other: &&Name| !view.table(other).is_empty();
+        left.extend(
+            app.definition.place.beside.iter().filter(is_placed).filter(|it| seen.insert(it)),
+        );
+        planner.assign(name, app, now);
+    }
+    nodes.into_iter().map(|at| planner.nodes[at].id).collect()
+}
+
+fn only_follows(app: &App) -> bool {
+    let definition = &app.definition;
+    definition.mode == Mode::Singleton
+        && !definition.place.beside.is_empty()
+        && definition.database.is_empty()
+}
 
 impl Planner<'_> {
     fn is_at(&self, name: &Name, at: usize) -> bool {

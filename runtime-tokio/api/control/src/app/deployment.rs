@@ -3,6 +3,7 @@
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::ingress::certificate::Certificate;
 use quorate_core::apps::jobs::{Outcome, Run};
+use quorate_core::apps::placement::followed_to;
 use quorate_core::apps::record::deployment::IngressNode;
 use quorate_core::apps::record::{State, View};
 use quorate_core::apps::release::Releases;
@@ -25,6 +26,7 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
     let mut doc = DeploymentDoc {
         release_ms: records.releases.get(name).and_then(|it| it.latest_ms()),
         failed_release_ms: records.releases.get(name).and_then(|it| it.abandoned_ms()),
+        follows_to: followed_to(view, name).iter().map(ToString::to_string).collect(),
         ..DeploymentDoc::default()
     };
     for (http, host) in

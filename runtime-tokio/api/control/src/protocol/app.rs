@@ -518,7 +518,8 @@ impl AppDoc {
     #[doc(hidden)]
     #[must_use]
     pub fn failover_risk(&self) -> Option<&'static str> {
-        let has_standby = self.instances.iter().any(|it| it.state == State::StandingBy);
+        let has_standby = self.instances.iter().any(|it| it.state == State::StandingBy)
+            || !self.deployment.follows_to.is_empty();
         let has_no_spare = |database: &DatabaseDoc| {
             let standbys = database.copies.iter().filter(|it| it.state == "in_sync");
             (standbys.count() as u64) < database.wanted

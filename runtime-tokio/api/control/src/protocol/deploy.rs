@@ -33,6 +33,9 @@ pub struct DeploymentDoc {
     /// When an earlier attempt began that has failed or was rolled back, unless a restore has undone it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_release_ms: Option<u64>,
+    /// The nodes to which it would follow the applications in its `place.beside`, in place of standbys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub follows_to: Vec<String>,
 }
 
 impl DeploymentDoc {
