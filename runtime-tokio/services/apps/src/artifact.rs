@@ -1,6 +1,6 @@
 //! An artifact's format: a tar archive without owners or times, so that equal files give an equal digest.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
@@ -24,7 +24,20 @@ pub const MAX_ENTRIES: u64 = 500_000;
 /// Writes the file or directory `source` as an artifact, and returns its digest. The files become read-only, since a change
 /// would be lost at the next start.
 pub fn pack(source: &Path, archive: impl Write) -> io::Result<String> {
+    pack_selected(source, archive, &mut |_, _, _| Ok(true))
+}
+
+/// Decides whether an entry belongs in an artifact, given its path on this machine and in the artifact.
+pub type Select<'a> = dyn FnMut(&Path, &Path, &Metadata) -> io::Result<bool> + 'a;
+
+/// Like [`pack`], but only with the entries that `select` accepts. A directory that it refuses is not read.
+pub fn pack_selected(
+    source: &Path,
+    archive: impl Write,
+    select: &mut Select<'_>,
+) -> io::Result<String> {
     let mut packer = Packer {
+        select,
         builder: Builder::new(Hashing(archive, blake3::Hasher::new())),
         bytes: 0,
         entries: 0,
@@ -55,14 +68,15 @@ impl<W: Write> Write for Hashing<W> {
     }
 }
 
-struct Packer<W: Write> {
+struct Packer<'a, 'b, W: Write> {
+    select: &'a mut Select<'b>,
     builder: Builder<W>,
     bytes: u64,
     entries: u64,
     root: PathBuf,
 }
 
-impl<W: Write> Packer<W> {
+impl<W: Write> Packer<'_, '_, W> {
     fn add_children(&mut self, directory: &Path, inside: &Path) -> io::Result<()> {
         let names =
             fs::read_dir(directory).and_then(|all| all.map(|it| Ok(it?.file_name())).collect());
@@ -85,6 +99,9 @@ impl<W: Write> Packer<W> {
     fn add(&mut self, path: &Path, inside: &Path, is_program: bool) -> io::Result<()> {
         let failed = |error: io::Error| at(path, &error);
         let metadata = fs::symlink_metadata(path).map_err(failed)?;
+        if !(self.select)(path, inside, &metadata).map_err(failed)? {
+            return Ok(());
+        }
         self.entries += 1;
         self.bytes += if metadata.is_file() { metadata.len() } else { 0 };
         if self.entries > MAX_ENTRIES || self.bytes > MAX_BYTES {

@@ -1,10 +1,10 @@
 //! Reads a definition file with its artifact, and uploads that.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, BufWriter, Seek};
 use std::path::Path;
 
-use quorate_app_host::artifact::{is_occupied, link_above, pack};
+use quorate_app_host::artifact::{link_above, pack_selected};
 use quorate_control::long::pieces_of;
 use quorate_control::protocol::{Blob, Failure, Reply, Request, ValueDoc};
 use quorate_control::session::Session;
@@ -13,6 +13,15 @@ use quorate_core::apps::definition::Definition;
 
 use super::file;
 use crate::cli::output::note;
+use archive::Format;
+use confidential::Findings;
+use exclusions::Exclusions;
+
+mod archive;
+mod confidential;
+mod exclusions;
+
+pub(super) use exclusions::IGNORE_FILE;
 
 /// A definition whose `artifact`, if it has one, is a digest.
 pub(in crate::cli) struct Packed {
@@ -25,13 +34,15 @@ impl Packed {
     /// Reads the definition file `path` and packs its artifact, without contacting a node. Warnings go
     /// to standard error.
     pub(in crate::cli) fn read(path: &Path) -> Result<Packed, Failure> {
-        let mut definition = file::read(path)?;
+        Packed::of(file::read(path)?, path)
+    }
+
+    /// Like [`read`](Self::read), for the definition that was read from `path`.
+    pub(in crate::cli) fn of(mut definition: Definition, path: &Path) -> Result<Packed, Failure> {
         let artifact = definition.artifact.as_ref().filter(|it| !it.starts_with(DIGEST_PREFIX));
         let Some(artifact) = artifact else { return Ok(Packed { definition, upload: None }) };
         let source = path.parent().unwrap_or(path).join(artifact);
-        check_data_paths(&source, &definition)?;
-        let (archive, digest) = pack_to_file(&source)
-            .map_err(|error| Failure::usage(format!("`artifact`: {error}")))?;
+        let (archive, digest) = pack_source(&source, &definition)?;
         definition.artifact = Some(format!("{DIGEST_PREFIX}{digest}"));
         let key = Blob(format!("{}{digest}", key_prefix(&definition.name)).into_bytes());
         Ok(Packed { definition, upload: Some((key, archive)) })
@@ -49,37 +60,75 @@ impl Packed {
     }
 }
 
-fn pack_to_file(source: &Path) -> io::Result<(File, String)> {
-    let mut archive = tempfile::tempfile().map_err(|error| {
-        let folder = std::env::temp_dir();
-        io::Error::other(format!("cannot write to {}: {error}. Set TMPDIR", folder.display()))
-    })?;
-    let digest = pack(source, BufWriter::new(&archive))?;
-    archive.rewind()?;
+/// Returns the artifact for a file, a directory or an archive, and its digest.
+fn pack_source(source: &Path, definition: &Definition) -> Result<(File, String), Failure> {
+    let Some(format) = Format::of(source, definition) else {
+        return pack_files(source, definition);
+    };
+    let extracted = tempfile::tempdir().map_err(|error| no_temporary_file(&error))?;
+    format
+        .extract(source, extracted.path())
+        .map_err(|error| Failure::usage(format!("`artifact`: {}: {error}", source.display())))?;
+    pack_files(extracted.path(), definition).map_err(|mut failure| {
+        // The user does not know the temporary directory.
+        let temporary = extracted.path().to_string_lossy();
+        failure.message = failure.message.replace(&*temporary, &source.to_string_lossy());
+        failure
+    })
+}
+
+fn pack_files(source: &Path, definition: &Definition) -> Result<(File, String), Failure> {
+    let exclusions = Exclusions::read(source)?;
+    check_data_paths(source, definition, &exclusions)?;
+    let mut archive = tempfile::tempfile().map_err(|error| no_temporary_file(&error))?;
+    let mut findings = Findings::default();
+    let mut select = |path: &Path, inside: &Path, metadata: &Metadata| {
+        let is_included = !exclusions.matches(inside, metadata.is_dir());
+        if is_included && metadata.is_file() {
+            findings.examine(path, inside, metadata.len())?;
+        }
+        Ok(is_included)
+    };
+    let failed = |error: io::Error| Failure::usage(format!("`artifact`: {error}"));
+    let digest = pack_selected(source, BufWriter::new(&archive), &mut select).map_err(failed)?;
+    archive.rewind().map_err(failed)?;
+    for line in findings.warning() {
+        note(&line);
+    }
     Ok((archive, digest))
 }
 
+fn no_temporary_file(error: &io::Error) -> Failure {
+    let folder = std::env::temp_dir();
+    Failure::usage(format!("`artifact`: cannot write to {}: {error}. Set TMPDIR", folder.display()))
+}
+
 /// Checks that a program that opens its data by a relative path gets the replicated files.
-fn check_data_paths(source: &Path, definition: &Definition) -> Result<(), Failure> {
+fn check_data_paths(
+    source: &Path,
+    definition: &Definition,
+    exclusions: &Exclusions,
+) -> Result<(), Failure> {
     for path in definition.linked_paths().filter(|_| definition.dir.is_none() && source.is_dir()) {
         let link = link_above(source, path.as_ref())
             .map_err(|error| Failure::usage(format!("`artifact`: {error}")))?;
         // A link that is itself a replicated path gets the warning below.
         let is_data = |link: &Path| definition.linked_paths().any(|it| link == Path::new(it));
-        if let Some(link) = link.filter(|it| !is_data(it)) {
+        if let Some(link) = link.filter(|it| !is_data(it) && exclusions.leave_contents(source, it))
+        {
             return Err(Failure::usage(format!(
                 "`{path}` would not be replicated, because `{}` is a link that leads out of the \
                  artifact: leave the link out, or replicate its target by its absolute path",
                 link.display()
             )));
         }
-        if !is_occupied(&source.join(path)) {
+        if !exclusions.leave_contents(source, path.as_ref()) {
             continue;
         }
         note(&format!(
             "warning: the artifact has its own `{path}`, which is not replicated, and which each \
-             deploy replaces. Leave it out, or give the program ${{QUORATE_FILES_1}} or \
-             ${{QUORATE_DATABASE_MAIN}}"
+             deploy replaces. List it in `{IGNORE_FILE}`, or give the program \
+             ${{QUORATE_FILES_1}} or ${{QUORATE_DATABASE_MAIN}}"
         ));
     }
     Ok(())

@@ -82,6 +82,39 @@ async fn the_usage_of_a_programs_children_is_seen_from_every_node() {
 }
 
 #[tokio::test]
+async fn an_artifact_warns_of_confidential_files_and_is_the_same_from_an_archive() {
+    let mut node = TestNode::new();
+    node.start();
+    node.run(&["cluster", "init"]).ok();
+    let shop = Shop::new();
+    let site = shop.home.path().join("site");
+    let key = format!("-----BEGIN {}-----\n{}\n", "PRIVATE KEY", "Ab3/".repeat(16));
+    fs::create_dir_all(site.join("tls")).unwrap();
+    for (name, text) in [(".env.production", "A=1"), (".env.example", "A="), ("tls/site", &key)] {
+        fs::write(site.join(name), text).unwrap();
+    }
+    let apply = |artifact: &str| {
+        let file = shop.home.path().join("shop.toml");
+        let definition = format!("name = 'shop'\nartifact = '{artifact}'\nrun = ['sleep', '999']");
+        fs::write(&file, definition).unwrap();
+        let done = node.run(&["app", "apply", file.to_str().unwrap()]);
+        assert_eq!(done.code, 0, "{done:?}");
+        done
+    };
+    let warning = apply("site").err;
+    let named = [".env.production", "tls/site", ".env.example"].map(|it| warning.contains(it));
+    assert_eq!(named, [true, true, false], "{warning}");
+
+    fs::write(site.join(".quorateignore"), ".env.*\n!.env.example\n/tls/\n").unwrap();
+    let done = apply("site");
+    assert!(done.out.contains("is changed") && !done.err.contains("warning"), "{done:?}");
+    let mut tar = std::process::Command::new("tar");
+    tar.args(["-czf", "../site.tgz", "."]).env("COPYFILE_DISABLE", "1").current_dir(&site);
+    assert!(tar.status().unwrap().success());
+    assert!(apply("site.tgz").out.contains("is unchanged"));
+}
+
+#[tokio::test]
 async fn a_member_that_runs_no_applications_deploys_an_artifact_and_runs_commands() {
     let [ada, _ben, mut cai] = three();
     cai.kill();
