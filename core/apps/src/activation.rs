@@ -77,7 +77,7 @@ impl Step {
     #[must_use]
     pub fn doing(self) -> &'static str {
         match self {
-            Step::Prepare => "fetching the artifact and the secrets",
+            Step::Prepare => "fetching the artifact or image, and the secrets",
             Step::Seal => "fencing the previous database primary",
             Step::CatchUp => "catching up the database",
             Step::Replicate => "waiting for database replicas",

@@ -1,13 +1,21 @@
 //! Which version of a container image a definition uses.
 //!
-//! A tag can name different images on different nodes, so an image that Quorate pulls is *pinned*: its
-//! digest is appended to the definition's `image`, and nodes pull only by digest. An image that an
-//! operator has put on every node is used as it is.
+//! A tag can name different images on different nodes, so a definition's `image` is *pinned*: a digest is
+//! appended to it, and nodes run only that. It is the registry's digest, as in `shop:7@sha256:…`, or
+//! for an image that no registry has, its ID, as in `shop:7@id:…`.
+
+pub mod choice;
+pub mod retention;
 
 use alloc::format;
 use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
+
+/// The feature of a node that runs an image by its ID, and copies images between nodes.
+pub const FEATURE: &str = "image-transfers";
+/// The start of a digest that is an image's ID.
+const ID: &str = "id:";
 
 /// What a node's container engine has under a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +29,7 @@ pub enum Presence {
     Pulled(String),
 }
 
-/// How `app apply` finds the digest of an image.
+/// How the digest of an image is found while some node lacks the [`FEATURE`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Source<'a> {
@@ -61,6 +69,45 @@ pub fn is_pinned(image: &str) -> bool {
     image.contains('@')
 }
 
+/// Returns the digest that `image` is pinned to.
+#[must_use]
+pub fn digest(image: &str) -> Option<&str> {
+    image.split_once('@').map(|(_, digest)| digest)
+}
+
+/// Returns `image` without its digest.
+#[must_use]
+pub fn unpinned(image: &str) -> &str {
+    image.split_once('@').map_or(image, |(name, _)| name)
+}
+
+/// Returns the ID that `image` is pinned to, in hexadecimal.
+#[must_use]
+pub fn pinned_id(image: &str) -> Option<&str> {
+    digest(image)?.strip_prefix(ID)
+}
+
+/// Pins `name` to an image's ID.
+#[must_use]
+pub fn pin_to_id(name: &str, id: &str) -> String {
+    format!("{name}@{ID}{id}")
+}
+
+/// Returns the tag with which the node with this ID keeps a pinned image. Nodes may share an engine, so
+/// each has its own. No registry is asked for `localhost`.
+#[must_use]
+pub fn own_tag(image: &str, node: &str) -> String {
+    let digest = digest(image).unwrap_or_default().replace(':', "-");
+    format!("localhost/quorate-{node:.10}:{digest:.128}")
+}
+
+/// Returns `name` without the default registry and namespace, which only some engines show.
+#[must_use]
+pub fn short(name: &str) -> &str {
+    let defaults = ["docker.io/", "library/"];
+    defaults.iter().fold(name, |name, part| name.strip_prefix(part).unwrap_or(name))
+}
+
 /// Returns whether `pinned` is `image` with a digest.
 #[must_use]
 pub fn is_pin_of(pinned: &str, image: &str) -> bool {
@@ -70,7 +117,7 @@ pub fn is_pin_of(pinned: &str, image: &str) -> bool {
 /// Returns `image` without its tag and digest.
 #[must_use]
 pub fn repository(image: &str) -> &str {
-    let name = image.split_once('@').map_or(image, |(name, _)| name);
+    let name = unpinned(image);
     name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name)
 }
 
@@ -78,6 +125,9 @@ pub fn repository(image: &str) -> &str {
 /// they pull every tag of a name that has neither.
 #[must_use]
 pub fn reference(image: &str) -> String {
+    if let Some(id) = pinned_id(image) {
+        return format!("sha256:{id}");
+    }
     match image.split_once('@') {
         Some((_, digest)) => format!("{}@{digest}", repository(image)),
         None if repository(image) == image => format!("{image}:latest"),
@@ -105,5 +155,6 @@ mod tests {
     fn a_port_is_not_a_tag() {
         assert_eq!(reference("host:5000/a"), "host:5000/a:latest");
         assert_eq!(reference("host:5000/a:1@sha256:2"), "host:5000/a@sha256:2");
+        assert_eq!(reference("host:5000/a:1@id:2"), "sha256:2");
     }
 }

@@ -11,6 +11,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::geteuid;
 use quorate_core::apps::agent::Command;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::image::pinned_id;
 use quorate_core::apps::service::host_of;
 use quorate_core::machine::NodeId;
 use quorate_platform::{fs, users};
@@ -20,9 +21,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
-use crate::backend::{self, find_user, images};
+use crate::backend::{self, find_user};
 use crate::databases::{directories, path_of};
 use crate::executable::{self, Defect};
+use crate::images::Need;
 use crate::libraries::{LIBRARY_PATH, Loadable};
 use crate::probe::Probe;
 use crate::provision::Provisions;
@@ -34,7 +36,7 @@ use crate::support::check_platform;
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The interval while there is an obstacle, which an operator may be removing.
 const FAST_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval between attempts to pull an image. Registries limit their rate.
+/// The interval after a failed pull of an image. Registries limit their rate.
 const PULL_INTERVAL: Duration = Duration::from_secs(60);
 /// No entry takes less space in a file archive, in bytes.
 const MIN_ENTRY_BYTES: u64 = 16;
@@ -56,6 +58,9 @@ impl Inspector {
     pub(crate) async fn repeat(self, agent: mpsc::Sender<Command>) {
         let mut pull_at = Instant::now();
         let mut pull_failure = None;
+        // The node's ID is part of its images' tags.
+        let mut with_node = self.definition.clone();
+        with_node.env.insert("QUORATE_NODE".to_owned(), self.me.to_string());
         loop {
             let this =
                 Inspector { definition: self.provisions.locate(&self.definition), ..self.clone() };
@@ -65,7 +70,7 @@ impl Inspector {
                 Err(error) => vec![error.to_string()],
             };
             let late = |_| Err("systemd or the container engine does not answer".to_owned());
-            let external = timeout(INTERVAL, backend::inspect(&self.definition)).await;
+            let external = timeout(INTERVAL, backend::inspect(&with_node)).await;
             obstacles.extend(external.unwrap_or_else(late).err());
             obstacles.extend(self.taken_port().await);
             obstacles.extend(pull_failure.clone().filter(|_| !obstacles.is_empty()));
@@ -77,8 +82,10 @@ impl Inspector {
             if let Some(image) =
                 self.definition.image.as_ref().filter(|_| pull_at <= Instant::now())
             {
-                pull_failure = images::provide(image).await.err().map(|error| error.to_string());
-                pull_at = Instant::now() + PULL_INTERVAL;
+                let provided = self.provisions.images.provide(image, Need::Defined).await;
+                pull_failure = provided.err().map(|error| error.to_string());
+                let was_refused = pull_failure.is_some() && pinned_id(image).is_none();
+                pull_at = Instant::now() + if was_refused { PULL_INTERVAL } else { INTERVAL };
             }
             sleep(pause).await;
         }

@@ -4,6 +4,7 @@
 //! Each stream begins with a request and its verdict. Nothing reaches the program before that.
 
 pub mod exec;
+mod image;
 mod synced;
 pub mod traffic;
 pub mod tunnel;
@@ -14,13 +15,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::apps::definition::{ARTIFACT_TIMEOUT_MS, Definition, MAX_WORDS_BYTES};
-use quorate_core::apps::image::{Presence, is_pinned};
+use quorate_core::apps::image::Presence;
 use quorate_core::apps::record::{APPS, View, encode};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::membership::State;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
-use quorate_runtime_tokio::node::cluster::Seat;
 use quorate_runtime_tokio::{Node, task};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
@@ -30,12 +30,12 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
-use crate::Apps;
-use crate::backend::images;
 use crate::follow::{Update, follow};
 use crate::framing::{read_message, write_messages};
+use crate::images::Need;
 use crate::inspection::Inspector;
 use crate::provision::Purpose;
+use crate::{Apps, peers};
 
 const ROOM: &str = "app-instances";
 /// Timeout for a request to arrive, and for a verdict that needs no work.
@@ -51,15 +51,18 @@ enum Request {
     /// Connect to the port for the ingress's TCP port, or else for HTTP.
     Connect(Name, Option<u16>),
     Exec(Name, Vec<String>),
-    /// Extract and check the artifact of this definition in JSON.
+    /// Extract and check the artifact of this definition in JSON, and fetch its image.
     Stage(Vec<u8>),
-    /// Look up this image, after pulling it if the flag is set. Its [`Presence`] follows the verdict.
+    /// Look up this image, after fetching it if the flag is set. Its [`Presence`] follows the verdict,
+    /// with a trailer that has its details.
     Image(String, bool),
     Usage(Name),
     /// Check that a program can have a host name. Only nodes with that feature are asked.
     HostNames,
     /// Connect to the port for HTTP, for requests that change nothing. It is sent only for volumes.
     ConnectReadOnly(Name),
+    /// Ask the registry for this digest. Only nodes that transfer images are asked.
+    ConfirmImage(String),
 }
 
 /// Why a request to a node failed. Nothing was sent to the program, so a retry is safe.
@@ -75,6 +78,9 @@ pub enum Refusal {
     /// The node has tried and failed.
     #[error("{0}")]
     Failed(String),
+    /// The node has no container engine, so it will not run the application until it gets one.
+    #[error("{0}")]
+    NoEngine(String),
 }
 
 impl From<io::Error> for Refusal {
@@ -99,16 +105,15 @@ impl Instances {
     /// Creates the handle. With `apps`, it serves this node's instances until the last clone is dropped.
     #[must_use]
     pub fn start(node: Node, streams: Streams, apps: Option<Apps>) -> Instances {
-        let local = Instances {
-            node,
-            streams,
-            apps,
-            inputs: exec::Inputs::default(),
-            traffic: Arc::default(),
-            _server: None,
-        };
-        let server = local.apps.clone().map(|apps| task::spawn(local.clone().serve(apps)));
+        let local = Instances::client(node, streams, apps);
+        let server = local.apps.clone().map(|apps| task::spawn(local.clone().run(apps)));
         Instances { _server: server.map(|it| Arc::new(AbortOnDropHandle::new(it))), ..local }
+    }
+
+    /// Creates a handle that serves no other node.
+    pub(crate) fn client(node: Node, streams: Streams, apps: Option<Apps>) -> Instances {
+        let inputs = exec::Inputs::default();
+        Instances { node, streams, apps, inputs, traffic: Arc::default(), _server: None }
     }
 
     /// Keeps `view` up to date with the applications in this node's replica of the registry, until the node
@@ -127,7 +132,7 @@ impl Instances {
         follow(self.node.cluster(), APPS, apply).await;
     }
 
-    /// Has `node` fetch, extract and check the artifact of `definition`.
+    /// Has `node` fetch, extract and check the artifact of `definition`, or fetch its pinned image.
     pub async fn stage(&self, node: NodeId, definition: &Definition) -> Result<(), Refusal> {
         if node == self.node.id() {
             return stage(self.apps.as_ref().ok_or(Refusal::NotReady)?, definition).await;
@@ -148,13 +153,7 @@ impl Instances {
     /// Returns what `node` has under the name `image`. With `pulls` it first pulls a tag, or a digest
     /// that it lacks.
     pub async fn image(&self, node: NodeId, image: &str, pulls: bool) -> Result<Presence, Refusal> {
-        if node == self.node.id() {
-            return find_image(image, pulls).await;
-        }
-        let within = if pulls { Duration::from_millis(ARTIFACT_TIMEOUT_MS) } else { 3 * TIMEOUT };
-        let mut stream = self.request(node, Request::Image(image.into(), pulls), within).await?;
-        let presence = timeout(TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await;
-        Ok(presence.map_err(io::Error::from)??)
+        Ok(self.find_image(node, image, pulls).await?.presence)
     }
 
     async fn request(
@@ -164,17 +163,18 @@ impl Instances {
         within: Duration,
     ) -> Result<Stream, Refusal> {
         let exchange = async {
-            let contacts = self.node.contacts().await.map_err(io::Error::other)?;
-            let contact = contacts.into_iter().find(|contact| contact.node == node);
-            let contact = contact.ok_or_else(|| io::Error::other("its address is unknown"))?;
-            let mut stream =
-                self.streams.open(&format!("{}/{ROOM}", contact.address), node).await?;
+            let mut stream = peers::open(&self.node, &self.streams, node, ROOM).await?;
             write_messages(&mut stream, &[request]).await?;
             read_message::<Result<(), Refusal>>(&mut stream, MAX_MESSAGE_BYTES)
                 .await?
                 .map(|()| stream)
         };
         timeout(within, exchange).await.map_err(io::Error::from)?
+    }
+
+    async fn run(self, apps: Apps) {
+        let images = apps.local.provisions.images.clone();
+        tokio::join!(self.serve(apps), images.run());
     }
 
     async fn serve(self, apps: Apps) {
@@ -202,7 +202,7 @@ impl Instances {
         match timeout(TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await?? {
             Request::Connect(app, listen) => tunnel::serve(apps, &app, listen, false, stream).await,
             Request::ConnectReadOnly(app) => tunnel::serve(apps, &app, None, true, stream).await,
-            _ if !self.may_run_commands(peer).await => {
+            _ if !peers::may_run_commands(&self.node, peer).await => {
                 let why = "only a member of the cluster can do that".to_owned();
                 send_verdict(&mut stream, Err(&Refusal::Failed(why))).await
             }
@@ -211,10 +211,9 @@ impl Instances {
             Request::HostNames => {
                 send_verdict(&mut stream, check_host_names(apps).await.as_ref().copied()).await
             }
-            Request::Image(image, pulls) => {
-                let found = find_image(&image, pulls).await;
-                send_verdict(&mut stream, found.as_ref().map(drop)).await?;
-                write_messages(&mut stream, found.ok().as_slice()).await
+            Request::Image(name, fetches) => image::serve(apps, &name, fetches, stream).await,
+            Request::ConfirmImage(pin) => {
+                send_verdict(&mut stream, image::confirm(&pin).await.as_ref().copied()).await
             }
             Request::Stage(definition) => {
                 let definition: Definition = serde_json::from_slice(&definition)?;
@@ -224,19 +223,15 @@ impl Instances {
             }
         }
     }
-
-    /// Returns whether `peer` could define an application, and so run any command here anyway.
-    async fn may_run_commands(&self, peer: NodeId) -> bool {
-        let status = self.node.cluster().status().await;
-        let members = status.map(|status| status.members).unwrap_or_default();
-        members.iter().any(|member| member.node == peer && member.seat != Seat::Witness)
-    }
 }
 
 async fn stage(apps: &Apps, definition: &Definition) -> Result<(), Refusal> {
     let provisions = &apps.local.provisions;
     let staged = provisions.stage(definition, Purpose::Deploy).await;
     staged.map_err(|error| Refusal::Failed(error.to_string()))?;
+    if let Some(image) = &definition.image {
+        provisions.images.provide(image, Need::Pending).await.map_err(image::refusal)?;
+    }
     // Simulated programs are not files.
     if cfg!(madsim) {
         return Ok(());
@@ -254,22 +249,6 @@ async fn stage(apps: &Apps, definition: &Definition) -> Result<(), Refusal> {
 async fn check_host_names(apps: &Apps) -> Result<(), Refusal> {
     let checked = apps.local.provisions.check_host_names().await;
     checked.map_err(|error| Refusal::Failed(error.to_string()))
-}
-
-async fn find_image(image: &str, pulls: bool) -> Result<Presence, Refusal> {
-    // A simulation has no container engine.
-    if cfg!(madsim) {
-        return Ok(Presence::Built);
-    }
-    let find = async {
-        match (pulls, is_pinned(image)) {
-            (true, true) => images::provide(image).await?,
-            (true, false) => images::pull(image).await?,
-            (false, _) => {}
-        }
-        images::find(image).await
-    };
-    find.await.map_err(|error| Refusal::Failed(error.to_string()))
 }
 
 async fn send_verdict(stream: &mut Stream, verdict: Result<(), &Refusal>) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! What a node provides before it starts a program: the artifact's files, and the secrets.
+//! What a node provides before it starts a program: the artifact's files or the image, and the secrets.
 //!
 //! An artifact is extracted anew once in each run of the node, from the blob that the store verifies, and
 //! again if its files have changed or are damaged, or its program keeps failing. So they need no fsync.
@@ -30,10 +30,12 @@ use tokio::time::{Instant, sleep};
 use crate::artifact::checksums::Checksums;
 use crate::artifact::{Census, writes};
 use crate::backend::find_user;
+use crate::backend::images::ImageError;
 use crate::databases::damage::DamageReporter;
 use crate::databases::path_of;
 use crate::executable::{self, Defect};
 use crate::host_name::{self, HostNameError};
+use crate::images::{Images, Need};
 use crate::libraries::Libraries;
 use crate::private::SECRETS;
 use crate::redaction::Redactor;
@@ -89,6 +91,8 @@ pub(crate) enum ProvisionError {
     Secret(#[from] SecretError),
     #[error(transparent)]
     HostName(#[from] HostNameError),
+    #[error(transparent)]
+    Image(#[from] ImageError),
 }
 
 impl From<NodeError> for ProvisionError {
@@ -153,6 +157,7 @@ pub(crate) struct Provisions {
     /// The directory of all applications.
     pub(crate) folder: PathBuf,
     pub(crate) libraries: Libraries,
+    pub(crate) images: Images,
     guard: PathBuf,
     /// Set once a trial of a host name has succeeded.
     has_host_names: Arc<OnceCell<()>>,
@@ -164,11 +169,17 @@ pub(crate) struct Provisions {
 }
 
 impl Provisions {
-    pub(crate) fn new(node: Node, folder: PathBuf, guard: PathBuf) -> Provisions {
+    pub(crate) fn new(
+        node: Node,
+        images: Images,
+        folder: PathBuf,
+        guard: PathBuf,
+    ) -> Provisions {
         Provisions {
             node,
             folder,
             libraries: Libraries::default(),
+            images,
             guard,
             has_host_names: Arc::default(),
             artifacts: Arc::default(),
@@ -180,6 +191,9 @@ impl Provisions {
     /// Provides everything for a start of the program.
     pub(crate) async fn prepare(&self, definition: &Definition) -> Result<(), ProvisionError> {
         self.stage(definition, Purpose::Start).await?;
+        if let Some(image) = &definition.image {
+            self.images.provide(image, Need::Defined).await?;
+        }
         self.link_data(definition).await?;
         let secrets = self.open_secrets(definition).await?;
         lock(&self.secrets).insert(definition.name.clone(), secrets);

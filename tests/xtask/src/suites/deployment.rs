@@ -37,6 +37,12 @@ pub(crate) fn operators(cx: &Context) -> Result {
     } else {
         not_run("the package, units and containers under systemd, which need root and namespaces");
     }
+    if tools::is_root(cx) {
+        tools::debian(cx, "busybox-static docker-registry docker.io iproute2 podman runc")?;
+        script("images").arg(&binary).run()?;
+    } else {
+        not_run("images on real container engines, which need root");
+    }
     Ok(())
 }
 

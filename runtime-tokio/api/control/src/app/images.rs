@@ -1,97 +1,173 @@
-//! Has the nodes pull a container's image before its definition is applied.
+//! Pins a container's image, and has the nodes fetch it, before its definition is applied.
 
 use quorate_app_host::instances::Refusal;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::image::{self, Presence, Source};
+use quorate_core::apps::image::choice::{Choice, Details, Found, Survey};
+use quorate_core::apps::image::{self, Presence};
+use quorate_core::apps::record::View;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
 
 use super::artifacts::eligible_nodes;
+use super::status::NodeNames;
 use super::{Apps, node_names};
 use crate::protocol::Failure;
 
-type Answers = Vec<(NodeId, Result<Presence, Refusal>)>;
+type Answers = Vec<(NodeId, Result<Found, Refusal>)>;
+
+/// The outcome of pinning an image.
+#[derive(Default)]
+struct Pinned {
+    note: Option<String>,
+    /// The eligible nodes that have an engine, if they are to fetch the image.
+    nodes: Vec<NodeId>,
+    /// The `image` to use instead if one of them cannot, and cannot copy it from another either.
+    fallback: Option<String>,
+}
 
 impl Apps<'_> {
-    /// Pins the definition's image to a digest. Returns a note for the operator.
+    /// Pins the definition's image to a digest, for which one node may pull it. If that fails, a
+    /// running version keeps its image. Returns a note for the operator.
     pub(super) async fn pin(&self, definition: &mut Definition) -> Result<Option<String>, Failure> {
-        self.pull(definition).await
+        Ok(self.pin_image(definition).await?.note)
     }
 
-    /// Pins the definition's image to a digest, and pulls that on the eligible nodes. If that fails,
-    /// a running version keeps its image. Returns a note for the operator.
+    /// Like [`pin`](Self::pin), and has the eligible nodes fetch the image.
     pub(super) async fn pull(
         &self,
         definition: &mut Definition,
     ) -> Result<Option<String>, Failure> {
-        let Some(name) = definition.image.clone() else { return Ok(None) };
+        let Pinned { note, nodes, fallback } = self.pin_image(definition).await?;
+        let Some(pinned) = definition.image.clone() else { return Ok(note) };
+        let answers = self.ask_for_image(&nodes, &pinned, true).await?;
+        let Some((node, why)) = first_failure(answers) else { return Ok(note) };
+        let node = node_names(self.hosted).await?.node(node);
         let view = self.view().await?;
         let running = view.app(&definition.name).filter(|app| app.runs());
-        let is_running = running.is_some();
-        let current = view.app(&definition.name).and_then(|app| app.definition.image.clone());
-        let answers = self.ask_for_image(&eligible_nodes(view, definition), &name, false).await?;
-        // `app status` reports a node without an engine.
-        let (nodes, found): (Vec<NodeId>, Vec<Presence>) =
-            answers.into_iter().filter_map(|(node, it)| Some((node, it.ok()?))).unzip();
-        let source = image::source(&name, current.as_deref(), &found);
-        let pinned = match source {
-            Source::Definition => Ok(name.clone()),
-            Source::Node(digest) => Ok(format!("{name}@{digest}")),
-            Source::Registry => self.resolve(nodes[0], &name).await,
-            _ => {
-                // Nodes that do not answer must not turn an unchanged file into a new version.
-                let kept = current.filter(|it| found.is_empty() && image::is_pin_of(it, &name));
-                definition.image = kept.or(Some(name));
-                return Ok(None);
-            }
-        };
-        let (node, why) = match pinned {
-            Ok(pinned) => match first_failure(self.ask_for_image(&nodes, &pinned, true).await?) {
-                Some(failure) => failure,
-                None => {
-                    definition.image = Some(pinned);
-                    return Ok(None);
-                }
-            },
-            Err(why) => (nodes[0], why),
-        };
-        let node = node_names(self.hosted).await?.node(node);
-        let kept = current.filter(|it| *it == name || image::is_pin_of(it, &name));
-        if kept.is_none() && is_running && !matches!(source, Source::Node(_)) {
-            let app = &definition.name;
-            let message =
-                format!("`{app}` was not changed, because it cannot run on {node}: {why}");
-            return Err(Failure::refused(message));
+        if fallback.is_some() {
+            definition.image = fallback;
+        } else if running.is_some_and(|app| app.definition.image != definition.image) {
+            return Err(cannot_run(definition, &node, &why));
         }
-        definition.image = kept.or(Some(name));
-        Ok(Some(format!("{node}: {why}")))
+        let notes: Vec<String> = note.into_iter().chain([format!("{node}: {why}")]).collect();
+        Ok(Some(notes.join("; ")))
+    }
+
+    async fn pin_image(&self, definition: &mut Definition) -> Result<Pinned, Failure> {
+        let Some(name) = definition.image.clone() else { return Ok(Pinned::default()) };
+        let mut view = self.view().await?;
+        view.assume_idle_nodes_are_up();
+        let obstacle = self.transfer_obstacle(&view, definition).await?;
+        let mut nodes = eligible_nodes(view.clone(), definition);
+        // The image may have been built on a node that does not run the application.
+        let may_have = |it: &NodeId| view.is_up(*it) && (obstacle.is_none() || nodes.contains(it));
+        let asked: Vec<NodeId> = view.nodes().into_iter().filter(may_have).collect();
+        let found = self.find_image(&asked, &name).await?;
+        nodes.retain(|node| found.iter().any(|it| it.node == *node));
+        let app = view.app(&definition.name);
+        let mut survey = Survey::new(&name, self.hosted.node.id(), &found);
+        survey.current = app.and_then(|app| app.definition.image.as_deref());
+        survey.can_transfer = obstacle.is_none();
+        let running = self.describe_running(&survey).await?;
+        survey.running = running.as_ref();
+        if let Choice::Confirm(node, digest) = survey.choose() {
+            let asked = self.instances()?.is_in_registry(node, &format!("{name}@{digest}")).await;
+            survey.is_in_registry = Some(asked);
+        }
+        let names = node_names(self.hosted).await?;
+        let choice = survey.choose();
+        let note = note(&survey, choice, obstacle.as_deref(), &names);
+        let kept = survey.current_pin().or(survey.current.filter(|it| *it == name));
+        let pinned = match choice {
+            Choice::Digest(_, digest) => format!("{name}@{digest}"),
+            Choice::Id(_, id) => image::pin_to_id(&name, id),
+            Choice::Current => kept.unwrap_or(&name).to_owned(),
+            Choice::Registry(holder) => {
+                let own = nodes.iter().copied().find(|it| *it == survey.me);
+                let node = holder.or(own).or(nodes.first().copied()).unwrap_or(found[0].node);
+                match self.resolve(node, &survey).await {
+                    Ok(pinned) => pinned,
+                    Err(why) if kept.is_none() && app.is_some_and(|app| app.runs()) => {
+                        return Err(cannot_run(definition, &names.node(node), &why));
+                    }
+                    Err(why) => {
+                        definition.image = Some(kept.unwrap_or(&name).to_owned());
+                        let note = Some(format!("{}: {why}", names.node(node)));
+                        return Ok(Pinned { note, ..Pinned::default() });
+                    }
+                }
+            }
+            _ => name.clone(),
+        };
+        nodes.retain(|_| image::is_pinned(&pinned));
+        definition.image = Some(pinned);
+        let fallback = kept.or(matches!(choice, Choice::Digest(..)).then_some(&name));
+        let fallback = fallback.filter(|_| !survey.can_transfer).map(str::to_owned);
+        Ok(Pinned { note, nodes, fallback })
+    }
+
+    /// Returns why an image that no registry has cannot be pinned, if so.
+    async fn transfer_obstacle(
+        &self,
+        view: &View,
+        definition: &Definition,
+    ) -> Result<Option<String>, Failure> {
+        let name = &definition.name;
+        if definition.zones.is_some() || view.app(name).is_some_and(|app| app.zone.is_some()) {
+            return Ok(Some("other zones cannot fetch it".to_owned()));
+        }
+        let unverified =
+            self.registry.unverified().await.map_err(|error| self.failed(name.as_str(), &error))?;
+        let can_transfer = definition.can_transfer_images(view, &unverified);
+        Ok((!can_transfer).then(|| "a node may run an older version of Quorate".to_owned()))
+    }
+
+    /// Returns the image that the current definition pins under the same name.
+    async fn describe_running(&self, survey: &Survey<'_>) -> Result<Option<Details>, Failure> {
+        let Some(pin) = survey.current_pin().filter(|_| survey.can_transfer) else {
+            return Ok(None);
+        };
+        let nodes: Vec<NodeId> = survey.found.iter().map(|it| it.node).collect();
+        Ok(self.find_image(&nodes, pin).await?.into_iter().find_map(|it| it.details))
     }
 
     /// Has `node` pull a tag, and returns it with its digest.
-    async fn resolve(&self, node: NodeId, name: &str) -> Result<String, Refusal> {
+    async fn resolve(&self, node: NodeId, survey: &Survey<'_>) -> Result<String, Refusal> {
+        let name = survey.name;
         let instances = self.hosted.instances.as_ref().ok_or(Refusal::NotReady)?;
-        match instances.image(node, name, true).await? {
-            Presence::Pulled(digest) => Ok(format!("{name}@{digest}")),
+        let found = instances.find_image(node, name, true).await?;
+        // An image that was pushed after its deploy is not a new version.
+        let is_running = found.details.as_ref().is_some_and(|it| survey.is_running(it));
+        let kept = survey.current_pin().filter(|it| is_running && image::pinned_id(it).is_some());
+        match (kept, found.presence) {
+            (Some(kept), _) => Ok(kept.to_owned()),
+            (None, Presence::Pulled(digest)) => Ok(format!("{name}@{digest}")),
             _ => Err(Refusal::Failed(format!(
                 "the engine reports no digest for `{name}`: include the registry in the name"
             ))),
         }
     }
 
+    /// Returns the answers of the nodes that have an engine. `app status` reports the others.
+    async fn find_image(&self, nodes: &[NodeId], image: &str) -> Result<Vec<Found>, Failure> {
+        let answers = self.ask_for_image(nodes, image, false).await?;
+        Ok(answers.into_iter().filter_map(|(_, it)| it.ok()).collect())
+    }
+
     async fn ask_for_image(
         &self,
         nodes: &[NodeId],
         image: &str,
-        pulls: bool,
+        fetches: bool,
     ) -> Result<Answers, Failure> {
         let mut all = JoinSet::new();
         for &node in nodes {
             let instances = self.instances()?.clone();
             let image = image.to_owned();
-            all.spawn(task::boxed(
-                async move { (node, instances.image(node, &image, pulls).await) },
-            ));
+            all.spawn(task::boxed(async move {
+                (node, instances.find_image(node, &image, fetches).await)
+            }));
         }
         let mut answers = all.join_all().await;
         answers.sort_by_key(|(node, _)| *node);
@@ -99,8 +175,55 @@ impl Apps<'_> {
     }
 }
 
-/// A node that has just failed pulls the image when it returns.
+fn cannot_run(definition: &Definition, node: &str, why: &Refusal) -> Failure {
+    let app = &definition.name;
+    Failure::refused(format!("`{app}` was not changed, because it cannot run on {node}: {why}"))
+}
+
+/// A node that has just failed fetches the image when it returns.
 fn first_failure(answers: Answers) -> Option<(NodeId, Refusal)> {
     let mut failures = answers.into_iter().filter_map(|(node, it)| Some((node, it.err()?)));
     failures.find(|(_, why)| matches!(why, Refusal::Failed(_)))
+}
+
+/// Explains a choice that the operator may not expect.
+fn note(
+    survey: &Survey<'_>,
+    choice: Choice<'_>,
+    obstacle: Option<&str>,
+    names: &NodeNames,
+) -> Option<String> {
+    let name = survey.name;
+    let unpinned =
+        |why: &str| format!("`{name}` is not pinned, because {why}: keep it equal on all nodes");
+    let list = |nodes: Vec<NodeId>| {
+        nodes.into_iter().map(|it| names.node(it)).reduce(|all, it| all + ", " + &it)
+    };
+    match choice {
+        Choice::Written if image::is_pinned(name) || survey.found.is_empty() => None,
+        Choice::Written => obstacle.map(unpinned),
+        Choice::PerMachine => Some(format!(
+            "`{name}` is not pinned, because it was built for several kinds of processor: push it to a registry"
+        )),
+        Choice::Id(node, _) | Choice::Digest(node, _) if obstacle.is_none() => {
+            let source = names.node(node);
+            let why = if node == survey.me { "the command runs there" } else { "it is the newest" };
+            match list(survey.differing(node).collect()) {
+                Some(others) => Some(format!(
+                    "`{name}` is another image on {others}: the one on {source} is used, because {why}"
+                )),
+                None => (node != survey.me).then(|| format!("`{name}` is the image on {source}")),
+            }
+        }
+        Choice::Current if survey.found.is_empty() || survey.names_running() => None,
+        Choice::Current => Some(match list(survey.holders().map(|it| it.node).collect()) {
+            Some(holders) => format!(
+                "the image is unchanged, because `{name}` on {holders} is older: to use that, run the command there"
+            ),
+            None => format!(
+                "the image is unchanged, because no node that is up has one named `{name}`: build or pull it on one"
+            ),
+        }),
+        _ => None,
+    }
 }

@@ -5,9 +5,10 @@ use std::future::poll_fn;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use hyper::body::{Body, Incoming};
+use hyper::body::{Body, Frame, Incoming};
 use hyper::client::conn::http1::handshake;
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, StatusCode, Uri};
@@ -15,6 +16,7 @@ use hyper_util::rt::TokioIo;
 use quorate_runtime_tokio::task;
 use serde_json::Value as Json;
 use tokio::net::UnixStream;
+use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The environment variable that selects another socket, as for other Docker clients.
@@ -23,6 +25,8 @@ const NAMED: &str = "DOCKER_HOST";
 const DEFAULT_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/podman/podman.sock"];
 /// Maximum size of a buffered response, in bytes. The largest is the list of all containers.
 const MAX_ANSWER_BYTES: usize = 16 << 20;
+/// Maximum number of pieces of an [`Upload`] that wait for the engine.
+const MAX_QUEUED_PIECES: usize = 4;
 
 /// A container engine.
 #[derive(Clone, Debug)]
@@ -31,10 +35,51 @@ pub(super) struct Engine {
 }
 
 /// A response from the engine.
-pub(super) struct EngineResponse {
+pub(crate) struct EngineResponse {
     pub(super) status: StatusCode,
     body: Incoming,
     _connection: AbortOnDropHandle<()>,
+}
+
+/// A request's body that is sent while it is produced. The request fails if its [`Uploader`] is dropped
+/// before it has finished, so an engine never takes a part for the whole.
+pub(crate) struct Upload(mpsc::Receiver<Option<Bytes>>);
+
+/// Produces an [`Upload`].
+pub(crate) struct Uploader(mpsc::Sender<Option<Bytes>>);
+
+impl Upload {
+    pub(crate) fn new() -> (Uploader, Upload) {
+        let (sender, pieces) = mpsc::channel(MAX_QUEUED_PIECES);
+        (Uploader(sender), Upload(pieces))
+    }
+}
+
+impl Uploader {
+    /// Returns whether the engine is still reading.
+    pub(crate) async fn send(&self, piece: Bytes) -> bool {
+        self.0.send(Some(piece)).await.is_ok()
+    }
+
+    pub(crate) async fn finish(self) {
+        // If the engine has stopped reading, its response says why.
+        let _ = self.0.send(None).await;
+    }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        self.0.poll_recv(cx).map(|next| match next {
+            Some(piece) => piece.map(|piece| Ok(Frame::data(piece))),
+            None => Some(Err(io::ErrorKind::UnexpectedEof.into())),
+        })
+    }
 }
 
 impl Engine {
@@ -77,23 +122,43 @@ impl Engine {
         path: &str,
         body: Option<&Json>,
     ) -> Result<EngineResponse, String> {
-        let stream =
-            UnixStream::connect(&self.socket).await.map_err(|error| self.connect_error(&error))?;
-        let broken = |error: &dyn std::fmt::Display| format!("{}: {error}", self.socket.display());
-        let (mut sender, connection) =
-            handshake::<_, String>(TokioIo::new(stream)).await.map_err(|error| broken(&error))?;
-        let connection = AbortOnDropHandle::new(task::spawn(async {
-            // A connection error also reaches the caller that waits for the response.
-            let _ = connection.await;
-        }));
         let mut request = Request::new(body.map_or_else(String::new, Json::to_string));
         *request.method_mut() = method;
-        *request.uri_mut() = path.parse::<Uri>().map_err(|error| broken(&error))?;
-        request.headers_mut().insert(HOST, HeaderValue::from_static("engine"));
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if let Some(credentials) = credentials {
             request.headers_mut().insert("x-registry-auth", credentials);
         }
+        self.send(path, request).await
+    }
+
+    /// Posts a tar archive.
+    pub(super) async fn upload(
+        &self,
+        path: &str,
+        archive: Upload,
+    ) -> Result<EngineResponse, String> {
+        let mut request = Request::new(archive);
+        *request.method_mut() = Method::POST;
+        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-tar"));
+        self.send(path, request).await
+    }
+
+    async fn send<B>(&self, path: &str, mut request: Request<B>) -> Result<EngineResponse, String>
+    where
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: std::error::Error + Send + Sync,
+    {
+        let stream =
+            UnixStream::connect(&self.socket).await.map_err(|error| self.connect_error(&error))?;
+        let broken = |error: &dyn std::fmt::Display| format!("{}: {error}", self.socket.display());
+        let (mut sender, connection) =
+            handshake::<_, B>(TokioIo::new(stream)).await.map_err(|error| broken(&error))?;
+        let connection = AbortOnDropHandle::new(task::spawn(async {
+            // A connection error also reaches the caller that waits for the response.
+            let _ = connection.await;
+        }));
+        *request.uri_mut() = path.parse::<Uri>().map_err(|error| broken(&error))?;
+        request.headers_mut().insert(HOST, HeaderValue::from_static("engine"));
         let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
         let (status, body) = (response.status(), response.into_body());
         Ok(EngineResponse { status, body, _connection: connection })
@@ -119,7 +184,7 @@ impl Engine {
 
 impl EngineResponse {
     /// Returns the next chunk of the response body, or `None` at its end.
-    pub(super) async fn next_chunk(&mut self) -> Result<Option<Bytes>, String> {
+    pub(crate) async fn next_chunk(&mut self) -> Result<Option<Bytes>, String> {
         loop {
             let frame = poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await;
             let Some(frame) = frame.transpose().map_err(|error| error.to_string())? else {

@@ -1,4 +1,4 @@
-//! Looks up and pulls container images. [`quorate_core::apps::image`] decides which.
+//! The engine's operations on container images. [`quorate_core::apps::image`] decides which.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,16 +8,23 @@ use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE};
 use hyper::header::HeaderValue;
 use hyper::{Method, StatusCode};
-use quorate_core::apps::image::{Presence, is_pinned, reference, repository};
+use quorate_core::apps::image::choice::Details;
+use quorate_core::apps::image::{is_pinned, own_tag, reference, repository, short};
+use quorate_core::machine::NodeId;
+use quorate_runtime_tokio::node::cluster::ClusterError;
 use serde_json::{Value as Json, json};
 use tokio::time::timeout;
+use tz::UtcDateTime;
 
-use super::engine::Engine;
+use super::engine::{Engine, EngineResponse};
+pub(crate) use super::engine::{Upload, Uploader};
 
 /// Time without a report of progress after which a pull is given up.
 const PULL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for looking up an image.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for deleting an image.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum length of one report of progress, in bytes.
 const MAX_REPORT_BYTES: usize = 1 << 20;
 /// The key under which `docker login` stores the credentials for Docker Hub.
@@ -32,77 +39,216 @@ pub(crate) enum ImageError {
     Timeout(#[from] tokio::time::error::Elapsed),
     #[error("cannot pull `{0}`: {1}. Check the name, or run `docker login` as the node's user")]
     Pull(String, String),
+    #[error("{0}")]
+    NoEngine(String),
+    #[error("this node has not fetched the image `{0}` yet")]
+    Missing(String),
+    #[error(
+        "no node that is up has the image `{0}`: start one that has it, or build it and apply the definition file again"
+    )]
+    Nowhere(String),
+    #[error("cannot find the nodes that may have its image: {0}")]
+    Peers(Box<ClusterError>),
+    #[error("cannot copy `{image}` from {peer}: {why}", image = .0, peer = .1.short(), why = .2)]
+    Copy(String, NodeId, String),
+    #[error("{0}; {1}")]
+    Both(Box<ImageError>, Box<ImageError>),
 }
 
-/// Returns what this machine has under the name `image`.
-pub(crate) async fn find(image: &str) -> Result<Presence, ImageError> {
+/// An image that the engine has.
+#[derive(Debug)]
+pub(crate) struct Image {
+    /// The name by which the engine has found it.
+    name: String,
+    document: Json,
+}
+
+impl Image {
+    /// Returns its digest in the registry of the name `image`. It has one for each repository that it is
+    /// known from.
+    pub(crate) fn registry_digest(&self, image: &str) -> Option<String> {
+        let all = strings(&self.document["RepoDigests"]);
+        let mut all = all.iter().filter_map(|it| it.split_once('@'));
+        let (name, digest) = all.find(|(name, _)| short(name) == short(repository(image)))?;
+        (!name.starts_with("localhost/")).then(|| digest.to_owned())
+    }
+
+    pub(crate) fn details(&self) -> Option<Details> {
+        let id = self.document["Id"].as_str()?.trim_start_matches("sha256:");
+        // A reproducible build may have no date.
+        let created_us = self.document["Created"].as_str().and_then(microseconds).unwrap_or(0);
+        Some(Details::new(id.to_owned(), created_us, env::consts::ARCH.to_owned()))
+    }
+
+    /// Some engines list digests among the tags.
+    pub(crate) fn tags(&self) -> Vec<String> {
+        let mut tags = strings(&self.document["RepoTags"]);
+        tags.retain(|it| !is_pinned(it));
+        tags
+    }
+
+    pub(crate) fn layers(&self) -> Vec<String> {
+        strings(&self.document["RootFS"]["Layers"])
+    }
+}
+
+fn strings(list: &Json) -> Vec<String> {
+    let all = list.as_array().into_iter().flatten();
+    all.filter_map(|it| Some(it.as_str()?.to_owned())).collect()
+}
+
+/// Converts a time in RFC 3339 to microseconds since 1970.
+fn microseconds(text: &str) -> Option<i64> {
+    let part = |at: usize| text.get(at..at + 2)?.parse().ok();
+    let year = text.get(..4)?.parse().ok()?;
+    let time =
+        UtcDateTime::new(year, part(5)?, part(8)?, part(11)?, part(14)?, part(17)?, 0).ok()?;
+    let rest = text.get(19..)?.trim_start_matches('.');
+    let (fraction, zone) = rest.split_at(rest.find(['Z', '+', '-'])?);
+    let offset_s = match zone.split_once(':') {
+        Some((hours, minutes)) => {
+            let sign = if hours.starts_with('-') { -1 } else { 1 };
+            let hours = i64::from(hours.parse::<i8>().ok()?);
+            hours * 3_600 + sign * 60 * i64::from(minutes.parse::<u8>().ok()?)
+        }
+        None => 0,
+    };
+    let fraction_us: i64 = format!("{fraction:0<6.6}").parse().ok()?;
+    Some((time.unix_time() - offset_s) * 1_000_000 + fraction_us)
+}
+
+/// Returns what this machine has under a name or a pin. `node` is this node's ID.
+pub(crate) async fn find(image: &str, node: &str) -> Result<Option<Image>, ImageError> {
+    // A name that is not pinned may be an image's ID.
+    if !is_pinned(image) {
+        return look_up(image.to_owned()).await;
+    }
+    match look_up(reference(image)).await? {
+        // A copy from another node has no registry's digest.
+        None => look_up(own_tag(image, node)).await,
+        found => Ok(found),
+    }
+}
+
+/// Returns the image with this ID, in hexadecimal.
+pub(crate) async fn find_id(id: &str) -> Result<Option<Image>, ImageError> {
+    look_up(format!("sha256:{id}")).await
+}
+
+/// Returns the name under which the engine knows `image`. Fails if it is pinned, and missing.
+pub(super) async fn engine_name(image: &str, node: &str) -> Result<String, ImageError> {
+    if !is_pinned(image) {
+        return Ok(image.to_owned());
+    }
+    let found = find(image, node).await?;
+    found.map(|it| it.name).ok_or_else(|| ImageError::Missing(image.to_owned()))
+}
+
+async fn look_up(name: String) -> Result<Option<Image>, ImageError> {
     let look_up = async {
-        let path = format!("/images/{}/json", engine_name(image));
-        let response = Engine::find()?.request(Method::GET, &path, None).await?;
-        match response.status {
-            StatusCode::NOT_FOUND => Ok(Presence::Missing),
-            status if status.is_success() => Ok(presence(image, &response.json().await?)),
-            _ => Err(response.error_message().await),
+        let response = request(Method::GET, &format!("/images/{name}/json")).await?;
+        if response.status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        let document = succeeded(response).await?.json().await.map_err(ImageError::Engine)?;
+        Ok(Some(Image { name, document }))
+    };
+    timeout(LOOKUP_TIMEOUT, look_up).await?
+}
+
+async fn request(method: Method, path: &str) -> Result<EngineResponse, ImageError> {
+    let engine = Engine::find().map_err(ImageError::NoEngine)?;
+    engine.request(method, path, None).await.map_err(ImageError::NoEngine)
+}
+
+async fn succeeded(response: EngineResponse) -> Result<EngineResponse, ImageError> {
+    match response.status.is_success() {
+        true => Ok(response),
+        false => Err(ImageError::Engine(response.error_message().await)),
+    }
+}
+
+/// Adds the tag `name` to an image.
+pub(crate) async fn tag(image: &Image, name: &str) -> Result<(), ImageError> {
+    let (repository, tag) = name.rsplit_once(':').unwrap_or((name, "latest"));
+    let path = format!("/images/{}/tag?repo={repository}&tag={tag}", image.name);
+    let tag = async { succeeded(request(Method::POST, &path).await?).await.map(drop) };
+    timeout(LOOKUP_TIMEOUT, tag).await?
+}
+
+/// Removes a name, and with the last one the image. The engine refuses that while a container uses it.
+pub(crate) async fn remove(name: &str) -> Result<(), ImageError> {
+    let remove = async {
+        match request(Method::DELETE, &format!("/images/{name}")).await? {
+            response if response.status == StatusCode::NOT_FOUND => Ok(()),
+            response => succeeded(response).await.map(drop),
         }
     };
-    timeout(LOOKUP_TIMEOUT, look_up).await?.map_err(ImageError::Engine)
+    timeout(REMOVE_TIMEOUT, remove).await?
 }
 
-/// Returns the name under which an engine knows `image`. Only a pinned one changes, since any other may
-/// be an image's ID.
-pub(super) fn engine_name(image: &str) -> String {
-    if is_pinned(image) { reference(image) } else { image.to_owned() }
+/// Returns the archive of the image with this ID. It has no tags, so loading it moves none of the user's.
+pub(crate) async fn save(id: &str) -> Result<EngineResponse, ImageError> {
+    succeeded(request(Method::GET, &format!("/images/sha256:{id}/get")).await?).await
 }
 
-/// An image has a digest for each repository that it is known from.
-fn presence(image: &str, details: &Json) -> Presence {
-    let short = |name| {
-        let defaults = ["docker.io/", "library/"];
-        defaults.iter().fold(name, |name: &str, part| name.strip_prefix(part).unwrap_or(name))
-    };
-    let all = details["RepoDigests"].as_array().into_iter().flatten();
-    let mut all = all.filter_map(|it| it.as_str()?.split_once('@'));
-    match all.find(|(name, _)| short(name) == short(repository(image))) {
-        Some((name, digest)) if !name.starts_with("localhost/") => Presence::Pulled(digest.into()),
-        _ => Presence::Built,
+/// Loads an archive, and returns the ID that the engine reports for its image.
+pub(crate) async fn load(archive: Upload) -> Result<Option<String>, ImageError> {
+    let engine = Engine::find().map_err(ImageError::NoEngine)?;
+    let response = engine.upload("/images/load?quiet=true", archive).await;
+    let mut reports = Reports::of(succeeded(response.map_err(ImageError::Engine)?).await?);
+    let mut id = None;
+    while let Some(report) = reports.next().await.map_err(ImageError::Engine)? {
+        let line = report["stream"].as_str().unwrap_or_default();
+        id = line.split_once("sha256:").map(|(_, id)| id.trim().to_owned()).or(id);
     }
-}
-
-/// Pulls an image that is pinned to a digest, unless this machine has it.
-pub(crate) async fn provide(image: &str) -> Result<(), ImageError> {
-    if is_pinned(image) && find(image).await? == Presence::Missing {
-        pull(image).await?;
-    }
-    Ok(())
+    Ok(id)
 }
 
 /// Pulls `image` from its registry.
 pub(crate) async fn pull(image: &str) -> Result<(), ImageError> {
     let failed = |why: String| ImageError::Pull(image.to_owned(), why);
-    let engine = Engine::find().map_err(ImageError::Engine)?;
+    let engine = Engine::find().map_err(ImageError::NoEngine)?;
     let escaped: String = reference(image).bytes().map(|byte| format!("%{byte:02X}")).collect();
     let path = format!("/images/create?fromImage={escaped}");
     let request = engine.request_as(credentials(image), Method::POST, &path, None);
-    let mut response = timeout(PULL_TIMEOUT, request).await?.map_err(ImageError::Engine)?;
+    let response = timeout(PULL_TIMEOUT, request).await?.map_err(ImageError::Engine)?;
     if !response.status.is_success() {
         return Err(failed(response.error_message().await));
     }
-    // A failure after the first layer arrives as a line of the successful response.
-    let mut unread = Vec::new();
-    while let Some(piece) = timeout(PULL_TIMEOUT, response.next_chunk()).await?.map_err(failed)? {
-        unread.extend_from_slice(&piece);
-        let mut reports = serde_json::Deserializer::from_slice(&unread).into_iter::<Json>();
-        let mut complete = reports.by_ref().map_while(Result::ok);
-        if let Some(why) = complete.find_map(|it| Some(it["error"].as_str()?.to_owned())) {
-            return Err(failed(why));
-        }
-        let length = reports.byte_offset();
-        unread.drain(..length);
-        if unread.len() > MAX_REPORT_BYTES {
-            return Err(failed("the engine's response is not JSON".to_owned()));
+    let mut reports = Reports::of(response);
+    while timeout(PULL_TIMEOUT, reports.next()).await?.map_err(failed)?.is_some() {}
+    Ok(())
+}
+
+/// The reports of progress in a response. A late failure arrives as one of them.
+struct Reports {
+    response: EngineResponse,
+    unread: Vec<u8>,
+}
+
+impl Reports {
+    fn of(response: EngineResponse) -> Reports {
+        Reports { response, unread: Vec::new() }
+    }
+
+    async fn next(&mut self) -> Result<Option<Json>, String> {
+        loop {
+            let mut reports =
+                serde_json::Deserializer::from_slice(&self.unread).into_iter::<Json>();
+            if let Some(Ok(report)) = reports.next() {
+                let length = reports.byte_offset();
+                self.unread.drain(..length);
+                let error = report["error"].as_str().map(str::to_owned);
+                return error.map_or(Ok(Some(report)), Err);
+            }
+            if self.unread.len() > MAX_REPORT_BYTES {
+                return Err("the engine's response is not JSON".to_owned());
+            }
+            let Some(piece) = self.response.next_chunk().await? else { return Ok(None) };
+            self.unread.extend_from_slice(&piece);
         }
     }
-    Ok(())
 }
 
 /// Returns what `docker login` has stored for the image's registry. An engine does not read that itself.
@@ -155,6 +301,15 @@ fn read_entry(entry: &Json) -> Option<Json> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_time_of_creation_has_fractions_and_a_zone() {
+        assert_eq!(microseconds("1970-01-01T00:00:01Z"), Some(1_000_000));
+        assert_eq!(microseconds("1970-01-01T00:00:01.25Z"), Some(1_250_000));
+        assert_eq!(microseconds("1970-01-01T01:30:00.123456789+01:30"), Some(123_456));
+        assert_eq!(microseconds("1969-12-31T23:00:00-01:00"), Some(0));
+        assert_eq!(microseconds(""), None);
+    }
 
     #[test]
     fn each_form_of_login_goes_to_its_own_registry_only() {

@@ -107,6 +107,7 @@ pub(crate) struct NodeContext {
     pub(crate) binary: PathBuf,
     /// The directories of the replicas that must stay closed, whichever handle has opened them.
     pub(crate) paused: watch::Sender<Vec<PathBuf>>,
+    pub(crate) images: crate::images::Images,
     pub(crate) damage: DamageLog,
     pub(crate) restore_points: history::Requests,
     /// The scrubber's progress in the database of a stopped application.

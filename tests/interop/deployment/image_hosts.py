@@ -1,0 +1,128 @@
+"""Nodes on loopback that each have a real container engine, and a registry. Imported by `images.py`."""
+
+import io
+import os
+import tarfile
+from pathlib import Path
+
+from quorate_harness import Node, Process, accepts_connections, free_address, free_port, require, run, until
+from quorate_harness.process import attempt
+
+# crun refuses a machine with both versions of cgroups. Locks in shared memory would be common to all engines.
+PODMAN_SETTINGS = """[containers]
+default_ulimits = []
+[engine]
+cgroup_manager = "cgroupfs"
+events_logger = "none"
+lock_type = "file"
+runtime = "runc"
+"""
+PROGRAM = '["/busybox", "sh", "-c", "/busybox cat /version; exec /busybox sleep 9999"]'
+
+
+class Registry(Process):
+    """A registry without TLS or logins."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory / "registry.log")
+        self._port = free_port()
+        self.address = f"127.0.0.1:{self._port}"
+        self._settings = directory / "registry.yml"
+        storage = f"storage: {{filesystem: {{rootdirectory: {directory}/registry}}}}"
+        self._settings.write_text(f"version: 0.1\n{storage}\nhttp: {{addr: '{self.address}'}}\n")
+
+    def start(self) -> None:
+        self.spawn("docker-registry", "serve", self._settings)
+        until("the registry listens", lambda: accepts_connections(self._port))
+
+
+class Engine(Process):
+    """Docker Engine or podman, with a store of its own. Its containers use the host's network."""
+
+    def __init__(self, kind: str, home: Path, registry: Registry) -> None:
+        super().__init__(home.with_suffix(".log"))
+        home.mkdir()
+        self.url = f"unix://{home}/socket"
+        self._socket = home / "socket"
+        (home / "containers.conf").write_text(PODMAN_SETTINGS)
+        (home / "registries.conf").write_text(f'[[registry]]\nlocation = "{registry.address}"\ninsecure = true\n')
+        (home / "config.json").write_text("{}")
+        (home / "daemon.json").write_text(f'{{"deprecated-key-path": "{home}/key.json"}}')
+        self._env = os.environ | {
+            "CONTAINERS_CONF": f"{home}/containers.conf",
+            "CONTAINERS_REGISTRIES_CONF": f"{home}/registries.conf",
+            "DOCKER_CONFIG": str(home),
+        }
+        if kind == "docker":
+            self._client = ["docker", "--host", self.url]
+            paths = [f"--data-root={home}/store", f"--exec-root={home}/run", f"--pidfile={home}/pid"]
+            network = ["--bridge=none", "--iptables=false", f"--config-file={home}/daemon.json"]
+            self._server = ["dockerd", "--host", self.url, *paths, *network]
+        else:
+            self._client = ["podman", f"--root={home}/store", f"--runroot={home}/run", f"--tmpdir={home}/tmp"]
+            self._server = [*self._client, "system", "service", "--time=0", self.url]
+
+    def start(self) -> None:
+        self.spawn(*self._server, env=self._env)
+        until("the engine answers", lambda: self._socket.exists() and self.succeeds("images"))
+
+    def run(self, *arguments: object, input: bytes = b"") -> str:
+        return run(*self._client, *arguments, input=input, env=self._env).strip()
+
+    def succeeds(self, *arguments: object) -> bool:
+        return attempt(*self._client, *arguments, env=self._env).returncode == 0
+
+    def build(self, name: str, version: str, padding_bytes: int = 0) -> str:
+        """Makes an image whose program prints `version`, and returns its ID."""
+        files = {
+            "busybox": Path(require("busybox", "busybox-static")).read_bytes(),
+            "version": f"version {version}\n".encode(),
+            "padding": os.urandom(padding_bytes),
+        }
+        layer = io.BytesIO()
+        with tarfile.open(fileobj=layer, mode="w") as archive:
+            for path, contents in files.items():
+                entry = tarfile.TarInfo(path)
+                entry.size = len(contents)
+                entry.mode = 0o755
+                archive.addfile(entry, io.BytesIO(contents))
+        self.run("import", "--change", f"CMD {PROGRAM}", "-", name, input=layer.getvalue())
+        return self._id_of(name)
+
+    def derive(self, name: str, base: str, version: str) -> str:
+        """Like `build`, but adds a layer to `base` with the engine's builder, in that one's own format."""
+        context = self._socket.with_name("context")
+        context.mkdir(exist_ok=True)
+        (context / "version").write_text(f"version {version}\n")
+        (context / "Dockerfile").write_text(f"FROM {base}\nCOPY version /version\n")
+        self.run("build", "--network=none", "--tag", name, context)
+        return self._id_of(name)
+
+    def _id_of(self, name: str) -> str:
+        return self.run("image", "inspect", "--format={{.Id}}", name).removeprefix("sha256:")
+
+    def ids(self) -> set[str]:
+        """Returns the IDs of all images."""
+        listed = self.run("images", "--all", "--quiet", "--no-trunc").split()
+        return {it.removeprefix("sha256:") for it in listed}
+
+
+class Host(Node):
+    """A node that runs applications with `engine`."""
+
+    def __init__(self, binary: Path, data: Path, engine: Engine) -> None:
+        super().__init__(binary, data, "--apps", listen=free_address())
+        self.engine = engine
+        self.env = os.environ | {"DOCKER_HOST": engine.url, "DOCKER_CONFIG": str(data)}
+
+    def apply(self, image: str, app: str = "shop") -> str:
+        """Applies a definition, and returns all that the command has printed."""
+        definition = f'name = "{app}"\nimage = "{image}"\nstop_within = "1s"\n'
+        done = self.attempt("app", "apply", "-", input=definition)
+        return f"exit {done.returncode}: {done.stdout.decode()}{done.stderr.decode()}"
+
+    def running_version(self, app: str = "shop") -> str | None:
+        """Returns the version of the application's container on this machine, if there is one."""
+        for container in self.engine.run("ps", "--quiet", f"--filter=label=quorate.app={app}").split():
+            return self.engine.run("logs", container).removeprefix("version ")
+        return None
