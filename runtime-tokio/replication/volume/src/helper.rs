@@ -71,6 +71,8 @@ pub enum Task {
     },
     /// Grows the file system in a file, which is not mounted, to this many bytes.
     Grow(PathBuf, u64),
+    /// Discards the free space of the file system at a mount point.
+    Trim(PathBuf),
     /// Unmounts the file system at a mount point, and fails unless the device has all its data.
     Unmount(PathBuf),
     /// Aborts the devices and removes all mounts below a directory, and those that show their files.
@@ -144,6 +146,10 @@ enum HelperError {
     WouldHide(String, PathBuf),
     #[error("{0} is a symbolic link: set `path` to the directory itself")]
     Link(PathBuf),
+    #[error("`{0}` is not a directory in the image: make it one, or rename the volume")]
+    NotDirectory(String),
+    #[error("the node has stopped")]
+    Abandoned,
     #[error(
         "the image has no directory for any of the volumes `{0}`: mount it, and use `quorate app volume import`"
     )]
@@ -172,6 +178,13 @@ impl Task {
         Ok([ARGUMENT.to_owned(), serde_json::to_string(self)?])
     }
 
+    /// Returns whether the helper ends by itself once nobody reads its output. Killing it would leave its
+    /// copy behind.
+    #[must_use]
+    pub fn ends_by_itself(&self) -> bool {
+        matches!(self, Task::Import { .. } | Task::Export { .. })
+    }
+
     fn perform(&self) -> Result<()> {
         match self {
             Task::Format(image, bytes) => tools::format(image, *bytes),
@@ -181,6 +194,7 @@ impl Task {
             Task::Bind { root, volumes, owner } => mounts::bind(root, volumes, *owner),
             Task::Sync { image, root, paths } => mounts::serve_syncs(image, root, paths),
             Task::Grow(image, bytes) => tools::grow(image, *bytes),
+            Task::Trim(root) => tools::trim(root),
             Task::Unmount(root) => mounts::unmount(root),
             Task::CleanUp(directory) => mounts::clean_up(directory),
             Task::Import { image, root, volume, from, limit, overwrite } => {

@@ -1,11 +1,15 @@
 //! Copies files into and out of a volume.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::{env, process};
 
-use super::directories::has_files;
+use quorate_platform::fs::Entry;
+use rustix::fs::{Mode, OFlags};
+
+use super::directories::{self, has_files};
 use super::{HelperError, Result, failed, mounts, tools};
 use crate::kernel;
 
@@ -17,7 +21,8 @@ fn mount_privately(image: &Path, root: &Path) -> Result<()> {
 pub(super) fn check(image: &Path, root: &Path, volumes: &[String]) -> Result<()> {
     tools::check(image)?;
     mount_privately(image, root)?;
-    if !volumes.iter().any(|name| root.join(name).is_dir()) {
+    let found = volumes.iter().map(|name| directories::find(root, name));
+    if found.collect::<Result<Vec<_>>>()?.iter().all(Option::is_none) {
         return Err(HelperError::NoVolumes(volumes.join("`, `")));
     }
     mounts::unmount(root)
@@ -46,8 +51,11 @@ pub(super) fn import(
     limit: u64,
     overwrite: bool,
 ) -> Result<()> {
-    let from = &from.canonicalize().map_err(failed("find", from))?;
-    let needed = measure(from).map_err(failed("read", from))?;
+    // A program's user may have put a link on the way, to files that it may not read.
+    let entered = Entry::inside(from).and_then(|it| env::set_current_dir(it.path()));
+    entered.map_err(failed("enter", from))?;
+    let source = Path::new(".");
+    let needed = measure(source).map_err(failed("read", from))?;
     mount_privately(image, root)?;
     let target = root.join(volume);
     if has_files(&target) && !overwrite {
@@ -66,9 +74,9 @@ pub(super) fn import(
     let status =
         rustix::fs::statvfs(root).map_err(|error| failed("examine", root)(error.into()))?;
     if (status.f_blocks - status.f_bfree) * status.f_frsize + needed > limit {
-        return Err(HelperError::TooLarge(from.clone(), limit / 1_000_000));
+        return Err(HelperError::TooLarge(from.to_owned(), limit / 1_000_000));
     }
-    tools::copy(from, &target)?;
+    tools::copy(source, &target)?;
     mounts::unmount(root)
 }
 
@@ -80,7 +88,8 @@ pub(super) fn export(
     to: &Path,
 ) -> Result<()> {
     mount_privately(image, root)?;
-    let top = root.join(volume);
+    let not_found = || HelperError::NotFound(volume.to_owned(), path.to_owned());
+    let top = directories::find(root, volume)?.ok_or_else(not_found)?;
     let source = top.join(path);
     // The program may have made a link that leads out of the volume.
     let is_inside = |parent: &Path| parent.canonicalize().is_ok_and(|real| real.starts_with(&top));
@@ -88,18 +97,38 @@ pub(super) fn export(
         && (source == top
             || source.file_name().is_some() && source.parent().is_some_and(is_inside));
     if !is_found {
-        return Err(HelperError::NotFound(volume.to_owned(), path.to_owned()));
+        return Err(not_found());
     }
     // Joining the components removes a trailing slash, with which a link would be followed.
-    let source: std::path::PathBuf = source.components().collect();
+    let source: PathBuf = source.components().collect();
+    // A program's user may control the directory of `to`.
+    let target = Entry::of(to).map_err(failed("write", to))?;
     let name = to.file_name().unwrap_or_default().to_string_lossy();
-    let draft = to.with_file_name(format!("{name}.partial-{}", std::process::id()));
-    if let Err(error) = tools::copy(&source, &draft) {
-        // The copy's error is the one to report.
-        let _ = fs::remove_dir_all(&draft).or_else(|_| fs::remove_file(&draft));
-        return Err(error);
-    }
-    let parent = to.parent().unwrap_or(to);
-    let sync = || kernel::sync_file_system(&File::open(parent)?);
-    sync().and_then(|()| fs::rename(&draft, to)).and_then(|()| sync()).map_err(failed("write", to))
+    let draft = target.path().with_file_name(format!("{name}.partial-{}", process::id()));
+    enter_new(&draft).map_err(failed("write", to))?;
+    let copy = Path::new("copy");
+    let publish = || {
+        let directory = File::open(".")?;
+        kernel::sync_file_system(&directory)?;
+        fs::rename(copy, target.path())?;
+        kernel::sync_file_system(&directory)
+    };
+    let copied = tools::copy(&source, copy).and_then(|()| publish().map_err(failed("write", to)));
+    // The copy's error is the one to report.
+    let _ = fs::remove_dir_all(copy).or_else(|_| fs::remove_file(copy));
+    let _ = fs::remove_dir(&draft);
+    copied
+}
+
+/// Creates a directory in which nobody else can put a link, and makes it the working directory.
+fn enter_new(directory: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).create(directory)?;
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let opened = File::from(rustix::fs::open(directory, flags, Mode::empty())?);
+    rustix::process::fchdir(&opened)?;
+    // Some file systems have the same owner for all files, so it is compared with that of a new one.
+    let probe = File::create_new("probe")?.metadata();
+    fs::remove_file("probe")?;
+    let is_own = probe?.uid() == opened.metadata()?.uid() && !has_files(".".as_ref());
+    is_own.then_some(()).ok_or_else(|| io::Error::other("another user has replaced its draft"))
 }

@@ -3,12 +3,24 @@
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::{Owner, Result, failed};
+use super::{HelperError, Owner, Result, failed};
 
 pub(super) fn has_files(directory: &Path) -> bool {
     fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
+}
+
+/// Returns the directory of a volume, if the file system has it. An image from elsewhere may have a link
+/// there.
+pub(super) fn find(root: &Path, name: &str) -> Result<Option<PathBuf>> {
+    let directory = root.join(name);
+    match directory.symlink_metadata() {
+        Ok(found) if found.is_dir() => Ok(Some(directory)),
+        Ok(_) => Err(HelperError::NotDirectory(name.to_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(failed("examine", &directory)(error)),
+    }
 }
 
 /// Creates a directory and its missing parents, which a program's user can pass whatever the umask.
@@ -42,7 +54,9 @@ pub(super) fn give(root: &Path, name: &str, owner: Owner) -> Result<()> {
     previous.extend([(top.uid(), top.gid()), owner]);
     let draft = record.with_extension("draft");
     let write = || {
-        let mut file = File::create(&draft)?;
+        // An interrupted run may have left it.
+        let _ = fs::remove_file(&draft);
+        let mut file = File::create_new(&draft)?;
         file.write_all(&serde_json::to_vec(&previous)?)?;
         file.sync_all()?;
         fs::rename(&draft, &record)

@@ -37,7 +37,7 @@ pub(super) fn bind(root: &Path, volumes: &[Directory], owner: Option<Owner>) -> 
             return Err(HelperError::Link(path.clone()));
         }
         let source = root.join(name);
-        if !source.exists() {
+        if directories::find(root, name)?.is_none() {
             if let Some(path) = path.as_ref().filter(|path| directories::has_files(path)) {
                 return Err(HelperError::WouldHide(name.clone(), path.clone()));
             }

@@ -2,9 +2,15 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{ChildStderr, Command, Stdio};
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::{HelperError, Result, failed};
 use crate::support::find_tool;
@@ -21,22 +27,31 @@ const MOUNT_OPTIONS: &str = "loop,noatime,nodev,nosuid,data=journal,journal_asyn
 /// Bounds of the journal's size, in MiB.
 const JOURNAL_MIB: (u64, u64) = (16, 64);
 
-/// Runs a tool. It succeeds if its exit code is below `first_failure`.
-fn run(name: &'static str, arguments: &[&dyn AsRef<OsStr>], first_failure: i32) -> Result<()> {
+fn command(name: &'static str, arguments: &[&dyn AsRef<OsStr>]) -> Result<Command> {
     let program =
         find_tool(name).ok_or_else(|| HelperError::Tool(name, "it is not installed".into()))?;
-    let mut command = Command::new(&program);
+    let mut command = Command::new(program);
     command
         .args(arguments.iter().map(|argument| argument.as_ref()))
         .env("LC_ALL", "C")
         .stdin(Stdio::null());
-    let output = command.output().map_err(failed("run", &program))?;
-    if output.status.code().is_some_and(|code| code < first_failure) {
-        return Ok(());
-    }
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    Ok(command)
+}
+
+/// Returns the error of a tool, with the end of its output.
+fn tool_error(name: &'static str, output: &[u8]) -> HelperError {
+    let text = String::from_utf8_lossy(output);
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    Err(HelperError::Tool(name, lines[lines.len().saturating_sub(3)..].join(" ")))
+    HelperError::Tool(name, lines[lines.len().saturating_sub(3)..].join(" "))
+}
+
+/// Runs a tool. It succeeds if its exit code is below `first_failure`.
+fn run(name: &'static str, arguments: &[&dyn AsRef<OsStr>], first_failure: i32) -> Result<()> {
+    let output = command(name, arguments)?.output().map_err(failed("run", name.as_ref()))?;
+    match output.status.code().is_some_and(|code| code < first_failure) {
+        true => Ok(()),
+        false => Err(tool_error(name, &[output.stdout, output.stderr].concat())),
+    }
 }
 
 pub(super) fn format(image: &Path, bytes: u64) -> Result<()> {
@@ -78,7 +93,46 @@ pub(super) fn grow(image: &Path, bytes: u64) -> Result<()> {
     run("resize2fs", &[&"-f", &image, &format!("{}K", bytes >> 10)], 1)
 }
 
-/// Copies with owners, times, links, holes and extended attributes.
+/// Replaces this process, so that killing the helper ends the work.
+pub(super) fn trim(root: &Path) -> Result<()> {
+    Err(failed("trim", root)(command("fstrim", &[&root])?.exec()))
+}
+
+/// Copies with owners, times, links, holes and extended attributes. That may take hours, so it ends with
+/// the node.
 pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
-    run("cp", &[&"--archive", &"--no-target-directory", &"--", &from, &to], 1)
+    let mut command = command("cp", &[&"--archive", &"--no-target-directory", &"--", &from, &to])?;
+    let mut child = command.stderr(Stdio::piped()).spawn().map_err(failed("copy", from))?;
+    let errors = read_while_attended(child.stderr.take().expect("it is a pipe"));
+    if !matches!(errors, Ok(Some(_))) {
+        // It may have exited just now.
+        let _ = child.kill();
+    }
+    let status = child.wait().map_err(failed("copy", from))?;
+    let errors = errors.map_err(failed("copy", from))?.ok_or(HelperError::Abandoned)?;
+    status.success().then_some(()).ok_or_else(|| tool_error("cp", &errors))
+}
+
+/// Reads a pipe to its end. Returns `None` as soon as nobody reads this process's output any more.
+fn read_while_attended(mut pipe: ChildStderr) -> io::Result<Option<Vec<u8>>> {
+    let stdout = io::stdout();
+    let mut all = Vec::new();
+    let mut piece = [0; 4_096];
+    loop {
+        let mut watched = [
+            PollFd::new(stdout.as_fd(), PollFlags::empty()),
+            PollFd::new(pipe.as_fd(), PollFlags::POLLIN),
+        ];
+        match poll(&mut watched, PollTimeout::NONE) {
+            Err(Errno::EINTR) => continue,
+            polled => polled?,
+        };
+        if watched[0].any() != Some(false) {
+            return Ok(None);
+        }
+        match pipe.read(&mut piece)? {
+            0 => return Ok(Some(all)),
+            length => all.extend_from_slice(&piece[..length]),
+        }
+    }
 }

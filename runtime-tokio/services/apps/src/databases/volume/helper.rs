@@ -22,7 +22,10 @@ pub(super) fn spawn(binary: &Path, task: &Task) -> Result<Child> {
     // Signals to the node's process group must not reach it.
     command.arg0("quorate").args(arguments).current_dir("/").process_group(0);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    Command::from(command).kill_on_drop(true).spawn().map_err(failed("start", binary))
+    Command::from(command)
+        .kill_on_drop(!task.ends_by_itself())
+        .spawn()
+        .map_err(failed("start", binary))
 }
 
 /// Waits for something from the helper with the process ID `id`.
