@@ -16,6 +16,7 @@ use quorate_runtime_tokio::disk::storage::FILE_NAME;
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
+use super::all::Context;
 use super::damage::{DamageReporter, is_damage};
 use super::job::Job;
 use super::{
@@ -41,6 +42,8 @@ pub(crate) struct ClosedPass {
     partial: PartialChecksum,
     /// The file when the pass began, unless SQLite had it open.
     file: Option<Fingerprint>,
+    /// For volumes, the restore point and the offset at which their history continues.
+    history: (u64, u64),
 }
 
 /// Files that are verified in sequence.
@@ -52,6 +55,9 @@ pub(crate) enum DatabasePart {
     Closed(ClosedReplica),
     ClosedLog(ClosedReplica),
     ClosedHistory(ClosedReplica),
+    /// The image of a stopped application's volumes, and its history.
+    ClosedImage(ClosedReplica),
+    ClosedImageHistory(ClosedReplica),
     /// The directories whose archive this is.
     Directories(Database),
 }
@@ -75,9 +81,10 @@ impl DatabasePart {
     pub(crate) fn damage(&self) -> DamageReporter {
         match self {
             DatabasePart::Replica(it) | DatabasePart::Log(it) => it.spec.damage(&it.node_context),
-            DatabasePart::Closed(it) | DatabasePart::ClosedLog(it) => {
-                it.spec.damage(&it.node_context)
-            }
+            DatabasePart::Closed(it)
+            | DatabasePart::ClosedLog(it)
+            | DatabasePart::ClosedImage(it)
+            | DatabasePart::ClosedImageHistory(it) => it.spec.damage(&it.node_context),
             DatabasePart::ClosedHistory(it) => it.spec.history_damage(&it.node_context),
             DatabasePart::Directories(it) => it.directory_damage(),
             DatabasePart::History(it) => it.spec.history_damage(&it.node_context),
@@ -91,6 +98,19 @@ impl DatabasePart {
             }
             DatabasePart::Log(it) if it.is_volume() => {
                 async { it.volume()?.scrub_history(index).await }.await.map_err(error_text)
+            }
+            DatabasePart::ClosedImage(it) => {
+                it.handle().scrub_closed_image(index, it.is_relied_on).await.map_err(error_text)
+            }
+            DatabasePart::ClosedImageHistory(it) => {
+                let pass = &it.node_context.closed_pass;
+                let cursor = pass.lock().unwrap_or_else(PoisonError::into_inner).history;
+                let cursor = if index == 0 { (0, 0) } else { cursor };
+                let (bytes, next) =
+                    it.handle().scrub_closed_history(cursor).await.map_err(error_text)?;
+                pass.lock().unwrap_or_else(PoisonError::into_inner).history =
+                    next.unwrap_or_default();
+                Ok((bytes, next.map(|_| index + 1)))
             }
             DatabasePart::Replica(it) => {
                 run_job(&it.now()?.jobs, |reply| Job::Scrub(index, reply)).await
@@ -174,7 +194,8 @@ fn scrub_closed(
     index: u64,
     damage: &DamageReporter,
 ) -> Progress {
-    let ClosedPass { partial, file } = &mut *pass.lock().unwrap_or_else(PoisonError::into_inner);
+    let ClosedPass { partial, file, .. } =
+        &mut *pass.lock().unwrap_or_else(PoisonError::into_inner);
     // After a restart, the sum of the earlier pages is lost.
     if u64::from(partial.pages) != index || index == 0 {
         *partial = PartialChecksum::default();
@@ -233,6 +254,11 @@ fn scrub_closed_log(spec: &DatabaseSpec, is_relied_on: bool, damage: &DamageRepo
 }
 
 impl ClosedReplica {
+    /// Returns a handle that no task serves.
+    fn handle(&self) -> Database {
+        Database::new(self.node_context.clone(), (*self.spec).clone(), Context::default()).0
+    }
+
     /// Returns the parts for the databases of a stopped application. The closed replicas of any other are
     /// leftovers, which nothing relies on or repairs.
     pub(crate) fn parts(
@@ -248,7 +274,7 @@ impl ClosedReplica {
             .keys()
             .filter_map(|name| DatabaseSpec::of(node_context, definition, name));
         let mut parts = Vec::new();
-        for spec in specs.filter(|spec| !spec.is_volume) {
+        for spec in specs {
             let synced = view.synced(&spec.app, &spec.name);
             let is_relied_on =
                 synced.is_some_and(|it| it.members.contains(&Id(node_context.node.id())));
@@ -261,6 +287,14 @@ impl ClosedReplica {
                 spec: Arc::new(spec),
                 is_relied_on,
             };
+            if replica.spec.is_volume {
+                parts.push((
+                    format!("{name}/log"),
+                    DatabasePart::ClosedImageHistory(replica.clone()),
+                ));
+                parts.push((name, DatabasePart::ClosedImage(replica)));
+                continue;
+            }
             if replica.spec.history_dir.exists() {
                 parts.push((format!("{name}/past"), DatabasePart::ClosedHistory(replica.clone())));
             }

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
 
+use super::scrub::Pass;
 use super::{Forwarder, Inner, OpenVolume, Outputs, Result, VolumeError, blocking, failed};
 use crate::databases::serve::ReplicaTask;
 use crate::databases::{Open, old_copy};
@@ -53,6 +54,7 @@ impl ReplicaTask {
             Some(why) = failed => Err(VolumeError::NotOpen(why)),
             Err(error) = volume.forward_in_sync_set(self.registered.clone()) => Err(error),
             Err(error) = volume.maintain() => Err(error),
+            Err(error) = volume.find_earlier_damage() => Err(error),
             Err(error) = volume.report(&not_created, |report| self.report(Some(report))) => Err(error),
             () = volume.create_if_new(self.registered.clone(), &not_created) => Ok(()),
             () = volume.record_history() => Ok(()),
@@ -116,8 +118,8 @@ impl ReplicaTask {
             space: watch::Sender::default(),
             recorder: <_>::default(),
             loading: <_>::default(),
+            scrub: Mutex::new(Pass::new(&damage)),
             damage,
-            scrub: Mutex::default(),
         })))
     }
 }
