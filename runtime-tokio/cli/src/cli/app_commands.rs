@@ -364,11 +364,7 @@ fn print_outcome(name: &str, done: &str, out: &mut Output) -> io::Result<()> {
             writeln!(out, "{name} is {done}; check its progress with `quorate app status {name}`")
         }
         "unchanged" => writeln!(out, "{name} is unchanged"),
-        "restored" => writeln!(
-            out,
-            "{name} is restored. Any previous SQLite database is quarantined, and `quorate \
-             app status {name}` then shows its path"
-        ),
+        "restored" => writeln!(out, "{name} is restored"),
         "imported" => writeln!(out, "copied the files into the volume of {name}"),
         "exported" => writeln!(out, "copied the files out of the volume of {name}"),
         "removed" => writeln!(out, "{name} is removed; its data was not deleted"),

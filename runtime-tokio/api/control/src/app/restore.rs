@@ -97,6 +97,12 @@ impl Apps<'_> {
         self.update_releases(&view, name, |all| times.undo_releases(all, app.build)).await?;
         // Restore points are seconds apart, so this is usually before the requested time.
         let point = doc.at_ms.map(|at_ms| format!("the restored state is from {}", utc(at_ms)));
+        let is_sqlite =
+            |copy: &Database| !copy.is_volume() && !app.definition.is_archive(copy.name());
+        let quarantine = plan.iter().any(|(copy, _)| is_sqlite(copy)).then(|| {
+            format!("any previous database is quarantined, and `quorate app status {name}` then shows its path")
+        });
+        let point = point.into_iter().chain(quarantine).reduce(|all, next| all + "; " + &next);
         let note = match token {
             Some(token) => self.restore_running(app, token, &plan).await.map(|()| point)?,
             None => self.restore_stopped(&view, app, plan, point).await?,
