@@ -6,7 +6,7 @@
 
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender, TrySendError};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
@@ -58,6 +58,7 @@ pub trait Listener: Send + Sync {
 
 type Input = Box<dyn FnOnce(&mut Replica, &mut Io<'_>) -> Result<(), Error> + Send>;
 type StoreTask = Box<dyn FnOnce(&mut Store, &mut Files) -> Result<(), Error> + Send>;
+type Queues = (SyncSender<Input>, Sender<StoreTask>);
 
 pub(crate) struct State {
     pub(crate) replica: Replica,
@@ -82,8 +83,9 @@ struct Shared {
     state: Mutex<State>,
     changed: Condvar,
     /// The queues of the threads, until the replica has stopped. It has a lock of its own, because that
-    /// of the state may be held on a disk that hangs.
-    queues: Mutex<Option<(SyncSender<Input>, Sender<StoreTask>)>>,
+    /// of the state may be held on a disk that hangs. It is shared, because a sender wakes a thread that
+    /// needs it at once.
+    queues: RwLock<Option<Queues>>,
     listener: Box<dyn Listener>,
     files: Files,
 }
@@ -144,7 +146,7 @@ impl Volume {
             me,
             state: Mutex::new(state),
             changed: Condvar::new(),
-            queues: Mutex::new(Some((inputs, tasks))),
+            queues: RwLock::new(Some((inputs, tasks))),
             listener,
             files,
         }));
@@ -176,6 +178,10 @@ impl Volume {
         spawned.map(drop).map_err(|error| Failure::Thread(error.to_string()))
     }
 
+    fn queues(&self) -> RwLockReadGuard<'_, Option<Queues>> {
+        self.0.queues.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns the replica's files, to measure them.
     #[must_use]
     pub fn files(&self) -> &Files {
@@ -187,7 +193,7 @@ impl Volume {
         &self,
         input: impl FnOnce(&mut Replica, &mut Io<'_>) -> Result<(), Error> + Send + 'static,
     ) -> Result<(), Failure> {
-        let queues = lock(&self.0.queues);
+        let queues = self.queues();
         let (inputs, _) = queues.as_ref().ok_or(Failure::Stopped)?;
         let sent = inputs.try_send(Box::new(input));
         drop(queues);
@@ -202,7 +208,7 @@ impl Volume {
         &self,
         task: impl FnOnce(&mut Store, &mut Files) -> Result<(), Error> + Send + 'static,
     ) -> Result<(), Failure> {
-        let queues = lock(&self.0.queues);
+        let queues = self.queues();
         let (_, tasks) = queues.as_ref().ok_or(Failure::Stopped)?;
         let sent = tasks.send(Box::new(task));
         drop(queues);
@@ -215,7 +221,7 @@ impl Volume {
     }
 
     pub(crate) fn fail(&self, failure: &Failure) {
-        let queues = lock(&self.0.queues).take();
+        let queues = self.0.queues.write().unwrap_or_else(PoisonError::into_inner).take();
         if queues.is_some() {
             self.0.listener.on_stopped(failure);
             self.0.changed.notify_all();
@@ -226,7 +232,7 @@ impl Volume {
     pub(crate) fn lock(&self) -> Result<MutexGuard<'_, State>, Failure> {
         // A call that has panicked leaves the state undefined.
         let state = self.0.state.lock().map_err(|_| Failure::Stopped)?;
-        lock(&self.0.queues).is_some().then_some(state).ok_or(Failure::Stopped)
+        self.queues().is_some().then_some(state).ok_or(Failure::Stopped)
     }
 
     /// Waits until the replica may have changed.
@@ -238,7 +244,7 @@ impl Volume {
         let woken = self.0.changed.wait_timeout(state, MAX_SLEEP);
         let (mut state, _) = woken.map_err(|_| Failure::Stopped)?;
         state.sleepers -= 1;
-        lock(&self.0.queues).is_some().then_some(state).ok_or(Failure::Stopped)
+        self.queues().is_some().then_some(state).ok_or(Failure::Stopped)
     }
 
     /// Calls the replica, and performs its outputs.
@@ -326,7 +332,7 @@ impl Volume {
     fn serve_store(&self, mut store: Store, tasks: &Receiver<StoreTask>) -> Result<(), Failure> {
         let mut files = self.0.files.clone();
         while let Ok(task) = tasks.recv()
-            && lock(&self.0.queues).is_some()
+            && self.queues().is_some()
         {
             task(&mut store, &mut files)?;
         }

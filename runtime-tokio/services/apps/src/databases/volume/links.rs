@@ -5,6 +5,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use lz4_flex::block::{compress_into, decompress, get_maximum_output_size, uncompressed_size};
 use quorate_core::hash::Hash;
 use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::net::streams::{Stream, Streams};
@@ -180,7 +181,7 @@ impl OpenVolume {
                 frame = vec![0; length];
             }
             reader.read_exact(&mut frame[..length]).await?;
-            let message = postcard::from_bytes(&frame[..length]).map_err(io::Error::other)?;
+            let message = decode(&frame[..length])?;
             self.volume
                 .submit(move |replica, io| handler(replica, io, peer, message))
                 .map_err(io::Error::other)?;
@@ -193,11 +194,29 @@ async fn send(
     mut queued: mpsc::Receiver<Message>,
 ) -> io::Result<()> {
     while let Some(message) = queued.recv().await {
-        // The length comes first, and is filled in below.
-        let mut frame = postcard::to_allocvec(&([0_u8; 4], message)).map_err(io::Error::other)?;
-        let length = (frame.len() - 4) as u32;
-        frame[..4].copy_from_slice(&length.to_le_bytes());
-        writer.write_all(&frame).await?;
+        writer.write_all(&encode(&message)?).await?;
     }
     Ok(())
+}
+
+/// Returns a message's frame: its length, the length of the message, and the compressed message. Most of a
+/// small commit is the journal's own blocks, which are nearly empty.
+fn encode(message: &Message) -> io::Result<Vec<u8>> {
+    let plain = postcard::to_allocvec(message).map_err(io::Error::other)?;
+    let mut frame = vec![0; 8 + get_maximum_output_size(plain.len())];
+    let packed = compress_into(&plain, &mut frame[8..]).map_err(io::Error::other)?;
+    frame.truncate(8 + packed);
+    frame[..4].copy_from_slice(&(4 + packed as u32).to_le_bytes());
+    frame[4..8].copy_from_slice(&(plain.len() as u32).to_le_bytes());
+    Ok(frame)
+}
+
+/// Decodes a frame without its own length.
+fn decode(frame: &[u8]) -> io::Result<Message> {
+    let (length, packed) = uncompressed_size(frame).map_err(io::Error::other)?;
+    if length > MAX_MESSAGE_BYTES {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let plain = decompress(packed, length).map_err(io::Error::other)?;
+    postcard::from_bytes(&plain).map_err(io::Error::other)
 }
