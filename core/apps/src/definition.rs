@@ -61,6 +61,8 @@ pub const MAX_TOTAL_WEIGHT: u32 = 99;
 pub const TTL_MS: (u64, u64) = (1_000, 300_000);
 /// Maximum timeout for starting or stopping a program, in milliseconds.
 pub const MAX_LIMIT_MS: u64 = 3_600_000;
+/// The default `start_within`, in milliseconds.
+pub(crate) const START_WITHIN_MS: u64 = 60_000;
 
 /// Maximum length of a database path, in bytes.
 const MAX_PATH_BYTES: usize = 1_024;
@@ -191,6 +193,10 @@ pub struct Definition {
     /// How this version is tried when it replaces another, and rolled back if it fails.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<Policy>,
+    /// Whether a deploy may start the new version of a site without data beside the old one. By default
+    /// it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlap: Option<bool>,
     /// The placement constraints.
     #[serde(default)]
     pub place: Constraints,
@@ -344,7 +350,7 @@ fn ttl() -> Span {
 }
 
 fn start_within() -> Span {
-    Span(60_000)
+    Span(START_WITHIN_MS)
 }
 
 fn stop_within() -> Span {
@@ -395,6 +401,7 @@ impl Definition {
             start_within: start_within(),
             stop_within: stop_within(),
             update: None,
+            overlap: None,
             place: Constraints::default(),
             after: Vec::new(),
             size: one(),
@@ -434,7 +441,7 @@ impl Definition {
 
     /// Returns whether a program started from `other` also satisfies this definition without a
     /// restart: the two differ only in placement, dependencies, services, jobs, hooks, snapshots, zone settings,
-    /// `discard_after`, update policy, or ingress settings other than the program's ports.
+    /// `discard_after`, update policy, `overlap`, or ingress settings other than the program's ports.
     #[must_use]
     pub fn runs_like(&self, other: &Definition) -> bool {
         let what = |of: &Definition| Definition {
@@ -446,6 +453,7 @@ impl Definition {
                 .clone()
                 .map(|it| PartitionData { discard_after: None, ..it }),
             update: None,
+            overlap: None,
             place: Constraints::default(),
             count: None,
             after: Vec::new(),
@@ -511,7 +519,9 @@ impl Definition {
     /// Returns whether a node must fetch an artifact or decrypt secrets before it starts the program.
     #[must_use]
     pub fn needs_preparation(&self) -> bool {
-        self.artifact.is_some() || self.program_secrets().next().is_some()
+        self.artifact.is_some()
+            || self.program_secrets().next().is_some()
+            || self.image.as_deref().is_some_and(crate::image::is_pinned)
     }
 
     /// Validates the definition. Stored ones must pass too, so a stricter rule for a released key

@@ -20,7 +20,8 @@
 //! **Rings.** Each node holds its own membership lock. An instance that was removed from the table
 //! runs until other nodes own all its partitions.
 //!
-//! **A new build** restarts a singleton at once. A pool or a ring gets a rolling update, which
+//! **A new build** restarts a singleton at once, unless a [deploy](crate::deploy) tries it on a spare
+//! first. A pool or a ring gets a rolling update, which
 //! takes one ready instance down at a time, in the order of the table. An instance restarts only
 //! while every other node of the table is ready, and those that already run a newer build are
 //! [stable](Report::is_stable). So the update pauses at the first instance that fails, wherever the
@@ -89,6 +90,8 @@ pub fn duty(view: &View, name: &Name, me: NodeId, now: Now) -> Duty {
                 let holds = view.reports(name).any(|(_, report)| report.token.is_some());
                 holds || view.report(name, first.0).is_some()
             };
+            let renews = !Trial::of(view, name).is_some_and(|trial| trial.holds_back(me));
+            bug!(primary_restarts_beside_the_spare => let renews = true);
             match rank {
                 _ if gives_way => Duty::GiveWay,
                 Some(1..) if now == Now::Apart && !table.first().is_some_and(has_started) => {
@@ -96,9 +99,9 @@ pub fn duty(view: &View, name: &Name, me: NodeId, now: Now) -> Duty {
                 }
                 Some(rank) => {
                     let behind = u8::try_from(rank).unwrap_or(FIRST - 1).min(FIRST - 1);
-                    Duty::Run { priority: FIRST - behind, renews: true }
+                    Duty::Run { priority: FIRST - behind, renews }
                 }
-                None if at_work => Duty::Run { priority: 0, renews: true },
+                None if at_work => Duty::Run { priority: 0, renews },
                 None => Duty::Nothing,
             }
         }

@@ -1,6 +1,6 @@
-//! The setting `job`: commands that run on a schedule beside a singleton's program.
+//! The setting `job`: commands that run on a schedule beside a program.
 //!
-//! The primary claims an occurrence by writing the job's [`History`] with a compare-and-swap before it
+//! One of its instances claims an occurrence by writing the job's [`History`] with a compare-and-swap before it
 //! starts the command. An occurrence therefore starts at most once, whichever nodes fail. One that fell
 //! into a failover starts late, and one that a failover interrupts is not repeated.
 
@@ -11,7 +11,9 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::words::{Id, Span};
+use crate::record::{State, View};
+use crate::routing::{Availability, instances};
+use crate::words::{Id, Mode, Name, Span};
 
 mod schedule;
 
@@ -101,7 +103,22 @@ pub enum Outcome {
 }
 
 impl History {
-    /// Brings the history up to date on a primary that is not running the job. Returns whether it has
+    /// Returns whether the ready instance on `me` may [`claim`](Self::claim). Of several instances, one that
+    /// gets no requests may not, and none may while another is running the job.
+    #[must_use]
+    pub fn is_open_to(&self, view: &View, app: &Name, me: NodeId) -> bool {
+        if view.app(app).is_none_or(|it| it.definition.mode == Mode::Singleton) {
+            return view.spare(app) != Some(me);
+        }
+        let is_running_elsewhere = |run: &Run| {
+            let is_ready = view.report(app, run.node.0).is_some_and(|it| it.state == State::Ready);
+            run.outcome == Outcome::Running && run.node.0 != me && is_ready
+        };
+        instances(view, app).any(|(node, it, _)| node == me && it != Availability::Draining)
+            && !self.runs.last().is_some_and(is_running_elsewhere)
+    }
+
+    /// Brings the history up to date on an instance that is not running the job. Returns whether it has
     /// claimed an occurrence, which starts once the history is stored. Of several that were missed, it
     /// claims the latest. `offset` is as for [`Schedule::occurs_at`].
     pub fn claim(

@@ -17,7 +17,7 @@
 //! 7. Instances that divide a key space are assigned partitions ([`ring`]).
 //! 8. Events published to a subject are delivered to all its subscribers ([`event`]).
 //! 9. Another cluster takes over when an entire site is lost ([`zone`]).
-//! 10. Requests reach it through the [`ingress`] of any node. It is deployed as an [`artifact`], with
+//! 10. Requests reach it through the [`ingress`] of any node. A [`deploy`] brings an [`artifact`], with
 //!     [`secrets`], a [`release`] command and scheduled [`jobs`].
 //!
 //! [`agent`] combines a node's part of steps 1 to 4 and 7 in one state machine. The package
@@ -42,8 +42,11 @@ pub mod checks;
 mod commands;
 pub mod confinement;
 #[doc(hidden)]
+pub mod container_user;
+#[doc(hidden)]
 pub mod data_paths;
 pub mod definition;
+pub mod deploy;
 pub mod duty;
 pub mod event;
 pub mod federation;

@@ -69,6 +69,15 @@ quorate_machine::bugs! {
     any_whole_copy_is_the_furthest in zones: "a zone continues from the replica on the node with the highest ID, although another replica has more commits"
     rests_go_by_old_wishes in applications: "a node that gave up on a singleton uses the placement preferences from its last start to \
          decide whether to become a standby again"
+    trial_passes_unobserved in deploys: "an update passes its trial as soon as the new instances are stable"
+    earlier_deploy_wins in deploys: "a deploy that was slow to upload replaces a later one"
+    deploy_starts_before_the_fetch in deploys: "a deploy stops the old version before the nodes have fetched the new one"
+    rollback_returns_to_a_broken_version in deploys: "a failed deploy returns to the definition before it, although that never worked"
+    failure_is_reported_before_the_rollback in deploys: "a failed deploy ends before the previous version is ready again"
+    failed_deploys_displace_the_working_one in deploys: "a series of failed deploys removes the last working version from the history"
+    deploy_waits_for_a_lost_spare in deploys: "a working version is given up because the node that was to try it has died"
+    versions_with_data_overlap in deploys: "the new version of a program with a database starts beside the old one, without the lock"
+    primary_restarts_beside_the_spare in deploys: "a stateless site restarts with a version that has not passed its trial on the spare"
 }
 
 quorate_machine::retired_bugs! {

@@ -4,6 +4,7 @@
 //! .quorate/app/NAME                desired state: an App
 //! .quorate/app/NAME/place          placement: a Table, written by the holder of the PLACER lock
 //! .quorate/app/NAME/update         the last change of the definition: an Update
+//! .quorate/app/NAME/deploy/NUMBER  an entry of its history: a Deploy
 //! .quorate/app/NAME/at/NODE        instance status: a Report, attached to the node's lease
 //! .quorate/app/NAME/db/DB          in-sync set: a Synced, written under the lock's fencing token
 //! .quorate/app/NAME/db/DB/at/NODE  replica status: a CopyReport, attached to the node's lease

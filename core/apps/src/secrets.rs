@@ -40,11 +40,14 @@ impl Definition {
     }
 }
 
-/// Returns the applications that need a secret, now or after an automatic rollback.
+/// Returns the applications that need a secret, now, for a deploy, or after an automatic rollback.
 pub fn users<'a>(view: &'a View, secret: &'a SecretName) -> impl Iterator<Item = &'a Name> {
     let uses = move |definition: &Definition| definition.all_secrets().any(|it| it == secret);
     let all = view.apps().filter(move |(name, app)| {
-        uses(&app.definition) || Trial::of(view, name).is_some_and(|it| uses(&it.update.previous))
+        let mut unfinished = view.deploys(name).filter(|it| !it.phase.is_over());
+        uses(&app.definition)
+            || Trial::of(view, name).is_some_and(|it| uses(&it.update.previous))
+            || unfinished.any(|it| uses(&it.definition))
     });
     all.map(|(name, _)| name)
 }

@@ -22,6 +22,10 @@ pub const MAX_NAME_BYTES: usize = 64;
 /// The feature of a node that can decode `hostname`.
 #[doc(hidden)]
 pub const HOST_NAMES: &str = "hostname";
+/// The feature of a node that accepts `job` and `release` for every backend and mode. Earlier versions
+/// do so only for a singleton with `run`. It came with deploy records, so one name serves both.
+#[doc(hidden)]
+pub const COMMANDS: &str = crate::deploy::FEATURE;
 
 impl Definition {
     /// Returns the network that a container joins.
@@ -156,6 +160,20 @@ impl Definition {
         used.into_iter().find(|(_, is_used)| *is_used).map(|(key, _)| key)
     }
 
+    /// Returns a key if the image is pinned to its ID, by which earlier versions cannot run it.
+    fn image_setting(&self) -> Option<&'static str> {
+        self.image.as_deref().and_then(crate::image::pinned_id).and(Some("image"))
+    }
+
+    /// Returns whether all nodes could run this definition with its image pinned to an ID.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn can_transfer_images(&self, view: &View, unreachable: &[NodeId]) -> bool {
+        let pinned = Definition { image: Some(crate::image::pin_to_id("", "")), ..self.clone() };
+        let feature = crate::image::FEATURE;
+        pinned.check_feature(view, unreachable, feature, Definition::image_setting).is_ok()
+    }
+
     /// Checks that all nodes can run this definition. `unreachable` are the members of the
     /// cluster that do not respond, and whose version is unknown.
     ///
@@ -164,6 +182,7 @@ impl Definition {
     /// Names the setting, and the nodes that may not support it.
     pub fn check_supported(&self, view: &View, unreachable: &[NodeId]) -> Result<(), Wrong> {
         self.check_readable(view, unreachable)?;
+        self.check_feature(view, unreachable, crate::image::FEATURE, Definition::image_setting)?;
         self.check_feature(view, unreachable, DEPLOYS, Definition::deploy_setting)
     }
 
@@ -185,8 +204,12 @@ impl Definition {
         self.check_feature(view, unreachable, crate::volumes::FEATURE, |it| {
             it.volume_image().and(Some("volume"))
         })?;
+        self.check_feature(view, unreachable, crate::deploy::FEATURE, |it| {
+            it.overlap.and(Some("overlap"))
+        })?;
         self.check_feature(view, unreachable, SETTINGS, Definition::new_setting)?;
         self.check_feature(view, unreachable, DEPLOYS, Definition::deploy_key)?;
+        self.check_feature(view, unreachable, COMMANDS, Definition::command_setting)?;
         self.check_feature(view, unreachable, SERVICE_CHECKS, checks_services)?;
         self.check_feature(view, unreachable, HOST_NAMES, |it| {
             it.hostname.as_ref().and(Some("hostname"))

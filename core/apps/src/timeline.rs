@@ -294,6 +294,13 @@ impl History {
             if is_on_trial && report.state == State::Ready && report.build == app.build {
                 observed.state = State::Starting;
             }
+            // A deploy's spare is no move, because the singleton stays on its node.
+            if app.definition.mode == Mode::Singleton
+                && report.token.is_none()
+                && matches!(report.state, State::Starting | State::Ready)
+            {
+                observed.state = State::StandingBy;
+            }
             let was_withheld = previous
                 .is_some_and(|it| (it.state, it.since_ms) == (State::Starting, report.since_ms));
             if was_withheld && report.state == State::Ready && report.build != app.build {

@@ -11,6 +11,9 @@
 //! | canary | the first nodes of the placement table |
 //! | blue-green | a second set of nodes, which service discovery does not list yet |
 //!
+//! A [deploy](crate::deploy) always has a trial. For a singleton without data it uses blue-green, and
+//! the second set is one standby, the *spare*.
+//!
 //! The record has a key of its own, which earlier versions ignore. It applies only while its
 //! definition is the current one, so a writer that does not know of it ends the trial.
 
@@ -21,7 +24,7 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 
 use crate::definition::Definition;
-use crate::record::update::{Phase, Update};
+use crate::record::update::{Phase, Terms, Update};
 use crate::record::{AWAITING_TRAFFIC, App, Report, State, View};
 use crate::strategy::{Policy, Strategy};
 use crate::words::{Id, Mode, Name, Wrong};
@@ -79,16 +82,14 @@ pub fn skip_replaced(last: &Update, next: &mut Update) {
     }
 }
 
+/// Returns the names and paths of the databases and volumes.
+pub(crate) fn data_paths(of: &Definition) -> Vec<(&Name, &String)> {
+    let volumes = of.volume.iter().map(|(name, it)| (name, &it.path));
+    of.database.iter().map(|(name, it)| (name, &it.path)).chain(volumes).collect()
+}
+
 fn check_reversible(from: &Definition, to: &Definition) -> Result<(), Wrong> {
-    let paths = |of: &Definition| -> Vec<(Name, String)> {
-        let volumes = of.volume.iter().map(|(name, it)| (name.clone(), it.path.clone()));
-        of.database
-            .iter()
-            .map(|(name, it)| (name.clone(), it.path.clone()))
-            .chain(volumes)
-            .collect()
-    };
-    if from.mode == to.mode && paths(from) == paths(to) && from.files == to.files {
+    if from.mode == to.mode && data_paths(from) == data_paths(to) && from.files == to.files {
         return Ok(());
     }
     Err(Wrong(
@@ -104,10 +105,26 @@ fn check_reversible(from: &Definition, to: &Definition) -> Result<(), Wrong> {
 pub fn roll_back(app: &App, update: &Update, revision: u64, failure: String) -> (App, Update) {
     let (next, record) = replace(app, &update.previous, revision);
     let phase = if update.phase == Phase::Trial { Phase::Aborted } else { Phase::Complete };
-    (next, Update { phase, failure, ..record })
+    // The rejected instances stay out of service until they have stopped.
+    let terms = update.terms.filter(|_| phase == Phase::Aborted);
+    let terms = terms.map(|terms| Terms { spare: None, ..terms });
+    (next, Update { phase, failure, terms, ..record })
 }
 
-fn replace(app: &App, definition: &Definition, revision: u64) -> (App, Update) {
+/// Returns the records that restore `target` on an operator's request.
+#[must_use]
+pub fn return_to(
+    (app, update): (&App, Option<&Update>),
+    target: &Definition,
+    revision: u64,
+) -> (App, Update) {
+    match update.filter(|update| update.previous == *target) {
+        Some(update) => roll_back(app, update, revision, String::new()),
+        None => replace(app, target, revision),
+    }
+}
+
+pub(crate) fn replace(app: &App, definition: &Definition, revision: u64) -> (App, Update) {
     let build = if app.definition.runs_like(definition) { app.build } else { revision };
     // Changing the placement constraints cancels an earlier manual move.
     let moved = app.moved.filter(|_| app.definition.place == definition.place);
@@ -118,6 +135,7 @@ fn replace(app: &App, definition: &Definition, revision: u64) -> (App, Update) {
         previous_build: app.build,
         phase: Phase::Complete,
         failure: String::new(),
+        terms: None,
     };
     (App { definition: definition.clone(), build, moved, ..app.clone() }, update)
 }
@@ -129,7 +147,7 @@ pub struct Trial<'a> {
     name: &'a Name,
     /// The update's record.
     pub update: &'a Update,
-    /// The policy of the new definition.
+    /// The policy of the new definition, or of its deploy.
     pub policy: Policy,
 }
 
@@ -138,7 +156,7 @@ impl<'a> Trial<'a> {
     #[must_use]
     pub fn of(view: &'a View, name: &'a Name) -> Option<Trial<'a>> {
         let update = view.update(name).filter(|update| update.phase == Phase::Trial)?;
-        let policy = update.current.update?;
+        let policy = update.policy()?;
         view.app(name)?.runs().then_some(Trial { view, name, update, policy })
     }
 
@@ -188,7 +206,10 @@ impl<'a> Trial<'a> {
         match self.policy.strategy {
             Strategy::Rolling => false,
             Strategy::Canary => !canaries.any(|id| id.0 == node),
-            Strategy::BlueGreen => self.is_blue(node),
+            Strategy::BlueGreen => match self.view.spare(self.name) {
+                Some(spare) => node != spare,
+                None => self.is_blue(node),
+            },
         }
     }
 }
@@ -196,8 +217,11 @@ impl<'a> Trial<'a> {
 /// Returns whether `node` takes no new instance because its old one is about to be replaced by a
 /// blue-green update. Restarting that instance in place would shrink the pool.
 pub(crate) fn is_retiring(view: &View, update: &Update, node: NodeId) -> bool {
-    let (name, policy) = (&update.current.name, update.current.update);
-    let (Some(policy), table) = (policy, view.table(name)) else { return false };
+    let name = &update.current.name;
+    // A singleton stays where it is, because its spare serves during the restart.
+    let policy = update.policy().filter(|_| update.current.mode != Mode::Singleton);
+    let Some(policy) = policy else { return false };
+    let table = view.table(name);
     let is_replaced = table.len() >= update.current.instances() && !table.contains(&Id(node));
     let applies = match update.phase {
         Phase::Trial => true,
@@ -242,14 +266,14 @@ pub(crate) fn withheld_builds(view: &View, name: &Name) -> Option<core::ops::Ran
 #[must_use]
 pub fn is_withheld(view: &View, running: &Definition) -> bool {
     let Some(update) = view.update(&running.name) else { return false };
-    let (proven, candidate, proven_builds) = match update.phase {
+    let (proven, proven_builds) = match update.phase {
         Phase::Complete => return false,
-        Phase::Trial => (&update.previous, &update.current, 0..=update.previous_build),
+        Phase::Trial => (&update.previous, 0..=update.previous_build),
         // Until the old instances have noticed the rollback, their builds are outdated.
-        Phase::Aborted => (&update.current, &update.previous, 0..=u64::MAX),
+        Phase::Aborted => (&update.current, 0..=u64::MAX),
     };
     let serves = |it: &Report| it.state == State::Ready && proven_builds.contains(&it.build);
-    candidate.update.is_some_and(|policy| policy.strategy == Strategy::BlueGreen)
+    update.policy().is_some_and(|policy| policy.strategy == Strategy::BlueGreen)
         && !running.runs_like(proven)
         && view.reports(&running.name).any(|(_, report)| serves(report))
 }

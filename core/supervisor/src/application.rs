@@ -29,13 +29,13 @@ use quorate_replication::Registered;
 use quorate_replication::local::Operation;
 
 use crate::databases::{Databases, are_wanted};
+use crate::deploys::Deploys;
 use crate::election::{Conditions, Departures, Election};
 use crate::io::{Io, Shared};
 use crate::message::{Event, Task};
 use crate::overtime::{self, AwaitedStop};
 use crate::ring;
 use crate::stops::StopRecords;
-use crate::trial::TrialMonitor;
 use crate::zones::Zones;
 
 /// Maximum time that a primary whose lease is ending waits for the replicas to store its last commit,
@@ -61,7 +61,7 @@ pub(crate) struct Application {
     leaving: Option<Leaving>,
     /// The tickets of a ring's writes, with the runs that requested them.
     ring_writes: Vec<(u64, u64)>,
-    trial: Option<TrialMonitor>,
+    deploys: Deploys,
     stops: StopRecords,
     pub(crate) zones: Zones,
 }
@@ -109,7 +109,7 @@ impl Application {
             may_lag: false,
             leaving: None,
             ring_writes: Vec::new(),
-            trial: None,
+            deploys: Deploys::default(),
             stops: StopRecords::default(),
             zones: Zones::new(now, is_standby),
         }
@@ -311,7 +311,7 @@ impl Application {
             self.program = Some(Program::Broken);
             shared.to_agent.push_back(agent::Command::Broke { app: io.app.clone(), run, why });
         }
-        TrialMonitor::poll(&mut self.trial, io, shared);
+        self.deploys.poll(io, shared);
         self.stops.poll(io);
         self.departures.poll(io.port);
         self.poll_leaving(io, shared);

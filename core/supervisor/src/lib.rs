@@ -32,6 +32,7 @@ extern crate quorate_machine;
 mod application;
 mod databases;
 mod decoded;
+mod deploys;
 mod election;
 mod io;
 mod message;
@@ -46,7 +47,6 @@ pub mod restore;
 pub mod ring;
 mod stops;
 mod supervisor;
-mod trial;
 pub mod zones;
 
 pub use message::{Command, Event, Notice, Output, ReplicaContext, Task, ZoneReply};

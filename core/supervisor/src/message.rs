@@ -173,6 +173,9 @@ pub enum Task {
     /// Waits for a write to the disks of this database's replica: [`Output::Full`],
     /// [`Output::Isolated`] or [`Output::Done`]. It must not time out.
     Probe(Name),
+    /// Has a node fetch a version's artifact or image, and check that it could start it: [`Output::Done`],
+    /// or [`Output::Unreachable`].
+    Stage(NodeId, Arc<Definition>),
 }
 
 /// The output of a [`Task`].
@@ -194,6 +197,8 @@ pub enum Output {
     Isolated,
     /// The disk of the replica's database is full.
     Full,
+    /// The other node has not answered, for this reason.
+    Unreachable(String),
 }
 
 /// The answer to another zone's request.

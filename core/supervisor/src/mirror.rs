@@ -143,12 +143,13 @@ impl Mirror {
             Change::Deleted { key } => (key, None),
             Change::Name { .. } => return None,
         };
-        // The agent lets a change wait for a running release, and an operator force a stop.
+        // The agent lets a change wait for a running release, and an operator force a stop. The placer
+        // carries out the deploys.
         let below_app = key.strip_prefix(APPS.as_bytes());
         let kind = below_app.and_then(|it| it.split(|byte| *byte == b'/').nth(1));
         // A node's features say whether it can have volumes.
         let is_for_agent =
-            matches!(kind, Some(b"release" | b"stop")) || node_of_features_key(key).is_some();
+            matches!(kind, Some(b"deploy" | b"release" | b"stop")) || node_of_features_key(key).is_some();
         match Key::read(key) {
             Some(Key::Database(app, database)) => {
                 self.sets.entry(app).or_default().insert(database, registered(item));

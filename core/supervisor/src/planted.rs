@@ -10,7 +10,6 @@ quorate_machine::bugs! {
     lossless_is_ignored in supervisor: "a promotion that must be lossless proceeds with a method that can lose commits"
     handover_skips_verification in supervisor: "a zone completes a handover without reading its replica, which may be corrupt"
     handover_ignores_the_lock in supervisor: "a zone hands over once no node reports the program, although one still holds the lock"
-    trial_passes_unobserved in supervisor: "an update passes its trial as soon as the new instances are stable"
     abandoned_switchover_never_expires in supervisor: "a switchover that cannot complete stays pending after its command was interrupted"
     exact_restore_gets_a_margin in supervisor: "a restore to just before a release loses the last seconds of an application with files"
     replicas_leave_during_a_stop in supervisor: "a node that shuts down closes its replicas while the primary still saves its program's data"

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use bytes::Bytes;
+use quorate_apps::deploy::{self, Change};
 use quorate_apps::record::{self, App, Key, Synced, View, encode};
 use quorate_apps::words::{Id, Name};
 use quorate_cluster::client::{Port, TIMEOUT_MS};
@@ -53,12 +54,40 @@ pub fn write_app(app: &App, previous: u64, first: Option<NodeId>) -> Command {
 /// `app` is still `previous`.
 #[must_use]
 pub fn write_update(app: &App, update: Option<&record::update::Update>, previous: u64) -> Command {
+    write_with(app, previous, vec![update_op(app, update)])
+}
+
+/// Returns the transaction that writes `change`, if the revision of the application is still `previous`,
+/// and none of the deploys has been written since the revision `read`.
+#[must_use]
+pub fn write_change(change: &Change, previous: u64, read: u64) -> Command {
+    let app_key = Key::App(change.name.clone());
+    let mut compare = vec![has_revision(app_key.text(), Relation::Equal, previous)];
+    let mut then = Vec::new();
+    if let Some((app, update)) = &change.app {
+        then.extend([put(&app_key, encode(app)), update_op(app, update.as_ref())]);
+    }
+    for (number, record) in &change.deploys {
+        let key = deploy::key(&change.name, *number);
+        compare.push(has_revision(key.clone(), Relation::Less, read + 1));
+        then.push(match record {
+            Some(record) => Op::Put { key: key.into(), value: encode(record).into(), lease: None },
+            None => Op::Delete { key: key.into() },
+        });
+    }
+    Command::Txn { compare, then, otherwise: Vec::new(), fence: None }
+}
+
+fn update_op(app: &App, update: Option<&record::update::Update>) -> Op {
     let key = Key::Update(app.definition.name.clone());
-    let op = match update {
+    match update {
         Some(update) => put(&key, encode(update)),
         None => Op::Delete { key: key.text().into() },
-    };
-    write_with(app, previous, vec![op])
+    }
+}
+
+fn has_revision(key: String, relation: Relation, revision: u64) -> Compare {
+    Compare { key: key.into(), subject: Subject::ModRevision(revision), relation }
 }
 
 fn put(key: &Key, value: Vec<u8>) -> Op {
@@ -68,11 +97,7 @@ fn put(key: &Key, value: Vec<u8>) -> Op {
 fn write_with(app: &App, previous: u64, mut then: Vec<Op>) -> Command {
     let key = Key::App(app.definition.name.clone());
     then.insert(0, put(&key, encode(app)));
-    let unchanged = Compare {
-        key: key.text().into(),
-        subject: Subject::ModRevision(previous),
-        relation: Relation::Equal,
-    };
+    let unchanged = has_revision(key.text(), Relation::Equal, previous);
     Command::Txn { compare: vec![unchanged], then, otherwise: Vec::new(), fence: None }
 }
 

@@ -26,7 +26,7 @@ use crate::replicas::are_last_leaving;
 use crate::ring::registry::RingKey;
 use crate::ring::{self, Ring};
 use crate::update::{Trial, is_surplus, reinstated_build};
-use crate::words::{Mode, Name};
+use crate::words::{Mode, Name, Span};
 use stop::Stopping;
 
 mod report;
@@ -52,6 +52,10 @@ pub(crate) struct Instance {
     /// The build number that the instance is starting or last started.
     build: u64,
     definition: Arc<Definition>,
+    /// Whether the instance is a singleton's spare, which runs without the lock.
+    is_spare: bool,
+    /// The time in which a deploy requires the program to be ready, if that is not `start_within`.
+    ready_within: Option<Span>,
     /// The ID of the operation that started the program.
     program_run: u64,
     /// The ID of the operation that assigned the virtual IP.
@@ -139,6 +143,8 @@ impl Instance {
             defers_until: None,
             build: 0,
             definition: Arc::new(definition.clone()),
+            is_spare: false,
+            ready_within: None,
             program_run: 0,
             address_run: 0,
             failure: None,
@@ -250,7 +256,7 @@ impl Instance {
             self.hooks = HookRunner::default();
             return;
         };
-        let is_up = self.activation.is_up();
+        let is_up = self.activation.is_up() && !self.is_spare;
         let others =
             view.reports(name).filter(|(node, it)| *node != me && it.state == State::Ready);
         let obstacle = || {
@@ -289,6 +295,9 @@ impl Instance {
     fn must_stop(&self, duty: Duty, here: &InstanceContext<'_>) -> bool {
         if matches!(self.lock, LockState::Ending { .. }) {
             return true;
+        }
+        if self.is_spare && here.view.spare(here.name) != Some(here.cx.me) {
+            return !self.awaits_release(here);
         }
         match duty {
             Duty::Nothing | Duty::GiveWay => true,
@@ -409,8 +418,13 @@ impl Instance {
         if self.leaves_for_databases(&app.definition, here) {
             return;
         }
+        // A spare leaves the queue first, because its program could not use a lock that it won later.
+        self.is_spare = here.view.spare(here.name) == Some(here.cx.me)
+            && !matches!(self.lock, LockState::Holder { .. });
         let token = match self.lock {
             _ if app.definition.mode == Mode::Pool => 0,
+            LockState::Aside if self.is_spare => 0,
+            _ if self.is_spare => return self.leave(here),
             LockState::Holder { .. } if core::mem::take(&mut self.prerequisite_failed) => {
                 return self.leave(here);
             }
@@ -440,8 +454,17 @@ impl Instance {
         if self.health.until().is_some() || waits_for(here.view, app).is_some() {
             return;
         }
+        self.activate(definition, token, here);
+    }
+
+    fn activate(&mut self, definition: &Definition, token: u64, here: &mut InstanceContext<'_>) {
         self.definition = Arc::new(definition.clone());
-        let way = self.definition.way();
+        let trial = Trial::of(here.view, here.name).filter(|it| self.build >= it.update.build);
+        self.ready_within = trial.and_then(|it| it.update.terms?.ready_within);
+        let mut way = definition.way();
+        for planned in way.iter_mut().filter(|it| it.step == Step::Ready) {
+            planned.up_ms = self.ready_within.map_or(planned.up_ms, |within| within.0);
+        }
         self.drive(Input::Command(activation::Command::Up { token, way }), here);
     }
 
@@ -591,9 +614,13 @@ impl Instance {
         let ready = self.definition.ready.to_string();
         // A URL's query may contain a secret.
         let ready = ready.split('?').next().unwrap_or_default();
+        let advice = match self.ready_within {
+            Some(_) => ". Requests were waiting for it; a program that starts slowly needs a longer `http.hold`",
+            None => "",
+        };
         match (step, &self.check_error) {
-            (Step::Ready, Some(cause)) => format!("{why} (`ready = \"{ready}\"`): {cause}"),
-            (Step::Ready, None) => format!("{why} (`ready = \"{ready}\"`)"),
+            (Step::Ready, Some(cause)) => format!("{why} (`ready = \"{ready}\"`): {cause}{advice}"),
+            (Step::Ready, None) => format!("{why} (`ready = \"{ready}\"`){advice}"),
             _ => why,
         }
     }

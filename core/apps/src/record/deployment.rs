@@ -1,6 +1,7 @@
-//! The records of jobs, releases, certificates and ingress nodes. Earlier versions ignore their keys.
+//! The records of deploys, jobs, releases, certificates and ingress nodes. Earlier versions ignore their keys.
 //!
 //! ```text
+//! .quorate/app/NAME/deploy/NUMBER     a Deploy
 //! .quorate/app/NAME/job/JOB           a History
 //! .quorate/app/NAME/release           Releases
 //! .quorate/app/NAME/certificate/HOST  a Certificate
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::stop::Stop;
 use super::{APPS, NODES, put};
+use crate::deploy::Deploy;
 use crate::ingress::HostName;
 use crate::ingress::certificate::Certificate;
 use crate::jobs::History;
@@ -75,6 +77,8 @@ pub fn ingress_key(node: NodeId) -> String {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Deployments {
+    /// The deploys, by application and number.
+    pub deploys: BTreeMap<(Name, u64), Deploy>,
     /// The history of each job, by application and job.
     pub jobs: BTreeMap<(Name, Name), History>,
     /// The releases of each application.
@@ -100,6 +104,7 @@ impl Deployments {
         let app: Name = app.parse().ok()?;
         match rest.split_once('/') {
             None if rest == "release" => put(&mut self.releases, app, value),
+            Some(("deploy", number)) => put(&mut self.deploys, (app, number.parse().ok()?), value),
             Some(("job", job)) => put(&mut self.jobs, (app, job.parse().ok()?), value),
             Some(("stop", node)) => put(&mut self.stops, (app, node.parse::<Id>().ok()?.0), value),
             Some(("certificate", host)) => {

@@ -5,6 +5,8 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::definition::Definition;
+use crate::strategy::Policy;
+use crate::words::{Id, Span};
 
 /// The last change of an application's definition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -23,9 +25,33 @@ pub struct Update {
     /// The cause of an automatic rollback, until an operator applies a definition. Otherwise empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub failure: String,
+    /// The terms of a trial that a [deploy](crate::deploy) has begun. They outlast its end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terms: Option<Terms>,
+}
+
+/// How a deploy tries a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Terms {
+    /// The policy, which the definition need not have.
+    pub policy: Policy,
+    /// The standby that runs a singleton's new version without the lock, until the primary runs it too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spare: Option<Id>,
+    /// Replaces `start_within`, because requests are held while the version starts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready_within: Option<Span>,
 }
 
 impl Update {
+    /// Returns the policy of the version that is or was on trial.
+    #[must_use]
+    pub fn policy(&self) -> Option<Policy> {
+        let tried = if self.phase == Phase::Aborted { &self.previous } else { &self.current };
+        self.terms.map(|terms| terms.policy).or(tried.update)
+    }
+
     /// Returns whether the change brought another version for `release`, and not only other settings.
     #[must_use]
     pub fn is_new_version(&self) -> bool {

@@ -27,7 +27,7 @@ pub struct View {
     databases: BTreeMap<(Name, Name), Synced>,
     copies: BTreeMap<(Name, Name, NodeId), CopyReport>,
     followed: BTreeMap<(Name, NodeId), Followed>,
-    updates: BTreeMap<Name, Update>,
+    pub(crate) updates: BTreeMap<Name, Update>,
     rings: BTreeMap<Name, Members>,
     pub(crate) cards: BTreeMap<NodeId, Card>,
     pub(crate) up: BTreeSet<NodeId>,
@@ -104,7 +104,7 @@ impl View {
         }
     }
 
-    /// Returns the records of jobs, releases, certificates and ingress nodes.
+    /// Returns the records of deploys, jobs, releases, certificates and ingress nodes.
     #[must_use]
     pub fn deployments(&self) -> &Deployments {
         &self.deployments
@@ -164,6 +164,13 @@ impl View {
     pub fn update(&self, name: &Name) -> Option<&Update> {
         let (update, app) = (self.updates.get(name)?, self.app(name)?);
         (update.current == app.definition).then_some(update)
+    }
+
+    /// Returns the node that runs a singleton's new version beside the primary, during a deploy.
+    #[must_use]
+    pub fn spare(&self, name: &Name) -> Option<NodeId> {
+        let spare = self.updates.get(name)?.terms?.spare?;
+        self.update(name).map(|_| spare.0)
     }
 
     /// Returns whether the application's current record cannot be decoded by this version.
@@ -284,8 +291,17 @@ impl View {
     #[doc(hidden)]
     pub fn assume_idle_nodes_are_up(&mut self) {
         if self.apps.is_empty() {
-            self.up.extend(self.features.keys());
+            self.count_idle_nodes_as_up();
         }
+    }
+
+    pub(crate) fn count_idle_nodes_as_up(&mut self) {
+        self.up.extend(self.features.keys());
+    }
+
+    /// Returns whether `node` is up, or is about to report that because an application now exists.
+    pub(crate) fn is_running(&self, node: NodeId) -> bool {
+        self.is_up(node) || self.features.contains_key(&node)
     }
 
     /// Returns the operator's settings for a node.

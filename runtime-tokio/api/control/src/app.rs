@@ -4,6 +4,7 @@
 mod apply;
 mod artifacts;
 mod deployment;
+mod deploys;
 mod exec;
 mod health;
 mod images;
@@ -64,7 +65,13 @@ pub(super) async fn answer(
     match request {
         AppAsk::Apply { definition } => apps.apply(*definition).await,
         AppAsk::Renew { name } => apps.renew(&name).await,
-        AppAsk::Rollback { name } => apps.roll_back(&name).await,
+        AppAsk::Deploy { definition, origin, expected, dry_run } => {
+            apps.deploy(*definition, origin, expected, dry_run).await
+        }
+        AppAsk::AwaitDeploy { name, number } => apps.await_deploy(&name, number).await,
+        AppAsk::History { name } => apps.history(&name).await,
+        AppAsk::Rollback { name } => apps.roll_back(&name, None).await,
+        AppAsk::RollbackTo { name, number } => apps.roll_back(&name, Some(number)).await,
         AppAsk::Rebalance { dry_run } => apps.rebalance(dry_run).await,
         AppAsk::Status { name } => apps.status_with_moves(name.as_ref()).await,
         AppAsk::Show { name } => apps.show(&name).await,

@@ -5,6 +5,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::deploy::Origin;
 use quorate_core::apps::words::Name;
 use serde::Deserialize;
 use serde_json::{Map, Value as Document};
@@ -39,8 +40,36 @@ impl LogQuery {
     }
 }
 
-/// Applies the definition in the body: either bare, or wrapped as [`show`] returns it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct DeployQuery {
+    dry_run: bool,
+    expected: Option<u64>,
+    author: String,
+    commit: String,
+}
+
 pub(super) async fn apply(state: Front, Segment(name): Segment<Name>, body: Body) -> Answer {
+    one(&state, AppAsk::Apply { definition: definition(&name, body).await? }).await
+}
+
+/// Returns the new deploy, or else the plan of a dry run, or that nothing has changed.
+pub(super) async fn deploy(
+    state: Front,
+    Segment(name): Segment<Name>,
+    QueryParams(query): QueryParams<DeployQuery>,
+    body: Body,
+) -> Answer {
+    let DeployQuery { dry_run, expected, author, commit } = query;
+    let mut origin = Origin::default();
+    origin.author = author;
+    origin.commit = commit;
+    let definition = definition(&name, body).await?;
+    one(&state, AppAsk::Deploy { definition, origin, expected, dry_run }).await
+}
+
+/// Reads the definition in the body: either bare, or wrapped as `app show` returns it.
+async fn definition(name: &Name, body: Body) -> Result<Box<Definition>, Problem> {
     let mut fields: Map<String, Document> = document(body).await?;
     if let (1, Some(Document::Object(inner))) = (fields.len(), fields.get("definition")) {
         fields = inner.clone();
@@ -48,12 +77,12 @@ pub(super) async fn apply(state: Front, Segment(name): Segment<Name>, body: Body
     fields.entry("name").or_insert_with(|| name.as_str().into());
     let definition: Definition = serde_json::from_value(fields.into())
         .map_err(|error| Problem::usage(format!("the definition is not valid: {error}")))?;
-    if definition.name != name {
+    if definition.name != *name {
         let other = definition.name;
         let message = format!("the path names `{name}`, but the definition names `{other}`");
         return Err(Problem::usage(message));
     }
-    one(&state, AppAsk::Apply { definition: Box::new(definition) }).await
+    Ok(Box::new(definition))
 }
 
 /// Returns the owner of a key in a ring.

@@ -33,7 +33,13 @@ pub(super) enum AppCommand {
     Apply {
         /// The application's definition, a TOML file; `-` reads standard input
         file: PathBuf,
+        /// Wait until the version is ready, and fail if it is not; unlike `quorate deploy`, this rolls
+        /// back only a definition with `update`
+        #[arg(long)]
+        wait: bool,
     },
+    /// List an application's deploys, newest first; `*` marks the current one
+    History(AppName),
     /// List all applications
     List,
     /// Show application health and the latest moves, with the cause of any failure and a suggested
@@ -94,8 +100,16 @@ pub(super) enum AppCommand {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Return to the definition from before the last change; the application's data is unchanged
-    Rollback(AppName),
+    /// Return to the last other version that was ready; the application's data is unchanged
+    Rollback {
+        /// The application's name
+        name: Name,
+        /// Return to the version of this deploy instead, from `quorate app history`
+        number: Option<u64>,
+        /// Wait until that version is ready, and fail if it is not
+        #[arg(long)]
+        wait: bool,
+    },
     /// Order new certificates with new keys now, as after a theft; renewal is otherwise automatic
     Renew(AppName),
     /// Move singletons to nodes with less load, one at a time; each is down while it moves
@@ -222,7 +236,8 @@ pub(super) async fn run(
     let request = match command {
         AppCommand::Init(init) => return init::run(&init, out).map(success),
         AppCommand::Import(import) => return import::run(&import, out).map(success),
-        AppCommand::Apply { file } => return deploy::run(data, &file, out).await.map(success),
+        AppCommand::Apply { file, wait } => return deploy::apply(data, &file, wait, out).await.map(success),
+        AppCommand::History(AppName { name }) => AppAsk::History { name },
         AppCommand::Exec(exec) => return exec::run(data, exec).await,
         AppCommand::Snapshot(it) => return backup::snapshot::run(data, it, out).await.map(success),
         AppCommand::Volume(command) => command.request()?,
@@ -243,7 +258,13 @@ pub(super) async fn run(
             return stops::request(data, request, wait, out).await.map(success);
         }
         AppCommand::Renew(AppName { name }) => AppAsk::Renew { name },
-        AppCommand::Rollback(AppName { name }) => AppAsk::Rollback { name },
+        AppCommand::Rollback { name, number, wait } => {
+            let request = match number {
+                Some(number) => AppAsk::RollbackTo { name: name.clone(), number },
+                None => AppAsk::Rollback { name: name.clone() },
+            };
+            return deploy::change(data, (&name, request), wait, out).await.map(success);
+        }
         AppCommand::Rebalance { dry_run } => {
             let request = AppAsk::Rebalance { dry_run };
             return stops::accompany(data, (None, None), request, Force::default(), out)
@@ -351,6 +372,10 @@ impl Show for AppAnswer {
             AppAnswer::Executing { .. } | AppAnswer::Output { .. } | AppAnswer::Exited { .. } => {
                 unreachable!("`app exec` prints these itself")
             }
+            AppAnswer::Plan(plan) => plan.show(out),
+            AppAnswer::Deploy(deploy) => deploy.show(out),
+            AppAnswer::Progress { text, .. } => writeln!(out, "==> {}", print::plain(text)),
+            AppAnswer::History { name, deploys } => deploy::print::history(name, deploys, out),
             AppAnswer::Rebalanced { moves, dry_run } => {
                 print::print_transfers(moves, *dry_run, out)
             }

@@ -308,6 +308,8 @@ pub(super) enum Command {
     /// Use the registry, a linearizable key-value store
     #[command(subcommand)]
     Reg(RegCommand),
+    /// Deploy a new version of an application, and return to the last working one if it fails
+    Deploy(super::deploy::Deploy),
     /// Run applications with health checks and automatic failover
     #[command(subcommand)]
     App(AppCommand),
@@ -466,6 +468,7 @@ pub(super) async fn run(
         }
         Command::Leader(leader) => return Box::pin(cluster::lead(data, leader, global.json)).await,
         Command::Lock(lock) => return Box::pin(cluster::lock(data, lock, global.json)).await,
+        Command::Deploy(it) => return super::deploy::run(data, it, out).await.map(success),
         Command::App(it) => return app_commands::run(data, it, out).await,
         Command::Up(up) => return up::run(data, up, out).await.map(success),
         Command::Init(file) => {

@@ -125,7 +125,7 @@ fn shows_ids(request: &Request) -> bool {
 
 /// Loads the node's aliases so that they are printed next to ids. An older node, which may still be
 /// running during a package upgrade, does not support the request and closes the connection.
-async fn load_aliases(data: &Path, session: &mut Session) -> Result<(), Failure> {
+pub(super) async fn load_aliases(data: &Path, session: &mut Session) -> Result<(), Failure> {
     session.ask(Request::Names { ask: NameAsk::List }).await?;
     let mut names = Vec::new();
     loop {

@@ -1,21 +1,155 @@
-//! `quorate app apply`, which uploads the artifact first, and `app restore --before-release`.
+//! `quorate deploy` and `app apply`, which upload the artifact first, and `app restore --before-release`.
 
-use std::path::Path;
+mod origin;
+pub(super) mod print;
 
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
-use quorate_control::protocol::{Failure, Reply};
+use quorate_control::protocol::{Code, Failure, Reply};
 use quorate_control::session::Session;
 use quorate_core::apps::words::Name;
+use tokio::time::{Instant, sleep};
 
 use super::app::artifact::Packed;
-use super::app::wrap_request;
-use super::ask::ask;
-use super::output::Output;
+use super::app::print::plain;
+use super::app::{file, wrap_request};
+use super::ask::{ask, load_aliases};
+use super::output::{Output, note};
 use super::text::utc;
 
-pub(super) async fn run(data: &Path, path: &Path, output: &mut Output) -> Result<(), Failure> {
+/// How long to wait for the node or the cluster to answer again.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct Deploy {
+    /// The application's definition, a TOML file; `-` reads standard input [default: quorate.app.toml,
+    /// or the only definition in this directory]
+    file: Option<PathBuf>,
+    /// Only show what would change
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result<(), Failure> {
+    let Deploy { file, dry_run } = deploy;
+    let path = file.map_or_else(origin::default_file, Ok)?;
+    let definition = file::read(&path)?;
+    let name = definition.name.clone();
+    // Packing and uploading take time, in which a later command may deploy a later version.
+    let expected = Some(latest_number(data, &name).await?);
+    let origin = origin::of(&path);
+    let packed = Packed::of(definition, &path)?;
+    let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
+    let request = AppAsk::Deploy { definition: Box::new(definition), origin, expected, dry_run };
+    let mut number = None;
+    let note_number = |answer: &AppAnswer| {
+        if let AppAnswer::Deploy(deploy) = answer {
+            number = Some(deploy.number);
+        }
+    };
+    stream(data, request, note_number, out).await?;
+    match number {
+        Some(_) => follow(data, &name, number, out).await,
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn apply(
+    data: &Path,
+    path: &Path,
+    waits: bool,
+    out: &mut Output,
+) -> Result<(), Failure> {
     let definition = Packed::read(path)?.upload(data).await?;
-    ask(data, wrap_request(AppAsk::Apply { definition: Box::new(definition) }), output).await
+    let name = definition.name.clone();
+    change(data, (&name, AppAsk::Apply { definition: Box::new(definition) }), waits, out).await
+}
+
+/// Sends a request that replaces an application's definition, and with `waits` follows the result.
+pub(super) async fn change(
+    data: &Path,
+    (name, request): (&Name, AppAsk),
+    waits: bool,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    ask(data, wrap_request(request), out).await?;
+    if waits { follow(data, name, None, out).await } else { Ok(()) }
+}
+
+/// Returns the number of the application's latest deploy, or 0.
+async fn latest_number(data: &Path, name: &Name) -> Result<u64, Failure> {
+    let mut session = Session::open_soon(data, true).await?;
+    let history = session.last_reply(wrap_request(AppAsk::History { name: name.clone() })).await;
+    let number = match history {
+        Ok(Some(Reply::App(AppAnswer::History { deploys, .. }))) => deploys.first().map(|it| it.number),
+        Err(failure) if failure.code != Code::NotFound => return Err(failure),
+        _ => None,
+    };
+    session.close().await?;
+    Ok(number.unwrap_or(0))
+}
+
+/// Sends a request, and prints each reply as it arrives.
+async fn stream(
+    data: &Path,
+    request: AppAsk,
+    mut inspect: impl FnMut(&AppAnswer),
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let mut session = Session::open_soon(data, true).await?;
+    if !out.is_json() {
+        load_aliases(data, &mut session).await?;
+    }
+    session.ask(wrap_request(request)).await?;
+    while let Some(reply) = session.next().await? {
+        if let Reply::App(answer) = &reply {
+            inspect(answer);
+        }
+        // The exit code must be right even if nobody reads the output.
+        out.reply(&reply)?;
+        out.finish()?;
+    }
+    session.close().await
+}
+
+/// Shows a deploy's progress until it has ended. It outlasts a restart of the node.
+async fn follow(
+    data: &Path,
+    name: &Name,
+    number: Option<u64>,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    let mut silent_since = None;
+    loop {
+        let request = AppAsk::AwaitDeploy { name: name.clone(), number };
+        let Err(failure) = stream(data, request, |_| silent_since = None, out).await else {
+            return Ok(());
+        };
+        if failure.code != Code::Unreachable {
+            print_last_lines(&failure, out);
+            return Err(failure);
+        }
+        if silent_since.get_or_insert_with(Instant::now).elapsed() >= RECONNECT_TIMEOUT {
+            let message = format!(
+                "{}. The deploy continues without this command: `quorate app history {name}` on any \
+                 node shows its result",
+                failure.message
+            );
+            return Err(Failure { message, ..failure }.with("outcome", "unknown"));
+        }
+        sleep(RECONNECT_INTERVAL).await;
+    }
+}
+
+fn print_last_lines(failure: &Failure, out: &Output) {
+    let lines = failure.detail.get("log").and_then(|it| it.as_array());
+    let Some(lines) = lines.filter(|it| !it.is_empty() && !out.is_json()) else { return };
+    note("the last lines of the failed version:");
+    lines.iter().filter_map(|it| it.as_str()).for_each(|it| note(&format!("  | {}", plain(it))));
 }
 
 /// Returns when the application's latest release command began.

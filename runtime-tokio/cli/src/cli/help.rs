@@ -31,7 +31,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Consensus (strongly consistent)",
         &["cluster", "etcd", "reg", "lock", "leader", "wait-leader", "stepdown"],
     ),
-    ("Applications", &["app", "secret", "node", "zone", "service", "event", "rollout"]),
+    ("Applications", &["deploy", "app", "secret", "node", "zone", "service", "event", "rollout"]),
     ("Tools", &["shell", "completions", "debug", "sim"]),
 ];
 
@@ -42,8 +42,8 @@ const GUESSES: &[(&[&str], &str)] = &[
         "`quorate app logs APP` shows an application's output. A node logs to stderr",
     ),
     (
-        &["run", "deploy", "apply"],
-        "`quorate app init` writes a definition, and `quorate app apply FILE` runs it",
+        &["run", "apply"],
+        "`quorate app init` writes a definition, and `quorate deploy` runs it",
     ),
     (
         &["kv"],

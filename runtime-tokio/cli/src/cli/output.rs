@@ -331,7 +331,7 @@ impl Output {
         self.json
     }
 
-    fn finish(&mut self) -> Result<(), Failure> {
+    pub(super) fn finish(&mut self) -> Result<(), Failure> {
         self.out.flush().or_else(ignore_broken_pipe).map_err(cannot_print)
     }
 

@@ -1,5 +1,5 @@
 //! Runs an application's [jobs](quorate_core::apps::jobs) and its
-//! [release command](quorate_core::apps::release) on the primary.
+//! [release command](quorate_core::apps::release).
 
 use std::io;
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_core::apps::jobs::{History, Job, Outcome, Run};
 use quorate_core::apps::record::deployment::{job_key, release_key};
-use quorate_core::apps::release::{OUTPUT_NAME, Releases};
+use quorate_core::apps::release::{OUTPUT_NAME, RELEASE_TIMEOUT_MS, Releases};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::bug;
 use quorate_core::replication::local::Lag;
@@ -28,6 +28,10 @@ use crate::registry::Registry;
 
 /// Delay before the registry is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The lease under which one of several instances runs the release command.
+const RELEASE_LOCK_TTL: Duration = Duration::from_secs(20);
+/// The part of that lease which is left when the command is stopped, because no renewal has succeeded.
+const RELEASE_STOP_TIME: Duration = Duration::from_secs(10);
 /// The directory of the system's time zones.
 const ZONES: &str = "/usr/share/zoneinfo";
 
@@ -110,6 +114,7 @@ impl Scheduler {
             }
         };
         let me = self.node.id();
+        let view = registry.view_of(&self.app).await?;
         let now_ms = wall().0;
         let offset = |minute: i64| {
             zone.find_local_time_type(minute * 60).map_or(0, |it| i64::from(it.ut_offset()) / 60)
@@ -119,7 +124,7 @@ impl Scheduler {
             let is_own = |run: &&Run| {
                 run.node.0 == me && run.started_ms == now_ms && run.outcome == Outcome::Running
             };
-            if history.runs.last().filter(is_own).is_none() {
+            if history.runs.last().filter(is_own).is_none() && history.is_open_to(&view, &self.app, me) {
                 history.claim(job, me, now_ms, &offset);
             }
             history.runs.last().filter(is_own).map(|run| run.due_ms)
@@ -171,6 +176,8 @@ pub(crate) enum ReleaseError {
     History(String),
     #[error("the commits of its release command were not replicated: {0}")]
     Replicas(String),
+    #[error("its release command was stopped, because the node has lost contact with the cluster")]
+    LockLost,
     #[error("its release cannot be recorded: {0}")]
     Registry(#[from] ClusterError),
 }
@@ -193,6 +200,39 @@ pub(crate) async fn release(
 ) -> Result<(), ReleaseError> {
     let registry = Registry::new(node.cluster());
     let key = release_key(app);
+    if registry.update(&key, |all: &mut Releases| all.is_done(version)).await? {
+        return Ok(());
+    }
+    let migrate = migrate(node, program, app, version, run, databases);
+    // With replicated data, only the holder of the application's lock gets here.
+    if !databases.is_empty() {
+        return migrate.await;
+    }
+    let wait = Duration::from_millis(RELEASE_TIMEOUT_MS);
+    let guard = node.cluster().lock(key, RELEASE_LOCK_TTL, wait).await?;
+    // Dropping the command stops it.
+    let result = tokio::select! {
+        result = migrate => result,
+        () = guard.ending(RELEASE_STOP_TIME) => return Err(ReleaseError::LockLost),
+    };
+    if let Err(error) = guard.release().await {
+        warn!(%app, %error, "cannot release the lock of the release command, which expires by itself");
+    }
+    result
+}
+
+/// Runs a release command, while no other node does.
+async fn migrate(
+    node: &Node,
+    program: &Program,
+    app: &Name,
+    version: &str,
+    run: Vec<String>,
+    databases: &[Database],
+) -> Result<(), ReleaseError> {
+    let registry = Registry::new(node.cluster());
+    let key = release_key(app);
+    // Another instance may have run it meanwhile.
     if registry.update(&key, |all: &mut Releases| all.is_done(version)).await? {
         return Ok(());
     }

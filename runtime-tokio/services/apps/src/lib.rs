@@ -18,6 +18,7 @@
 //! through custom commands.
 //!
 //! ```text
+//! DATA/apps/.images                   the container images that this node keeps, and later deletes
 //! DATA/apps/NAME/output, output.1     the program's output; output.1 is the older part
 //! DATA/apps/NAME/lock                 locked by the watchdog, so only one instance runs on this node
 //! DATA/apps/NAME/notify               socket on which the program reports readiness
@@ -62,6 +63,7 @@ pub mod guard;
 mod handle;
 #[doc(hidden)]
 pub mod host_name;
+mod images;
 mod inspection;
 pub mod instances;
 pub mod jobs;
@@ -70,6 +72,7 @@ pub mod logs;
 mod move_traces;
 pub mod output;
 mod partitions;
+mod peers;
 #[doc(hidden)]
 pub mod planted;
 mod presence;
@@ -191,6 +194,7 @@ impl Host<'_> {
         let streams = Streams::new(identity.clone(), rooms.clone());
         let (paused, damage) = Default::default();
         let node_context = NodeContext {
+            images: images::Images::new(node.clone(), streams.clone(), &folder),
             node: node.clone(),
             identity,
             rooms,
@@ -203,8 +207,8 @@ impl Host<'_> {
             closed_pass: std::sync::Arc::default(),
             extracted_pass: std::sync::Arc::default(),
         };
-        let runner = Runner::new(node_context.clone(), streams.clone(), guard);
-        let apps = Apps { node, streams, local: runner.local.clone(), node_context };
+        let runner = Runner::new(node_context, streams, guard);
+        let apps = runner.apps();
         let task = task::spawn(runner.serve(url, stop.clone()));
         Ok(RunningApps { stop, task, apps })
     }

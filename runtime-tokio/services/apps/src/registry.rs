@@ -1,6 +1,7 @@
 //! Registry operations for the commands that manage applications.
 
 use quorate_core::apps::agent::Entry;
+use quorate_core::apps::deploy::Change;
 use quorate_core::apps::partition_data::Location;
 use quorate_core::apps::record::deployment::release_key;
 use quorate_core::apps::record::stop;
@@ -11,7 +12,7 @@ use quorate_core::apps::ring::registry::{Owner, RingKey, Seat};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use quorate_core::registry::{Command, MAX_OPS, Reply};
-use quorate_core::supervisor::registry::{write_app, write_update};
+use quorate_core::supervisor::registry::{write_app, write_change, write_update};
 use quorate_runtime_tokio::node::cluster::{
     Cluster, ClusterError, Error, Item, List, Op, Read, Refusal, Request, Txn, WriteOptions,
 };
@@ -53,12 +54,12 @@ impl Registry {
     /// Like `load`, for the keys that start with one of `prefixes`.
     pub(crate) async fn load_from(
         &self,
-        prefixes: &[&'static str],
+        prefixes: &[&str],
         read: Read,
     ) -> Result<(u64, Vec<Entry>), ClusterError> {
         let (mut first, mut all) = (None, Vec::new());
         for prefix in prefixes {
-            let mut list = List { prefix: (*prefix).into(), ..List::default() };
+            let mut list = List { prefix: (*prefix).to_owned().into(), ..List::default() };
             loop {
                 let page = self.cluster.list(list.clone(), read).await?;
                 first.get_or_insert(page.revision);
@@ -79,7 +80,16 @@ impl Registry {
     ///
     /// Returns the cluster's error if a read fails.
     pub async fn view(&self) -> Result<View, ClusterError> {
-        self.read(Read::Linearizable).await
+        self.read(&[APPS, NODES], Read::Linearizable).await
+    }
+
+    /// Like [`view`](Self::view), but it may lack the nodes and the other applications.
+    ///
+    /// # Errors
+    ///
+    /// Returns the cluster's error if a read fails.
+    pub async fn view_of(&self, name: &Name) -> Result<View, ClusterError> {
+        self.read(&[&Key::App(name.clone()).text()], Read::Linearizable).await
     }
 
     /// Returns a view of all application and node records from this node's replica. It needs no
@@ -89,7 +99,7 @@ impl Registry {
     ///
     /// Returns the cluster's error if a read fails.
     pub async fn heard(&self) -> Result<View, ClusterError> {
-        self.read(Read::Local).await
+        self.read(&[APPS, NODES], Read::Local).await
     }
 
     /// Returns the members of the cluster to which this node has no connection.
@@ -112,8 +122,8 @@ impl Registry {
         Ok(self.cluster.levels().await?.unverified)
     }
 
-    async fn read(&self, read: Read) -> Result<View, ClusterError> {
-        let (_, all) = self.load(read).await?;
+    async fn read(&self, prefixes: &[&str], read: Read) -> Result<View, ClusterError> {
+        let (_, all) = self.load_from(prefixes, read).await?;
         let mut view = View::default();
         all.iter().for_each(|(key, value)| view.take(key, value.as_deref()));
         Ok(view)
@@ -170,6 +180,21 @@ impl Registry {
         previous: u64,
     ) -> Result<(), ClusterError> {
         self.compare_and_swap(write_update(app, update, previous), previous).await
+    }
+
+    /// Writes `change`, if the application's revision is still `previous`, and none of its other records
+    /// has been written since the revision `read`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if one has changed, or the cluster returns an error.
+    pub async fn put_change(
+        &self,
+        change: &Change,
+        previous: u64,
+        read: u64,
+    ) -> Result<(), ClusterError> {
+        self.compare_and_swap(write_change(change, previous, read), previous).await
     }
 
     /// Changes the JSON record at `key` with a compare-and-swap, and returns what `change` does. A record
@@ -230,7 +255,7 @@ impl Registry {
         self.delete_partition_keys(name, RingKey::Word(0)).await?;
         // The next application of this name may start with other data.
         self.cluster.delete(release_key(name), WriteOptions::default()).await?;
-        for kind in ["job", "certificate"] {
+        for kind in ["deploy", "job", "certificate"] {
             self.delete_all(format!("{APPS}{name}/{kind}/")).await?;
         }
         // An unfinished stop needs its record, which keeps a successor of the same name from overlapping.

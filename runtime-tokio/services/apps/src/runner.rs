@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_core::apps::activation::Step;
 use quorate_core::apps::activation::stop::Progress;
 use quorate_core::apps::agent;
+use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{Report, State};
 use quorate_core::apps::replicas::may_extract;
 use quorate_core::apps::ring::Order;
@@ -30,8 +31,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
+use crate::Apps;
 use crate::databases::{Database, Databases, NodeContext};
 use crate::guard::boot_ns;
+use crate::instances::{Instances, Refusal};
 use crate::move_traces::Activations;
 use crate::partitions::Partitions;
 use crate::presence::{EphemeralKeys, KeyRequest};
@@ -116,7 +119,8 @@ impl Runner {
             Config { replicates: !quorate_platform::is_portable(), standby: standbys.marked() };
         let partitions =
             Partitions::start(node.clone(), streams.clone(), folder.clone(), program_tx.clone());
-        let steps = Steps::new(node.clone(), folder.clone(), guard, program_tx, offers);
+        let images = node_context.images.clone();
+        let steps = Steps::new(node.clone(), images, folder.clone(), guard, program_tx, offers);
         Runner {
             me: node.id(),
             streams,
@@ -374,11 +378,26 @@ impl Runner {
                 Task::Send(gate, request) => {
                     Box::pin(zones::send(self.streams.clone(), gate, request))
                 }
+                Task::Stage(node, definition) => Box::pin(stage(self.instances(), node, definition)),
                 task => Box::pin(self.standbys.start(&app, task)),
             };
         let finished = self.finished.clone();
         let run = async move { drop(finished.send((app, ticket, work.await)).await) };
         self.tasks.insert(ticket, AbortOnDropHandle::new(task::spawn(run)));
+    }
+
+    /// Returns a handle to this node's applications.
+    pub(crate) fn apps(&self) -> Apps {
+        Apps {
+            node: self.node_context.node.clone(),
+            streams: self.streams.clone(),
+            local: self.local.clone(),
+            node_context: self.node_context.clone(),
+        }
+    }
+
+    fn instances(&self) -> Instances {
+        Instances::client(self.node_context.node.clone(), self.streams.clone(), Some(self.apps()))
     }
 
     fn perform_for_program(&mut self, event: agent::Event) {
@@ -404,7 +423,13 @@ impl Runner {
             agent::Event::Do { app, run, step, token, definition } => {
                 let until = self.deadlines.get(&app).map(watch::Sender::subscribe);
                 let databases = self.databases.of(&app);
-                self.steps.begin(&app, (run, step, token), &definition, until, databases);
+                match step {
+                    Step::Ready => {
+                        let is_on_trial = self.supervisor.view().is_deploying(&definition);
+                        self.steps.wait_until_ready(&app, (run, token), definition, is_on_trial);
+                    }
+                    _ => self.steps.begin(&app, (run, step, token), &definition, until, databases),
+                }
             }
             agent::Event::Undo { app, run, step } => {
                 if step == Step::Start {
@@ -429,6 +454,24 @@ impl Runner {
             }
             other => unreachable!("the supervisor handles {other:?} itself"),
         }
+    }
+}
+
+async fn stage(
+    instances: Instances,
+    node: NodeId,
+    definition: Arc<Definition>,
+) -> Result<Output, String> {
+    let stage = async {
+        if definition.needs_namespaces() {
+            instances.check_host_names(node).await?;
+        }
+        instances.stage(node, &definition).await
+    };
+    match stage.await {
+        Ok(()) => Ok(Output::Done),
+        Err(Refusal::Failed(why)) => Err(why),
+        Err(refusal) => Ok(Output::Unreachable(refusal.to_string())),
     }
 }
 

@@ -35,6 +35,7 @@ use crate::artifact::writes;
 use crate::checks::Checker;
 use crate::databases::{Database, directories, path_of, variables, volume};
 use crate::guard::{Spec, group};
+use crate::images::Images;
 use crate::inspection::Inspector;
 use crate::probe::Probe;
 use crate::program::Program;
@@ -98,6 +99,7 @@ pub(crate) struct Steps {
 impl Steps {
     pub(crate) fn new(
         node: Node,
+        images: Images,
         folder: PathBuf,
         guard: PathBuf,
         command_tx: mpsc::Sender<Command>,
@@ -107,7 +109,7 @@ impl Steps {
         let (programs, runs, waits) = (SortedMap::new(), SortedMap::new(), SortedMap::new());
         let (lines, addresses) = (SortedMap::new(), SortedMap::new());
         Steps {
-            provisions: Provisions::new(node.clone(), folder.clone(), guard.clone()),
+            provisions: Provisions::new(node.clone(), images, folder.clone(), guard.clone()),
             serving: Serving::default(),
             started: SortedMap::new(),
             node,
@@ -213,7 +215,7 @@ impl Steps {
                 }
                 self.start(app, (run, token), definition, until, databases);
             }
-            Step::Ready => self.wait_until_ready(app, (run, token), Arc::clone(definition)),
+            Step::Ready => unreachable!("the runner calls `wait_until_ready`"),
             Step::Seal | Step::CatchUp | Step::Replicate => {
                 unreachable!("the supervisor performs the database steps")
             }
@@ -467,18 +469,21 @@ impl Steps {
     }
 
     /// Waits until the program is ready. If it has a network health check, keeps running that as a
-    /// liveness check.
-    fn wait_until_ready(
+    /// liveness check. A site that a deploy has on trial must answer a request, even without one.
+    pub(crate) fn wait_until_ready(
         &mut self,
         app: &Name,
         (run, token): (u64, u64),
         definition: Arc<Definition>,
+        is_on_trial: bool,
     ) {
         let Some((start, program)) = self.programs.get(app).cloned() else { return };
         let (command_tx, name) = (self.tell.clone(), app.clone());
         let check = definition.check;
         let [every, within] = [check.every, check.within].map(|span| Duration::from_millis(span.0));
         let mut probe = Probe::of_app(&definition, self.node.address());
+        let first = if is_on_trial { Probe::of_trial } else { Probe::of_app };
+        let mut first = first(&definition, self.node.address());
         let complete = Definition {
             env: self.environment(token, &definition),
             ..self.provisions.locate(&definition)
@@ -506,7 +511,7 @@ impl Steps {
                 }
             }
             let mut reported = None::<Instant>;
-            while let Err(cause) = probe.check_with_ports(definition.program_ports(), within).await
+            while let Err(cause) = first.check_with_ports(definition.program_ports(), within).await
             {
                 if reported.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
                     reported = Some(Instant::now());

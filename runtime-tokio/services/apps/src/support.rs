@@ -13,8 +13,9 @@ use crate::presence::EphemeralKeys;
 
 /// Advertises this version's features for as long as the node is up.
 pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
-    let known = [SETTINGS, EXCLUSIONS, DEPLOYS, SERVICE_CHECKS, HOST_NAMES, volumes::FEATURE];
+    let known = [SETTINGS, EXCLUSIONS, DEPLOYS, SERVICE_CHECKS, HOST_NAMES, volumes::FEATURE, quorate_core::apps::deploy::FEATURE];
     let mut features = Vec::from(known.map(str::to_owned));
+    features.push(quorate_core::apps::image::FEATURE.to_owned());
     // A simulation must not depend on the machine that runs it.
     if !cfg!(madsim)
         && let Err(why) = quorate_volume_host::check_support()

@@ -7,11 +7,13 @@ use quorate_app_host::jobs::{check_zone, release_version};
 use quorate_backup::Location;
 use quorate_core::apps::change;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::deploy::request::{Request, rollback_target};
+use quorate_core::apps::deploy::{Change, Kind, Origin};
 use quorate_core::apps::ingress::certificate::Certificate;
 use quorate_core::apps::jobs::History;
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::deployment::{certificate_key, job_key};
-use quorate_core::apps::record::update::{Phase, Update};
+use quorate_core::apps::record::update::Update;
 use quorate_core::apps::record::{App, Key, Moved, View, encode};
 use quorate_core::apps::release::Releases;
 use quorate_core::apps::routing::former_hosts;
@@ -20,8 +22,9 @@ use quorate_core::apps::update::{self, Trial};
 use quorate_core::apps::volumes::Volume;
 use quorate_core::apps::words::{Id, Name};
 
-use super::deployment::is_releasing;
+use super::deploys::refusal;
 use super::{Apps, MAX_ATTEMPTS, missing, too_new};
+use crate::date::now_ms;
 use crate::nodes::resolve_target;
 use crate::protocol::{Code, Failure};
 
@@ -33,14 +36,7 @@ fn refused(why: impl ToString) -> Failure {
 
 impl Apps<'_> {
     pub(super) async fn apply(&self, mut definition: Definition) -> Result<(), Failure> {
-        definition.check().map_err(|wrong| Failure::usage(wrong.to_string()))?;
-        definition.snapshots.iter().try_for_each(|it| check_no_credentials(&it.to))?;
-        check_spelling(&definition)?;
-        for node in &mut definition.place.nodes {
-            *node = resolve_target(&self.hosted.node, node).await?.to_string();
-        }
-        definition.job.values().try_for_each(check_zone).map_err(refused)?;
-        self.check_secrets(&definition).await?;
+        self.validate(&mut definition).await?;
         self.stage(&definition).await?;
         let pull_failure = self.pull(&mut definition).await?;
         let name = &definition.name;
@@ -53,7 +49,7 @@ impl Apps<'_> {
                 Ok((App { definition, build, stopped: false, moved: None, zone: None }, None))
             }
         };
-        let before = self.define(name, next).await?;
+        let before = self.define(name, Kind::Apply, next).await?;
         self.prune_artifacts(name).await;
         self.retry_orders(&before, name).await?;
         let done = match before.app(name) {
@@ -61,29 +57,33 @@ impl Apps<'_> {
             Some(app) if app.definition == definition => "unchanged",
             Some(_) => "changed",
         };
-        let unknown: Vec<String> = change::unknown_dependencies(&before, &definition)
-            .map(|other| format!("`{other}`"))
-            .collect();
-        let note = (!unknown.is_empty()).then(|| {
-            let unknown = unknown.join(" and ");
-            format!("the application waits for dependencies that are not defined yet: {unknown}")
-        });
-        let had_none = before.app(name).is_some_and(|app| app.definition.files.is_empty());
-        let leftover =
-            definition.archive().filter(|it| had_none && before.synced(name, it).is_some());
-        let note = note.or(leftover.map(|_| format!(
-            "`{name}` had `files` before. If it has moved or its machine has rebooted since, those files \
-             are restored and newer ones quarantined: check `quorate app status {name}`"
-        )));
-        let of_change = [owner_note, dropped_note, path_note, retry_note, former_note]
-            .map(|it| it(&before, &definition));
-        let notes = [note, pull_failure, release_note(&before, name)].into_iter().chain(of_change);
-        let notes: Vec<String> = notes.flatten().collect();
+        let notes = [pull_failure, release_note(&before, name)].into_iter().flatten();
+        let notes: Vec<String> = self::notes(&before, &definition).chain(notes).collect();
         self.done(name, done, (!notes.is_empty()).then(|| notes.join("; "))).await
     }
 
+    /// Checks a new definition by itself, and replaces the names of nodes with their IDs.
+    pub(super) async fn validate(&self, definition: &mut Definition) -> Result<(), Failure> {
+        definition.check().map_err(|wrong| Failure::usage(wrong.to_string()))?;
+        definition.snapshots.iter().try_for_each(|it| check_no_credentials(&it.to))?;
+        check_spelling(definition)?;
+        if let Some(artifact) = &definition.artifact
+            && definition.artifact_digest().is_none()
+        {
+            let message = format!(
+                "the artifact `{artifact}` is not uploaded: apply the file with `quorate app apply`"
+            );
+            return Err(Failure::usage(message));
+        }
+        for node in &mut definition.place.nodes {
+            *node = resolve_target(&self.hosted.node, node).await?.to_string();
+        }
+        definition.job.values().try_for_each(check_zone).map_err(refused)?;
+        self.check_secrets(definition).await
+    }
+
     /// Ends the pause after failed orders of certificates, since the operator may have corrected the DNS.
-    async fn retry_orders(&self, view: &View, name: &Name) -> Result<(), Failure> {
+    pub(super) async fn retry_orders(&self, view: &View, name: &Name) -> Result<(), Failure> {
         let all = view.deployments().certificates.iter();
         for ((_, host), _) in all.filter(|((app, _), record)| app == name && record.failures > 0) {
             let retried =
@@ -120,31 +120,34 @@ impl Apps<'_> {
         Ok(())
     }
 
-    pub(super) async fn roll_back(&self, name: &Name) -> Result<(), Failure> {
+    /// Returns to the version of the deploy `number`, or else to the last other one that was ready.
+    pub(super) async fn roll_back(&self, name: &Name, number: Option<u64>) -> Result<(), Failure> {
         self.check_not_restoring(name).await?;
-        if let Some(update) = self.view().await?.update(name) {
-            self.check_secrets(&update.previous).await?;
-            self.stage(&update.previous).await?;
+        let withdraw = |view: &View, _| Ok(request().withdraw(view, name).filter(|_| number.is_none()));
+        if self.write_change(name, withdraw).await?.1.is_some() {
+            let note = "the deploy in progress is withdrawn, and had not changed anything".to_owned();
+            return self.done(name, "rolled_back", Some(note)).await;
         }
+        let view = self.view().await?;
+        let app = view.app(name).ok_or_else(|| missing(name))?;
+        let target = rollback_target(&view, app, number).map_err(|why| refusal(name, &why))?;
+        if number.is_some() && *target == app.definition {
+            return self.done(name, "unchanged", None).await;
+        }
+        self.check_secrets(target).await?;
+        self.stage(target).await?;
         let next = |view: &View, revision| {
             let app = view.app(name).ok_or_else(|| missing(name))?;
-            let why = match view.update(name) {
-                None => "has no earlier definition",
-                Some(update) if update.phase == Phase::Aborted => "is already rolled back",
-                Some(update) => {
-                    let (mut app, update) = update::roll_back(app, update, revision, String::new());
-                    let to = view.deployments().releases.get(name).and_then(Releases::undoing_node);
-                    if let Some(to) = to.filter(|node| view.is_up(*node)) {
-                        app.moved = Some(Moved { to: Id(to), at: revision });
-                    }
-                    return Ok((app, Some(update)));
-                }
-            };
-            Err(refused(format!(
-                "`{name}` {why}: use `quorate app apply FILE` for another version"
-            )))
+            // The placer may have rolled it back meanwhile.
+            let target = rollback_target(view, app, number).map_err(|why| refusal(name, &why))?;
+            let (mut app, update) = update::return_to((app, view.update(name)), target, revision);
+            let to = view.deployments().releases.get(name).and_then(Releases::undoing_node);
+            if let Some(to) = to.filter(|node| view.is_up(*node) && !target.database.is_empty()) {
+                app.moved = Some(Moved { to: Id(to), at: revision });
+            }
+            Ok((app, Some(update)))
         };
-        let before = self.define(name, next).await?;
+        let before = self.define(name, Kind::Rollback, next).await?;
         let has_data = before.app(name).is_some_and(|app| !app.definition.database.is_empty());
         let note = has_data.then(|| {
             let has_release = before.app(name).is_some_and(|it| !it.definition.release.is_empty());
@@ -156,13 +159,41 @@ impl Apps<'_> {
         self.done(name, "rolled_back", release_note(&before, name).or(note)).await
     }
 
-    /// Writes the records that `next` computes from the registry and its revision, and retries on a
-    /// concurrent write. Returns the registry as it was before.
+    /// Makes the definition that `next` computes from the registry and its revision the application's.
+    /// Returns the registry as it was before.
     async fn define(
         &self,
         name: &Name,
+        kind: Kind,
         next: impl Fn(&View, u64) -> Result<Records, Failure>,
     ) -> Result<View, Failure> {
+        let unverified = self.registry.unverified().await;
+        let unverified = unverified.map_err(|error| self.failed(name.as_str(), &error))?;
+        let change = |view: &View, revision| {
+            let (app, mut update) = next(view, revision)?;
+            if let Some((last, next)) = view.update(name).zip(update.as_mut())
+                && let Some(releases) = view.deployments().releases.get(name)
+                && releases.is_unfinished(&release_version(&last.current))
+                && last.is_new_version()
+            {
+                update::skip_replaced(last, next);
+            }
+            app.definition.check_supported(view, &unverified).map_err(refused)?;
+            check_platform(&app.definition).map_err(refused)?;
+            change::check(view, &app.definition).map_err(refused)?;
+            update.iter().try_for_each(|update| check_spare_nodes(view.clone(), &app, update))?;
+            Ok(Some(request().record(view, kind, app, update)))
+        };
+        self.write_change(name, change).await.map(|(before, _)| before)
+    }
+
+    /// Writes the change that `next` computes from the registry and its revision, and retries on a
+    /// concurrent write. Returns the registry as it was before, and that change.
+    pub(super) async fn write_change(
+        &self,
+        name: &Name,
+        next: impl Fn(&View, u64) -> Result<Option<Change>, Failure>,
+    ) -> Result<(View, Option<Change>), Failure> {
         let failed = |error| self.failed(name.as_str(), &error);
         for remaining in (0..MAX_ATTEMPTS).rev() {
             // The revision is read first, so the write fails if the view has a later record.
@@ -171,27 +202,45 @@ impl Apps<'_> {
             if view.is_unread(name) {
                 return Err(too_new(name));
             }
-            let (app, mut update) = next(&view, revision)?;
-            if let Some((last, next)) = view.update(name).zip(update.as_mut())
-                && let Some(releases) = view.deployments().releases.get(name)
-                && releases.is_unfinished(&release_version(&last.current))
-                && last.is_new_version()
-            {
-                update::skip_replaced(last, next);
+            let Some(change) = next(&view, revision)? else { return Ok((view, None)) };
+            if let Some(Some(latest)) = change.deploys.values().next_back() {
+                self.restart_schedules(&view, &latest.definition).await?;
             }
-            let unverified = self.registry.unverified().await.map_err(failed)?;
-            app.definition.check_supported(&view, &unverified).map_err(refused)?;
-            check_platform(&app.definition).map_err(refused)?;
-            change::check(&view, &app.definition).map_err(refused)?;
-            update.iter().try_for_each(|update| check_spare_nodes(view.clone(), &app, update))?;
-            self.restart_schedules(&view, &app.definition).await?;
-            match self.registry.put_update(&app, update.as_ref(), previous).await.map_err(failed) {
+            match self.registry.put_change(&change, previous, revision).await.map_err(failed) {
                 Err(failure) if failure.code == Code::Stale && remaining > 0 => {}
-                written => return written.map(|()| view),
+                written => return written.map(|()| (view, Some(change))),
             }
         }
         unreachable!("the last attempt always returns")
     }
+}
+
+/// Only `quorate deploy` says who sends it. The audit log has the others.
+fn request() -> Request {
+    Request::new(Origin::default(), now_ms())
+}
+
+/// Returns the warnings about replacing the definition in `view` with `next`.
+pub(super) fn notes<'a>(view: &'a View, next: &'a Definition) -> impl Iterator<Item = String> + 'a {
+    let all = [dependency_note, leftover_note, owner_note, dropped_note, path_note, retry_note, former_note];
+    all.into_iter().filter_map(move |note| note(view, next))
+}
+
+fn dependency_note(view: &View, next: &Definition) -> Option<String> {
+    let unknown = change::unknown_dependencies(view, next).map(|other| format!("`{other}`"));
+    let unknown = unknown.reduce(|all, it| all + " and " + &it)?;
+    Some(format!("the application waits for dependencies that are not defined yet: {unknown}"))
+}
+
+/// Warns that the archive of earlier `files` is still there.
+fn leftover_note(view: &View, next: &Definition) -> Option<String> {
+    let name = &next.name;
+    view.app(name).filter(|app| app.definition.files.is_empty())?;
+    view.synced(name, next.archive()?)?;
+    Some(format!(
+        "`{name}` had `files` before. If it has moved or its machine has rebooted since, those files \
+         are restored and newer ones quarantined: check `quorate app status {name}`"
+    ))
 }
 
 /// Unlike the definition's own checks, this does not apply to those that are already stored.
@@ -281,7 +330,7 @@ fn retry_note(view: &View, next: &Definition) -> Option<String> {
     let is_unfinished =
         view.deployments().releases.get(&next.name)?.is_unfinished(&release_version(next));
     let restarts = !view.app(&next.name)?.definition.runs_like(next);
-    (is_unfinished && restarts && !is_releasing(view, &next.name))
+    (is_unfinished && restarts && !view.is_releasing(&next.name))
         .then(|| "its release command has failed before, and runs again".to_owned())
 }
 
@@ -295,7 +344,7 @@ fn former_note(view: &View, next: &Definition) -> Option<String> {
 
 /// Explains why a change does not take effect yet, if a release command is running.
 fn release_note(view: &View, name: &Name) -> Option<String> {
-    is_releasing(view, name).then(|| {
+    view.is_releasing(name).then(|| {
         format!("the change waits for the running release command; `quorate app stop {name}` interrupts that")
     })
 }
@@ -305,7 +354,7 @@ fn check_spare_nodes(mut view: View, app: &App, update: &Update) -> Result<(), F
     let name = &app.definition.name;
     view.take(Key::App(name.clone()).text().as_bytes(), Some(&encode(app)));
     view.take(Key::Update(name.clone()).text().as_bytes(), Some(&encode(update)));
-    let trial = Trial::of(&view, name).filter(|it| it.policy.strategy == Strategy::BlueGreen);
+    let trial = Trial::of(&view, name).filter(|it| it.policy.strategy == Strategy::BlueGreen && it.update.terms.is_none());
     let Some(required) = trial.map(Trial::required) else { return Ok(()) };
     let spare = explain(&view, name).iter().filter(|node| node.score.is_some()).count();
     if spare >= required {

@@ -3,10 +3,9 @@
 use quorate_app_host::instances::{Instances, Refusal};
 use quorate_core::apps::artifact::{key_prefix, obsolete};
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::placement::explain;
-use quorate_core::apps::record::{App, Key, View, encode};
+pub(super) use quorate_core::apps::deploy::eligible_nodes;
+use quorate_core::apps::deploy::retained;
 use quorate_core::apps::words::Name;
-use quorate_core::machine::NodeId;
 use quorate_runtime_tokio::node::read::Keys;
 use quorate_runtime_tokio::task;
 use tokio::task::JoinSet;
@@ -25,14 +24,6 @@ impl Apps<'_> {
     /// Refuses an artifact, a new command or a host name that an eligible node cannot run. The old version is not touched
     /// before this has succeeded, and the new one then starts without waiting for its files.
     pub(super) async fn stage(&self, definition: &Definition) -> Result<(), Failure> {
-        if let Some(artifact) = &definition.artifact
-            && definition.artifact_digest().is_none()
-        {
-            let message = format!(
-                "the artifact `{artifact}` is not uploaded: apply the file with `quorate app apply`"
-            );
-            return Err(Failure::usage(message));
-        }
         let name = &definition.name;
         let view = self.view().await?;
         let needs_staging = definition.needs_staging(view.app(name));
@@ -84,8 +75,7 @@ impl Apps<'_> {
                 return Ok(());
             }
             let view = self.view().await?;
-            let current = view.app(name).map(|app| &app.definition);
-            let kept = current.into_iter().chain(view.update(name).map(|update| &update.previous));
+            let kept = retained(&view, name).into_iter();
             let kept: Vec<String> =
                 kept.filter_map(|it| Some(format!("{prefix}{}", it.artifact_digest()?))).collect();
             let mut uploads = Vec::new();
@@ -103,17 +93,4 @@ impl Apps<'_> {
             warn!(app = %name, %error, "cannot delete old artifacts; the next deploy tries again");
         }
     }
-}
-
-/// Returns the nodes that could run `definition` if it were applied.
-pub(super) fn eligible_nodes(mut view: View, definition: &Definition) -> Vec<NodeId> {
-    view.assume_idle_nodes_are_up();
-    let mut definition = definition.clone();
-    // The applications that it follows may move.
-    definition.place.beside.clear();
-    let name = definition.name.clone();
-    // A build that no node has failed.
-    let app = App { definition, build: u64::MAX, stopped: false, moved: None, zone: None };
-    view.take(Key::App(name.clone()).text().as_bytes(), Some(&encode(&app)));
-    explain(&view, &name).iter().filter(|it| it.score.is_some()).map(|it| it.node).collect()
 }

@@ -6,9 +6,7 @@ use quorate_core::apps::jobs::{Outcome, Run};
 use quorate_core::apps::placement::followed_to;
 use quorate_core::apps::record::deployment::IngressNode;
 use quorate_core::apps::record::{State, View};
-use quorate_core::apps::release::Releases;
 use quorate_core::apps::routing::former_hosts;
-use quorate_core::apps::words::Name;
 
 use super::status::NodeNames;
 use crate::date::{now_ms, utc};
@@ -27,6 +25,7 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
         release_ms: records.releases.get(name).and_then(|it| it.latest_ms()),
         failed_release_ms: records.releases.get(name).and_then(|it| it.abandoned_ms()),
         follows_to: followed_to(view, name).iter().map(ToString::to_string).collect(),
+        deploy: view.deploys(name).next_back().map(|it| super::deploys::describe(view, it)),
         ..DeploymentDoc::default()
     };
     for (http, host) in
@@ -68,12 +67,6 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
         });
     }
     doc
-}
-
-/// Returns whether the application's release command is running.
-pub(super) fn is_releasing(view: &View, name: &Name) -> bool {
-    view.reports(name).any(|(_, report)| report.state == State::Starting)
-        && view.deployments().releases.get(name).is_some_and(Releases::is_under_way)
 }
 
 pub(super) fn warnings(

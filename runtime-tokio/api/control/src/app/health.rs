@@ -110,7 +110,7 @@ pub(super) fn assess(
     {
         (doc.state, doc.why, doc.help) = ("waiting".to_owned(), Some(why), Some(help));
     }
-    if doc.state == "starting" && deployment::is_releasing(view, name) {
+    if doc.state == "starting" && view.is_releasing(name) {
         doc.why =
             Some("its release command is running, and no version starts before it ends".into());
         doc.help = Some(format!(
@@ -360,13 +360,14 @@ fn trial(view: &View, name: &Name) -> Option<(&'static str, String)> {
         return Some(("trial", text));
     }
     let why = Some(&view.update(name)?.failure).filter(|why| !why.is_empty())?;
+    let has_data = !view.app(name)?.definition.database.is_empty();
     let data = match view.deployments().releases.get(name) {
-        Some(_) if deployment::is_releasing(view, name) => {
+        Some(_) if view.is_releasing(name) => {
             format!(
                 " The previous version waits for the release command, or for `quorate app stop {name}` and `start`."
             )
         }
-        Some(releases) if releases.has_left_changes() => {
+        Some(releases) if releases.has_left_changes() && has_data => {
             format!(
                 " The data may be partly migrated: `quorate app restore {name} --before-release`."
             )
@@ -374,7 +375,7 @@ fn trial(view: &View, name: &Name) -> Option<(&'static str, String)> {
         _ => String::new(),
     };
     let text = format!(
-        "the last update was rolled back: {why}.{data} To clear this warning, apply a corrected \
+        "the last update was rolled back: {why}.{data} To clear this warning, deploy or apply a corrected \
          definition or the current one"
     );
     Some(("rolled_back", text))

@@ -24,21 +24,25 @@ struct Pinned {
     nodes: Vec<NodeId>,
     /// The `image` to use instead if one of them cannot, and cannot copy it from another either.
     fallback: Option<String>,
+    /// Why the name could not be resolved, if it could not.
+    failure: Option<Failure>,
 }
 
 impl Apps<'_> {
-    /// Pins the definition's image to a digest, for which one node may pull it. If that fails, a
-    /// running version keeps its image. Returns a note for the operator.
+    /// Pins the definition's image to a digest, for which one node may pull it. Returns a note for
+    /// the operator.
     pub(super) async fn pin(&self, definition: &mut Definition) -> Result<Option<String>, Failure> {
-        Ok(self.pin_image(definition).await?.note)
+        let Pinned { note, failure, .. } = self.pin_image(definition).await?;
+        failure.map_or(Ok(note), Err)
     }
 
-    /// Like [`pin`](Self::pin), and has the eligible nodes fetch the image.
+    /// Like [`pin`](Self::pin), and has the eligible nodes fetch the image. If the name cannot be
+    /// resolved, a running version keeps its image.
     pub(super) async fn pull(
         &self,
         definition: &mut Definition,
     ) -> Result<Option<String>, Failure> {
-        let Pinned { note, nodes, fallback } = self.pin_image(definition).await?;
+        let Pinned { note, nodes, fallback, .. } = self.pin_image(definition).await?;
         let Some(pinned) = definition.image.clone() else { return Ok(note) };
         let answers = self.ask_for_image(&nodes, &pinned, true).await?;
         let Some((node, why)) = first_failure(answers) else { return Ok(note) };
@@ -94,7 +98,8 @@ impl Apps<'_> {
                     Err(why) => {
                         definition.image = Some(kept.unwrap_or(&name).to_owned());
                         let note = Some(format!("{}: {why}", names.node(node)));
-                        return Ok(Pinned { note, ..Pinned::default() });
+                        let failure = Some(cannot_run(definition, &names.node(node), &why));
+                        return Ok(Pinned { note, failure, ..Pinned::default() });
                     }
                 }
             }
@@ -104,7 +109,7 @@ impl Apps<'_> {
         definition.image = Some(pinned);
         let fallback = kept.or(matches!(choice, Choice::Digest(..)).then_some(&name));
         let fallback = fallback.filter(|_| !survey.can_transfer).map(str::to_owned);
-        Ok(Pinned { note, nodes, fallback })
+        Ok(Pinned { note, nodes, fallback, failure: None })
     }
 
     /// Returns why an image that no registry has cannot be pinned, if so.

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_app_host::jobs::release_version;
 use quorate_core::apps::change;
+use quorate_core::apps::deploy::awaits_first_version;
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::{App, Report, State, View};
+use quorate_core::apps::volumes::NOT_MOUNTED;
 use quorate_core::apps::words::{Id, Mode, Name};
 use quorate_core::apps::zone::Zone;
 use quorate_core::machine::NodeId;
@@ -49,6 +51,13 @@ pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App)
         () if !app.runs() && reports.iter().any(|(_, report)| report.is_at_work()) => {
             ("stopping", None, None)
         }
+        () if awaits_first_version(view, name) => match view.active_deploy(name) {
+            Some(_) => ("starting", Some("its first version is being deployed".to_owned()), None),
+            None => {
+                let why = "it is stopped, because no deploy has brought a working version".to_owned();
+                ("stopped", Some(why), Some(format!("`quorate app history {name}` has the cause")))
+            }
+        },
         () if app.rests() && !app.zone.as_ref().is_some_and(Zone::is_witness) => {
             let why = "it was stopped by an operator".to_owned();
             ("stopped", Some(why), Some(format!("quorate app start {name}")))
@@ -178,6 +187,12 @@ struct StatusContext<'a> {
 type Explanation = (&'static str, Option<String>, Option<String>);
 
 impl StatusContext<'_> {
+    /// Returns the command that shows a failed program's output, unless it has not run.
+    fn logs_command(&self, node: &str, report: &Report) -> Option<String> {
+        let has_run = !report.why.contains(NOT_MOUNTED);
+        has_run.then(|| format!("`quorate app logs {} --on {node}`", self.name))
+    }
+
     /// Explains why fewer instances are ready than desired. Causes are checked in order of
     /// priority, and the first that applies is returned.
     fn explain_shortfall(&self, partly: Option<&'static str>) -> Explanation {
@@ -199,15 +214,14 @@ impl StatusContext<'_> {
             let why = format!(
                 "it failed repeatedly on {node}, which now waits a minute or more between attempts: {why}"
             );
-            let help = format!(
-                "`quorate app logs {name} --on {node}`; after fixing the cause, `quorate app restart {name}`"
-            );
-            return verdict("failed", why, help);
+            let help = format!("after fixing the cause, `quorate app restart {name}`");
+            let logs = self.logs_command(&node, report);
+            return verdict("failed", why, logs.map(|it| it + "; ").unwrap_or_default() + &help);
         }
         if let Some((node, report)) = first(State::Pausing) {
             let (node, why) = (self.called.node(*node), &report.why);
             let why = format!("it failed on {node}, which tries again shortly: {why}");
-            return verdict("failing", why, format!("`quorate app logs {name} --on {node}`"));
+            return (partly.unwrap_or("failing"), Some(why), self.logs_command(&node, report));
         }
         let is_steady = first(State::Starting).is_none() && first(State::Stopping).is_none();
         let obstacle = replicas::obstacle(self.view, self.app, &|node| self.called.node(node));
@@ -252,7 +266,7 @@ impl StatusContext<'_> {
             Some((node, report)) if report.failures > 0 && !report.why.is_empty() => {
                 let node = self.called.node(*node);
                 let why = format!("it is restarting on {node}; last failure: {}", report.why);
-                verdict("failing", why, format!("`quorate app logs {name} --on {node}`"))
+                (partly.unwrap_or("failing"), Some(why), self.logs_command(&node, report))
             }
             // A pool in the middle of an ordinary start needs no attention.
             Some((node, report)) if !report.why.is_empty() && partly.is_none() => {

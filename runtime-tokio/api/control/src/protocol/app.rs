@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use quorate_core::apps::checks::CheckStatus;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::deploy::Origin;
+use quorate_core::apps::deploy::progress::Step;
 use quorate_core::apps::placement::Reason;
 use quorate_core::apps::record::State;
 use quorate_core::apps::secrets::SecretName;
@@ -14,7 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
-use super::deploy::{DeploymentDoc, SecretDoc, UsageDoc};
+use super::deploy::{DeployDoc, DeploymentDoc, PlanDoc, SecretDoc, UsageDoc};
 use super::properties::{Confirmation, Effect, Properties, change, read};
 use super::tagged::tagged;
 
@@ -25,6 +27,25 @@ pub enum AppAsk {
     /// Creates an application, or replaces the definition of the application with the same name.
     Apply {
         definition: Box<Definition>,
+    },
+    /// Returns what would change, and records a deploy of the definition, which the cluster carries out.
+    Deploy {
+        definition: Box<Definition>,
+        #[serde(default)]
+        origin: Origin,
+        /// The number of the latest deploy when the client began, or 0 if there was none.
+        expected: Option<u64>,
+        #[serde(default)]
+        dry_run: bool,
+    },
+    /// Streams the progress of a deploy, or else of the latest one. Fails unless its version is ready.
+    AwaitDeploy {
+        name: Name,
+        number: Option<u64>,
+    },
+    /// Returns an application's deploys.
+    History {
+        name: Name,
     },
     /// Returns the status of one application, or of all.
     Status {
@@ -62,9 +83,14 @@ pub enum AppAsk {
         name: Name,
         node: String,
     },
-    /// Restores the definition from before the last change.
+    /// Restores the last other version that was ready.
     Rollback {
         name: Name,
+    },
+    /// Restores the version of a deploy.
+    RollbackTo {
+        name: Name,
+        number: u64,
     },
     /// Orders new ACME certificates for an application.
     Renew {
@@ -174,6 +200,8 @@ impl AppAsk {
         match self {
             AppAsk::Status { .. }
             | AppAsk::Show { .. }
+            | AppAsk::AwaitDeploy { .. }
+            | AppAsk::History { .. }
             | AppAsk::Explain { .. }
             | AppAsk::Usage { .. }
             | AppAsk::Owner { .. }
@@ -195,6 +223,14 @@ impl AppAsk {
             AppAsk::Rebalance { dry_run: false } => change().audited("rebalance", "applications"),
             AppAsk::Renew { name } => change().audited("renew certificates", name.as_str()),
             AppAsk::Rollback { name } => change().audited("roll back application", name.as_str()),
+            AppAsk::RollbackTo { name, number } => {
+                change().audited("roll back application", &format!("{name} {number}"))
+            }
+            // Even a dry run may have a node pull an image.
+            AppAsk::Deploy { dry_run: true, .. } => change(),
+            AppAsk::Deploy { definition, .. } => {
+                change().audited("deploy application", definition.name.as_str())
+            }
             AppAsk::Apply { definition } => {
                 change().audited("define application", definition.name.as_str())
             }
@@ -334,6 +370,20 @@ tagged! { "answer", JsonSchema
         /// That command's exit status, as a shell reports it.
         Exited {
             status: i32,
+        },
+        Plan(PlanDoc),
+        /// A deploy that has just been recorded, or has ended.
+        Deploy(Box<DeployDoc>),
+        /// What a deploy is now waiting for.
+        Progress {
+            number: u64,
+            step: Step,
+            text: String,
+        },
+        /// An application's deploys, newest first.
+        History {
+            name: String,
+            deploys: Vec<DeployDoc>,
         },
         /// The moves that a rebalancing has made, or would make.
         Rebalanced {

@@ -1,8 +1,80 @@
-//! Replies about secrets, and about an application's ingress, jobs and use of resources.
+//! Replies about deploys and secrets, and about an application's ingress, jobs and use of resources.
 
+use quorate_core::apps::deploy::progress::Step;
+use quorate_core::apps::deploy::{Kind, Phase};
 use quorate_core::apps::jobs::Run;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+/// One change of an application's definition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct DeployDoc {
+    /// The application's name.
+    pub name: String,
+    pub number: u64,
+    pub kind: Kind,
+    pub phase: Phase,
+    /// What it is waiting for, until it has ended.
+    pub step: Option<Step>,
+    /// Who requested it, or empty.
+    pub author: String,
+    /// The git commit that it came from, or empty.
+    pub commit: String,
+    /// The digest of its artifact.
+    pub artifact: Option<String>,
+    /// Its image, with the digest.
+    pub image: Option<String>,
+    /// The number of the deploy that it follows, or 0.
+    pub replaces: u64,
+    /// When it was requested, in milliseconds since the Unix epoch.
+    pub requested_ms: u64,
+    /// When it ended.
+    pub ended_ms: Option<u64>,
+    /// Whether its definition is the application's.
+    pub current: bool,
+    /// Whether a rollback can return to it.
+    pub can_roll_back: bool,
+    /// Whether its release command has run.
+    pub migrated: bool,
+    /// Why it has failed.
+    pub failure: Option<CauseDoc>,
+    /// Why the previous version was not ready again afterwards, if it was not.
+    pub rollback_failure: Option<CauseDoc>,
+}
+
+/// Why a version has failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct CauseDoc {
+    pub why: String,
+    /// The node on which it happened.
+    pub node: Option<String>,
+}
+
+/// What a deploy changes.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct PlanDoc {
+    /// The application's name.
+    pub name: String,
+    pub changes: Vec<SettingDoc>,
+    /// How the version takes over: `start`, `overlap`, `rolling`, `restart`, `keep` (the program keeps
+    /// running) or `none` (it is running already).
+    pub method: String,
+    /// Warnings about the change.
+    pub notes: Vec<String>,
+}
+
+/// A setting that a deploy adds, changes or removes.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SettingDoc {
+    /// Its key, as in `env.PORT`.
+    pub key: String,
+    pub old: Option<serde_json::Value>,
+    pub new: Option<serde_json::Value>,
+}
 
 /// A secret, without its value.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -33,6 +105,9 @@ pub struct DeploymentDoc {
     /// When an earlier attempt began that has failed or was rolled back, unless a restore has undone it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_release_ms: Option<u64>,
+    /// Its latest deploy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deploy: Option<DeployDoc>,
     /// The nodes to which it would follow the applications in its `place.beside`, in place of standbys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub follows_to: Vec<String>,

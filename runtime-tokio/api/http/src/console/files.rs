@@ -42,6 +42,7 @@ pub(super) const FILES: &[(&str, &str)] = embedded![
     "vendor/smol-toml/util.js",
     "views/app/data.js",
     "views/app/definition.js",
+    "views/app/deploys.js",
     "views/app/index.js",
     "views/app/jobs.js",
     "views/app/logs.js",

@@ -66,6 +66,12 @@ const OF_APPS: &[Metric<AppDoc, Option<f64>>] = &[
         (!jobs.is_empty())
             .then(|| last.filter(|run| run.outcome != Outcome::Succeeded).count() as f64)
     }),
+    ("quorate_app_deploy_number", "Number of the latest deploy", |app| {
+        app.deployment.deploy.as_ref().map(|it| it.number as f64)
+    }),
+    ("quorate_app_deploy_failed", "Whether the latest deploy has failed", |app| {
+        app.deployment.deploy.as_ref().map(|it| f64::from(it.failure.is_some()))
+    }),
     ("quorate_app_update_on_trial", "Whether a new version is on trial", |app| {
         Some(f64::from(app.update.as_deref() == Some("trial")))
     }),

@@ -173,8 +173,15 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .returns(|it| it.variant::<AppAnswer>("done"))
         .cli(&["app restart"]),
     post("/v1/apps/{name}/rollback", "rollBackApp", Owner)
-        .summary("Return an application to its previous definition")
-        .sends(|it| Ok(app(AppAsk::Rollback { name: it.segment()? })))
+        .summary("Return an application to the last other version that was ready")
+        .sends(|it| {
+            let name = it.segment()?;
+            Ok(app(match it.query::<super::deploys::DeployNumber>()?.number {
+                Some(number) => AppAsk::RollbackTo { name, number },
+                None => AppAsk::Rollback { name },
+            }))
+        })
+        .query(&[("number", "Return to the version of this deploy instead")])
         .returns(|it| it.variant::<AppAnswer>("done"))
         .cli(&["app rollback"]),
     post("/v1/apps/{name}/renew", "renewCertificates", Owner)

@@ -1,15 +1,18 @@
-//! The routes of secrets, of commands beside a program, and of the output of jobs.
+//! The routes of deploys and secrets, of commands beside a program, and of the output of jobs.
 
 use quorate_control::protocol::Blob;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::deploy::SecretDoc;
+use quorate_core::apps::words::Name;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::apps::app;
 use crate::operation::Permission::{Owner, ReadAll};
+use crate::apps;
 use crate::operation::{Operation, delete, get, post, put};
-use crate::schemas::of;
+use crate::routing::erased;
+use crate::schemas::{NewDefinition, of};
 
 /// A command to run beside a program.
 #[derive(Deserialize, JsonSchema)]
@@ -23,12 +26,42 @@ struct Exec {
 
 #[derive(Deserialize)]
 struct JobQuery {
-    job: quorate_core::apps::words::Name,
+    job: Name,
     lines: Option<u64>,
     node: Option<String>,
 }
 
+#[derive(Deserialize)]
+pub(super) struct DeployNumber {
+    pub(super) number: Option<u64>,
+}
+
 pub(super) const OPERATIONS: &[Operation] = &[
+    post("/v1/apps/{name}/deploys", "deployApp", Owner)
+        .summary("Begin a deploy of a definition, which is rolled back if it fails")
+        .handler(|| erased(apps::deploy))
+        .query(&[
+            ("dry_run", "Only return what would change"),
+            ("expected", "Fail unless this is the number of the latest deploy"),
+            ("author", "Who deploys, for the history"),
+            ("commit", "The git commit, for the history"),
+        ])
+        .accepts(of::<NewDefinition>)
+        .example(r#"{ "run": ["/opt/shop/server"], "ready": "tcp:8080" }"#)
+        .returns(of::<AppAnswer>)
+        .cli(&["deploy"]),
+    get("/v1/apps/{name}/deploys", "listDeploys", Owner)
+        .summary("List an application's deploys, newest first")
+        .sends(|it| Ok(app(AppAsk::History { name: it.segment()? })))
+        .returns(|it| it.variant::<AppAnswer>("history"))
+        .cli(&["app history"]),
+    get("/v1/apps/{name}/deploys/watch", "followDeploy", Owner)
+        .summary("Stream a deploy's progress and its program's output, until it has ended")
+        .streams(|it| {
+            let DeployNumber { number } = it.query()?;
+            Ok(app(AppAsk::AwaitDeploy { name: it.segment()?, number }))
+        })
+        .query(&[("number", "The deploy's number; the latest by default")]),
     get("/v1/secrets", "listSecrets", ReadAll)
         .summary("List the secrets, without their values")
         .lists(|_| Ok(app(AppAsk::Secrets)))

@@ -6,6 +6,7 @@ use quorate_core::apps::jobs::Outcome;
 use quorate_core::apps::record::State;
 use quorate_core::apps::timeline::Move;
 
+use crate::cli::deploy::print::summary;
 use crate::cli::output::{Output, Show};
 use crate::cli::text::{self, column, line, short, utc};
 use quorate_control::protocol::Blob;
@@ -230,6 +231,7 @@ fn print_deployment(doc: &DeploymentDoc, out: &mut Output) -> io::Result<()> {
     doc.tcp_ports
         .iter()
         .try_for_each(|port| writeln!(out, "  TCP port {port} of every ingress"))?;
+    doc.deploy.iter().try_for_each(|it| writeln!(out, "  {}", summary(it)))?;
     doc.release_ms
         .iter()
         .try_for_each(|at_ms| writeln!(out, "  latest release at {}", utc(*at_ms)))?;

@@ -98,6 +98,22 @@ interface App {
   };
 }
 
+interface Deploy {
+  name: string;
+  number: number;
+  kind: string;
+  phase: string;
+  step: string | null;
+  author: string;
+  commit: string;
+  artifact: string | null;
+  image: string | null;
+  requested_ms: number;
+  current: boolean;
+  can_roll_back: boolean;
+  failure: { why: string } | null;
+}
+
 interface Usage {
   node: string;
   commits: number | null;

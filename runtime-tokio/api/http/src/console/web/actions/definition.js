@@ -76,7 +76,7 @@ export function rollBack({ name }) {
   const before = readDefinition(name).catch(() => null);
   ask({
     title: `Roll back ${name}?`,
-    text: 'It returns to the definition from before the last change, and restarts if that affects it. Its data is not rolled back.',
+    text: 'It returns to the last other version that was ready, and restarts if that affects it. Its data is not rolled back.',
     verb: 'Roll back',
     isDestructive: true,
     command: () => quorate('app', 'rollback', name),
@@ -88,6 +88,19 @@ export function rollBack({ name }) {
       }
       return perform('POST', url`/v1/apps/${name}/rollback`, `${name} has its previous definition.`);
     },
+  });
+}
+
+/** @param {Deploy} deploy */
+export function rollBackTo({ name, number }) {
+  ask({
+    title: `Return ${name} to deploy ${number}?`,
+    text: 'It restarts with that version. Its data is not rolled back.',
+    verb: 'Roll back',
+    isDestructive: true,
+    command: () => quorate('app', 'rollback', name, `${number}`),
+    run: () =>
+      perform('POST', url`/v1/apps/${name}/rollback?number=${number}`, `${name} has the version of deploy ${number}.`),
   });
 }
 

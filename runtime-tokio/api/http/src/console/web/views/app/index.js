@@ -11,6 +11,7 @@ import { badge } from '../../parts/text.js';
 import { html, nothing } from '../../vendor/lit-html/lit-html.js';
 import { dataTab } from './data.js';
 import { definitionTab } from './definition.js';
+import { deploysTab } from './deploys.js';
 import { jobsTab } from './jobs.js';
 import { logsTab } from './logs.js';
 import { placementTab } from './placement.js';
@@ -29,6 +30,7 @@ import { statusTab } from './status.js';
 const TABS = [
   { id: 'status', label: 'Status', view: statusTab },
   { id: 'logs', label: 'Logs', view: logsOf, needsOwner: true },
+  { id: 'deploys', label: 'Deploys', view: deploysTab, needsOwner: true },
   { id: 'jobs', label: 'Jobs', view: jobsTab, applies: ({ deployment: it }) => it?.jobs.length || it?.release_ms },
   { id: 'definition', label: 'Definition', view: definitionTab, needsOwner: true },
   { id: 'placement', label: 'Placement', view: placementTab },

@@ -1,0 +1,55 @@
+//! What the instances' reports say about a version.
+
+use alloc::vec::Vec;
+
+use quorate_machine::NodeId;
+
+use crate::record::{App, Report, State, View};
+use crate::release::Releases;
+use crate::words::{Mode, Name};
+
+/// Returns the instances of `build`, or of a later one, that have failed.
+pub(super) fn failures<'a>(
+    view: &'a View,
+    name: &Name,
+    build: u64,
+) -> impl Iterator<Item = (NodeId, &'a Report)> {
+    view.reports(name).filter(move |(_, it)| it.build >= build && it.failures > 0)
+}
+
+/// Returns the instances of the current build that are ready and healthy, each with the time at which it
+/// became ready. A singleton's spare does not count, because it is temporary.
+pub(super) fn healthy(view: &View, app: &App) -> Vec<(NodeId, u64)> {
+    let counts = |it: &Report| {
+        let is_lasting = app.definition.mode != Mode::Singleton || it.token.is_some();
+        it.state == State::Ready && it.build == app.build && it.problem().is_none() && is_lasting
+    };
+    let reports = view.live_reports(&app.definition.name).into_iter();
+    reports.filter(|(_, it)| counts(it)).map(|(node, it)| (node, it.since_ms)).collect()
+}
+
+/// Returns the number of instances that the application can have on the nodes that are up.
+pub(super) fn required(view: &View, app: &App) -> usize {
+    app.definition.instances().min(view.table(&app.definition.name).len()).max(1)
+}
+
+/// Returns whether an instance of an earlier build is still ready.
+pub(super) fn has_outdated(view: &View, app: &App) -> bool {
+    let reports = view.live_reports(&app.definition.name);
+    reports.iter().any(|(_, it)| it.state == State::Ready && it.build < app.build)
+}
+
+/// Returns whether the application's current definition runs, and passes its health checks.
+#[must_use]
+pub fn is_working(view: &View, name: &Name) -> bool {
+    view.app(name).is_some_and(|app| app.runs() && !healthy(view, app).is_empty())
+}
+
+impl View {
+    /// Returns whether the application's release command is running.
+    #[must_use]
+    pub fn is_releasing(&self, name: &Name) -> bool {
+        self.reports(name).any(|(_, report)| report.state == State::Starting)
+            && self.deployments().releases.get(name).is_some_and(Releases::is_under_way)
+    }
+}

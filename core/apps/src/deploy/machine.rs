@@ -1,0 +1,392 @@
+//! The placer's part in a deploy, and in the trial of any other update.
+//!
+//! The registry has the state. Only the timers and the results of fetching are local, and a new placer
+//! begins those again.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use quorate_machine::{NodeId, Time};
+
+use super::instances::{failures, has_outdated, healthy, is_working, required};
+use super::{Cause, Change, Deploy, Kind, Phase, awaits_first_version, start};
+use crate::definition::Definition;
+use crate::record::update::{self, Update};
+use crate::record::{App, View};
+use crate::strategy::Policy;
+use crate::update::{Trial, roll_back};
+use crate::words::{Id, Name, Span};
+
+/// Maximum wait for a standby that the previous deploy has only just released, in milliseconds.
+const SPARE_WAIT_MS: u64 = 15_000;
+
+/// What a decision is based on.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment<'a> {
+    /// The application's name.
+    pub name: &'a Name,
+    /// The application's own records.
+    pub view: &'a View,
+    /// The registry's revision in `view`.
+    pub revision: u64,
+    /// The nodes and the other applications. It may be older than `view`.
+    pub cluster: &'a View,
+    /// The monotonic time.
+    pub now: Time,
+    /// The time in milliseconds since the Unix epoch.
+    pub wall_ms: u64,
+}
+
+/// What the host of a [`Deployer`] must do. It asks again after any change of the records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Next {
+    /// Nothing, until this time if there is one.
+    Wait(Option<Time>),
+    /// Has these nodes fetch and check the version of the deploy with this number, and reports each
+    /// result to [`Deployer::on_staged`].
+    Stage(u64, Arc<Definition>, Vec<NodeId>),
+    /// Writes these records, provided that the view is up to date.
+    Write(Box<Change>),
+}
+
+/// The result of fetching a version on one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Staged {
+    /// The node can start it.
+    Done,
+    /// The node has not answered. It fetches the version when it returns.
+    Unreachable(String),
+    /// The version cannot run there.
+    Failed(String),
+}
+
+/// Carries out the deploys of one application.
+#[derive(Clone, Debug, Default)]
+pub struct Deployer {
+    fetch: Option<Fetch>,
+    watch: Option<Watch>,
+}
+
+#[derive(Clone, Debug)]
+struct Fetch {
+    number: u64,
+    results: BTreeMap<NodeId, Option<Staged>>,
+    /// When the last result arrived.
+    ended: Option<Time>,
+}
+
+/// Observes the instances of one build, in one stage of its deploy.
+#[derive(Clone, Debug)]
+struct Watch {
+    subject: (Stage, u64),
+    started: Time,
+    /// The instances that count, and since when they have been these.
+    passing: (Vec<(NodeId, u64)>, Time),
+    /// The first failure. Its report disappears if the instance is moved.
+    failure: Option<Cause>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Trial,
+    /// Any trial is over, and all instances must run the current build.
+    Completion,
+    Rollback,
+}
+
+/// The instances that a [`Watch`] sees now.
+struct Sighting {
+    passing: Vec<(NodeId, u64)>,
+    required: usize,
+    policy: Policy,
+}
+
+enum Verdict {
+    Pending(Time),
+    Passed,
+    Failed(Cause),
+}
+
+fn write(at: &Moment<'_>, app: Option<(App, Option<Update>)>, deploy: Option<Deploy>) -> Next {
+    let mut change = Change { app, ..Change::new(at.name) };
+    deploy.into_iter().for_each(|deploy| change.put(deploy));
+    Next::Write(Box::new(change))
+}
+
+fn end(at: &Moment<'_>, deploy: &Deploy, phase: Phase) -> Deploy {
+    deploy.clone().ended(phase, at.view, at.wall_ms)
+}
+
+fn failed(at: &Moment<'_>, deploy: &Deploy, cause: Cause) -> Deploy {
+    Deploy { failure: Some(cause), ..end(at, deploy, Phase::Failed) }
+}
+
+impl Deployer {
+    /// Returns the number of the deploy whose version the nodes are fetching.
+    #[must_use]
+    pub fn fetching(&self) -> Option<u64> {
+        self.fetch.as_ref().map(|fetch| fetch.number)
+    }
+
+    /// Records a result of [`Next::Stage`].
+    pub fn on_staged(&mut self, number: u64, node: NodeId, result: Staged) {
+        if let Some(fetch) = self.fetch.as_mut().filter(|it| it.number == number) {
+            fetch.results.insert(node, Some(result));
+        }
+    }
+
+    /// Returns the next action. It may be repeated with the same or a later view.
+    pub fn next(&mut self, at: &Moment<'_>) -> Next {
+        let deploy = at.view.active_deploy(at.name);
+        let is_fetching = |number| deploy.is_some_and(|it| it.number == number && it.phase == Phase::Fetching);
+        self.fetch.take_if(|fetch| !is_fetching(fetch.number));
+        let Some(app) = at.view.app(at.name).filter(|_| !at.view.is_unread(at.name)) else {
+            return Next::Wait(None);
+        };
+        let starting = deploy.filter(|it| it.phase == Phase::Starting);
+        match (deploy, Trial::of(at.view, at.name)) {
+            // A restore or a node of an earlier version has replaced the definition.
+            (Some(deploy), _) if starting.is_some() && deploy.definition != app.definition => {
+                write(at, None, Some(end(at, deploy, Phase::Replaced)))
+            }
+            (_, Some(trial)) => self.try_version(at, app, trial, starting),
+            (Some(deploy), None) if deploy.phase == Phase::Fetching => self.fetch(at, app, deploy),
+            (Some(deploy), None) if starting.is_some() => self.complete(at, app, deploy),
+            (Some(deploy), None) => self.restore(at, app, deploy),
+            (None, None) => {
+                self.watch = None;
+                Next::Wait(None)
+            }
+        }
+    }
+
+    /// Has every eligible node fetch the version, and then starts it.
+    fn fetch(&mut self, at: &Moment<'_>, app: &App, deploy: &Deploy) -> Next {
+        let refuse = |cause| write(at, None, Some(failed(at, deploy, cause)));
+        if app.stopped && !deploy.starts && !awaits_first_version(at.view, at.name) {
+            return refuse(Cause::new("an operator has stopped the application"));
+        }
+        let definition = &deploy.definition;
+        let Some(fetch) = &mut self.fetch else {
+            let nodes = start::eligible_nodes(at.cluster.clone(), definition);
+            if nodes.is_empty() {
+                return refuse(no_eligible_node(at.cluster, definition));
+            }
+            let results = nodes.iter().map(|node| (*node, None)).collect();
+            self.fetch = Some(Fetch { number: deploy.number, results, ended: None });
+            return Next::Stage(deploy.number, Arc::new(definition.clone()), nodes);
+        };
+        match fetch.outcome(at.cluster) {
+            None => return Next::Wait(None),
+            Some(Err(cause)) => return refuse(cause),
+            Some(Ok(())) => {}
+        }
+        let until = fetch.ended.get_or_insert(at.now).after_ms(SPARE_WAIT_MS);
+        let awaits_spare = start::may_overlap(app, definition)
+            && is_working(at.view, at.name)
+            && at.view.table(at.name).len() > 1
+            && start::find_spare(at.view, at.cluster, definition).is_none();
+        if awaits_spare && at.now < until {
+            return Next::Wait(Some(until));
+        }
+        match start::records(at.view, at.cluster, deploy, at.revision) {
+            Err(why) => refuse(Cause::new(why.to_string())),
+            Ok(records) => {
+                let started = deploy.clone().started(at.view, at.wall_ms);
+                // A program that keeps running has nothing to prove.
+                let deploy = match records.0.build == app.build {
+                    true => end(at, &started, Phase::Ready),
+                    false => Deploy { starts: app.stopped, ..started },
+                };
+                write(at, Some(records), Some(deploy))
+            }
+        }
+    }
+
+    /// Completes or aborts a trial. `deploy` is its record, unless an earlier version has begun it.
+    fn try_version(
+        &mut self,
+        at: &Moment<'_>,
+        app: &App,
+        trial: Trial<'_>,
+        deploy: Option<&Deploy>,
+    ) -> Next {
+        let mut update = trial.update.clone();
+        let sighting =
+            Sighting { passing: trial.stable(), required: trial.required(), policy: trial.policy };
+        match self.judge(at, (Stage::Trial, update.build), sighting) {
+            Verdict::Failed(cause) => give_up(at, app, deploy, cause),
+            Verdict::Passed => {
+                update.phase = update::Phase::Complete;
+                let deploy = deploy.map(|it| Deploy { was_ready: true, ..it.clone() });
+                write(at, Some((app.clone(), Some(update))), deploy)
+            }
+            Verdict::Pending(_) if is_spare_lost(at) => {
+                update.terms = Some(start::terms(at.view, at.cluster, app, &app.definition));
+                write(at, Some((app.clone(), Some(update))), None)
+            }
+            Verdict::Pending(until) => Next::Wait(Some(until)),
+        }
+    }
+
+    /// Waits until all instances run the version. One that had no trial is observed now.
+    fn complete(&mut self, at: &Moment<'_>, app: &App, deploy: &Deploy) -> Next {
+        if !app.runs() {
+            self.watch = None;
+            let cause = Cause::new("an operator has stopped the application");
+            let is_guarded = deploy.kind == Kind::Deploy;
+            return if is_guarded { give_up(at, app, Some(deploy), cause) } else { Next::Wait(None) };
+        }
+        let mut update = at.view.update(at.name).cloned();
+        let spare = update.as_mut().and_then(|it| it.terms.as_mut()?.spare.take());
+        let without_spare = spare.map(|_| (app.clone(), update));
+        let mut sighting = sight(at, app);
+        if deploy.was_ready {
+            sighting.policy.observe = Span(0);
+        }
+        // A spare has left the election, so it must return if no other node can take the lock.
+        let is_alone = at.view.table(at.name).iter().all(|id| Some(*id) == spare);
+        match self.judge(at, (Stage::Completion, app.build), sighting) {
+            Verdict::Failed(cause) if deploy.kind == Kind::Deploy => {
+                give_up(at, app, Some(deploy), cause)
+            }
+            Verdict::Failed(cause) => write(at, None, Some(failed(at, deploy, cause))),
+            Verdict::Passed => write(at, without_spare, Some(end(at, deploy, Phase::Ready))),
+            Verdict::Pending(_) if spare.is_some() && (is_alone || is_spare_lost(at)) => {
+                write(at, without_spare, None)
+            }
+            Verdict::Pending(until) => Next::Wait(Some(until)),
+        }
+    }
+
+    /// Waits until the previous version is ready again.
+    fn restore(&mut self, at: &Moment<'_>, app: &App, deploy: &Deploy) -> Next {
+        let mut sighting = sight(at, app);
+        sighting.policy.observe = Span(0);
+        let verdict = match app.runs() {
+            true => self.judge(at, (Stage::Rollback, app.build), sighting),
+            false => Verdict::Passed,
+        };
+        bug!(failure_is_reported_before_the_rollback => let verdict = Verdict::Passed);
+        let rollback_failure = match verdict {
+            Verdict::Pending(until) => return Next::Wait(Some(until)),
+            Verdict::Passed => None,
+            Verdict::Failed(cause) => Some(cause),
+        };
+        write(at, None, Some(Deploy { rollback_failure, ..end(at, deploy, Phase::Failed) }))
+    }
+
+    fn judge(&mut self, at: &Moment<'_>, subject: (Stage, u64), sighting: Sighting) -> Verdict {
+        let now = at.now;
+        self.watch.take_if(|watch| watch.subject != subject);
+        let new = || Watch { subject, started: now, passing: (Vec::new(), now), failure: None };
+        let watch = self.watch.get_or_insert_with(new);
+        watch.failure = watch.failure.take().or_else(|| {
+            let mut failures = failures(at.view, at.name, subject.1);
+            // Outside a trial, the build may be an old one that has recovered long ago.
+            let (node, report) = failures.find(|(_, it)| subject.0 == Stage::Trial || !it.is_stable())?;
+            Some(Cause { why: report.why.clone(), node: Some(Id(node)) })
+        });
+        if let Some(cause) = &watch.failure {
+            return Verdict::Failed(cause.clone());
+        }
+        let Sighting { passing, required, policy } = sighting;
+        let count = passing.len();
+        if passing != watch.passing.0 {
+            watch.passing = (passing, now);
+        }
+        if count >= required {
+            bug!(trial_passes_unobserved => return Verdict::Passed);
+            let until = watch.passing.1.after_ms(policy.observe.0);
+            return if until <= now { Verdict::Passed } else { Verdict::Pending(until) };
+        }
+        // A release command has a time limit of its own.
+        if at.view.is_releasing(at.name) {
+            watch.started = now;
+        }
+        let within = policy.within;
+        let until = watch.started.after_ms(within.0);
+        match until <= now {
+            true => Verdict::Failed(Cause::new(format!(
+                "{count} of {required} new instances were stable after {within}"
+            ))),
+            false => Verdict::Pending(until),
+        }
+    }
+}
+
+impl Fetch {
+    /// Returns the result once no node that is running is still fetching.
+    fn outcome(&self, cluster: &View) -> Option<Result<(), Cause>> {
+        let mut unreachable = Cause::new("no node has fetched it");
+        let mut is_pending = false;
+        let mut is_done = false;
+        for (node, result) in &self.results {
+            let cause = |why: &String| Cause { why: why.clone(), node: Some(Id(*node)) };
+            match result {
+                Some(Staged::Failed(why)) => return Some(Err(cause(why))),
+                Some(Staged::Unreachable(why)) => unreachable = cause(why),
+                Some(Staged::Done) => is_done = true,
+                None => is_pending |= cluster.is_running(*node),
+            }
+        }
+        bug!(deploy_starts_before_the_fetch => return Some(Ok(())));
+        (!is_pending).then(|| if is_done { Ok(()) } else { Err(unreachable) })
+    }
+}
+
+/// Returns the instances of the current build. None counts while an earlier one still serves.
+fn sight(at: &Moment<'_>, app: &App) -> Sighting {
+    let mut passing = healthy(at.view, app);
+    if has_outdated(at.view, app) {
+        passing.clear();
+    }
+    Sighting { passing, required: required(at.view, app), policy: start::policy(&app.definition) }
+}
+
+fn is_spare_lost(at: &Moment<'_>) -> bool {
+    let is_lost = |node| !at.view.table(at.name).contains(&Id(node));
+    bug!(deploy_waits_for_a_lost_spare => return false);
+    at.view.spare(at.name).is_some_and(is_lost)
+}
+
+/// Returns to the previous version. Without one, it stops the application.
+fn give_up(at: &Moment<'_>, app: &App, deploy: Option<&Deploy>, cause: Cause) -> Next {
+    let why = match cause.node {
+        Some(node) => format!("the new version failed on {}: {}", node.0.short(), cause.why),
+        None => cause.why.clone(),
+    };
+    let deploy = deploy.map(|it| Deploy {
+        phase: Phase::RollingBack,
+        was_ready: false,
+        failure: Some(cause),
+        failed_ms: Some(at.wall_ms),
+        starts: it.starts || at.view.update(at.name).is_none(),
+        ..it.clone()
+    });
+    let (mut app, update) = match at.view.update(at.name) {
+        Some(update) => {
+            let on_trial = Update { phase: update::Phase::Trial, ..update.clone() };
+            let (app, update) = roll_back(app, &on_trial, at.revision, why);
+            (app, Some(update))
+        }
+        None => (app.clone(), None),
+    };
+    app.stopped |= deploy.as_ref().is_some_and(|it| it.starts);
+    write(at, Some((app, update)), deploy)
+}
+
+fn no_eligible_node(cluster: &View, definition: &Definition) -> Cause {
+    let judged = start::judge_nodes(cluster.clone(), definition).into_iter();
+    let obstacles = judged.filter_map(|it| {
+        let reason = it.reasons.into_iter().find(|reason| reason.bars)?;
+        Some(format!("{}: {}", it.node.short(), reason.text))
+    });
+    Cause::new(format!("no node can run it ({})", obstacles.collect::<Vec<_>>().join("; ")))
+}

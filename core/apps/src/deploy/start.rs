@@ -1,0 +1,210 @@
+//! How a deploy puts its version in place.
+
+use alloc::vec::Vec;
+
+use quorate_machine::NodeId;
+
+use super::instances::is_working;
+use super::{Deploy, Kind, ready_versions};
+use crate::backend::Mount;
+use crate::definition::Definition;
+use crate::placement::{Judged, explain};
+use crate::record::update::{Phase, Terms, Update};
+use crate::record::{App, Report, State, View};
+use crate::strategy::{MIN_OBSERVE_MS, Policy, Strategy};
+use crate::update;
+use crate::words::{Id, Mode, Span, Wrong};
+
+/// The part of `http.hold` that is left for the previous version to start again, in milliseconds.
+const RESTART_MS: u64 = 5_000;
+/// A version is never given up sooner than this for the sake of held requests, in milliseconds.
+const MIN_READY_MS: u64 = 10_000;
+/// The time that each instance adds to a trial's `within`, beyond its `start_within`, in milliseconds.
+const PER_INSTANCE_MS: u64 = crate::health::STEADY_MS;
+
+/// How a deploy replaces the running version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Method {
+    /// No version is running.
+    Start,
+    /// The program keeps running, because only other settings change.
+    Keep,
+    /// The new version starts beside the old one, on a standby or on spare nodes.
+    Overlap,
+    /// The instances restart in turn.
+    Rolling,
+    /// The old version stops first.
+    Restart,
+}
+
+impl Method {
+    /// Returns how `definition` would be deployed now.
+    #[must_use]
+    pub fn of(view: &View, definition: &Definition) -> Method {
+        let name = &definition.name;
+        let Some(app) = view.app(name).filter(|_| is_working(view, name)) else {
+            return Method::Start;
+        };
+        match terms(view, view, app, definition).policy.strategy {
+            _ if definition.runs_like(&app.definition) => Method::Keep,
+            Strategy::BlueGreen => Method::Overlap,
+            _ if definition.instances() > 1 => Method::Rolling,
+            _ => Method::Restart,
+        }
+    }
+}
+
+/// Scores the nodes as if `definition` were applied.
+pub(super) fn judge_nodes(mut view: View, definition: &Definition) -> Vec<Judged> {
+    view.count_idle_nodes_as_up();
+    let mut definition = definition.clone();
+    // The applications that it follows may move.
+    definition.place.beside.clear();
+    let name = definition.name.clone();
+    // A build that no node has failed.
+    let app = App { definition, build: u64::MAX, stopped: false, moved: None, zone: None };
+    view.updates.remove(&name);
+    view.apps.insert(name.clone(), app);
+    explain(&view, &name)
+}
+
+/// Returns the nodes that could run `definition` if it were applied.
+#[must_use]
+pub fn eligible_nodes(view: View, definition: &Definition) -> Vec<NodeId> {
+    let judged = judge_nodes(view, definition).into_iter();
+    judged.filter(|it| it.score.is_some()).map(|it| it.node).collect()
+}
+
+/// Returns the version that returns if a new one fails.
+fn fallback<'a>(view: &'a View, app: &'a App) -> Option<&'a Definition> {
+    let name = &app.definition.name;
+    bug!(rollback_returns_to_a_broken_version => return Some(&app.definition));
+    let is_tried = view.update(name).is_none_or(|it| it.phase != Phase::Trial);
+    let current = Some(&app.definition).filter(|_| is_tried && is_working(view, name));
+    let last_ready = || Some(&ready_versions(view, name).first()?.definition);
+    // A definition from before the first deploy may only be restarting, and is better than a stop.
+    let is_deployed = |it: &Deploy| it.kind == Kind::Deploy && it.definition == app.definition;
+    let unproven = Some(&app.definition).filter(|_| !view.deploys(name).any(is_deployed));
+    current.or_else(last_ready).or(unproven)
+}
+
+/// Checks that the last working version could return after `next`.
+pub(super) fn check_reversible(view: &View, app: &App, next: &Definition) -> Result<(), Wrong> {
+    let Some(earlier) = fallback(view, app) else { return Ok(()) };
+    // Data that is only added is kept after a rollback, and the earlier version does not use it.
+    let keeps_data = earlier.files.iter().all(|it| next.files.contains(it))
+        && update::data_paths(earlier).iter().all(|it| update::data_paths(next).contains(it));
+    if earlier.mode == next.mode && keeps_data {
+        return Ok(());
+    }
+    Err(Wrong(
+        "a deploy could not undo a change of `mode`, or the removal or move of `files`, a volume or a \
+         database: make that change with `quorate app apply --wait`"
+            .into(),
+    ))
+}
+
+/// Returns whether a singleton's two versions may run at the same time. It must be a site, and have
+/// nothing that only the holder of its lock may use.
+pub(super) fn may_overlap(app: &App, next: &Definition) -> bool {
+    let is_stateless = |it: &Definition| {
+        let is_read_only = |text: &str| Mount::read(text).is_some_and(|it| it.is_read_only());
+        bug!(versions_with_data_overlap => return true);
+        it.http.is_some()
+            && it.database.is_empty()
+            && it.address.is_empty()
+            && it.mounts.iter().all(|text| is_read_only(text))
+    };
+    next.mode == Mode::Singleton
+        && next.overlap != Some(false)
+        && app.zone.is_none()
+        && is_stateless(&app.definition)
+        && is_stateless(next)
+}
+
+/// Returns a standby on which `next` can start. `cluster` has the nodes.
+pub(super) fn find_spare(view: &View, cluster: &View, next: &Definition) -> Option<Id> {
+    let name = &next.name;
+    let stands_by = |id: &Id| view.report(name, id.0).is_some_and(|it| it.state == State::StandingBy);
+    let eligible = eligible_nodes(cluster.clone(), next);
+    // The first standby stays free for a failover.
+    view.table(name).iter().copied().rfind(|id| stands_by(id) && eligible.contains(&id.0))
+}
+
+/// Returns the policy under which a deploy tries `definition`.
+pub(super) fn policy(definition: &Definition) -> Policy {
+    let default = Policy::default();
+    let instance_ms = definition.start_within.0 + PER_INSTANCE_MS;
+    let within = Span(default.within.0 + definition.instances() as u64 * instance_ms);
+    definition.update.unwrap_or(Policy { observe: Span(MIN_OBSERVE_MS), within, ..default })
+}
+
+/// Returns the terms of a trial in which `next` replaces the running version of `app`.
+pub(super) fn terms(view: &View, cluster: &View, app: &App, next: &Definition) -> Terms {
+    let name = &next.name;
+    let mut terms = Terms { policy: policy(next), spare: None, ready_within: None };
+    if !view.reports(name).any(|(_, it)| it.state == State::Ready) {
+        return terms;
+    }
+    // With several instances, the others serve while one restarts.
+    let is_lone = next.mode == Mode::Pool && next.instances() == 1 && next.overlap != Some(false);
+    terms.spare = may_overlap(app, next).then(|| find_spare(view, cluster, next)).flatten();
+    if terms.spare.is_some() || is_lone && has_spare_nodes(view, cluster, next) {
+        terms.policy.strategy = Strategy::BlueGreen;
+    } else if next.instances() == 1 {
+        terms.ready_within = time_to_be_ready(next);
+    }
+    terms
+}
+
+/// Returns whether a pool has a free node for each new instance.
+fn has_spare_nodes(view: &View, cluster: &View, next: &Definition) -> bool {
+    let is_taken = |it: &Report| it.is_at_work() && it.state != State::Stopping;
+    let is_free = |node: &&NodeId| !view.report(&next.name, **node).is_some_and(is_taken);
+    eligible_nodes(cluster.clone(), next).iter().filter(is_free).count() >= next.instances()
+}
+
+/// Returns how soon a version must be ready, so that the previous one can still answer the requests that
+/// the ingress holds meanwhile. A definition that allows more than the default time is taken at its word.
+fn time_to_be_ready(definition: &Definition) -> Option<Span> {
+    let Definition { start_within, stop_within, http, .. } = definition;
+    let left_ms = http.as_ref()?.hold.0.saturating_sub(stop_within.0 + RESTART_MS);
+    let is_slow = start_within.0 > crate::definition::START_WITHIN_MS;
+    (!is_slow && (MIN_READY_MS..start_within.0).contains(&left_ms)).then_some(Span(left_ms))
+}
+
+/// Returns the records that make the definition of `deploy` the application's, at the registry's `revision`.
+pub(super) fn records(
+    view: &View,
+    cluster: &View,
+    deploy: &Deploy,
+    revision: u64,
+) -> Result<(App, Option<Update>), Wrong> {
+    let next = &deploy.definition;
+    let app = view.app(&next.name).expect("a deploy's application exists");
+    // The deploys before this one may have changed what it replaces.
+    crate::change::check(cluster, next)?;
+    check_reversible(view, app, next)?;
+    let (mut started, mut update) = update::replace(app, next, revision);
+    if started.build == app.build && is_working(view, &next.name) {
+        let is_same = *next == app.definition;
+        return Ok((started, if is_same { view.update(&next.name).cloned() } else { Some(update) }));
+    }
+    // A new build has no failures, also if the definition is the same.
+    started.build = revision;
+    started.stopped = false;
+    update.build = revision;
+    let Some(earlier) = fallback(view, app) else { return Ok((started, None)) };
+    if policy(next).strategy == Strategy::BlueGreen && !has_spare_nodes(view, cluster, next) {
+        return Err(Wrong(
+            "a blue-green update needs one spare eligible node per instance: add nodes, or use another \
+             `update.strategy`"
+                .into(),
+        ));
+    }
+    update.previous.clone_from(earlier);
+    update.phase = Phase::Trial;
+    update.terms = Some(terms(view, cluster, app, next));
+    Ok((started, Some(update)))
+}

@@ -1,0 +1,188 @@
+use alloc::borrow::ToOwned;
+use alloc::string::ToString;
+use alloc::vec;
+use alloc::vec::Vec;
+
+use quorate_machine::{NodeId, Time};
+
+use super::request::{MAX_QUEUED, Refusal, Request, latest_number, rollback_target};
+use super::*;
+use crate::definition::Database;
+use crate::record::{Key, Report, State, Table, encode};
+use crate::words::Span;
+
+const NODE: NodeId = NodeId([1; 32]);
+
+/// A registry, its placer, and one node whose program fails if its version begins with `bad`.
+#[derive(Default)]
+struct World {
+    view: View,
+    deployer: Deployer,
+    revision: u64,
+    now: Time,
+}
+
+fn name() -> Name {
+    "shop".parse().unwrap()
+}
+
+fn version(program: &str) -> Definition {
+    Definition::new(name(), vec![format!("/{program}")])
+}
+
+fn request() -> Request {
+    Request::new(Origin::default(), 0)
+}
+
+impl World {
+    fn put(&mut self, key: &str, value: Option<Vec<u8>>) {
+        self.view.take(key.as_bytes(), value.as_deref());
+    }
+
+    fn write(&mut self, change: &Change) {
+        self.revision += 1;
+        self.put(&Key::Up(NODE).text(), Some(Vec::new()));
+        let table = Table { nodes: vec![Id(NODE)], ..Table::default() };
+        self.put(&Key::Table(name()).text(), Some(encode(&table)));
+        for (number, deploy) in &change.deploys {
+            self.put(&key(&name(), *number), deploy.as_ref().map(encode));
+        }
+        let Some((app, update)) = &change.app else { return };
+        self.put(&Key::App(name()).text(), Some(encode(app)));
+        self.put(&Key::Update(name()).text(), update.as_ref().map(encode));
+        let is_bad = app.definition.run[0].starts_with("/bad");
+        let report = Report {
+            state: if is_bad { State::Pausing } else { State::Ready },
+            build: app.build,
+            token: Some(1),
+            priority: None,
+            failures: is_bad.into(),
+            since_ms: app.build,
+            why: if is_bad { "it exited".to_owned() } else { String::new() },
+            details: None,
+        };
+        self.put(&Key::Report(name(), NODE).text(), app.runs().then(|| encode(&report)));
+    }
+
+    fn settle(&mut self) {
+        loop {
+            let World { view, revision, now, .. } = self;
+            let name = &name();
+            let at = Moment { name, view, revision: *revision, cluster: view, now: *now, wall_ms: 0 };
+            match self.deployer.next(&at) {
+                Next::Wait(None) => return,
+                Next::Wait(Some(until)) => self.now = until,
+                Next::Stage(number, ..) => self.deployer.on_staged(number, NODE, Staged::Done),
+                Next::Write(change) => self.write(&change),
+            }
+        }
+    }
+
+    fn enqueue(&mut self, definition: &Definition) -> Result<(), Refusal> {
+        let latest = latest_number(&self.view, &name());
+        let change = request().enqueue(&self.view, definition, latest, self.revision)?;
+        self.write(&change);
+        Ok(())
+    }
+
+    fn deploy(&mut self, program: &str) {
+        self.enqueue(&version(program)).unwrap();
+        self.settle();
+    }
+
+    fn apply(&mut self, program: &str) {
+        let current = (self.app(), self.view.update(&name()));
+        let (app, update) = crate::update::apply(current, &version(program), self.revision).unwrap();
+        self.write(&request().record(&self.view, Kind::Apply, app, update));
+        self.settle();
+    }
+
+    fn app(&self) -> &App {
+        self.view.app(&name()).unwrap()
+    }
+
+    fn phases(&self) -> Vec<Phase> {
+        self.view.deploys(&name()).map(|it| it.phase).collect()
+    }
+
+    fn target(&self, number: Option<u64>) -> Result<&Definition, Refusal> {
+        rollback_target(&self.view, self.app(), number)
+    }
+}
+
+#[test]
+fn a_rollback_skips_the_versions_that_never_worked() {
+    let mut world = World::default();
+    world.deploy("one");
+    world.apply("bad");
+    world.apply("bad-fix");
+    assert_eq!(world.phases(), [Phase::Ready, Phase::Failed, Phase::Failed]);
+    assert_eq!(world.target(None), Ok(&version("one")));
+    assert_eq!(world.target(Some(2)), Err(Refusal::NeverReady(2)));
+    assert_eq!(world.target(Some(9)), Err(Refusal::Unknown(9)));
+    world.deploy("bad-again");
+    assert_eq!(world.app().definition, version("one"));
+    assert_eq!(world.target(None), Err(Refusal::RolledBack));
+}
+
+#[test]
+fn a_broken_first_version_is_stopped_until_another_comes() {
+    for is_applied in [false, true] {
+        let mut world = World::default();
+        world.deploy("bad");
+        assert!(awaits_first_version(&world.view, &name()));
+        if is_applied { world.apply("one") } else { world.deploy("one") }
+        assert!(world.app().runs());
+        assert_eq!(world.phases(), [Phase::Failed, Phase::Ready]);
+    }
+}
+
+#[test]
+fn a_definition_without_a_record_is_the_first_to_return_to() {
+    let mut world = World { revision: 5, ..World::default() };
+    let app = App { definition: version("old"), build: 1, stopped: false, moved: None, zone: None };
+    world.write(&Change { app: Some((app, None)), ..Change::new(&name()) });
+    world.deploy("bad");
+    assert_eq!(world.phases(), [Phase::Ready, Phase::Failed]);
+    assert_eq!(world.app().definition, version("old"));
+}
+
+#[test]
+fn deploys_take_turns_and_a_running_version_is_not_deployed_again() {
+    let mut world = World::default();
+    let programs = ["one", "bad", "two", "bad-again"];
+    assert_eq!(programs.len(), MAX_QUEUED);
+    programs.iter().for_each(|it| world.enqueue(&version(it)).unwrap());
+    assert_eq!(world.enqueue(&version("three")), Err(Refusal::Busy));
+    world.settle();
+    world.deploy("two");
+    assert_eq!(world.phases(), [Phase::Ready, Phase::Failed, Phase::Ready, Phase::Failed]);
+    assert_eq!(world.app().definition, version("two"));
+}
+
+#[test]
+fn only_the_latest_working_versions_keep_their_programs() {
+    let mut world = World::default();
+    let image = |number: usize| Definition { artifact: Some(number.to_string()), ..version("one") };
+    for number in 0..MAX_DEPLOYS::get() + 5 {
+        world.enqueue(&image(number)).unwrap();
+        world.settle();
+    }
+    let latest = latest_number(&world.view, &name());
+    assert_eq!(world.phases().len(), MAX_DEPLOYS::get());
+    let oldest = latest + 1 - MAX_RETAINED as u64;
+    assert!(world.target(Some(oldest)).is_ok());
+    assert_eq!(world.target(Some(oldest - 1)), Err(Refusal::Expired(oldest - 1)));
+}
+
+#[test]
+fn data_may_be_added_but_not_dropped() {
+    let mut world = World::default();
+    world.deploy("one");
+    let mut with_data = version("two");
+    with_data.database.insert(name(), Database { path: "a.db".into(), copies: 1, keep: Span(0) });
+    world.enqueue(&with_data).unwrap();
+    world.settle();
+    assert_eq!(world.app().definition, with_data);
+    assert!(matches!(world.enqueue(&version("three")), Err(Refusal::Irreversible(_))));
+}

@@ -1,0 +1,182 @@
+//! `quorate deploy`, `app history`, and the status of the latest deploy.
+
+mod follow;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_app_host::check_platform;
+use quorate_core::apps::change;
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::deploy::request::{Refusal, Request, latest_number, rollback_target};
+use quorate_core::apps::deploy::{self, Cause, Deploy, Method, Origin, progress};
+use quorate_core::apps::record::View;
+use quorate_core::apps::words::Name;
+use serde_json::Value;
+
+use super::{Apps, missing};
+use crate::date::now_ms;
+use crate::protocol::app::AppAnswer;
+use crate::protocol::deploy::{CauseDoc, DeployDoc, PlanDoc, SettingDoc};
+use crate::protocol::{Code, Failure};
+
+/// Maximum length of each part of a deploy's origin, in bytes.
+const MAX_ORIGIN_BYTES: usize = 256;
+
+pub(super) fn refusal(name: &Name, why: &Refusal) -> Failure {
+    let code = match why {
+        Refusal::Overtaken(_) => Code::Stale,
+        Refusal::Unknown(_) => Code::NotFound,
+        _ => Code::Refused,
+    };
+    Failure::new(code, format!("`{name}` {why}"))
+}
+
+impl Apps<'_> {
+    /// Says what would change, and unless `dry_run` is set, records a deploy.
+    pub(super) async fn deploy(
+        &self,
+        mut definition: Definition,
+        origin: Origin,
+        expected: Option<u64>,
+        dry_run: bool,
+    ) -> Result<(), Failure> {
+        if origin.author.len().max(origin.commit.len()) > MAX_ORIGIN_BYTES {
+            let message = format!("the author and the commit can have at most {MAX_ORIGIN_BYTES} bytes");
+            return Err(Failure::usage(message));
+        }
+        let name = &definition.name.clone();
+        let view = self.view().await?;
+        let expected = expected.unwrap_or_else(|| latest_number(&view, name));
+        self.check_not_restoring(name).await?;
+        self.validate(&mut definition).await?;
+        let image_note = self.pin(&mut definition).await?;
+        let next = |view: &View, revision| {
+            let request = Request::new(origin.clone(), now_ms());
+            request.enqueue(view, &definition, expected, revision).map_err(|it| refusal(name, &it))
+        };
+        let view = self.view().await?;
+        self.check_deployable(&view, &definition).await?;
+        let is_needed = !next(&view, 0)?.deploys.is_empty();
+        let mut plan = plan(&view, &definition, is_needed);
+        plan.notes.extend(image_note.into_iter().chain(super::apply::notes(&view, &definition)));
+        self.send(AppAnswer::Plan(plan)).await?;
+        if dry_run {
+            return Ok(());
+        }
+        let (before, change) = self.write_change(name, |view, at| next(view, at).map(Some)).await?;
+        self.prune_artifacts(name).await;
+        self.retry_orders(&before, name).await?;
+        match change.and_then(|it| it.deploys.into_values().next_back()?) {
+            Some(deploy) => self.send(AppAnswer::Deploy(Box::new(describe(&before, &deploy)))).await,
+            None => self.done(name, "unchanged", None).await,
+        }
+    }
+
+    /// Refuses at once what the placer would refuse later, and a cluster whose placer might not know deploys.
+    async fn check_deployable(&self, view: &View, definition: &Definition) -> Result<(), Failure> {
+        let name = &definition.name;
+        if !view.has_running_nodes() {
+            let message = "no node runs applications: start one with `quorate up --apps`";
+            return Err(Failure::refused(message));
+        }
+        let unverified = self.registry.unverified().await;
+        let unverified = unverified.map_err(|error| self.failed(name.as_str(), &error))?;
+        if let Some(node) = view.lacking(deploy::FEATURE).next() {
+            return Err(Failure::refused(format!(
+                "`quorate deploy` needs this version on every node, but {} runs an older one: upgrade \
+                 it, or use `quorate app apply`",
+                node.short()
+            )));
+        }
+        let refused = |why: String| Failure::refused(why);
+        definition.check_supported(view, &unverified).map_err(|it| refused(it.to_string()))?;
+        check_platform(definition).map_err(refused)?;
+        change::check(view, definition).map_err(|it| refused(it.to_string()))
+    }
+
+    pub(super) async fn history(&self, name: &Name) -> Result<(), Failure> {
+        let view = self.registry.view_of(name).await;
+        let view = view.map_err(|error| self.failed(name.as_str(), &error))?;
+        view.app(name).ok_or_else(|| missing(name))?;
+        let deploys = view.deploys(name).rev().map(|it| describe(&view, it)).collect();
+        self.send(AppAnswer::History { name: name.to_string(), deploys }).await
+    }
+}
+
+pub(super) fn describe(view: &View, deploy: &Deploy) -> DeployDoc {
+    let Deploy { number, definition, .. } = deploy;
+    let name = &definition.name;
+    let cause = |it: &Cause| CauseDoc { why: it.why.clone(), node: it.node.map(|id| id.0.to_string()) };
+    let app = view.app(name);
+    let is_current = |it: &&Deploy| {
+        app.is_some_and(|app| app.definition == it.definition)
+            && (it.was_ready || it.started_ms.is_some())
+    };
+    // After a failed deploy of the same definition, the earlier one still stands for it.
+    let mut candidates = view.deploys(name).rev().filter(is_current);
+    let current = candidates.find(|it| it.was_ready || !it.phase.is_over());
+    let current = current.or_else(|| view.deploys(name).rfind(is_current));
+    DeployDoc {
+        name: name.to_string(),
+        number: *number,
+        kind: deploy.kind,
+        phase: deploy.phase,
+        step: progress::step(view, deploy),
+        author: deploy.origin.author.clone(),
+        commit: deploy.origin.commit.clone(),
+        artifact: definition.artifact.clone(),
+        image: definition.image.clone(),
+        replaces: deploy.replaces,
+        requested_ms: deploy.requested_ms,
+        ended_ms: deploy.ended_ms,
+        current: current.is_some_and(|it| it.number == *number),
+        can_roll_back: app.is_some_and(|app| rollback_target(view, app, Some(*number)).is_ok()),
+        migrated: deploy.has_migrated,
+        failure: deploy.failure.as_ref().map(cause),
+        rollback_failure: deploy.rollback_failure.as_ref().map(cause),
+    }
+}
+
+fn plan(view: &View, next: &Definition, is_needed: bool) -> PlanDoc {
+    let name = &next.name;
+    let app = view.app(name).filter(|_| !deploy::awaits_first_version(view, name));
+    let old = app.map(|app| settings(&app.definition)).unwrap_or_default();
+    let new = settings(next);
+    let defaults = settings(&Definition::new(name.clone(), Vec::new()));
+    let is_shown = |key: &&String| old.get(*key).or(defaults.get(*key)) != new.get(*key);
+    let keys: BTreeSet<&String> = old.keys().chain(new.keys()).filter(is_shown).collect();
+    let setting = |key: &String| SettingDoc {
+        key: key.clone(),
+        old: old.get(key).cloned(),
+        new: new.get(key).cloned(),
+    };
+    let method = match Method::of(view, next) {
+        _ if !is_needed => "none",
+        Method::Keep => "keep",
+        Method::Overlap => "overlap",
+        Method::Rolling => "rolling",
+        Method::Restart => "restart",
+        _ => "start",
+    };
+    PlanDoc {
+        name: name.to_string(),
+        changes: keys.into_iter().map(setting).collect(),
+        method: method.to_owned(),
+        notes: Vec::new(),
+    }
+}
+
+/// Returns a definition's values by their dotted keys, as in `env.PORT`.
+fn settings(definition: &Definition) -> BTreeMap<String, Value> {
+    fn add(all: &mut BTreeMap<String, Value>, key: String, value: Value) {
+        let Value::Object(table) = value else { return drop(all.insert(key, value)) };
+        let dot = if key.is_empty() { "" } else { "." };
+        table.into_iter().for_each(|(inner, value)| add(all, format!("{key}{dot}{inner}"), value));
+    }
+    // The archive of `files` and the image of the volumes are not the user's settings.
+    let database = definition.own_databases().map(|(name, it)| (name.clone(), it.clone())).collect();
+    let own = Definition { database, ..definition.clone() };
+    let mut all = BTreeMap::new();
+    add(&mut all, String::new(), serde_json::to_value(own).expect("a definition can be encoded"));
+    all
+}

@@ -1,0 +1,231 @@
+//! Follows a deploy to its end: its steps, its program's output, and why it has failed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_app_host::output::ProgramOutput;
+use quorate_core::apps::deploy::progress::{Step, step};
+use quorate_core::apps::deploy::request::latest_number;
+use quorate_core::apps::deploy::{Cause, Deploy, Kind, Phase, is_working};
+use quorate_core::apps::record::{State, View};
+use quorate_core::apps::release::OUTPUT_NAME;
+use quorate_core::apps::words::Name;
+use quorate_core::machine::NodeId;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::describe;
+use crate::app::status::NodeNames;
+use crate::app::{Apps, health, missing, node_names};
+use crate::protocol::app::{AppAnswer, AppDoc};
+use crate::protocol::{Code, Failure};
+
+/// Interval between two reads of the registry.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Timeout for reading a node's log. A node that has died must not delay the report.
+const LOG_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of new lines that one poll shows.
+const MAX_NEW_LINES: usize = 200;
+/// Number of lines of the log in the report of a failure.
+const LAST_LINES: usize = 20;
+
+/// A node's log of the program, or of its release command.
+type Source = (NodeId, bool);
+
+impl Apps<'_> {
+    /// Reports on the deploy `number`, or else on the latest one. Fails unless its version is ready.
+    pub(in crate::app) async fn await_deploy(
+        &self,
+        name: &Name,
+        number: Option<u64>,
+    ) -> Result<(), Failure> {
+        let names = node_names(self.hosted).await?;
+        let members = health::Members::of(self.hosted).await;
+        let view = self.view_after_change().await?;
+        // `app apply` records no deploy for an unchanged definition.
+        let number = number.or_else(|| view.active_deploy(name).map(|_| latest_number(&view, name)));
+        let mut shown = BTreeMap::<Source, ProgramOutput>::new();
+        let mut last = String::new();
+        loop {
+            let view = self.view_after_change().await?;
+            let app = view.app(name).ok_or_else(|| missing(name))?;
+            let status = health::assess(&view, &names, &members, (name, app));
+            let Some(number) = number else {
+                match is_working(&view, name) && status.state == "ready" {
+                    true => return Ok(()),
+                    false => check_hopeful(&status)?,
+                }
+                sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            let deploy = view.deploys(name).find(|it| it.number == number).ok_or_else(|| {
+                Failure::not_found(format!("`{name}` has no deploy {number}, or no longer has it"))
+            })?;
+            self.send_output(&view, deploy, &mut shown).await?;
+            let Some(step) = step(&view, deploy) else {
+                self.send(AppAnswer::Deploy(Box::new(describe(&view, deploy)))).await?;
+                return self.conclude(&view, &names, deploy).await;
+            };
+            if deploy.kind != Kind::Deploy && !app.runs() {
+                check_hopeful(&status)?;
+            }
+            let text = explain(&view, &names, deploy, step, &status);
+            if text != last {
+                self.send(AppAnswer::Progress { number, step, text: text.clone() }).await?;
+                last = text;
+            }
+            tokio::select! {
+                () = self.replies.closed() => return Ok(()),
+                () = sleep(POLL_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Sends the new lines of the nodes that run the deploy's version.
+    async fn send_output(
+        &self,
+        view: &View,
+        deploy: &Deploy,
+        shown: &mut BTreeMap<Source, ProgramOutput>,
+    ) -> Result<(), Failure> {
+        let name = &deploy.definition.name;
+        let (Phase::Starting, Some(started_ms), Some(app)) =
+            (deploy.phase, deploy.started_ms, view.app(name))
+        else {
+            return Ok(());
+        };
+        let nodes = view.reports(name).filter(|(_, it)| it.is_at_work() && it.build == app.build);
+        let has_release = !deploy.definition.release.is_empty();
+        let sources = nodes.flat_map(|(node, _)| [(node, true), (node, false)]);
+        let sources: Vec<Source> = sources.filter(|(_, is_release)| has_release || !is_release).collect();
+        let until = Instant::now() + LOG_TIMEOUT;
+        for source in sources.into_iter().take_while(|_| Instant::now() < until) {
+            let Some(output) = self.read_log(name, source, MAX_NEW_LINES).await else { continue };
+            let output = output.whole().after(started_ms);
+            let new = output.since(shown.entry(source).or_default());
+            shown.insert(source, output);
+            if !new.text.is_empty() {
+                self.send_lines(source.0, new, None).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if there is no such log, or if its node does not answer. `app logs` reports that.
+    async fn read_log(&self, name: &Name, source: Source, lines: usize) -> Option<ProgramOutput> {
+        let (node, is_release) = source;
+        let logs = self.hosted.logs.as_ref()?;
+        let logs = if is_release { logs.of_job(OUTPUT_NAME.parse().ok()?) } else { logs.clone() };
+        timeout(LOG_TIMEOUT, logs.said(node, name, lines)).await.ok()?.ok()
+    }
+
+    /// Returns the result of a deploy that has ended.
+    async fn conclude(&self, view: &View, names: &NodeNames, deploy: &Deploy) -> Result<(), Failure> {
+        let Deploy { number, definition, .. } = deploy;
+        let name = &definition.name;
+        let cause = match (deploy.phase, &deploy.failure) {
+            (Phase::Ready, _) => return Ok(()),
+            (Phase::Failed, Some(cause)) => cause,
+            _ => {
+                let message = format!(
+                    "deploy {number} of `{name}` was replaced by another change before its end: see \
+                     `quorate app history {name}`"
+                );
+                return Err(Failure::new(Code::Stale, message));
+            }
+        };
+        let mut message = format!("deploy {number} of `{name}` failed{}. ", locate(names, cause));
+        message += &aftermath(view, names, deploy);
+        let failure = Failure::failed(message).with("deploy", *number);
+        Err(failure.with("log", self.last_lines(deploy, cause).await))
+    }
+
+    /// Returns the last lines that the failed version or its release command has printed.
+    async fn last_lines(&self, deploy: &Deploy, cause: &Cause) -> Vec<String> {
+        let (Some(node), Some(started_ms)) = (cause.node, deploy.started_ms) else {
+            return Vec::new();
+        };
+        let mut lines = Vec::new();
+        for is_release in [true, false] {
+            let read = self.read_log(&deploy.definition.name, (node.0, is_release), MAX_NEW_LINES);
+            let ProgramOutput { text, times_ms } = read.await.unwrap_or_default();
+            let text = String::from_utf8_lossy(&text);
+            let stamped = times_ms.into_iter().zip(text.lines().map(str::to_owned));
+            // The previous version may have started on that node since.
+            let during = started_ms..=deploy.failed_ms.unwrap_or(u64::MAX);
+            lines.extend(stamped.filter(|(at_ms, _)| during.contains(at_ms)).map(|(_, line)| line));
+        }
+        lines.split_off(lines.len().saturating_sub(LAST_LINES))
+    }
+}
+
+/// Fails if an application that has no deploy in progress will not become ready by itself.
+fn check_hopeful(status: &AppDoc) -> Result<(), Failure> {
+    if ["ready", "starting", "stopping"].contains(&status.state.as_str()) {
+        return Ok(());
+    }
+    let AppDoc { name, state, why, .. } = status;
+    Err(Failure::failed(format!("`{name}` is not ready: {}", why.as_ref().unwrap_or(state))))
+}
+
+fn locate(names: &NodeNames, Cause { why, node, .. }: &Cause) -> String {
+    match node {
+        Some(node) => format!(" on {}: {why}", names.node(node.0)),
+        None => format!(": {why}"),
+    }
+}
+
+/// Says what runs after a failure, and what has happened to the data.
+fn aftermath(view: &View, names: &NodeNames, deploy: &Deploy) -> String {
+    let name = &deploy.definition.name;
+    let current = view.deploys(name).find(|it| describe(view, it).current);
+    let previous = current.filter(|it| it.number != deploy.number);
+    let previous = previous.map_or("The previous version".to_owned(), |it| format!("Deploy {}", it.number));
+    let state = match &deploy.rollback_failure {
+        _ if deploy.started_ms.is_none() => "Nothing was changed".to_owned(),
+        Some(cause) => format!("The previous version has failed too{}", locate(names, cause)),
+        None if view.app(name).is_some_and(|app| app.stopped) => "The application is stopped".to_owned(),
+        None if view.app(name).is_some_and(|app| app.definition == deploy.definition) => {
+            format!("It was not rolled back: `quorate app rollback {name}` does that")
+        }
+        None => format!("{previous} is serving"),
+    };
+    match (deploy.has_migrated, deploy.definition.database.is_empty()) {
+        (false, _) => state,
+        (true, false) => format!(
+            "{state}. The release command has run, and its changes remain: `quorate app restore {name} \
+             --before-release` undoes them, with every later write"
+        ),
+        (true, true) => format!(
+            "{state}. The release command has run. Its changes to data outside Quorate remain, and \
+             `quorate app exec {name} -- COMMAND` can run the command that undoes them"
+        ),
+    }
+}
+
+/// Describes what a deploy is waiting for.
+fn explain(view: &View, names: &NodeNames, deploy: &Deploy, step: Step, status: &AppDoc) -> String {
+    let name = &deploy.definition.name;
+    let build = view.app(name).map(|app| app.build);
+    let new = || view.reports(name).filter(|(_, it)| Some(it.build) == build);
+    let nodes = |state| {
+        let nodes = new().filter(|(_, it)| it.state == state).map(|(node, _)| names.node(node));
+        nodes.collect::<Vec<_>>().join(", ")
+    };
+    let problem = new().filter(|(_, it)| it.is_at_work()).find_map(|(_, it)| it.problem());
+    // A program is rarely listening at once.
+    let problem = problem.filter(|why| !why.contains("refused"));
+    let problem = problem.or(status.why.as_deref().filter(|_| status.needs_attention()));
+    let text = match step {
+        Step::Queue => "waiting for an earlier deploy".to_owned(),
+        Step::Fetch => return "the nodes are fetching and checking the new version".to_owned(),
+        Step::Release => return "running the release command".to_owned(),
+        Step::Start => "starting the new version".to_owned(),
+        Step::Trial => format!("ready on {}, and on trial", nodes(State::Ready)),
+        Step::Switch => "the trial has passed; replacing the previous version".to_owned(),
+        _ => {
+            let cause = deploy.failure.as_ref().map(|cause| locate(names, cause));
+            return format!("rolling back, because it failed{}", cause.unwrap_or_default());
+        }
+    };
+    problem.map_or_else(|| text.clone(), |why| format!("{text} ({why})"))
+}
