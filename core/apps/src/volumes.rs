@@ -25,6 +25,8 @@ const SIZE_BYTES: (u64, u64) = (16_000_000, 16_000_000_000_000);
 pub const FEATURE: &str = "volumes";
 /// The beginning of a feature that says why its node cannot mount a volume.
 pub const UNSUPPORTED: &str = "no-volumes: ";
+/// The beginning of the reason for a start that has failed before the program could print anything.
+pub const NOT_MOUNTED: &str = "its volumes cannot be mounted";
 
 /// A replicated directory on a file system of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -32,6 +32,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::volumes::NOT_MOUNTED;
 use quorate_core::machine::NodeId;
 use quorate_core::replication::local::{FileStatus, ReplicaProgress, Status};
 use quorate_volume::{Error, Install, Io, Message, Point, Replica, Source, Store};
@@ -69,6 +70,12 @@ pub enum VolumeError {
     /// A helper process has failed, for this reason.
     #[error("{0}")]
     Helper(String),
+    /// The program's user cannot be looked up, for this reason.
+    #[error("{0}")]
+    Owner(String),
+    /// The file system cannot be mounted, so the program does not start.
+    #[error("{NOT_MOUNTED}: {0}")]
+    NotMounted(Box<VolumeError>),
     /// An action on a file has failed.
     #[error("cannot {0} {1}: {2}")]
     Io(&'static str, PathBuf, io::Error),

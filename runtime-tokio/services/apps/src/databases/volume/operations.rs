@@ -55,7 +55,9 @@ impl OpenVolume {
             }
             // A program that has crashed leaves its volumes mounted.
             (FileJob::CatchUp(_), _) => return self.unmount().await.map(|()| Step::Restore),
-            (FileJob::Attach(_), Operation::Attach(token)) => self.mount(token).await?,
+            (FileJob::Attach(_), Operation::Attach(token)) => {
+                self.mount(token).await.map_err(|why| VolumeError::NotMounted(why.into()))?;
+            }
             (FileJob::Flush, _) => self.unmount().await?,
             (FileJob::Detach, _) => {
                 let resigned = self.volume.submit(|replica, io| {
