@@ -6,6 +6,7 @@ use crate::patch::MAX_VOLUME_BYTES;
 const OFFSET: usize = 1_024;
 const MAGIC: u32 = 0xef53;
 const STATE_HAS_ERRORS: u32 = 2;
+const FEATURE_RECOVER: u32 = 4;
 const FEATURE_64BIT: u32 = 0x80;
 /// The first bytes of each of the journal's own blocks, such as a commit block.
 const JOURNAL_MAGIC: [u8; 4] = [0xc0, 0x3b, 0x39, 0x98];
@@ -30,6 +31,8 @@ pub struct Superblock {
     pub bytes: u64,
     /// Whether the kernel has found an inconsistency, which `e2fsck` must repair.
     pub has_errors: bool,
+    /// Whether it was not unmounted. The discards of the space that it had freed last are then lost.
+    pub is_unclean: bool,
 }
 
 impl Superblock {
@@ -43,6 +46,7 @@ impl Superblock {
         let bytes = blocks.checked_mul(1_024_u64.checked_shl(word(0x18)?)?)?;
         let has_errors = (magic_and_state >> 16) & STATE_HAS_ERRORS != 0;
         let is_valid = magic_and_state & 0xffff == MAGIC && bytes <= MAX_VOLUME_BYTES;
-        is_valid.then_some(Superblock { bytes, has_errors })
+        let is_unclean = word(0x60)? & FEATURE_RECOVER != 0;
+        is_valid.then_some(Superblock { bytes, has_errors, is_unclean })
     }
 }

@@ -33,6 +33,7 @@ mod engine;
 pub(crate) mod images;
 mod journal;
 pub(crate) mod limits;
+pub(crate) mod owner;
 mod process;
 mod unit;
 mod unit_gate;

@@ -299,7 +299,7 @@ fn check_no_other_starter(name: &str, found: &BTreeMap<String, String>) -> Resul
 
 /// Runs `systemctl` and returns its stdout. On failure, the error contains the first line of its
 /// stderr.
-async fn systemctl(args: &[&str]) -> Result<String, String> {
+pub(super) async fn systemctl(args: &[&str]) -> Result<String, String> {
     let mut command = Command::new("systemctl");
     command
         .arg("--no-ask-password")

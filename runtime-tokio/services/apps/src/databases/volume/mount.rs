@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::volumes::IMAGE;
 use quorate_core::apps::words::Name;
 use quorate_platform::fs;
 use quorate_runtime_tokio::task;
@@ -22,8 +23,10 @@ use tracing::{info, warn};
 
 use super::syncs::{Barrier, Syncer};
 use super::{OpenVolume, Result, VolumeError, blocking, failed, helper, lock};
-use crate::backend::find_user;
+use crate::backend::{find_user, owner};
 use crate::databases::path_of;
+use crate::databases::pending_restore::remove;
+use crate::images::Need;
 use crate::private::check_passable;
 
 /// The directory of the mount points, in an application's directory.
@@ -93,10 +96,14 @@ pub(super) async fn clean_up(binary: &Path, directory: &Path) -> Result<()> {
     }
 }
 
-/// Removes the mounts that an earlier run of this node has left.
+/// Removes the mounts that an earlier run of this node has left, and the copy of an interrupted import.
 pub(crate) async fn clean_up_all(binary: &Path, apps: &Path) {
     let names = fs::read_dir(apps).into_iter().flatten().flatten();
     let names: Vec<Name> = names.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
+    for app in &names {
+        let replica = apps.join(app.as_str()).join("database").join(IMAGE);
+        remove(&replica.join(quorate_volume::File::Seed.to_string()));
+    }
     for app in names.iter().filter(|app| apps.join(app.as_str()).join(MOUNTS).exists()) {
         if let Err(error) = clean_up(binary, &directory(apps, app)).await {
             warn!(%app, %error, "cannot unmount the volumes of an earlier run");
@@ -119,22 +126,6 @@ pub(super) async fn serve(
     .await
 }
 
-/// Returns who owns the volumes, unless the program chooses that itself.
-fn owner(apps: &Path, definition: &Definition) -> Result<Option<Owner>> {
-    let Some(user) = &definition.user else { return Ok(None) };
-    if definition.image.is_none() {
-        let account = find_user(user).map_err(VolumeError::Helper)?;
-        if definition.volume.values().any(|volume| !volume.path.starts_with('/')) {
-            check_passable(apps, &account)
-                .map_err(|closed| VolumeError::Helper(closed.to_string()))?;
-        }
-        return Ok(Some((account.uid, account.gid)));
-    }
-    // Only the image knows the names of a container's users.
-    let (uid, gid) = user.split_once(':').unwrap_or((user, "0"));
-    Ok(uid.parse().ok().map(|uid| (uid, gid.parse().unwrap_or(0))))
-}
-
 impl OpenVolume {
     fn live_directory(&self) -> PathBuf {
         directory(&self.node_context.folder, &self.spec.app).join(LIVE)
@@ -146,19 +137,48 @@ impl OpenVolume {
         self.space.borrow().1.min(size.unwrap_or(u64::MAX))
     }
 
+    /// Returns who owns the volumes, unless the program chooses that itself.
+    async fn owner(&self, definition: &Definition) -> Result<Option<Owner>> {
+        if let Some(image) = &definition.image {
+            // A volume is mounted before the program's other needs are prepared.
+            let provided = self.node_context.images.provide(image, Need::Defined).await;
+            provided.map_err(|why| VolumeError::Owner(why.to_string()))?;
+            let found = owner::of_container(definition, image, self.node_context.node.id()).await;
+            return found.map_err(|why| VolumeError::Owner(why.to_string()));
+        }
+        let user = match (&definition.user, &definition.unit) {
+            (None, Some(unit)) => owner::of_unit(unit).await.map_err(VolumeError::Owner)?,
+            (user, _) => user.clone(),
+        };
+        let Some(user) = user else { return Ok(None) };
+        let account = find_user(&user).map_err(VolumeError::Owner)?;
+        if definition.volume.values().any(|volume| !volume.path.starts_with('/')) {
+            check_passable(&self.node_context.folder, &account)
+                .map_err(|closed| VolumeError::Helper(closed.to_string()))?;
+        }
+        Ok(Some((account.uid, account.gid)))
+    }
+
     /// Mounts the volumes afresh, as the primary with this fencing token.
     pub(super) async fn mount(&self, token: u64) -> Result<()> {
+        let definition = self.definition().expect("the supervisor has named the program");
+        // Before the lock is taken, so that a slow engine delays no unmount.
+        let owner = self.owner(&definition).await?;
         let mut mounted = self.mounts.mounted.lock().await;
         self.unmount_locked(&mut mounted).await?;
-        let result = self.try_mount(token).await.map(|new| *mounted = Some(new));
+        let result = self.try_mount(token, definition, owner).await.map(|new| *mounted = Some(new));
         if result.is_err() {
             self.release().await?;
         }
         result
     }
 
-    async fn try_mount(&self, token: u64) -> Result<Mounted> {
-        let definition = self.definition().expect("the supervisor has named the program");
+    async fn try_mount(
+        &self,
+        token: u64,
+        definition: Arc<Definition>,
+        owner: Option<Owner>,
+    ) -> Result<Mounted> {
         let device = Arc::new(self.attach(token).await?);
         let (image, root) = serve(device.clone(), self.live_directory()).await?;
         // The program must not start with more space than the replicas have, or with less.
@@ -167,7 +187,6 @@ impl OpenVolume {
         self.grow_if_due(&image, superblock, &definition).await?;
         let volumes = self.directories(&definition)?;
         let paths = volumes.iter().filter_map(|it| it.path.clone()).chain([root.clone()]).collect();
-        let owner = owner(&self.node_context.folder, &definition)?;
         let binary = &self.node_context.binary;
         let existing = helper::output(binary, &Task::Mount(image.clone(), root.clone())).await?;
         for name in
@@ -176,12 +195,13 @@ impl OpenVolume {
             self.check_hides_nothing(&definition, name).await?;
         }
         helper::run(binary, &Task::Bind { root: root.clone(), volumes, owner }).await?;
+        let trim = superblock.is_some_and(|it| it.is_unclean).then(|| Task::Trim(root.clone()));
         let task = Task::Sync { image, root, paths };
         let (mut syncer, barrier) = Syncer::new(binary.clone(), task, Arc::clone(&device));
         self.adjust(&syncer.sync().await?, &definition)?;
         *lock(&self.mounts.barrier) = Some(barrier);
         let stop = CancellationToken::new();
-        let task = task::spawn(self.clone().attend(syncer, definition, stop.clone()));
+        let task = task::spawn(self.clone().attend(syncer, trim, definition, stop.clone()));
         Ok(Mounted { device, stop, task })
     }
 
@@ -264,13 +284,24 @@ impl OpenVolume {
         helper::run(&self.node_context.binary, &Task::Grow(image.to_owned(), bytes)).await
     }
 
-    /// Syncs and adjusts the mounted file system until `stop`.
+    /// Syncs and adjusts the mounted file system until `stop`. It also performs `trim`.
     async fn attend(
         self,
         mut syncer: Syncer,
+        trim: Option<Task>,
         definition: Arc<Definition>,
         stop: CancellationToken,
     ) {
+        let mut trimmer = trim.map(|task| helper::spawn(&self.node_context.binary, &task));
+        let trim = async {
+            let has_failed = match &mut trimmer {
+                Some(Ok(child)) => !child.wait().await.is_ok_and(|status| status.success()),
+                other => other.is_some(),
+            };
+            if has_failed {
+                warn!(app = %self.spec.app, "cannot run `fstrim`, so the volumes' image may keep some deleted data");
+            }
+        };
         let adjust = async {
             loop {
                 sleep(ADJUST_INTERVAL).await;
@@ -285,8 +316,12 @@ impl OpenVolume {
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            () = adjust => {}
+            ((), ()) = async { tokio::join!(trim, adjust) } => {}
             error = syncer.serve(&self.mounts.latest) => self.outputs.fail(error.to_string()),
+        }
+        if let Some(Ok(mut child)) = trimmer {
+            // It would keep the mount busy. Usually it has long exited.
+            let _ = child.kill().await;
         }
         // The unmount syncs again, and reports what has failed here.
         let _ = syncer.stop().await;
