@@ -21,7 +21,31 @@ impl Definition {
         let volumes = self.volume.values().map(|it| &it.path);
         let databases: Vec<&String> =
             self.database.values().map(|it| &it.path).chain(volumes).collect();
+        if self.run.is_empty() {
+            let start = self.backend.as_ref().map(|it| &it.start);
+            let program = (&self.image, &self.args, &self.entrypoint, &self.unit, start);
+            return encode(&(program, &self.release, &self.files, databases));
+        }
+        // Clusters have stored the hash of these bytes.
         encode(&(&self.artifact, &self.run, &self.release, &self.files, databases))
+    }
+
+    /// Returns the key of a command that needs the feature [`COMMANDS`](crate::settings::COMMANDS), if there is one.
+    pub(crate) fn command_setting(&self) -> Option<&'static str> {
+        let used = [("release", !self.release.is_empty()), ("job", !self.job.is_empty())];
+        let needs_feature = self.mode != Mode::Singleton || self.run.is_empty();
+        used.into_iter().find(|(_, is_used)| needs_feature && *is_used).map(|(key, _)| key)
+    }
+
+    /// A container or a unit has a working directory of its own, where a relative path may begin.
+    fn check_side_command(&self, key: &str, command: &[String]) -> Result<(), Wrong> {
+        let mut command = command.to_vec();
+        if let Some(program) = command.first_mut().filter(|it| it.contains('/'))
+            && (self.image.is_some() || self.unit.is_some())
+        {
+            program.insert(0, '/');
+        }
+        check_command(key, &command)
     }
 
     /// Validates `job` and `release`.
@@ -30,20 +54,17 @@ impl Definition {
             return Ok(());
         }
         let wrong = |why: &str| Err(Wrong(why.to_string()));
-        if self.mode != Mode::Singleton || self.run.is_empty() {
-            return wrong("`job` and `release` need a singleton that is started with `run`");
-        }
         if self.job.len() > MAX_LISTED {
             return Err(Wrong(format!("`job` can have at most {MAX_LISTED} entries")));
         }
         if !self.release.is_empty() {
-            check_command("release", &self.release)?;
+            self.check_side_command("release", &self.release)?;
         }
         for (name, job) in &self.job {
             if name.as_str() == OUTPUT_NAME {
                 return wrong("`job.release`: that name is reserved for the command `release`");
             }
-            check_command(&format!("job.{name}.run"), &job.run)?;
+            self.check_side_command(&format!("job.{name}.run"), &job.run)?;
             job.within.check(&format!("job.{name}.within"), 1_000..=MAX_WITHIN_MS)?;
             let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"/_+-".contains(&byte);
             let is_zone = |zone: &String| {
@@ -58,5 +79,71 @@ impl Definition {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_machine::NodeId;
+
+    use super::*;
+    use crate::record::{DEPLOYS, SETTINGS, View, features_key};
+    use crate::settings::COMMANDS;
+
+    fn read(settings: &str) -> Definition {
+        serde_json::from_str(&format!(r#"{{"name":"a","release":["m"],{settings}}}"#)).unwrap()
+    }
+
+    #[test]
+    fn the_identity_of_a_process_is_the_stored_one() {
+        let identity = read(r#""run":["x"],"files":["f"]"#).release_identity();
+        assert_eq!(identity, br#"[null,["x"],["m"],["f"],[]]"#);
+    }
+
+    #[test]
+    fn containers_and_units_have_versions() {
+        let versions = [
+            r#""image":"x:1""#,
+            r#""image":"x:2""#,
+            r#""image":"x:2","args":["a"]"#,
+            r#""image":"x:2","entrypoint":["a"]"#,
+            r#""unit":"a.service""#,
+            r#""unit":"b.service""#,
+            r#""backend":{"start":["a"],"stop":["b"],"status":["c"]}"#,
+            r#""backend":{"start":["d"],"stop":["b"],"status":["c"]}"#,
+        ];
+        let identities = versions.map(|it| read(it).release_identity());
+        for (index, identity) in identities.iter().enumerate() {
+            assert!(!identities[..index].contains(identity), "{}", versions[index]);
+        }
+        assert_eq!(read(r#""image":"x:1","env":{"A":"b"}"#).release_identity(), identities[0]);
+    }
+
+    #[test]
+    fn only_a_container_or_a_unit_resolves_a_relative_program() {
+        let job = r#""job":{"a":{"schedule":"@daily","run":["bin/rails"]}}"#;
+        let backends = [r#""image":"x""#, r#""unit":"a.service""#, r#""run":["x"]"#];
+        let is_valid = backends.map(|it| read(&format!("{it},{job}")).check().is_ok());
+        assert_eq!(is_valid, [true, true, false]);
+    }
+
+    #[test]
+    fn commands_of_other_backends_and_modes_need_a_feature() {
+        let with = |features: &[&str]| {
+            let mut view = View::default();
+            view.take(features_key(NodeId([1; 32])).as_bytes(), Some(&encode(&features)));
+            view
+        };
+        let earlier = with(&[SETTINGS, DEPLOYS]);
+        let current = with(&[SETTINGS, DEPLOYS, COMMANDS]);
+        assert_eq!(read(r#""run":["x"]"#).check_supported(&earlier, &[]), Ok(()));
+        for settings in [r#""image":"x""#, r#""unit":"a.service""#, r#""run":["x"],"mode":"pool""#]
+        {
+            let definition = read(settings);
+            assert_eq!(definition.check(), Ok(()));
+            let Wrong(why) = definition.check_readable(&earlier, &[]).unwrap_err();
+            assert!(why.starts_with("`release` needs this version on every node"), "{why}");
+            assert_eq!(definition.check_supported(&current, &[]), Ok(()));
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill, killpg};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getpgid};
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Span;
 use quorate_platform::process::descendants;
@@ -20,6 +20,9 @@ use crate::{environment, quoted};
 
 /// First argument of the process that switches to the user and executes the command.
 pub(crate) const RUNNER: &str = "--as-user";
+/// What a job, a release command or `app exec` prints if processes have outlived it.
+pub(crate) const LEFT_BEHIND: &str = "quorate: the command has exited, so the processes that it left \
+     in the background were killed. To let them finish, end the script with `wait`\n";
 /// Time to wait for the output of a command that has exited.
 const DRAIN_TIME: Duration = Duration::from_millis(100);
 
@@ -37,6 +40,15 @@ pub(crate) fn prepare(binary: &Path, definition: &Definition, words: &[String]) 
     command.current_dir("/").process_group(0).env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
     environment::pass(&mut command, &definition.env);
     command
+}
+
+/// Sends `signal` once to each process of the command that leads the process group `leader`.
+pub(crate) fn signal_tree(leader: Pid, signal: Signal) {
+    // Tools such as `timeout` start a group of their own. Any of these may have exited.
+    let mut others = descendants(leader);
+    others.retain(|it| getpgid(Some(*it)).is_ok_and(|group| group != leader));
+    let _ = killpg(leader, signal);
+    others.into_iter().for_each(|process| _ = kill(process, signal));
 }
 
 /// Kills a command's process group when it is dropped, and its descendants unless it has exited.

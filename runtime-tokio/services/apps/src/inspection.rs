@@ -105,8 +105,11 @@ impl Inspector {
     }
 
     fn own_commands(&self) -> impl Iterator<Item = &Vec<String>> {
-        let Definition { run, release, job, .. } = &self.definition;
-        [run, release].into_iter().chain(job.values().map(|job| &job.run))
+        let Definition { run, release, job, image, unit, .. } = &self.definition;
+        // A container or a unit has its own files, directory and `PATH`.
+        let is_on_host = image.is_none() && unit.is_none();
+        let all = [run, release].into_iter().chain(job.values().map(|job| &job.run));
+        all.filter(move |_| is_on_host)
     }
 
     /// Checks that the programs and scripts of `run`, `release` and jobs exist.

@@ -34,6 +34,8 @@ pub(crate) fn operators(cx: &Context) -> Result {
     if sh.path_exists("/lib/systemd/systemd") && tools::succeeds(probe) {
         script("installed").arg(&binary).run()?;
         script("backends").arg(&binary).run()?;
+        tools::debian(cx, "busybox-static docker.io iproute2 iptables netavark runc sqlite3")?;
+        script("commands").arg(&binary).run()?;
     } else {
         not_run("the package, units and containers under systemd, which need root and namespaces");
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use quorate_core::apps::backend::{Device, Port};
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::image::unpinned;
 use quorate_core::apps::process::Limits;
 use quorate_runtime_tokio::task;
 use serde_json::{Value as Json, json};
@@ -15,9 +16,8 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::engine::{Engine, EngineResponse};
-use super::images::{self, engine_name};
 use super::limits::CPU_PERIOD_US;
-use super::{ExternalWorkload, container_gate};
+use super::{ExternalWorkload, container_gate, images};
 use crate::command::Failure;
 use crate::redaction::{Redactor, Tail};
 
@@ -31,13 +31,15 @@ const OUTPUT_DRAIN_TIME: Duration = Duration::from_millis(300);
 const HEADER_BYTES: usize = 8;
 /// The networks that every engine has.
 const BUILT_IN_NETWORKS: [&str; 3] = ["host", "bridge", "none"];
+/// The label of a command's container, with the name of its program's.
+pub(super) const COMMAND_LABEL: &str = "quorate.beside";
 
 pub(super) struct Container<'a> {
     definition: &'a Definition,
     image: &'a str,
     /// The container's name in the engine.
-    name: String,
-    engine: Engine,
+    pub(super) name: String,
+    pub(super) engine: Engine,
     output: Option<AbortOnDropHandle<()>>,
 }
 
@@ -54,8 +56,14 @@ impl<'a> Container<'a> {
         format!("/containers/{}{what}", self.name)
     }
 
+    /// Returns the name under which the engine knows the image.
+    pub(super) async fn engine_name(&self) -> Result<String, String> {
+        let node = self.definition.env.get("QUORATE_NODE").map_or("", String::as_str);
+        images::engine_name(self.image, node).await.map_err(|error| error.to_string())
+    }
+
     /// Builds the JSON body of the request that creates the container.
-    fn create_request(&self) -> Json {
+    pub(super) fn create_request(&self, image: &str) -> Json {
         let Definition { args, env, dir, mounts, ports, limits, .. } = self.definition;
         // The node's data directory is not visible inside the container.
         let env = env.iter().filter(|(name, _)| *name != "QUORATE_DATA");
@@ -73,7 +81,7 @@ impl<'a> Container<'a> {
         }
         let network = self.definition.container_network();
         let mut document = json!({
-            "Image": engine_name(self.image),
+            "Image": image,
             "Env": env,
             "Labels": { "quorate.app": self.definition.name.as_str() },
             "ExposedPorts": exposed,
@@ -165,14 +173,15 @@ impl<'a> Container<'a> {
             .await?
             .json()
             .await?;
-        let may_be = |other: &&Json| has_image(other, self.image) || shows_image_id(other);
+        let is_named = |it: &Json| has_image(it, self.image) || has_image(it, unpinned(self.image));
+        let may_be = |other: &&Json| is_named(other) || shows_image_id(other);
         for other in all.as_array().into_iter().flatten().filter(may_be) {
             let Some(id) = other["Id"].as_str() else { continue };
             let more =
                 self.engine.request(Method::GET, &format!("/containers/{id}/json"), None).await?;
             let more = more.json().await?;
             let policy = more["HostConfig"]["RestartPolicy"]["Name"].as_str().unwrap_or("no");
-            let is_same = has_image(other, self.image) || has_image(&more["Config"], self.image);
+            let is_same = is_named(other) || is_named(&more["Config"]);
             if is_same && !["", "no"].contains(&policy) {
                 let name = more["Name"].as_str().unwrap_or(id).trim_start_matches('/');
                 return Err(format!(
@@ -188,7 +197,7 @@ impl<'a> Container<'a> {
 
     /// Fails if the engine could not create the container.
     pub(super) async fn inspect(&self) -> Result<(), String> {
-        let path = format!("/images/{}/json", engine_name(self.image));
+        let path = format!("/images/{}/json", self.engine_name().await?);
         let image = self.engine.request(Method::GET, &path, None).await?;
         if image.status == StatusCode::NOT_FOUND {
             return Err(self.creation_error(image).await);
@@ -209,10 +218,12 @@ impl<'a> Container<'a> {
     }
 
     /// Forwards the container's output to stdout.
-    async fn follow(&mut self) {
+    fn follow(&mut self) {
         let path = self.path("/logs?follow=true&stdout=true&stderr=true");
-        let Ok(mut response) = self.engine.request(Method::GET, &path, None).await else { return };
+        let engine = self.engine.clone();
         self.output = Some(AbortOnDropHandle::new(task::spawn(async move {
+            // Podman responds only once there is output.
+            let Ok(mut response) = engine.request(Method::GET, &path, None).await else { return };
             let mut left = Vec::new();
             while let Ok(Some(piece)) = response.next_chunk().await {
                 left.extend_from_slice(&piece);
@@ -262,16 +273,63 @@ impl<'a> Container<'a> {
         }
     }
 
-    async fn remove(&mut self) {
+    /// Fails if the container could not or must not be started. Returns the engine's name for its image.
+    pub(super) async fn prepare(&self) -> Result<String, String> {
+        let image = self.engine_name().await?;
+        self.check_no_other_starter().await?;
+        self.check_settings().await?;
+        Ok(image)
+    }
+
+    pub(super) async fn create(&self, request: &Json) -> Result<(), String> {
+        let path = format!("/containers/create?name={}", self.name);
+        let made = self.engine.request(Method::POST, &path, Some(request)).await?;
+        if made.status.is_success() { Ok(()) } else { Err(self.creation_error(made).await) }
+    }
+
+    pub(super) async fn start_created(&self) -> Result<(), String> {
+        let started = self.engine.request(Method::POST, &self.path("/start"), None).await?;
+        if !started.status.is_success() {
+            let why = started.error_message().await;
+            return Err(format!("cannot start the container of `{}`: {why}", self.image));
+        }
+        Ok(())
+    }
+
+    async fn drain_output(&mut self) {
         if let Some(output) = self.output.take() {
             let _ = timeout(OUTPUT_DRAIN_TIME, output).await;
         }
+    }
+
+    /// Removes the containers of the program's commands. Podman keeps a container while another shares
+    /// its network.
+    async fn remove_commands(&self) -> Result<(), String> {
+        let all = self.engine.request(Method::GET, "/containers/json?all=true", None).await?;
+        let all = all.json().await?;
+        let is_own = |it: &&Json| it["Labels"][COMMAND_LABEL] == self.name.as_str();
+        let own = all.as_array().into_iter().flatten().filter(is_own);
+        for id in own.filter_map(|it| it["Id"].as_str()) {
+            let kill = format!("/containers/{id}/kill?signal=KILL");
+            self.engine.request(Method::POST, &kill, None).await?;
+            let remove = format!("/containers/{id}?force=true&v=true");
+            self.engine.request(Method::DELETE, &remove, None).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove(&mut self) {
+        self.drain_output().await;
         loop {
             let removed =
                 self.engine.request(Method::DELETE, &self.path("?force=true&v=true"), None).await;
             match removed.map(|answer| answer.status) {
                 Ok(status) if status.is_success() || status == StatusCode::NOT_FOUND => return,
-                Ok(_) => sleep(REMOVE_RETRY_DELAY).await,
+                Ok(_) => {
+                    // After an error, the next attempt fails too.
+                    let _ = self.remove_commands().await;
+                    sleep(REMOVE_RETRY_DELAY).await;
+                }
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         }
@@ -280,31 +338,21 @@ impl<'a> Container<'a> {
 
 impl ExternalWorkload for Container<'_> {
     async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), String> {
-        images::provide(self.image).await.map_err(|error| error.to_string())?;
-        self.check_no_other_starter().await?;
-        self.check_settings().await?;
+        let image = self.prepare().await?;
         begins().map_err(|error| error.to_string())?;
         self.remove().await;
-        let path = format!("/containers/create?name={}", self.name);
-        let mut request = self.create_request();
+        let mut request = self.create_request(&image);
         if self.definition.needs_commit_gate() {
-            let path = format!("/images/{}/json", engine_name(self.image));
+            let path = format!("/images/{image}/json");
             let found = self.engine.request(Method::GET, &path, None).await?;
             if !found.status.is_success() {
                 return Err(self.creation_error(found).await);
             }
             container_gate::add(&mut request, self.definition, &found.json().await?["Config"])?;
         }
-        let made = self.engine.request(Method::POST, &path, Some(&request)).await?;
-        if !made.status.is_success() {
-            return Err(self.creation_error(made).await);
-        }
-        let started = self.engine.request(Method::POST, &self.path("/start"), None).await?;
-        if !started.status.is_success() {
-            let why = started.error_message().await;
-            return Err(format!("cannot start the container of `{}`: {why}", self.image));
-        }
-        self.follow().await;
+        self.create(&request).await?;
+        self.start_created().await?;
+        self.follow();
         Ok(())
     }
 
@@ -325,7 +373,7 @@ impl ExternalWorkload for Container<'_> {
             // The engine may be restarting.
             sleep(RETRY_DELAY).await;
         };
-        self.remove().await;
+        self.drain_output().await;
         code
     }
 
@@ -338,8 +386,12 @@ impl ExternalWorkload for Container<'_> {
         if !stopped.status.is_success() && !is_over {
             return Err(stopped.error_message().await);
         }
-        self.remove().await;
+        self.drain_output().await;
         Ok(())
+    }
+
+    async fn discard(&mut self) {
+        self.remove().await;
     }
 
     async fn kill(&mut self) {

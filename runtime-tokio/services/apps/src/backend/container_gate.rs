@@ -1,6 +1,7 @@
 //! Changes the request that creates a container, so that it runs behind the commit gate and finds
 //! its databases.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -19,9 +20,28 @@ const DIRECTORY: &str = "QUORATE_FILES_";
 
 /// Adds the wrapper and the databases to `request`. `image` is the image's configuration.
 pub(super) fn add(request: &mut Json, definition: &Definition, image: &Json) -> Result<(), String> {
+    let (mut mounts, env) = share_data(definition)?;
+    let command = command(definition, image);
+    if command.is_empty() {
+        return Err("the image has no command: set `args`".to_owned());
+    }
+    let mut entrypoint = mount_binary(&mut mounts)?;
+    entrypoint.push(WRAPPER.to_owned());
+    request["Entrypoint"] = json!(entrypoint);
+    request["Cmd"] = json!(command);
+    request["Env"] = env.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    request["HostConfig"]["Binds"] = json!(mounts);
+    Ok(())
+}
+
+/// Returns the mounts with which a container reaches the program's data and the gate, and its
+/// environment with the paths inside.
+pub(super) fn share_data(
+    definition: &Definition,
+) -> Result<(Vec<String>, BTreeMap<String, String>), String> {
     let mut mounts: Vec<String> =
         definition.mounts.iter().map(|mount| resolve_volume(mount, definition)).collect();
-    let mut env = Vec::new();
+    let mut env = BTreeMap::new();
     for (name, value) in definition.env.iter().filter(|(name, _)| *name != "QUORATE_DATA") {
         let inside = if name == SOCKET {
             mounts.push(format!("{value}:{INSIDE}/gate"));
@@ -34,16 +54,9 @@ pub(super) fn add(request: &mut Json, definition: &Definition, image: &Json) -> 
         } else {
             value.clone()
         };
-        env.push(format!("{name}={inside}"));
+        env.insert(name.clone(), inside);
     }
-    let command = command(definition, image);
-    if command.is_empty() {
-        return Err("the image has no command: set `args`".to_owned());
-    }
-    request["Entrypoint"] = json!(mount_wrapper(&mut mounts)?);
-    (request["Cmd"], request["Env"]) = (json!(command), json!(env));
-    request["HostConfig"]["Binds"] = json!(mounts);
-    Ok(())
+    Ok((mounts, env))
 }
 
 /// Returns what the engine would run. An `entrypoint` also discards the image's arguments.
@@ -89,9 +102,9 @@ fn mount_database(mounts: &mut Vec<String>, database: &Path) -> Result<PathBuf, 
     Ok(database.to_owned())
 }
 
-/// Mounts this binary, and returns the command that runs it as the wrapper. The image may have
+/// Mounts this binary, and returns the command that runs it. The image may have
 /// another C library or none, so a dynamically linked binary brings the host's.
-fn mount_wrapper(mounts: &mut Vec<String>) -> Result<Vec<String>, String> {
+pub(super) fn mount_binary(mounts: &mut Vec<String>) -> Result<Vec<String>, String> {
     let binary = wrapper::binary()?;
     mounts.push(format!("{binary}:{INSIDE}/quorate:ro"));
     let maps = fs::read_to_string("/proc/self/maps").map_err(|error| error.to_string())?;
@@ -112,11 +125,7 @@ fn mount_wrapper(mounts: &mut Vec<String>) -> Result<Vec<String>, String> {
         }
     }
     let loader = loader.map(|loader| [loader, "--library-path".to_owned(), directories.join(":")]);
-    Ok(loader
-        .into_iter()
-        .flatten()
-        .chain([format!("{INSIDE}/quorate"), WRAPPER.to_owned()])
-        .collect())
+    Ok(loader.into_iter().flatten().chain([format!("{INSIDE}/quorate")]).collect())
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ const MAX_QUEUED_PIECES: usize = 4;
 /// A container engine.
 #[derive(Clone, Debug)]
 pub(super) struct Engine {
-    socket: PathBuf,
+    pub(super) socket: PathBuf,
 }
 
 /// A response from the engine.

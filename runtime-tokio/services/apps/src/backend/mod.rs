@@ -26,6 +26,7 @@
 //! containers. The first needs support in the program. The second gives the unit its full stop
 //! timeout, regardless of the time left on the lease.
 
+mod attach;
 mod container;
 mod container_gate;
 mod custom;
@@ -35,6 +36,7 @@ mod journal;
 pub(crate) mod limits;
 pub(crate) mod owner;
 mod process;
+pub(crate) mod side;
 mod unit;
 mod unit_gate;
 pub(crate) mod wrapper;
@@ -62,12 +64,13 @@ use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 use crate::host_name;
 use crate::redaction::Redactor;
 
-pub(crate) use process::refuse;
+pub(crate) use process::{explain_failure, refuse};
 
 /// First argument of the process that kills a unit or a container.
 pub(crate) const END: &str = "--end";
-/// Passed instead of a program name to make the process a proxy for a unit or container.
-const PROXY_ARG: &str = "--stand-in";
+/// Passed instead of a program name to make the process a proxy for a unit or container. A
+/// command's proxy has it as its first argument.
+pub(crate) const PROXY_ARG: &str = "--stand-in";
 /// The environment variable that carries the [`Task`]. As an argument it would be visible to every
 /// user on the machine.
 const TASK: &str = "QUORATE_TASK";
@@ -75,6 +78,8 @@ const TASK: &str = "QUORATE_TASK";
 pub(crate) const ACCOUNT: &str = "QUORATE_ACCOUNT";
 /// The file in an application's directory that records the unit or container that may be running.
 const MARKER_FILE: &str = "outside";
+/// The same for a command's unit or container. Its ID follows.
+const COMMAND_MARKER_PREFIX: &str = "outside-";
 /// Exit code of a process that could not start its program, unit or container. Its last line of
 /// output is the complete error message.
 pub(crate) const REFUSED: i32 = 78;
@@ -86,6 +91,16 @@ struct Task {
     definition: Definition,
     /// The application's directory on this node.
     folder: PathBuf,
+    /// Set if it is that of a [command](side), and not the program's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    one_off: Option<OneOff>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct OneOff {
+    id: String,
+    /// A release command runs before the program's unit or container exists.
+    program_has_begun: bool,
 }
 
 /// A unit or container: a workload that is not a descendant of Quorate's processes.
@@ -97,6 +112,8 @@ trait ExternalWorkload {
     async fn ended(&mut self) -> u8;
     /// Stops the workload gracefully and waits until it has stopped.
     async fn stop(&mut self) -> Result<(), String>;
+    /// Removes what is left of a workload that has exited or was stopped.
+    async fn discard(&mut self) {}
     /// Kills the workload and waits until it is completely gone.
     async fn kill(&mut self);
 }
@@ -112,7 +129,7 @@ pub(crate) fn command(
     }
     let fixed_name = definition.fixed_host_name();
     let definition = Definition { env, ..definition.clone() };
-    let task = Task { definition, folder: folder.to_owned() };
+    let task = Task { definition, folder: folder.to_owned(), one_off: None };
     // If serialization fails, the child process reports the error when it finds no task.
     let task = serde_json::to_string(&task).unwrap_or_default();
     let mut env = BTreeMap::from([(TASK.to_owned(), task)]);
@@ -197,15 +214,32 @@ fn task() -> Option<Task> {
     serde_json::from_str(&env::var(TASK).ok()?).ok()
 }
 
-/// Returns the command that kills the unit or container of the program with this environment, or
-/// `None` if none can be running.
+/// Returns the command that kills the units or containers of the program with this environment and of
+/// its commands, or `None` if none can be running.
 pub(crate) fn kill_command(binary: &Path, env: &BTreeMap<String, String>) -> Option<Command> {
     let task: Task = serde_json::from_str(env.get(TASK)?).ok()?;
-    task.marker_path().exists().then(|| {
-        let mut command = Command::new(binary);
-        command.arg0("quorate").arg(END).env(TASK, &env[TASK]);
-        command
-    })
+    let may_run = task.marker_path().exists() || !recorded_commands(&task.folder).is_empty();
+    may_run.then(|| end_command(binary, &env[TASK]))
+}
+
+fn end_command(binary: &Path, task: &str) -> Command {
+    let mut command = Command::new(binary);
+    command.arg0("quorate").arg(END).env(TASK, task);
+    command
+}
+
+/// Returns the commands of the application in `folder` whose unit or container may exist.
+fn recorded_commands(folder: &Path) -> Vec<Task> {
+    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+    let is_marker =
+        |file: &fs::DirEntry| file.file_name().to_string_lossy().starts_with(COMMAND_MARKER_PREFIX);
+    // Nothing is started before its record is complete.
+    let read = |file: fs::DirEntry| {
+        let task: Task = serde_json::from_slice(&fs::read(file.path()).ok()?).ok()?;
+        // A copy of a data directory has the records of another node.
+        (task.one_off.is_some() && task.marker_path() == file.path()).then_some(task)
+    };
+    files.filter(is_marker).filter_map(read).collect()
 }
 
 /// Returns the directories of the applications that have no running watchdog. A previous run of
@@ -220,13 +254,19 @@ pub(crate) fn unsupervised_apps(folder: &Path) -> Vec<PathBuf> {
 
 /// Returns the command that kills the unit or container left behind by the application in `folder`.
 pub(crate) fn orphan_kill_command(binary: &Path, folder: &Path) -> Option<Command> {
-    let task = fs::read_to_string(folder.join(MARKER_FILE)).ok()?;
+    let task = fs::read_to_string(folder.join(MARKER_FILE)).ok().or_else(|| {
+        let task = Task { one_off: None, ..recorded_commands(folder).pop()? };
+        serde_json::to_string(&task).ok()
+    })?;
     kill_command(binary, &BTreeMap::from([(TASK.to_owned(), task)]))
 }
 
 impl Task {
     fn marker_path(&self) -> PathBuf {
-        self.folder.join(MARKER_FILE)
+        match &self.one_off {
+            Some(OneOff { id, .. }) => self.folder.join(format!("{COMMAND_MARKER_PREFIX}{id}")),
+            None => self.folder.join(MARKER_FILE),
+        }
     }
 
     /// Records on disk that the unit or container may be running from now on.
@@ -258,11 +298,7 @@ fn run_proxy(task: &Task, guard: i32) -> ExitCode {
     if let Ok(nothing) = File::open("/dev/null") {
         let _ = dup2_stdin(nothing);
     }
-    // With a different process name, the proxy survives `pkill quorate` and can stop its unit or
-    // container.
-    if let Ok(name) = CString::new(task.definition.name.as_str()) {
-        set_name(&name);
-    }
+    rename_proxy(task);
     let work = async {
         limits::check_machine(task.definition.limits)?;
         match task.definition.backend() {
@@ -286,6 +322,13 @@ fn run_proxy(task: &Task, guard: i32) -> ExitCode {
     }
 }
 
+/// With the application's name, a proxy survives `pkill quorate` and can stop its unit or container.
+fn rename_proxy(task: &Task) {
+    if let Ok(name) = CString::new(task.definition.name.as_str()) {
+        set_name(&name);
+    }
+}
+
 /// The signals that a proxy process handles.
 struct ProxySignals {
     stop: Signals,
@@ -305,6 +348,14 @@ impl ProxySignals {
             return Err("the watchdog has exited".to_owned());
         }
         Ok(signals)
+    }
+
+    /// Waits for either signal.
+    async fn any(&mut self) {
+        tokio::select! {
+            _ = self.watchdog_died.recv() => {}
+            _ = self.stop.recv() => {}
+        }
     }
 }
 
@@ -332,7 +383,15 @@ async fn supervise(
     if code.is_none() && task.marker_path().exists() {
         outside.kill().await;
     }
-    task.remove_marker();
+    match code {
+        // Commands may still use its network. The watchdog removes it once they have ended.
+        Some(_) if !recorded_commands(&task.folder).is_empty() => {}
+        Some(_) => {
+            outside.discard().await;
+            task.remove_marker();
+        }
+        None => task.remove_marker(),
+    }
     started.transpose().map(|_| code.unwrap_or(0))
 }
 
@@ -367,24 +426,32 @@ fn notify_ready() {
     }
 }
 
-/// Kills the unit or container that the `TASK` variable describes.
+/// Kills the unit or container that the `TASK` variable describes. A program's commands end with it.
 pub(crate) fn end() -> ExitCode {
     let Some(task) = task() else { return ExitCode::FAILURE };
-    let work = async {
-        match task.definition.backend() {
-            Backend::Unit(unit) => unit::Unit::new(unit, &task.definition).kill().await,
-            _ if let Some(commands) = &task.definition.backend => {
-                custom::Custom(&task.definition, commands).kill().await;
-            }
-            _ => container::Container::new(&task.definition)?.kill().await,
+    let commands = task.one_off.is_none().then(|| recorded_commands(&task.folder));
+    let end_commands = async {
+        for command in commands.iter().flatten() {
+            end_task(command).await?;
         }
-        Ok::<(), String>(())
+        Ok(())
     };
-    match block_on(work) {
-        Ok(Ok(())) => {
-            task.remove_marker();
-            ExitCode::SUCCESS
-        }
+    match block_on(async { tokio::try_join!(end_task(&task), end_commands) }) {
+        Ok(Ok(_)) => ExitCode::SUCCESS,
         _ => ExitCode::FAILURE,
     }
+}
+
+async fn end_task(task: &Task) -> Result<(), String> {
+    match task.definition.backend() {
+        _ if !task.marker_path().exists() => {}
+        _ if let Some(one_off) = &task.one_off => side::remove(task, one_off).await?,
+        Backend::Unit(unit) => unit::Unit::new(unit, &task.definition).kill().await,
+        _ if let Some(commands) = &task.definition.backend => {
+            custom::Custom(&task.definition, commands).kill().await;
+        }
+        _ => container::Container::new(&task.definition)?.kill().await,
+    }
+    task.remove_marker();
+    Ok(())
 }

@@ -24,7 +24,7 @@ use crate::private;
 /// Directory of the environment files.
 const VARIABLES: &str = "/run/quorate";
 /// systemd's directory for runtime drop-ins, which last until the next reboot.
-const UNITS: &str = "/run/systemd/system";
+pub(super) const UNITS: &str = "/run/systemd/system";
 /// The first version of systemd that has `LoadCredential=`.
 const CREDENTIALS_SINCE: u32 = 247;
 /// Interval between checks that the unit's main process exists. A check is cheap.
@@ -65,6 +65,17 @@ impl<'a> Unit<'a> {
         check_no_other_starter(name, &found)
     }
 
+    /// Fails if the unit must not be started, or its `user` is missing.
+    pub(super) async fn check(&self) -> Result<(), String> {
+        self.inspect().await?;
+        // systemd would only report the exit code 217.
+        self.definition.user.iter().try_for_each(|user| find_user(user).map(drop))
+    }
+
+    pub(super) fn drop_in(&self) -> PathBuf {
+        Path::new(UNITS).join(format!("{}.d/quorate.conf", self.name))
+    }
+
     fn variables(&self) -> PathBuf {
         Path::new(VARIABLES).join(format!("{}.env", self.name))
     }
@@ -76,7 +87,7 @@ impl<'a> Unit<'a> {
         self.definition.env.get(&name.file_variable()).map(Path::new)
     }
 
-    async fn property(&self, name: &str) -> Result<String, String> {
+    pub(super) async fn property(&self, name: &str) -> Result<String, String> {
         let value = systemctl(&["show", "--value", "--property", name, "--", self.name]).await?;
         Ok(value.trim().to_owned())
     }
@@ -97,7 +108,7 @@ impl<'a> Unit<'a> {
     }
 
     /// Returns whether systemd must copy the secrets' files, for a user that does not exist yet.
-    async fn needs_credentials(&self) -> Result<bool, String> {
+    pub(super) async fn needs_credentials(&self) -> Result<bool, String> {
         if self.secret_file().is_none() || self.property("DynamicUser").await? != "yes" {
             return Ok(false);
         }
@@ -111,15 +122,14 @@ impl<'a> Unit<'a> {
         Ok(true)
     }
 
-    /// Writes the unit's environment file and installs the drop-in that loads it.
-    async fn prepare(&self) -> Result<(), String> {
-        let (file, folder) = (self.variables(), Path::new(UNITS).join(format!("{}.d", self.name)));
+    /// Installs the drop-in, and returns the variables for the environment file that it loads.
+    pub(super) async fn configure(&self) -> Result<BTreeMap<String, String>, String> {
         let mut drop_in = format!(
             "[Service]\nEnvironmentFile=-{}\n{}",
-            file.display(),
+            self.variables().display(),
             settings(self.definition)
         );
-        let path = folder.join("quorate.conf");
+        let path = self.drop_in();
         let mut env = self.definition.env.clone();
         let needs_credentials = self.needs_credentials().await?;
         if needs_credentials {
@@ -131,35 +141,27 @@ impl<'a> Unit<'a> {
             let unit = systemctl(&["cat", "--", self.name]).await?;
             drop_in += &unit_gate::wrap(&unit, &path.to_string_lossy(), binary)?;
         }
-        let known = fs::read_to_string(&path).is_ok_and(|known| known == drop_in);
-        let write = || {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(VARIABLES)?;
-            let mut options = fs::File::options();
-            let mut file =
-                options.create(true).truncate(true).write(true).mode(0o600).open(&file)?;
-            io::Write::write_all(&mut file, quoted(&env).as_bytes())?;
-            if !known {
-                fs::create_dir_all(&folder)?;
-                fs::write(&path, &drop_in)?;
-            }
-            Ok::<(), io::Error>(())
-        };
-        write().map_err(|error| {
-            format!(
-                "the node must run as root to manage systemd units: {}: {error}",
-                folder.display()
-            )
-        })?;
-        if !known {
+        if !fs::read_to_string(&path).is_ok_and(|known| known == drop_in) {
+            let folder = path.parent().unwrap_or(&path);
+            let written = fs::create_dir_all(folder).and_then(|()| fs::write(&path, &drop_in));
+            written.map_err(|error| needs_root(folder, &error))?;
             systemctl(&["daemon-reload"]).await?;
         }
         // An earlier drop-in may have set another user until now.
         if !needs_credentials {
             self.admit_user().await?;
         }
-        let Some(binary) = &wrapper else { return Ok(()) };
+        let Some(binary) = &wrapper else { return Ok(env) };
         let directives = format!("--property={}", unit_gate::DIRECTIVES.join(","));
-        unit_gate::check(&systemctl(&["show", &directives, "--", self.name]).await?, binary)
+        unit_gate::check(&systemctl(&["show", &directives, "--", self.name]).await?, binary)?;
+        Ok(env)
+    }
+
+    fn write_variables(&self, env: &BTreeMap<String, String>) -> io::Result<()> {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(VARIABLES)?;
+        let mut options = fs::File::options();
+        options.create(true).truncate(true).write(true).mode(0o600);
+        io::Write::write_all(&mut options.open(self.variables())?, quoted(env).as_bytes())
     }
 
     /// Forwards the remaining output, and removes the environment file.
@@ -173,12 +175,11 @@ impl<'a> Unit<'a> {
 
 impl ExternalWorkload for Unit<'_> {
     async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), String> {
-        self.inspect().await?;
+        self.check().await?;
         let name = self.name;
-        // systemd would only report the exit code 217.
-        self.definition.user.iter().try_for_each(|user| find_user(user).map(drop))?;
         begins().map_err(|error| error.to_string())?;
-        self.prepare().await?;
+        let env = self.configure().await?;
+        self.write_variables(&env).map_err(|error| needs_root(Path::new(VARIABLES), &error))?;
         self.output = Some(Journal::follow(name));
         // Quorate limits restarts itself, so reset systemd's start limit. This may fail before the
         // first start.
@@ -238,8 +239,12 @@ impl ExternalWorkload for Unit<'_> {
     }
 }
 
+fn needs_root(folder: &Path, error: &io::Error) -> String {
+    format!("the node must run as root to manage systemd units: {}: {error}", folder.display())
+}
+
 /// Returns the lines of the drop-in that override the unit's own settings.
-fn settings(definition: &Definition) -> String {
+pub(super) fn settings(definition: &Definition) -> String {
     let Definition { user, stop_signal, limits, .. } = definition;
     let lines = [
         user.as_ref().map(|user| format!("User={user}\n")),
@@ -254,7 +259,7 @@ fn settings(definition: &Definition) -> String {
 
 /// Returns the lines with which systemd copies the files of `secrets` for the unit's user, and points the
 /// variables in `env` to those copies.
-fn load_credentials(
+pub(super) fn load_credentials(
     unit: &str,
     secrets: &[SecretName],
     env: &mut BTreeMap<String, String>,

@@ -12,10 +12,9 @@ pub(super) const DIRECTIVES: [&str; 5] =
 /// output of `systemctl cat`, in which an earlier version of the drop-in `own` is ignored. It is used
 /// because `systemctl show` loses the commands' quoting.
 pub(super) fn wrap(unit: &str, own: &str, binary: &str) -> Result<String, String> {
-    if binary.contains(|char: char| "\"\\%$".contains(char) || char.is_control()) {
-        return Err(format!("a unit cannot run `{binary}`: move Quorate to a plainer path"));
-    }
-    let (settings, mut text) = (service_settings(unit, own), String::new());
+    check_binary(binary)?;
+    let settings = settings_in("[Service]", unit, own);
+    let mut text = String::new();
     for directive in DIRECTIVES {
         let of_directive = settings.iter().filter(|(key, _)| key == directive);
         let all: Vec<&str> = of_directive.map(|(_, value)| value.as_str()).collect();
@@ -36,10 +35,18 @@ pub(super) fn wrap(unit: &str, own: &str, binary: &str) -> Result<String, String
     Ok(text)
 }
 
-/// Returns the keys and values in the `[Service]` sections, in order.
-fn service_settings(unit: &str, own: &str) -> Vec<(String, String)> {
+/// Fails if the path of this binary would need escaping in a unit's file.
+pub(super) fn check_binary(binary: &str) -> Result<(), String> {
+    if binary.contains(|char: char| "\"\\%$".contains(char) || char.is_control()) {
+        return Err(format!("a unit cannot run `{binary}`: move Quorate to a plainer path"));
+    }
+    Ok(())
+}
+
+/// Returns the keys and values under each heading `section`, in order.
+pub(super) fn settings_in(section: &str, unit: &str, own: &str) -> Vec<(String, String)> {
     let (mut settings, mut line) = (Vec::new(), String::new());
-    let (mut is_own, mut is_service) = (false, false);
+    let (mut is_own, mut is_wanted) = (false, false);
     for part in unit.lines().map(str::trim) {
         if let Some(file) = part.strip_prefix("# ").filter(|file| file.starts_with('/')) {
             is_own = file == own;
@@ -55,8 +62,8 @@ fn service_settings(unit: &str, own: &str) -> Vec<(String, String)> {
         }
         let line = std::mem::take(&mut line);
         if line.starts_with('[') {
-            is_service = line == "[Service]";
-        } else if let Some((key, value)) = line.split_once('=').filter(|_| is_service) {
+            is_wanted = line == section;
+        } else if let Some((key, value)) = line.split_once('=').filter(|_| is_wanted) {
             settings.push((key.trim().to_owned(), value.trim().to_owned()));
         }
     }

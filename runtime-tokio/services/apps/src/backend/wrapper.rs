@@ -18,6 +18,7 @@ use std::process::{Command, ExitCode};
 
 use nix::unistd::execvp;
 
+use super::process::explain_failure;
 use crate::host_name;
 
 /// First argument of the wrapper. The command follows it.
@@ -37,17 +38,28 @@ pub(super) fn binary() -> Result<String, String> {
 /// Runs this process as the wrapper. Returns only if the command is not executed.
 pub(crate) fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let Some(program) = args.next() else { return ExitCode::FAILURE };
-    // Without the variables, a person has started the unit. Other backends have their name already.
-    let name = env::var(host_name::VARIABLE).ok().filter(|_| is_unit());
-    let why = if let Some(Err(error)) = name.as_deref().map(host_name::enter) {
-        error.to_string()
-    } else if let Some(Err(error)) = env::var_os(SOCKET).map(enter) {
-        format!("its commits cannot wait for replication: {error}")
-    } else {
-        exec(&program, args).to_string()
+    // Without the variables, a person has started the unit.
+    let why = match enter(|name| env::var(name).ok(), is_unit()) {
+        Ok(()) => explain_failure(&Command::new(&program), &exec(&program, args)),
+        Err(why) => format!("cannot run `{}`: {why}", program.display()),
     };
-    let _ = writeln!(io::stderr(), "cannot run `{}`: {why}", program.display());
+    let _ = writeln!(io::stderr(), "{why}");
     ExitCode::from(127)
+}
+
+/// Takes the host name and enters the gate, as far as the variables ask for that. This process must have
+/// only one thread.
+pub(super) fn enter(
+    variable: impl Fn(&str) -> Option<String>,
+    is_unit: bool,
+) -> Result<(), String> {
+    // Other backends have their name already.
+    if let Some(name) = variable(host_name::VARIABLE).filter(|_| is_unit) {
+        host_name::enter(&name).map_err(|error| error.to_string())?;
+    }
+    let Some(socket) = variable(SOCKET) else { return Ok(()) };
+    enter_gate(&socket, &variable(SECRET).unwrap_or_default())
+        .map_err(|error| format!("its commits cannot wait for replication: {error}"))
 }
 
 fn is_unit() -> bool {
@@ -66,9 +78,9 @@ fn exec(program: &OsStr, args: impl Iterator<Item = OsString>) -> io::Error {
     }
 }
 
-fn enter(socket: OsString) -> io::Result<()> {
+fn enter_gate(socket: &str, secret: &str) -> io::Result<()> {
     let mut stream = UnixStream::connect(socket)?;
-    stream.write_all(env::var(SECRET).unwrap_or_default().as_bytes())?;
+    stream.write_all(secret.as_bytes())?;
     let mut first = [0];
     stream.read_exact(&mut first)?;
     if first != *b"\n" {

@@ -1,12 +1,12 @@
 //! The socket on which the [wrapper](crate::backend::wrapper) of a unit or container hands over its
 //! side of the commit gate.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
@@ -58,9 +58,10 @@ impl GateSocket {
         Ok(socket)
     }
 
-    /// Lets the proxy process pass the socket on to its unit or container.
-    pub(super) fn pass_to(&self, proxy: &mut Command) {
-        proxy.env(SOCKET, &self.path).env(SECRET, &self.secret);
+    /// Returns the variables with which a wrapper connects.
+    pub(super) fn variables(&self) -> BTreeMap<String, String> {
+        let path = self.path.display().to_string();
+        BTreeMap::from([(SOCKET.to_owned(), path), (SECRET.to_owned(), self.secret.clone())])
     }
 }
 

@@ -225,6 +225,8 @@ pub fn run_if_asked() -> Option<ExitCode> {
         backend::wrapper::WRAPPER => Some(backend::wrapper::run(args)),
         crate::command::RUNNER => Some(exec_command(args)),
         helper::ARGUMENT => Some(helper::run(args)),
+        backend::PROXY_ARG => Some(backend::side::run_proxy(args)),
+        backend::side::init::INIT => Some(backend::side::init::run()),
         backend::END => Some(backend::end()),
         _ => None,
     }
@@ -266,7 +268,10 @@ fn exec_command(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let _ = signal_on_parent_death(Signal::SIGKILL);
     // Its orphans can then be found after a timeout.
     let _ = quorate_platform::process::adopt_orphans();
-    let exec = || format!("cannot run `{}`: {}", program.display(), command.args(args).exec());
+    let exec = || {
+        let error = command.args(args).exec();
+        backend::explain_failure(&command, &error)
+    };
     let _ = writeln!(io::stderr(), "{}", switched.err().unwrap_or_else(exec));
     ExitCode::from(127)
 }

@@ -14,18 +14,17 @@ use nix::sys::wait::WaitStatus;
 use nix::unistd::{Pid, getpgid};
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_platform::is_portable;
-use quorate_platform::process::{children, descendants, is_group_running};
+use quorate_platform::process::{children, is_group_running};
 use tokio::time::sleep;
 
 use super::Exit;
 use super::commands::Ends;
+use crate::command::{LEFT_BEHIND, signal_tree};
 
 /// Delay between two rounds of `SIGKILL`.
 const KILL_INTERVAL: Duration = Duration::from_millis(5);
 /// Interval between checks for the exit of processes that are not children.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const LEFT_BEHIND: &str = "quorate: the command has exited, so the processes that it left in the \
-     background were killed. To let them finish, end the script with `wait`\n";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
@@ -109,22 +108,21 @@ impl Processes {
             if !self.stopping.insert(leader) && signal != Signal::SIGKILL {
                 continue;
             }
-            // Tools such as `timeout` start a group of their own. Any of these may have exited.
-            let mut others = descendants(leader);
-            others.retain(|it| getpgid(Some(*it)).is_ok_and(|group| group != leader));
-            let _ = killpg(leader, signal);
-            others.into_iter().for_each(|process| _ = kill(process, signal));
+            signal_tree(leader, signal);
         }
     }
 
     fn on_command_exit(&mut self, leader: Pid, exit: Exit) {
-        let Some((number, ends)) = self.commands.remove(&leader) else { return };
+        let Some((number, mut ends)) = self.commands.remove(&leader) else { return };
         self.stopping.remove(&leader);
         // What it leaves behind would overlap with its next run.
         let has_left_some = killpg(leader, Signal::SIGKILL).is_ok();
         // A command that was stopped with the program has not finished, whatever its exit code.
         if self.phase != Phase::Running {
             return;
+        }
+        if matches!(exit, Exit::Signal(_)) {
+            ends.clean_up();
         }
         if has_left_some && matches!(exit, Exit::Code(_)) {
             ends.note(LEFT_BEHIND);

@@ -1,6 +1,7 @@
 //! The watchdog's side of the commit gate: each of the program's commits is blocked until the node
 //! has replicated it.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::process::{Child, Command};
@@ -171,10 +172,15 @@ impl Syncs {
                 launcher.send((command, reply)).map_err(|_| io::ErrorKind::BrokenPipe)?;
                 spawned.recv().map_err(io::Error::other)?
             }
-            Entrance::Socket(socket) => {
-                socket.pass_to(&mut command);
-                command.spawn()
-            }
+            Entrance::Socket(socket) => command.envs(socket.variables()).spawn(),
+        }
+    }
+
+    /// Returns the variables with which a process that is not spawned behind the gate finds it.
+    pub(super) fn variables(&self) -> BTreeMap<String, String> {
+        match &self.entrance {
+            Entrance::Launcher(_) => BTreeMap::new(),
+            Entrance::Socket(socket) => socket.variables(),
         }
     }
 

@@ -150,6 +150,10 @@ async fn guard() -> io::Result<()> {
     }
     let reason = loop {
         for (number, exit, ends) in std::mem::take(&mut processes.ran) {
+            if let Some(why) = ends.refusal() {
+                let _ = send(&mut node, &WatchdogEvent::Ran(number, Err(why))).await;
+                continue;
+            }
             match syncs.as_ref().and_then(|it| it.files.as_ref()) {
                 Some(files) => files.follow_command(number, exit, ends),
                 None => drop(send(&mut node, &WatchdogEvent::Ran(number, Ok(exit))).await),
@@ -461,7 +465,8 @@ fn start_command(
     if !processes.is_running() {
         return Err(io::Error::other("the program is stopping"));
     }
-    let (id, ends) = command.start(spec, |mut command| {
+    let gate = syncs.map(Syncs::variables).unwrap_or_default();
+    let (id, ends) = command.start(spec, gate, program.has_begun, |mut command| {
         NOT_INHERITED.iter().for_each(|name| _ = command.env_remove(name));
         match syncs {
             Some(syncs) => syncs.spawn(command),

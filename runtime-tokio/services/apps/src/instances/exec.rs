@@ -92,10 +92,8 @@ impl Instances {
 
 async fn start(apps: &Apps, app: &Name, run: Vec<String>) -> Result<pipes::Piped, Refusal> {
     let (served, _) = apps.local.serving.get(app).ok_or(Refusal::NotReady)?;
-    if served.definition.run.is_empty() || quorate_platform::is_portable() {
-        return Err(Refusal::Failed(
-            "that needs a program that is started with `run`, on Linux. For a container, use `docker exec` on its node, whose commits do not wait for the replicas".to_owned(),
-        ));
+    if quorate_platform::is_portable() {
+        return Err(Refusal::Failed("that needs Linux".to_owned()));
     }
     let folder = apps.node_context.folder.join(app.as_str());
     pipes::Piped::start(&served.program, &folder, run)

@@ -15,9 +15,10 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{Output, PIECE_BYTES};
+use crate::backend::side::NOT_STARTED;
 use crate::guard::commands::{SideCommand, Streams};
 use crate::program::Program;
-use crate::program::commands::RunningCommand;
+use crate::program::commands::{CommandError, RunningCommand};
 
 /// How long the output of a command that has exited may pause. A process that it left behind may keep the
 /// pipe open.
@@ -96,8 +97,12 @@ impl Piped {
         };
         let drain = async {
             tokio::try_join!(copy(stdout, Output::Stdout), copy(stderr, Output::Stderr))?;
-            let exit = command.ended().await.map_err(io::Error::other)?;
-            output.send(Output::Exited(exit.status())).await.map_err(io::Error::other)
+            let status = match command.ended().await {
+                // Its proxy has printed the reason.
+                Err(CommandError::NotStarted(_)) => NOT_STARTED.into(),
+                exit => exit.map_err(io::Error::other)?.status(),
+            };
+            output.send(Output::Exited(status)).await.map_err(io::Error::other)
         };
         tokio::select! {
             result = feed => result,
