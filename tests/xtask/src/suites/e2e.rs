@@ -130,6 +130,27 @@ pub(crate) fn volumes(cx: &Context) -> Result {
     Ok(())
 }
 
+/// Good and broken deploys of Django and Express under load, also while the client or the primary dies.
+pub(crate) fn deploys(cx: &Context) -> Result {
+    tools::require(tools::is_root(cx), "only root can create the machines")?;
+    let programs = ["ip", "curl", "iptables", "dockerd", "podman", "runc", "node", "npm"];
+    let packages = "iproute2 curl iptables docker.io podman runc netavark nodejs npm";
+    tools::programs(cx, &programs, packages)?;
+    let binary = cx.binary()?;
+    let campaign = || cmd!(cx.sh, "python3 tests/e2e/deploys/run_deploys.py {binary}");
+    if !cx.input.args.is_empty() {
+        return Ok(campaign().args(&cx.input.args).run()?);
+    }
+    for options in [
+        "--good 2 --broken 5",
+        "--good 5 --broken 5 --kill client --apps express --forms artifact",
+        "--good 5 --broken 5 --kill primary --apps django --forms artifact docker",
+    ] {
+        campaign().args(options.split_whitespace()).run()?;
+    }
+    Ok(())
+}
+
 /// A web application through the ingress, with Pebble as its ACME server.
 pub(crate) fn web(cx: &Context) -> Result {
     tools::programs(cx, &["pebble", "curl", "openssl"], "pebble curl openssl tzdata")?;
