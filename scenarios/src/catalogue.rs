@@ -53,7 +53,7 @@ const SMALL_LIMITS: &str = "swarm prune prune_sealed long_absence equivocation m
     cluster_files_recovery cluster_damage fleet mirrors mirror_notices mirror_deletions crowd providers content \
     content_reads streams_thin apps ring ring_data services databases database_operators \
     directory_captures ranges_alone node_cluster node_zones node_witness node_federation \
-    node_stores node_storage node_updates zone_switchover events etcd_backend collections \
+    node_stores node_storage node_updates node_deploys zone_switchover events etcd_backend collections \
     backup_pauses volumes volume_power_cuts volume_catch_up volume_damage";
 
 /// Returns all scenarios.

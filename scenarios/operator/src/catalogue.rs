@@ -143,6 +143,8 @@ const CASUAL: &[&str] = &[
     "app remove web",
     "app rollback other",
     "app restore other --at 1h --yes",
+    "deploy @other.toml --dry-run",
+    "app history shop",
     "app list",
     "app status",
     "app show shop",

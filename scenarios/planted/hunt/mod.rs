@@ -50,7 +50,7 @@ fn main_system(bug: &Bug) -> &'static str {
         "streams" => "streams",
         "events" => "events",
         "zones" => "zones",
-        "supervisor" => "node",
+        "supervisor" | "deploys" => "node",
         "registry" | "lock" | "lease" | "cluster" | "recovery" => "cluster",
         _ => "mesh",
     }

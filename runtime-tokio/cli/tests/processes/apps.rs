@@ -6,6 +6,7 @@ mod confinement;
 mod deploys;
 mod federation;
 mod files;
+mod history;
 mod partition_data;
 mod settings;
 mod supervision;

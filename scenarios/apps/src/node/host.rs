@@ -14,7 +14,7 @@ use quorate_core::machine::{
     Cx, Effects, Events, Input, Lift, Machine, NodeId, Time, WallTime, earliest,
 };
 use quorate_core::supervisor::zones::promotion::Options;
-use quorate_core::supervisor::{Command, Config, Event, Promotion, Supervisor};
+use quorate_core::supervisor::{Command, Config, Event, Output, Promotion, Supervisor};
 use quorate_sim::Rng;
 
 use super::disk::FileFault;
@@ -100,6 +100,8 @@ pub(crate) struct Node {
     /// The sender and its id for each request that is being served.
     incoming: SortedMap<u64, (NodeId, u64)>,
     tasks: SortedMap<u64, Gathering>,
+    /// The nodes' answers about a version to fetch, and when each arrives.
+    stages: SortedMap<u64, (Time, Result<Output, String>)>,
     last_id: u64,
 }
 
@@ -181,6 +183,7 @@ impl Node {
             outgoing: SortedMap::new(),
             incoming: SortedMap::new(),
             tasks: SortedMap::new(),
+            stages: SortedMap::new(),
             last_id: 0,
             sites,
         }
@@ -388,7 +391,7 @@ impl Node {
         match event {
             Event::Call(call) => self.call(call, fx),
             Event::Agent(event) => self.on_agent_event(event, fx),
-            Event::Deadline(_, until) => self.set_deadline(until),
+            Event::Deadline(app, until) if app == self.sites.singleton => self.set_deadline(until),
             Event::ZoneLease(_, until) => self.zone_lease = until,
             Event::Open(definition) => {
                 for (name, database) in &definition.database {
@@ -428,8 +431,9 @@ impl Node {
                 self.close_requests(fx);
                 fx.emit_now(NodeEvent::ShutDown);
             }
-            // Simulated files have no owners, and simulated programs no services.
-            Event::Chown(..) | Event::Published(_) => {}
+            // Simulated files have no owners, and simulated programs no services. Only the program with
+            // data has a watchdog.
+            Event::Chown(..) | Event::Published(_) | Event::Deadline(..) => {}
         }
     }
 
@@ -473,6 +477,7 @@ impl Node {
             }
         }
         self.advance_processes(fx);
+        self.finish_stages(fx);
         self.time_out_requests(fx);
     }
 
@@ -493,6 +498,7 @@ impl Node {
         databases
             .chain(processes)
             .chain(requests)
+            .chain(self.stages.values().map(|(at, _)| Some(*at)))
             .fold(machines, earliest)
             .filter(|_| self.has_power)
     }

@@ -12,18 +12,20 @@ use super::disk::Medium;
 use super::sites::{Sites, TERMS, WITNESS, name};
 use super::system::{Assumptions, Deployment, Op, SET_UP};
 
+mod deploys;
 mod drills;
 mod incidents;
 mod stops;
 mod storage;
 mod updates;
 
+use deploys::node_deploys;
 use drills::node_drills;
 use stops::node_stops;
 use storage::{node_io_errors, node_media, node_storage};
 use updates::{node_handoffs, node_moves, node_updates};
 
-pub(crate) static SCENARIOS: [Named; 15] = scenarios! { "whole nodes", Deployment;
+pub(crate) static SCENARIOS: [Named; 16] = scenarios! { "whole nodes", Deployment;
     node_cluster "a singleton with databases and a pool on three whole nodes, with an operator, damaged files and all faults" ["started on another node", "damaged", "replica failed", "shut down", "program killed on stop", "power failed during a write", "remedy: backup restored"];
     node_zones "two zones of whole nodes, with promotions, site outages and all faults" ["handed over", "forced promotion", "lossless promotion refused", "standby report checked", "lost rows are quarantined", "standby damaged"];
     node_witness "two zones of whole nodes and a zone witness, with promotions, site outages and all faults" ["elected", "zone lease ended", "handed over"];
@@ -38,6 +40,7 @@ pub(crate) static SCENARIOS: [Named; 15] = scenarios! { "whole nodes", Deploymen
     node_removal "a zone removes the application during a promotion, with all faults"
         ["promotion refused"];
     node_updates "rolling, canary and blue-green updates on four whole nodes, some to versions that crash" ["update passed", "update rolled back"];
+    node_deploys "a site, a pool and a singleton with databases are deployed in working and broken versions, while nodes die at any step" ["deploy succeeded", "deploy rolled back", "deploy failed to fetch", "tried on a spare"];
     node_moves "a singleton is moved back and forth, while its hooks take time and fail" ["started on another node"];
     node_handoffs "a singleton with a long lease leaves a node that is shut down, or whose disk is slow or hangs" ["started on another node"];
     node_stops "a singleton with a slow final save and a slow last capture is moved, restarted, stopped and shut down" ["saved rows checked", "program killed on stop", "last capture failed", "shut down"];

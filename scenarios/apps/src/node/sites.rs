@@ -19,6 +19,12 @@ pub(super) const WITNESS: usize = 2;
 pub(super) const POOL_SIZE: u32 = 2;
 /// Environment variable with the delay before a broken version crashes, in milliseconds.
 pub(super) const CRASH_AFTER: &str = "CRASH_AFTER_MS";
+/// Environment variable of a version that never becomes ready.
+pub(super) const HANGS: &str = "HANGS";
+/// Environment variable of a version that no node can fetch.
+pub(super) const UNFETCHABLE: &str = "UNFETCHABLE";
+/// The name of the singleton without data, which only deploys create.
+pub(super) const SITE: &str = "site";
 
 #[derive(Clone, Debug)]
 pub(super) struct Sites {
@@ -58,6 +64,10 @@ pub(super) struct Saves {
 
 pub(super) fn name(text: &str) -> Name {
     text.parse().expect("a valid name")
+}
+
+pub(super) fn is_broken(definition: &Definition) -> bool {
+    [CRASH_AFTER, HANGS, UNFETCHABLE].iter().any(|it| definition.env.contains_key(*it))
 }
 
 /// Returns the id of a node that has no key.
@@ -128,7 +138,7 @@ impl Sites {
         Some(Definition { mode: Mode::Pool, count: Some(POOL_SIZE), ..definition })
     }
 
-    fn definition(&self, name: &Name) -> Definition {
+    pub(super) fn definition(&self, name: &Name) -> Definition {
         let definition = Definition::new(name.clone(), vec![format!("/opt/{name}")]);
         Definition { ttl: self.ttl, stop_within: self.stop_within, ..definition }
     }

@@ -23,6 +23,7 @@ use super::sites::Sites;
 
 mod convergence;
 mod damage;
+mod deploys;
 mod drills;
 mod notices;
 mod operator;
@@ -32,6 +33,8 @@ mod updates;
 
 pub(super) use damage::Damage;
 use damage::Migration;
+use deploys::Deploys;
+pub(super) use deploys::{DeployOp, Flaw, Target};
 pub(super) use drills::Expectation;
 pub(super) use operator::Op;
 use operator::PendingPromotion;
@@ -129,6 +132,7 @@ pub(crate) struct Deployment {
     migration: Option<Migration>,
     /// The last release of the pool, and the processes that served it until then.
     last_release: Option<(Release, Vec<u64>)>,
+    deploys: Deploys,
     /// Set once the damage has exceeded what the guarantees cover. Nothing is checked afterwards.
     void: Option<&'static str>,
     /// When the operator first saw that the faults had ended.
@@ -175,6 +179,7 @@ impl Deployment {
             has_lost_all: false,
             migration: None,
             last_release: None,
+            deploys: Deploys::new(),
             void: None,
             healed_at: None,
             applied_at: SimTime::ZERO,
@@ -238,6 +243,8 @@ impl Deployment {
                 self.on_set_changed(zone, &database);
             } else if let Some(Key::Update(name)) = parsed {
                 self.on_update_changed(&name, view)?;
+            } else if parsed.is_none() {
+                self.on_deploy_changed(key, view)?;
             }
         }
         Ok(())
@@ -548,6 +555,7 @@ impl System for Deployment {
 
     fn invariant(&mut self, node: usize, view: &View<'_, Self>) -> Result<(), String> {
         self.check_capacity(view)?;
+        self.check_service(view)?;
         self.observe(node, view).or_else(|violation| self.void.map(drop).ok_or(violation))
     }
 

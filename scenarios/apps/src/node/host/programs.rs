@@ -18,12 +18,14 @@ use quorate_sim::violated;
 use super::saves::{Action, Watchdog};
 use super::{Fx, Node, NodeEvent, Work};
 use crate::node::replica::DatabaseCommand;
-use crate::node::sites::CRASH_AFTER;
+use crate::node::sites::{CRASH_AFTER, HANGS};
 
 /// Maximum time that a process takes to start, to become ready, or to stop, in microseconds.
 const DELAY_US: u64 = 400_000;
 /// One process in this many ignores the request to stop.
 const HANGS_EVERY: u64 = 3;
+/// The time that a version which hangs takes to become ready, in milliseconds.
+const HANG_MS: u64 = 3_600_000;
 /// Maximum time that `before_move` takes, in microseconds.
 const HOOK_US: u64 = 2_000_000;
 
@@ -89,7 +91,8 @@ impl Node {
             agent::Event::Do { run, step: Step::Start, definition, .. } => {
                 self.spawn(definition, run, at, fx);
             }
-            agent::Event::Do { app, run, .. } => {
+            agent::Event::Do { app, run, definition, .. } => {
+                let at = if definition.env.contains_key(HANGS) { at.after_ms(HANG_MS) } else { at };
                 if let Some(process) = self.processes.get_mut(&app) {
                     process.starting = Some((run, at));
                 }

@@ -8,8 +8,11 @@ use quorate_core::supervisor::{Command, Output, Task};
 
 use super::{Fx, Node, NodeEvent};
 use crate::node::replica::{DatabaseCommand, DatabaseEvent};
+use crate::node::sites::UNFETCHABLE;
 
 const SLOW_PROBE_MS: u64 = 2_500;
+/// Maximum time that a node takes to fetch a version, in microseconds.
+const STAGE_US: u64 = 800_000;
 
 /// A task that needs an answer from several databases.
 #[derive(Clone, Debug)]
@@ -31,6 +34,15 @@ impl Node {
                 let perform = DatabaseCommand::Perform { ticket, operation };
                 self.tasks.insert(ticket, Gathering { remaining: 1, result: Ok(Output::Done) });
                 return self.tell_database(self.sites.database_index(&name), perform, fx);
+            }
+            Task::Stage(node, definition) => {
+                let result = match node == self.cx.me || self.links.contains(&node) {
+                    false => Ok(Output::Unreachable("no connection".to_owned())),
+                    true if definition.env.contains_key(UNFETCHABLE) => Err("no such file".to_owned()),
+                    true => Ok(Output::Done),
+                };
+                let at = self.cx.now.after_us(1 + self.rng.below(STAGE_US));
+                return drop(self.stages.insert(ticket, (at, result)));
             }
             Task::Probe(name) => {
                 if self.has_slow_disk {
@@ -75,12 +87,21 @@ impl Node {
         self.tell_databases(&command, fx);
     }
 
+    pub(super) fn finish_stages(&mut self, fx: Fx<'_>) {
+        let due = self.stages.iter().filter(|(_, (at, _))| *at <= self.cx.now);
+        for ticket in due.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
+            let (_, result) = self.stages.remove(&ticket).expect("it has just been found");
+            self.finish_task(ticket, result, fx);
+        }
+    }
+
     fn gather(&mut self, ticket: u64, empty: Output) {
         self.tasks.insert(ticket, Gathering { remaining: self.databases.len(), result: Ok(empty) });
     }
 
     pub(super) fn cancel_task(&mut self, ticket: u64, fx: Fx<'_>) {
         self.tasks.remove(&ticket);
+        self.stages.remove(&ticket);
         self.outgoing.retain(|_, request| request.ticket != ticket);
         self.tell_databases(&DatabaseCommand::Cancel { ticket }, fx);
     }

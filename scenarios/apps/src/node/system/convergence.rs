@@ -39,6 +39,7 @@ impl Deployment {
             self.check_discovery(zone, primary, view)?;
         }
         self.check_versions(view)?;
+        self.check_deploys(view)?;
         let Some(pool) = &self.sites.pool else { return Ok(()) };
         let instances = view.machines().filter_map(|(at, it)| it.process(pool, view.monotonic(at)));
         if instances.count() != POOL_SIZE as usize {

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Deployment;
 use super::damage::Damage;
+use super::deploys::DeployOp;
 use super::drills::Expectation;
 use super::updates::Release;
 use crate::node::disk::FileFault;
@@ -76,6 +77,7 @@ pub(crate) enum Op {
     /// Prepares a restore of this database from its backup, if the node runs the program.
     PrepareRestore(usize),
     SlowDisk,
+    Deploy(DeployOp),
 }
 
 /// A promotion that may still take effect.
@@ -158,6 +160,7 @@ impl Deployment {
             Op::PutMain => self.put(MAIN, cx),
             Op::PutSecondary => self.put(SECONDARY, cx),
             Op::Release(release) => drop(self.release(release, cx)),
+            Op::Deploy(op) => drop(self.deploy(op, cx)),
             Op::Remove => self.remove(cx),
             Op::FailDisk(deleted) => self.fail_disk(deleted, cx),
             Op::Expect(expected) => {

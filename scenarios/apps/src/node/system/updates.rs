@@ -1,6 +1,5 @@
 //! Releases of new versions, some of them broken, and what their trials promise.
 
-use quorate_core::apps::definition::Definition;
 use quorate_core::apps::placement::pace::BETTER_PAUSE_MS;
 use quorate_core::apps::record::Key;
 use quorate_core::apps::record::update::Phase;
@@ -15,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Deployment;
 use crate::node::host::NodeCommand;
-use crate::node::sites::{CRASH_AFTER, POOL_SIZE};
+use crate::node::sites::{CRASH_AFTER, POOL_SIZE, is_broken};
 
 /// Time allowed for a new version to become stable, in milliseconds.
 const WITHIN_MS: u64 = 60_000;
@@ -26,10 +25,6 @@ pub(crate) struct Release {
     pub(crate) is_pool: bool,
     pub(crate) strategy: Strategy,
     pub(crate) crash_after_ms: Option<u64>,
-}
-
-fn is_broken(definition: &Definition) -> bool {
-    definition.env.contains_key(CRASH_AFTER)
 }
 
 impl Deployment {
@@ -73,7 +68,9 @@ impl Deployment {
         name: &Name,
         view: &View<'_, Self>,
     ) -> Result<(), String> {
-        let Some(update) = self.zones[0].records.update(name) else { return Ok(()) };
+        // Deploys have their own checks.
+        let update = self.zones[0].records.update(name).filter(|_| self.deploys.is_empty());
+        let Some(update) = update else { return Ok(()) };
         match update.phase {
             Phase::Trial => {}
             _ if is_broken(&update.current) => {
