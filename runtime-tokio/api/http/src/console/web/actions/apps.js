@@ -118,9 +118,13 @@ export async function restore(name, database, atMs) {
     if (hasStatus(error, 409) && error.problem.preview) return error.problem.preview;
     throw error;
   });
+  const [subject, fate] =
+    point.database === 'volume-image'
+      ? ['The data in its volumes', 'The current state stays in the history']
+      : [`The database ${point.database}`, 'The current database is quarantined'];
   ask({
     title: `Restore ${name}?`,
-    text: `The database ${point.database} returns to its state at ${utc(point.at_ms)} UTC, ${duration(point.ago_ms)} ago. All later commits are undone on every replica, and the program restarts unless it is stopped. The current database is quarantined.`,
+    text: `${subject} returns to its state at ${utc(point.at_ms)} UTC, ${duration(point.ago_ms)} ago. All later commits are undone on every replica, and the program restarts unless it is stopped. ${fate}.`,
     verb: 'Restore',
     isDestructive: true,
     command: () => quorate('app', 'restore', name, '--at', utc(atMs), ...(database ? ['--database', database] : [])),

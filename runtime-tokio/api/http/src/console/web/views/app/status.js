@@ -69,7 +69,7 @@ function instances({ instances, down = [] }) {
 function losses({ can_lose = [] }) {
   if (can_lose.length === 0) return nothing;
   const lines = can_lose.map((it) => html`<p>${sentence(capitalized(it.what))}</p>`);
-  return panel('A failover can lose', html`${lines}`);
+  return panel('A failover can lose', html`<div class="padded">${lines}</div>`);
 }
 
 /** @param {Instance} instance */
