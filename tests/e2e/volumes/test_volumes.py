@@ -3,73 +3,19 @@
 QUORATE=BINARY PYTHONPATH=tests/harness python3 -m unittest discover -s tests/e2e/volumes
 """
 
-import hashlib
 import json
 import os
 import signal
 import time
 import unittest
-from datetime import UTC, datetime
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
 from quorate_harness import Node, free_address, run, until
+from volume_case import BINARY, MB, Case
 from volume_site import FILE_SERVER, HTTP, NAME, Site, isolate, machines
-
-BINARY = Path(os.environ["QUORATE"]).resolve()
-MB = 1_000_000
-
-
-def setUpModule() -> None:
-    isolate()
-
-
-def now() -> str:
-    return datetime.now(UTC).strftime("%Y-%m-%d %H:%M:%S")
-
-
-class Case(unittest.TestCase):
-    def setUp(self) -> None:
-        self.lan = self.enterContext(machines(self._testMethodName[5:40]))
-        self.site = Site(self.lan, BINARY)
-        self.home = self.lan.home
-        self.expected: dict[str, str] = {}
-
-    def start(self, *lines: str, **options: Any) -> int:
-        self.site.deploy(*lines, **options)
-        return self.site.settled()
-
-    def put(self, machine: int, name: str, size: int = 20_000) -> bytes:
-        body = os.urandom(size)
-        if not self.expected:
-            # The program may not be listening yet.
-            self.site.digests(machine)
-        self.site.ask(machine, "PUT", f"/{name}", body)
-        self.expected[name] = hashlib.sha1(body).hexdigest()
-        return body
-
-    def delete(self, machine: int, name: str) -> None:
-        self.site.ask(machine, "DELETE", f"/{name}")
-        del self.expected[name]
-
-    def assert_intact(self, machine: int) -> None:
-        self.assertEqual(self.site.digests(machine), self.expected)
-
-    def assert_refused(self, machine: int, text: str, *words: object) -> None:
-        done = self.site.attempt(machine, *words)
-        self.assertNotEqual(done.returncode, 0)
-        self.assertIn(text, done.stderr.decode())
-
-    def await_point(self) -> str:
-        """Returns a time whose restore point has the current state."""
-        time.sleep(12)
-        return now()
-
-    def await_clean(self, machine: int) -> None:
-        until("nothing is left mounted", lambda: not self.site.mounts(machine))
-        until("no process is in state D", lambda: not self.site.stuck_processes(machine))
 
 
 class Failover(Case):
@@ -353,15 +299,10 @@ class Data(Case):
 
 
 class SmallDisks(Case):
-    def setUp(self) -> None:
-        self.lan = self.enterContext(machines("small"))
+    def new_site(self) -> Site:
         for machine, size in zip(self.lan.machines, ("2G", "400M", "2G"), strict=True):
-            directory = self.lan.home / f"n{machine}"
-            directory.mkdir()
-            run("mkfs.ext4", "-q", directory.with_suffix(".disk"), size)
-            run("mount", "-o", "loop", directory.with_suffix(".disk"), directory)
-        self.site = Site(self.lan, BINARY)
-        self.expected = {}
+            self.give_disk(machine, size)
+        return super().new_site()
 
     def test_the_smallest_disk_bounds_the_volume(self) -> None:
         primary = self.start(volume="copies = 3")
@@ -375,6 +316,10 @@ class SmallDisks(Case):
 
 class Clusters(unittest.TestCase):
     """Each cluster is one node."""
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        isolate()
 
     def setUp(self) -> None:
         self.home = self.enterContext(machines(self._testMethodName[5:40])).home

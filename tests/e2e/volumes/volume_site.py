@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import cache
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ from quorate_harness.process import attempt
 
 sys.path.append(str(ROOT / "tests/bench/compare/applications"))
 
+from booted import boot_command, enter_command
 from cluster import NAME, PORT, Cluster
 from machines import Lan, ip_of, lan, prepare
 
@@ -26,15 +28,18 @@ INGRESS = ["--ingress-http", "0.0.0.0:80", "--ingress-https", "off", "--acme-dir
 CONNECTION_ERRORS = (OSError, HTTPException)
 CLONE_NEWNS = 0x20000
 
-__all__ = ["NAME", "PORT", "ip_of"]
+__all__ = ["NAME", "PORT", "Lan", "boot_command", "enter_command", "ip_of"]
 
 
+@cache
 def isolate() -> None:
     """Gives this process a mount namespace, so that no mount outlives it. Call it before any thread starts."""
     prepare()
     if ctypes.CDLL(None).unshare(CLONE_NEWNS) != 0:
         sys.exit("cannot create a mount namespace")
     subprocess.run(["mount", "--make-rprivate", "/"], check=True)
+    # As under systemd, but in new peer groups.
+    subprocess.run(["mount", "--make-rshared", "/"], check=True)
 
 
 class Site(Cluster):
