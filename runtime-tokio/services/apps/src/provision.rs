@@ -169,12 +169,7 @@ pub(crate) struct Provisions {
 }
 
 impl Provisions {
-    pub(crate) fn new(
-        node: Node,
-        images: Images,
-        folder: PathBuf,
-        guard: PathBuf,
-    ) -> Provisions {
+    pub(crate) fn new(node: Node, images: Images, folder: PathBuf, guard: PathBuf) -> Provisions {
         Provisions {
             node,
             folder,

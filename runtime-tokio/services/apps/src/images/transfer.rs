@@ -245,9 +245,8 @@ impl Images {
 async fn send(stream: &mut Stream, id: &str) -> Result<(), TransferError> {
     let saved = timeout(STALL_TIMEOUT, engine::save(id)).await?;
     let mut archive = saved.map_err(|error| TransferError::Sender(error.to_string()))?;
-    while let Some(chunk) =
-        timeout(STALL_TIMEOUT, archive.next_chunk()).await?.map_err(TransferError::Sender)?
-    {
+    let broken = |why| TransferError::Sender(format!("its container engine has failed ({why})"));
+    while let Some(chunk) = timeout(STALL_TIMEOUT, archive.next_chunk()).await?.map_err(broken)? {
         for piece in chunk.chunks(MAX_PIECE_BYTES) {
             let write = async {
                 stream.write_u32_le(piece.len() as u32).await?;
