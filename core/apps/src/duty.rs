@@ -35,8 +35,10 @@
 
 use quorate_machine::NodeId;
 
+use crate::jobs::{History, Outcome, Run};
 use crate::placement::explain;
 use crate::record::{AWAITING_TRAFFIC, App, Report, State, View};
+use crate::routing::{Availability, instances};
 use crate::update::Trial;
 use crate::words::{Id, Mode, Name};
 
@@ -203,6 +205,21 @@ pub(crate) fn is_complete_before(view: &View, name: &Name, build: u64) -> bool {
 fn replacements_are_ready(view: &View, name: &Name, table: &[Id]) -> bool {
     let is_stable = |id: &Id| view.report(name, id.0).is_some_and(Report::is_stable);
     !table.is_empty() && table.iter().all(is_stable)
+}
+
+/// Returns whether the ready instance on `me` may claim an occurrence of the job with this `history`. Of
+/// several instances, one that gets no requests may not, and none may while another is running the job.
+#[must_use]
+pub fn may_run_job(view: &View, name: &Name, me: NodeId, history: &History) -> bool {
+    if view.app(name).is_none_or(|it| it.definition.mode == Mode::Singleton) {
+        return view.spare(name) != Some(me);
+    }
+    let is_running_elsewhere = |run: &Run| {
+        let is_ready = view.report(name, run.node.0).is_some_and(|it| it.state == State::Ready);
+        run.outcome == Outcome::Running && run.node.0 != me && is_ready
+    };
+    instances(view, name).any(|(node, it, _)| node == me && it != Availability::Draining)
+        && !history.runs.last().is_some_and(is_running_elsewhere)
 }
 
 /// Returns the first dependency of `app` that is not ready on any node.

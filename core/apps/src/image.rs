@@ -5,7 +5,6 @@
 //! for an image that no registry has, its ID, as in `shop:7@id:…`.
 
 pub mod choice;
-pub mod retention;
 
 use alloc::format;
 use alloc::string::String;

@@ -11,9 +11,7 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::record::{State, View};
-use crate::routing::{Availability, instances};
-use crate::words::{Id, Mode, Name, Span};
+use crate::words::{Id, Span};
 
 mod schedule;
 
@@ -103,21 +101,6 @@ pub enum Outcome {
 }
 
 impl History {
-    /// Returns whether the ready instance on `me` may [`claim`](Self::claim). Of several instances, one that
-    /// gets no requests may not, and none may while another is running the job.
-    #[must_use]
-    pub fn is_open_to(&self, view: &View, app: &Name, me: NodeId) -> bool {
-        if view.app(app).is_none_or(|it| it.definition.mode == Mode::Singleton) {
-            return view.spare(app) != Some(me);
-        }
-        let is_running_elsewhere = |run: &Run| {
-            let is_ready = view.report(app, run.node.0).is_some_and(|it| it.state == State::Ready);
-            run.outcome == Outcome::Running && run.node.0 != me && is_ready
-        };
-        instances(view, app).any(|(node, it, _)| node == me && it != Availability::Draining)
-            && !self.runs.last().is_some_and(is_running_elsewhere)
-    }
-
     /// Brings the history up to date on an instance that is not running the job. Returns whether it has
     /// claimed an occurrence, which starts once the history is stored. Of several that were missed, it
     /// claims the latest. `offset` is as for [`Schedule::occurs_at`].

@@ -57,6 +57,8 @@ pub mod holding;
 pub mod hooks;
 #[doc(hidden)]
 pub mod image;
+#[doc(hidden)]
+pub mod image_retention;
 pub mod ingress;
 pub mod jobs;
 #[cfg(test)]

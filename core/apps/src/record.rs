@@ -38,6 +38,7 @@ use crate::words::{Id, Label, Name};
 use crate::zone::Zone;
 use ring::RingKey;
 
+pub(crate) mod deploy;
 pub mod deployment;
 pub mod ring;
 pub mod stop;

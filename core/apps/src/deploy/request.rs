@@ -80,7 +80,7 @@ impl fmt::Display for Refusal {
 /// Returns the number of an application's latest deploy, or 0.
 #[must_use]
 pub fn latest_number(view: &View, name: &Name) -> u64 {
-    view.deploys(name).next_back().map_or(0, |it| it.number)
+    view.app(name).and(view.deploys(name).next_back()).map_or(0, |it| it.number)
 }
 
 /// What a command says about its change.
@@ -199,7 +199,11 @@ impl Request {
     ) -> u64 {
         let name = change.name.clone();
         let number = latest_number(view, &name) + 1;
-        let Some(app) = view.app(&name) else { return number };
+        let Some(app) = view.app(&name) else {
+            // A removal that was interrupted, or made by an earlier version, has left these.
+            change.deploys.extend(view.deploys(&name).map(|it| (it.number, None)));
+            return number;
+        };
         let has_failed = has_failed(view, &name, app.build);
         let is_settled = is_settled(view, &name);
         for deploy in view.deploys(&name).filter(|it| !it.phase.is_over() && is_replaced(it)) {
@@ -237,7 +241,8 @@ fn is_settled(view: &View, name: &Name) -> bool {
 /// Deletes the oldest records beyond [`MAX_DEPLOYS`], except those that a rollback needs.
 fn trim(view: &View, change: &mut Change) {
     let latest = latest_number(view, &change.name);
-    let count = view.deploys(&change.name).count() + change.deploys.range(latest + 1..).count();
+    let added = change.deploys.range(latest + 1..).filter(|(_, it)| it.is_some());
+    let count = view.deploys(&change.name).count() + added.count();
     let mut needed = ready_versions(view, &change.name);
     needed.truncate(super::MAX_RETAINED);
     bug!(failed_deploys_displace_the_working_one => needed.clear());

@@ -1,5 +1,6 @@
 use alloc::borrow::ToOwned;
-use alloc::string::ToString;
+use alloc::format;
+use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -9,7 +10,7 @@ use super::request::{MAX_QUEUED, Refusal, Request, latest_number, rollback_targe
 use super::*;
 use crate::definition::Database;
 use crate::record::{Key, Report, State, Table, encode};
-use crate::words::Span;
+use crate::words::{Id, Span};
 
 const NODE: NodeId = NodeId([1; 32]);
 
@@ -185,4 +186,14 @@ fn data_may_be_added_but_not_dropped() {
     world.settle();
     assert_eq!(world.app().definition, with_data);
     assert!(matches!(world.enqueue(&version("three")), Err(Refusal::Irreversible(_))));
+}
+
+#[test]
+fn the_history_of_a_removed_application_is_not_inherited() {
+    let mut world = World::default();
+    ["one", "two", "three"].into_iter().for_each(|it| world.deploy(it));
+    world.put(&Key::App(name()).text(), None);
+    world.deploy("bad");
+    assert_eq!(world.phases(), [Phase::Failed]);
+    assert!(world.app().stopped);
 }

@@ -15,9 +15,9 @@ use alloc::string::String;
 use quorate_machine::NodeId;
 use serde::{Deserialize, Serialize};
 
+use super::deploy::Deploy;
 use super::stop::Stop;
 use super::{APPS, NODES, put};
-use crate::deploy::Deploy;
 use crate::ingress::HostName;
 use crate::ingress::certificate::Certificate;
 use crate::jobs::History;

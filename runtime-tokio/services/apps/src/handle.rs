@@ -20,7 +20,7 @@ use quorate_runtime_tokio::trace;
 
 use crate::databases::{Database, NodeContext};
 use crate::move_traces;
-use crate::runner::LocalState;
+use crate::local_state::LocalState;
 use crate::timeline::Moves;
 use crate::zones::{ZoneTicket, addresses, promote};
 

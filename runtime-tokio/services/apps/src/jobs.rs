@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use quorate_core::apps::duty::may_run_job;
 use quorate_core::apps::jobs::{History, Job, Outcome, Run};
 use quorate_core::apps::record::deployment::{job_key, release_key};
 use quorate_core::apps::release::{OUTPUT_NAME, RELEASE_TIMEOUT_MS, Releases};
@@ -124,7 +125,7 @@ impl Scheduler {
             let is_own = |run: &&Run| {
                 run.node.0 == me && run.started_ms == now_ms && run.outcome == Outcome::Running
             };
-            if history.runs.last().filter(is_own).is_none() && history.is_open_to(&view, &self.app, me) {
+            if history.runs.last().filter(is_own).is_none() && may_run_job(&view, &self.app, me, history) {
                 history.claim(job, me, now_ms, &offset);
             }
             history.runs.last().filter(is_own).map(|run| run.due_ms)

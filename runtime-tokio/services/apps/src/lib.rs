@@ -68,6 +68,7 @@ mod inspection;
 pub mod instances;
 pub mod jobs;
 mod libraries;
+mod local_state;
 pub mod logs;
 mod move_traces;
 pub mod output;

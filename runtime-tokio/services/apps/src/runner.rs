@@ -1,6 +1,5 @@
 //! The host of the [supervisor](quorate_core::supervisor): feeds it inputs and performs its effects.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,13 +8,13 @@ use quorate_core::apps::activation::Step;
 use quorate_core::apps::activation::stop::Progress;
 use quorate_core::apps::agent;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::record::{Report, State};
+use quorate_core::apps::record::State;
 use quorate_core::apps::replicas::may_extract;
 use quorate_core::apps::ring::Order;
 use quorate_core::apps::words::Name;
 use quorate_core::client::Response;
 use quorate_core::machine::sorted::SortedMap;
-use quorate_core::machine::{Cx, Events, Input, Machine, NodeId, Time};
+use quorate_core::machine::{Cx, Events, Input, Machine, NodeId};
 use quorate_core::supervisor::{
     Command, Config, Event, Notice, Output, Supervisor, Task, ZoneReply,
 };
@@ -35,16 +34,13 @@ use crate::Apps;
 use crate::databases::{Database, Databases, NodeContext};
 use crate::guard::boot_ns;
 use crate::instances::{Instances, Refusal};
-use crate::move_traces::Activations;
+use crate::local_state::LocalState;
 use crate::partitions::Partitions;
 use crate::presence::{EphemeralKeys, KeyRequest};
-use crate::provision::Provisions;
 use crate::services::offers::Offers;
 use crate::services::prometheus::host_and_port;
-use crate::serving::Serving;
 use crate::steps::Steps;
-use crate::tokens::Tokens;
-use crate::zones::{self, IncomingRequest, StandbyScrubber, Standbys};
+use crate::zones::{self, IncomingRequest, Standbys};
 
 /// Capacity of each of the runner's queues.
 const QUEUE: usize = 1_024;
@@ -55,25 +51,6 @@ const LINGER: Duration = Duration::from_millis(50);
 
 /// The application, ticket and result of a finished task.
 type Finished = (Name, u64, Result<Output, String>);
-
-/// The local state that [`Apps`](crate::Apps) reads.
-#[derive(Clone, Debug)]
-pub(crate) struct LocalState {
-    pub(crate) clock: Clock,
-    /// The status of each application, available even if it cannot be written to the registry.
-    pub(crate) reports: watch::Sender<BTreeMap<Name, Report>>,
-    /// The end of each lease from a zone witness, by `clock`.
-    pub(crate) zone_leases: watch::Sender<SortedMap<Name, Time>>,
-    pub(crate) databases: watch::Receiver<SortedMap<Name, Vec<Database>>>,
-    pub(crate) standbys: watch::Receiver<SortedMap<Name, StandbyScrubber>>,
-    pub(crate) tokens: Tokens,
-    pub(crate) provisions: Provisions,
-    pub(crate) serving: Serving,
-    /// Cancelled to shut down without waiting for the programs or their data.
-    pub(crate) force: CancellationToken,
-    /// Empty if tracing is off.
-    pub(crate) activations: watch::Sender<Activations>,
-}
 
 struct Receivers {
     programs: mpsc::Receiver<agent::Command>,

@@ -7,7 +7,7 @@ use quorate_app_host::jobs::{check_zone, release_version};
 use quorate_backup::Location;
 use quorate_core::apps::change;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::deploy::request::{Request, rollback_target};
+use quorate_core::apps::deploy::request::{Refusal, Request, rollback_target};
 use quorate_core::apps::deploy::{Change, Kind, Origin};
 use quorate_core::apps::ingress::certificate::Certificate;
 use quorate_core::apps::jobs::History;
@@ -22,7 +22,6 @@ use quorate_core::apps::update::{self, Trial};
 use quorate_core::apps::volumes::Volume;
 use quorate_core::apps::words::{Id, Name};
 
-use super::deploys::refusal;
 use super::{Apps, MAX_ATTEMPTS, missing, too_new};
 use crate::date::now_ms;
 use crate::nodes::resolve_target;
@@ -32,6 +31,15 @@ type Records = (App, Option<Update>);
 
 fn refused(why: impl ToString) -> Failure {
     Failure::refused(why.to_string())
+}
+
+pub(super) fn refusal(name: &Name, why: &Refusal) -> Failure {
+    let code = match why {
+        Refusal::Overtaken(_) => Code::Stale,
+        Refusal::Unknown(_) => Code::NotFound,
+        _ => Code::Refused,
+    };
+    Failure::new(code, format!("`{name}` {why}"))
 }
 
 impl Apps<'_> {
@@ -203,7 +211,7 @@ impl Apps<'_> {
                 return Err(too_new(name));
             }
             let Some(change) = next(&view, revision)? else { return Ok((view, None)) };
-            if let Some(Some(latest)) = change.deploys.values().next_back() {
+            if let Some(latest) = change.deploys.values().flatten().next_back() {
                 self.restart_schedules(&view, &latest.definition).await?;
             }
             match self.registry.put_change(&change, previous, revision).await.map_err(failed) {

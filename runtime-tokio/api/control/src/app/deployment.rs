@@ -1,6 +1,8 @@
-//! The part of an application's status about its ingress, its certificates and its jobs.
+//! The part of an application's status about its deploys, its ingress, its certificates and its jobs.
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::deploy::request::rollback_target;
+use quorate_core::apps::deploy::{Cause, Deploy, progress};
 use quorate_core::apps::ingress::certificate::Certificate;
 use quorate_core::apps::jobs::{Outcome, Run};
 use quorate_core::apps::placement::followed_to;
@@ -10,7 +12,7 @@ use quorate_core::apps::routing::former_hosts;
 
 use super::status::NodeNames;
 use crate::date::{now_ms, utc};
-use crate::protocol::deploy::{CertificateDoc, DeploymentDoc, JobDoc};
+use crate::protocol::deploy::{CauseDoc, CertificateDoc, DeployDoc, DeploymentDoc, JobDoc};
 
 /// A certificate is reported once less than this part of its validity is left.
 const EXPIRY_WARNING_DIVISOR: u64 = 6;
@@ -25,7 +27,7 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
         release_ms: records.releases.get(name).and_then(|it| it.latest_ms()),
         failed_release_ms: records.releases.get(name).and_then(|it| it.abandoned_ms()),
         follows_to: followed_to(view, name).iter().map(ToString::to_string).collect(),
-        deploy: view.deploys(name).next_back().map(|it| super::deploys::describe(view, it)),
+        deploy: view.deploys(name).next_back().map(|it| describe_deploy(view, it)),
         ..DeploymentDoc::default()
     };
     for (http, host) in
@@ -67,6 +69,40 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
         });
     }
     doc
+}
+
+pub(super) fn describe_deploy(view: &View, deploy: &Deploy) -> DeployDoc {
+    let Deploy { number, definition, .. } = deploy;
+    let name = &definition.name;
+    let cause = |it: &Cause| CauseDoc { why: it.why.clone(), node: it.node.map(|id| id.0.to_string()) };
+    let app = view.app(name);
+    let is_current = |it: &&Deploy| {
+        app.is_some_and(|app| app.definition == it.definition)
+            && (it.was_ready || it.started_ms.is_some())
+    };
+    // After a failed deploy of the same definition, the earlier one still stands for it.
+    let mut candidates = view.deploys(name).rev().filter(is_current);
+    let current = candidates.find(|it| it.was_ready || !it.phase.is_over());
+    let current = current.or_else(|| view.deploys(name).rfind(is_current));
+    DeployDoc {
+        name: name.to_string(),
+        number: *number,
+        kind: deploy.kind,
+        phase: deploy.phase,
+        step: progress::step(view, deploy),
+        author: deploy.origin.author.clone(),
+        commit: deploy.origin.commit.clone(),
+        artifact: definition.artifact.clone(),
+        image: definition.image.clone(),
+        replaces: deploy.replaces,
+        requested_ms: deploy.requested_ms,
+        ended_ms: deploy.ended_ms,
+        current: current.is_some_and(|it| it.number == *number),
+        can_roll_back: app.is_some_and(|app| rollback_target(view, app, Some(*number)).is_ok()),
+        migrated: deploy.has_migrated,
+        failure: deploy.failure.as_ref().map(cause),
+        rollback_failure: deploy.rollback_failure.as_ref().map(cause),
+    }
 }
 
 pub(super) fn warnings(

@@ -1,4 +1,4 @@
-//! `quorate deploy`, `app history`, and the status of the latest deploy.
+//! `quorate deploy` and `app history`.
 
 mod follow;
 
@@ -7,29 +7,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_app_host::check_platform;
 use quorate_core::apps::change;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::deploy::request::{Refusal, Request, latest_number, rollback_target};
-use quorate_core::apps::deploy::{self, Cause, Deploy, Method, Origin, progress};
+use quorate_core::apps::deploy::request::{Request, latest_number};
+use quorate_core::apps::deploy::{self, Method, Origin};
 use quorate_core::apps::record::View;
 use quorate_core::apps::words::Name;
 use serde_json::Value;
 
+use super::apply::{notes, refusal};
+use super::deployment::describe_deploy;
 use super::{Apps, missing};
 use crate::date::now_ms;
 use crate::protocol::app::AppAnswer;
-use crate::protocol::deploy::{CauseDoc, DeployDoc, PlanDoc, SettingDoc};
-use crate::protocol::{Code, Failure};
+use crate::protocol::deploy::{PlanDoc, SettingDoc};
+use crate::protocol::Failure;
 
 /// Maximum length of each part of a deploy's origin, in bytes.
 const MAX_ORIGIN_BYTES: usize = 256;
-
-pub(super) fn refusal(name: &Name, why: &Refusal) -> Failure {
-    let code = match why {
-        Refusal::Overtaken(_) => Code::Stale,
-        Refusal::Unknown(_) => Code::NotFound,
-        _ => Code::Refused,
-    };
-    Failure::new(code, format!("`{name}` {why}"))
-}
 
 impl Apps<'_> {
     /// Says what would change, and unless `dry_run` is set, records a deploy.
@@ -58,7 +51,7 @@ impl Apps<'_> {
         self.check_deployable(&view, &definition).await?;
         let is_needed = !next(&view, 0)?.deploys.is_empty();
         let mut plan = plan(&view, &definition, is_needed);
-        plan.notes.extend(image_note.into_iter().chain(super::apply::notes(&view, &definition)));
+        plan.notes.extend(image_note.into_iter().chain(notes(&view, &definition)));
         self.send(AppAnswer::Plan(plan)).await?;
         if dry_run {
             return Ok(());
@@ -66,8 +59,8 @@ impl Apps<'_> {
         let (before, change) = self.write_change(name, |view, at| next(view, at).map(Some)).await?;
         self.prune_artifacts(name).await;
         self.retry_orders(&before, name).await?;
-        match change.and_then(|it| it.deploys.into_values().next_back()?) {
-            Some(deploy) => self.send(AppAnswer::Deploy(Box::new(describe(&before, &deploy)))).await,
+        match change.and_then(|it| it.deploys.into_values().flatten().next_back()) {
+            Some(deploy) => self.send(AppAnswer::Deploy(Box::new(describe_deploy(&before, &deploy)))).await,
             None => self.done(name, "unchanged", None).await,
         }
     }
@@ -98,42 +91,8 @@ impl Apps<'_> {
         let view = self.registry.view_of(name).await;
         let view = view.map_err(|error| self.failed(name.as_str(), &error))?;
         view.app(name).ok_or_else(|| missing(name))?;
-        let deploys = view.deploys(name).rev().map(|it| describe(&view, it)).collect();
+        let deploys = view.deploys(name).rev().map(|it| describe_deploy(&view, it)).collect();
         self.send(AppAnswer::History { name: name.to_string(), deploys }).await
-    }
-}
-
-pub(super) fn describe(view: &View, deploy: &Deploy) -> DeployDoc {
-    let Deploy { number, definition, .. } = deploy;
-    let name = &definition.name;
-    let cause = |it: &Cause| CauseDoc { why: it.why.clone(), node: it.node.map(|id| id.0.to_string()) };
-    let app = view.app(name);
-    let is_current = |it: &&Deploy| {
-        app.is_some_and(|app| app.definition == it.definition)
-            && (it.was_ready || it.started_ms.is_some())
-    };
-    // After a failed deploy of the same definition, the earlier one still stands for it.
-    let mut candidates = view.deploys(name).rev().filter(is_current);
-    let current = candidates.find(|it| it.was_ready || !it.phase.is_over());
-    let current = current.or_else(|| view.deploys(name).rfind(is_current));
-    DeployDoc {
-        name: name.to_string(),
-        number: *number,
-        kind: deploy.kind,
-        phase: deploy.phase,
-        step: progress::step(view, deploy),
-        author: deploy.origin.author.clone(),
-        commit: deploy.origin.commit.clone(),
-        artifact: definition.artifact.clone(),
-        image: definition.image.clone(),
-        replaces: deploy.replaces,
-        requested_ms: deploy.requested_ms,
-        ended_ms: deploy.ended_ms,
-        current: current.is_some_and(|it| it.number == *number),
-        can_roll_back: app.is_some_and(|app| rollback_target(view, app, Some(*number)).is_ok()),
-        migrated: deploy.has_migrated,
-        failure: deploy.failure.as_ref().map(cause),
-        rollback_failure: deploy.rollback_failure.as_ref().map(cause),
     }
 }
 

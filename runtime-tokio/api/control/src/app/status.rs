@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_app_host::jobs::release_version;
 use quorate_core::apps::change;
+use quorate_core::apps::deploy::awaits_first_version;
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::{App, Report, State, View};
 use quorate_core::apps::volumes::NOT_MOUNTED;

@@ -26,6 +26,11 @@ const LOGS: &[(&str, &str)] = &[
     ("node", "Read the output on this node: an id, id prefix or name"),
 ];
 
+#[derive(serde::Deserialize)]
+pub(super) struct DeployNumber {
+    pub(super) number: Option<u64>,
+}
+
 pub(super) fn app(ask: AppAsk) -> Request {
     Request::App { timeout_ms: TIMEOUT_MS, ask: Box::new(ask) }
 }
@@ -176,7 +181,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .summary("Return an application to the last other version that was ready")
         .sends(|it| {
             let name = it.segment()?;
-            Ok(app(match it.query::<super::deploys::DeployNumber>()?.number {
+            Ok(app(match it.query::<DeployNumber>()?.number {
                 Some(number) => AppAsk::RollbackTo { name, number },
                 None => AppAsk::Rollback { name },
             }))

@@ -7,7 +7,7 @@ use quorate_core::apps::words::Name;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::apps::app;
+use super::apps::{DeployNumber, app};
 use crate::operation::Permission::{Owner, ReadAll};
 use crate::apps;
 use crate::operation::{Operation, delete, get, post, put};
@@ -29,11 +29,6 @@ struct JobQuery {
     job: Name,
     lines: Option<u64>,
     node: Option<String>,
-}
-
-#[derive(Deserialize)]
-pub(super) struct DeployNumber {
-    pub(super) number: Option<u64>,
 }
 
 pub(super) const OPERATIONS: &[Operation] = &[

@@ -2,11 +2,11 @@
 
 use std::io::{self, Write};
 
+use quorate_core::apps::deploy::Phase;
 use quorate_core::apps::jobs::Outcome;
 use quorate_core::apps::record::State;
 use quorate_core::apps::timeline::Move;
 
-use crate::cli::deploy::print::summary;
 use crate::cli::output::{Output, Show};
 use crate::cli::text::{self, column, line, short, utc};
 use quorate_control::protocol::Blob;
@@ -14,7 +14,7 @@ use quorate_control::protocol::app::{
     AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, NodeDoc, RestoreDoc, RingDoc, StopDoc, StopState,
     TransferDoc,
 };
-use quorate_control::protocol::deploy::{DeploymentDoc, JobDoc, UsageDoc};
+use quorate_control::protocol::deploy::{DeployDoc, DeploymentDoc, JobDoc, UsageDoc};
 use quorate_control::protocol::health::NodeState;
 use quorate_units::{format_millis, format_size};
 
@@ -217,6 +217,24 @@ fn print_database(app: &str, database: &DatabaseDoc, out: &mut Output) -> io::Re
             utc(*at_ms)
         )
     })
+}
+
+pub(in crate::cli) fn outcome(deploy: &DeployDoc) -> &'static str {
+    match deploy.phase {
+        Phase::Fetching => "fetching",
+        Phase::Starting => "starting",
+        Phase::RollingBack => "rolling back",
+        Phase::Ready => "ready",
+        Phase::Failed => "failed",
+        _ => "replaced",
+    }
+}
+
+/// Returns the line of an application's status about its latest deploy.
+fn summary(deploy: &DeployDoc) -> String {
+    let by = Some(&deploy.author).filter(|it| !it.is_empty()).map(|it| format!(" by {}", plain(it)));
+    let by = by.unwrap_or_default();
+    format!("deploy {}{by} at {}: {}", deploy.number, utc(deploy.requested_ms), outcome(deploy))
 }
 
 fn print_deployment(doc: &DeploymentDoc, out: &mut Output) -> io::Result<()> {

@@ -6,7 +6,7 @@ use quorate_control::protocol::deploy::{DeployDoc, PlanDoc, SettingDoc};
 use quorate_core::apps::deploy::{Kind, Phase};
 use serde_json::Value;
 
-use crate::cli::app::print::plain;
+use crate::cli::app::print::{outcome, plain};
 use crate::cli::output::{Output, Show};
 use crate::cli::text::utc;
 
@@ -61,24 +61,6 @@ impl Show for DeployDoc {
             _ => writeln!(out, "deploy {number} of {name} has begun, and continues after Ctrl-C"),
         }
     }
-}
-
-fn outcome(deploy: &DeployDoc) -> &'static str {
-    match deploy.phase {
-        Phase::Fetching => "fetching",
-        Phase::Starting => "starting",
-        Phase::RollingBack => "rolling back",
-        Phase::Ready => "ready",
-        Phase::Failed => "failed",
-        _ => "replaced",
-    }
-}
-
-/// Returns the line of an application's status about its latest deploy.
-pub(in crate::cli) fn summary(deploy: &DeployDoc) -> String {
-    let by = Some(&deploy.author).filter(|it| !it.is_empty()).map(|it| format!(" by {}", plain(it)));
-    let by = by.unwrap_or_default();
-    format!("deploy {}{by} at {}: {}", deploy.number, utc(deploy.requested_ms), outcome(deploy))
 }
 
 pub(in crate::cli) fn history(name: &str, deploys: &[DeployDoc], out: &mut Output) -> io::Result<()> {

@@ -1,8 +1,8 @@
-//! Gives up the images that no application needs. [`retention`] decides which.
+//! Gives up the images that no application needs. [`image_retention`] decides which.
 
 use std::time::Duration;
 
-use quorate_core::apps::image::retention::{self, names_to_remove};
+use quorate_core::apps::image_retention::{self, names_to_remove};
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::sleep;
 use tracing::{debug, info};
@@ -37,13 +37,13 @@ impl Images {
     async fn sweep(&self) -> Result<bool, ClusterError> {
         let registry = Registry::new(self.node.cluster());
         let heard = registry.heard().await?;
-        let Some(needed) = retention::needed(&heard) else { return Ok(true) };
+        let Some(needed) = image_retention::needed(&heard) else { return Ok(true) };
         let mut is_complete = true;
         for digest in self.ledger.unneeded(&needed).await.into_keys() {
             let Ok(_lock) = self.lock_of(&digest).try_lock_owned() else { continue };
             // This node's replica may be behind.
             let view = registry.view().await?;
-            let Some(needed) = retention::needed(&view) else { break };
+            let Some(needed) = image_retention::needed(&view) else { break };
             let Some(entry) = self.ledger.unneeded(&needed).await.remove(&digest) else { continue };
             match self.give_up(&entry).await {
                 Ok(()) => {

@@ -13,7 +13,7 @@ use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::describe;
+use crate::app::deployment::describe_deploy;
 use crate::app::status::NodeNames;
 use crate::app::{Apps, health, missing, node_names};
 use crate::protocol::app::{AppAnswer, AppDoc};
@@ -62,7 +62,7 @@ impl Apps<'_> {
             })?;
             self.send_output(&view, deploy, &mut shown).await?;
             let Some(step) = step(&view, deploy) else {
-                self.send(AppAnswer::Deploy(Box::new(describe(&view, deploy)))).await?;
+                self.send(AppAnswer::Deploy(Box::new(describe_deploy(&view, deploy)))).await?;
                 return self.conclude(&view, &names, deploy).await;
             };
             if deploy.kind != Kind::Deploy && !app.runs() {
@@ -177,7 +177,7 @@ fn locate(names: &NodeNames, Cause { why, node, .. }: &Cause) -> String {
 /// Says what runs after a failure, and what has happened to the data.
 fn aftermath(view: &View, names: &NodeNames, deploy: &Deploy) -> String {
     let name = &deploy.definition.name;
-    let current = view.deploys(name).find(|it| describe(view, it).current);
+    let current = view.deploys(name).find(|it| describe_deploy(view, it).current);
     let previous = current.filter(|it| it.number != deploy.number);
     let previous = previous.map_or("The previous version".to_owned(), |it| format!("Deploy {}", it.number));
     let state = match &deploy.rollback_failure {

@@ -4,7 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{digest, pinned_id, reference, short};
+use crate::image::{digest, pinned_id, reference, short};
 use crate::definition::ARTIFACT_TIMEOUT_MS;
 use crate::deploy::retained;
 use crate::record::View;
