@@ -37,9 +37,12 @@ pub use start::{Method, eligible_nodes};
 
 /// The feature of a node that can carry a deploy out.
 pub const FEATURE: &str = "deploy-records";
+/// The start of a feature whose rest identifies the node's machine. Nodes with the same one share their
+/// ports, so they cannot run two versions of a program.
+pub const MACHINE: &str = "machine:";
 /// Number of deploys in an application's history.
 pub const MAX_DEPLOYS: usize = 20;
-quorate_machine::limit!(pub MAX_DEPLOYS: usize, 10..=12);
+quorate_machine::limit!(pub MAX_DEPLOYS: usize, 12..=14);
 /// Number of versions that were ready whose artifacts and images are kept.
 pub const MAX_RETAINED: usize = 5;
 

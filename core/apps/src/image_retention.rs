@@ -4,9 +4,9 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::image::{digest, pinned_id, reference, short};
 use crate::definition::ARTIFACT_TIMEOUT_MS;
 use crate::deploy::retained;
+use crate::image::{digest, pinned_id, reference, short};
 use crate::record::View;
 
 /// How long an image is kept for a definition that has not reached the registry, in milliseconds. The

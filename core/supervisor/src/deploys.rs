@@ -130,7 +130,8 @@ fn pause(io: &mut Io<'_>) -> Request {
 /// Returns what to log if `change` ends a trial or rolls a version back.
 fn verdict(view: &View, change: &Change) -> Option<Notice> {
     let update = change.app.as_ref()?.1.as_ref()?;
-    let was_on_trial = Trial::of(view, &change.name).is_some_and(|it| it.update.build == update.build);
+    let was_on_trial =
+        Trial::of(view, &change.name).is_some_and(|it| it.update.build == update.build);
     match update.phase {
         Phase::Aborted => Some(Notice::RolledBack(update.failure.clone())),
         Phase::Complete if was_on_trial => Some(Notice::UpdatePassed),

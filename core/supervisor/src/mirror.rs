@@ -148,8 +148,8 @@ impl Mirror {
         let below_app = key.strip_prefix(APPS.as_bytes());
         let kind = below_app.and_then(|it| it.split(|byte| *byte == b'/').nth(1));
         // A node's features say whether it can have volumes.
-        let is_for_agent =
-            matches!(kind, Some(b"deploy" | b"release" | b"stop")) || node_of_features_key(key).is_some();
+        let is_for_agent = matches!(kind, Some(b"deploy" | b"release" | b"stop"))
+            || node_of_features_key(key).is_some();
         match Key::read(key) {
             Some(Key::Database(app, database)) => {
                 self.sets.entry(app).or_default().insert(database, registered(item));

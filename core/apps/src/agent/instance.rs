@@ -615,7 +615,9 @@ impl Instance {
         // A URL's query may contain a secret.
         let ready = ready.split('?').next().unwrap_or_default();
         let advice = match self.ready_within {
-            Some(_) => ". Requests were waiting for it; a program that starts slowly needs a longer `http.hold`",
+            Some(_) => {
+                ". Requests were waiting for it; a program that starts slowly needs a longer `http.hold`"
+            }
             None => "",
         };
         match (step, &self.check_error) {

@@ -144,7 +144,8 @@ impl Deployer {
     /// Returns the next action. It may be repeated with the same or a later view.
     pub fn next(&mut self, at: &Moment<'_>) -> Next {
         let deploy = at.view.active_deploy(at.name);
-        let is_fetching = |number| deploy.is_some_and(|it| it.number == number && it.phase == Phase::Fetching);
+        let is_fetching =
+            |number| deploy.is_some_and(|it| it.number == number && it.phase == Phase::Fetching);
         self.fetch.take_if(|fetch| !is_fetching(fetch.number));
         let Some(app) = at.view.app(at.name).filter(|_| !at.view.is_unread(at.name)) else {
             return Next::Wait(None);
@@ -188,10 +189,10 @@ impl Deployer {
             Some(Ok(())) => {}
         }
         let until = fetch.ended.get_or_insert(at.now).after_ms(SPARE_WAIT_MS);
-        let awaits_spare = start::may_overlap(app, definition)
-            && is_working(at.view, at.name)
-            && at.view.table(at.name).len() > 1
-            && start::find_spare(at.view, at.cluster, definition).is_none();
+        let awaits_spare = start::may_overlap(app, definition) && is_working(at.view, at.name) && {
+            let spares = start::spares(at.view, at.cluster, definition);
+            !spares.is_empty() && spares.iter().all(|(_, stands_by)| !stands_by)
+        };
         if awaits_spare && at.now < until {
             return Next::Wait(Some(until));
         }
@@ -241,7 +242,11 @@ impl Deployer {
             self.watch = None;
             let cause = Cause::new("an operator has stopped the application");
             let is_guarded = deploy.kind == Kind::Deploy;
-            return if is_guarded { give_up(at, app, Some(deploy), cause) } else { Next::Wait(None) };
+            return if is_guarded {
+                give_up(at, app, Some(deploy), cause)
+            } else {
+                Next::Wait(None)
+            };
         }
         let mut update = at.view.update(at.name).cloned();
         let spare = update.as_mut().and_then(|it| it.terms.as_mut()?.spare.take());
@@ -290,7 +295,8 @@ impl Deployer {
         watch.failure = watch.failure.take().or_else(|| {
             let mut failures = failures(at.view, at.name, subject.1);
             // Outside a trial, the build may be an old one that has recovered long ago.
-            let (node, report) = failures.find(|(_, it)| subject.0 == Stage::Trial || !it.is_stable())?;
+            let (node, report) =
+                failures.find(|(_, it)| subject.0 == Stage::Trial || !it.is_stable())?;
             Some(Cause { why: report.why.clone(), node: Some(Id(node)) })
         });
         if let Some(cause) = &watch.failure {

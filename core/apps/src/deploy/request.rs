@@ -149,7 +149,8 @@ impl Request {
         }
         // It waits for a trial, but not for a version that is only being observed.
         let has_trial = Trial::of(view, name).is_some();
-        let number = self.close_earlier(view, &mut change, |it| it.kind != Kind::Deploy && !has_trial);
+        let number =
+            self.close_earlier(view, &mut change, |it| it.kind != Kind::Deploy && !has_trial);
         let deploy = Deploy::new(number, Kind::Deploy, definition.clone(), self.now_ms);
         let starts = view.app(name).is_none_or(|app| app.stopped);
         change.put(Deploy { origin: self.origin, starts, ..deploy });
@@ -238,13 +239,16 @@ fn is_settled(view: &View, name: &Name) -> bool {
     is_working(view, name) && view.update(name).is_none_or(|it| it.phase != update::Phase::Trial)
 }
 
-/// Deletes the oldest records beyond [`MAX_DEPLOYS`], except those that a rollback needs.
+/// Deletes the oldest records beyond [`MAX_DEPLOYS`], except those that a rollback needs, and that of the
+/// current definition, which would otherwise pass for one from before the history.
 fn trim(view: &View, change: &mut Change) {
     let latest = latest_number(view, &change.name);
     let added = change.deploys.range(latest + 1..).filter(|(_, it)| it.is_some());
     let count = view.deploys(&change.name).count() + added.count();
     let mut needed = ready_versions(view, &change.name);
     needed.truncate(super::MAX_RETAINED);
+    let current = view.app(&change.name).map(|app| &app.definition);
+    needed.extend(view.deploys(&change.name).rfind(|it| Some(&it.definition) == current));
     bug!(failed_deploys_displace_the_working_one => needed.clear());
     let is_spare = |it: &&Deploy| {
         it.phase.is_over() && !needed.contains(it) && !change.deploys.contains_key(&it.number)

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use quorate_machine::NodeId;
 
 use super::instances::is_working;
-use super::{Deploy, Kind, ready_versions};
+use super::{Deploy, Kind, MACHINE, ready_versions};
 use crate::backend::Mount;
 use crate::definition::Definition;
 use crate::placement::{Judged, explain};
@@ -123,13 +123,29 @@ pub(super) fn may_overlap(app: &App, next: &Definition) -> bool {
         && is_stateless(next)
 }
 
-/// Returns a standby on which `next` can start. `cluster` has the nodes.
-pub(super) fn find_spare(view: &View, cluster: &View, next: &Definition) -> Option<Id> {
+/// Returns the eligible nodes on which `next` could start beside the instances that are ready. `cluster`
+/// has the nodes.
+fn nodes_apart(view: &View, cluster: &View, next: &Definition) -> Vec<NodeId> {
+    let machine = |node| cluster.feature(node, MACHINE);
+    let is_taken = |node: NodeId| {
+        let mut ready = view.reports(&next.name).filter(|(_, it)| it.state == State::Ready);
+        ready.any(|(other, _)| {
+            other == node || machine(other).is_some_and(|it| Some(it) == machine(node))
+        })
+    };
+    let mut nodes = eligible_nodes(cluster.clone(), next);
+    nodes.retain(|node| !is_taken(*node));
+    nodes
+}
+
+/// Returns the nodes that could be a singleton's spare, each with whether it is standing by yet.
+pub(super) fn spares(view: &View, cluster: &View, next: &Definition) -> Vec<(Id, bool)> {
     let name = &next.name;
-    let stands_by = |id: &Id| view.report(name, id.0).is_some_and(|it| it.state == State::StandingBy);
-    let eligible = eligible_nodes(cluster.clone(), next);
-    // The first standby stays free for a failover.
-    view.table(name).iter().copied().rfind(|id| stands_by(id) && eligible.contains(&id.0))
+    let stands_by =
+        |id: Id| view.report(name, id.0).is_some_and(|it| it.state == State::StandingBy);
+    let apart = nodes_apart(view, cluster, next);
+    let table = view.table(name).iter().filter(|id| apart.contains(&id.0));
+    table.map(|id| (*id, stands_by(*id))).collect()
 }
 
 /// Returns the policy under which a deploy tries `definition`.
@@ -149,8 +165,15 @@ pub(super) fn terms(view: &View, cluster: &View, app: &App, next: &Definition) -
     }
     // With several instances, the others serve while one restarts.
     let is_lone = next.mode == Mode::Pool && next.instances() == 1 && next.overlap != Some(false);
-    terms.spare = may_overlap(app, next).then(|| find_spare(view, cluster, next)).flatten();
-    if terms.spare.is_some() || is_lone && has_spare_nodes(view, cluster, next) {
+    if may_overlap(app, next) {
+        // The first standby stays free for a failover.
+        let spare = spares(view, cluster, next).into_iter().rfind(|(_, stands_by)| *stands_by);
+        terms.spare = spare.map(|(id, _)| id);
+    }
+    // The placer may choose any free node.
+    let has_room =
+        || nodes_apart(view, cluster, next).len() >= free_nodes(view, cluster, next).max(1);
+    if terms.spare.is_some() || is_lone && has_room() {
         terms.policy.strategy = Strategy::BlueGreen;
     } else if next.instances() == 1 {
         terms.ready_within = time_to_be_ready(next);
@@ -158,11 +181,11 @@ pub(super) fn terms(view: &View, cluster: &View, app: &App, next: &Definition) -
     terms
 }
 
-/// Returns whether a pool has a free node for each new instance.
-fn has_spare_nodes(view: &View, cluster: &View, next: &Definition) -> bool {
+/// Returns the number of eligible nodes on which a pool has no instance.
+fn free_nodes(view: &View, cluster: &View, next: &Definition) -> usize {
     let is_taken = |it: &Report| it.is_at_work() && it.state != State::Stopping;
     let is_free = |node: &&NodeId| !view.report(&next.name, **node).is_some_and(is_taken);
-    eligible_nodes(cluster.clone(), next).iter().filter(is_free).count() >= next.instances()
+    eligible_nodes(cluster.clone(), next).iter().filter(is_free).count()
 }
 
 /// Returns how soon a version must be ready, so that the previous one can still answer the requests that
@@ -189,14 +212,18 @@ pub(super) fn records(
     let (mut started, mut update) = update::replace(app, next, revision);
     if started.build == app.build && is_working(view, &next.name) {
         let is_same = *next == app.definition;
-        return Ok((started, if is_same { view.update(&next.name).cloned() } else { Some(update) }));
+        return Ok((
+            started,
+            if is_same { view.update(&next.name).cloned() } else { Some(update) },
+        ));
     }
     // A new build has no failures, also if the definition is the same.
     started.build = revision;
     started.stopped = false;
     update.build = revision;
     let Some(earlier) = fallback(view, app) else { return Ok((started, None)) };
-    if policy(next).strategy == Strategy::BlueGreen && !has_spare_nodes(view, cluster, next) {
+    let is_blue_green = policy(next).strategy == Strategy::BlueGreen;
+    if is_blue_green && free_nodes(view, cluster, next) < next.instances() {
         return Err(Wrong(
             "a blue-green update needs one spare eligible node per instance: add nodes, or use another \
              `update.strategy`"

@@ -69,7 +69,8 @@ impl World {
         loop {
             let World { view, revision, now, .. } = self;
             let name = &name();
-            let at = Moment { name, view, revision: *revision, cluster: view, now: *now, wall_ms: 0 };
+            let at =
+                Moment { name, view, revision: *revision, cluster: view, now: *now, wall_ms: 0 };
             match self.deployer.next(&at) {
                 Next::Wait(None) => return,
                 Next::Wait(Some(until)) => self.now = until,
@@ -93,7 +94,8 @@ impl World {
 
     fn apply(&mut self, program: &str) {
         let current = (self.app(), self.view.update(&name()));
-        let (app, update) = crate::update::apply(current, &version(program), self.revision).unwrap();
+        let (app, update) =
+            crate::update::apply(current, &version(program), self.revision).unwrap();
         self.write(&request().record(&self.view, Kind::Apply, app, update));
         self.settle();
     }
@@ -132,7 +134,11 @@ fn a_broken_first_version_is_stopped_until_another_comes() {
         let mut world = World::default();
         world.deploy("bad");
         assert!(awaits_first_version(&world.view, &name()));
-        if is_applied { world.apply("one") } else { world.deploy("one") }
+        if is_applied {
+            world.apply("one")
+        } else {
+            world.deploy("one")
+        }
         assert!(world.app().runs());
         assert_eq!(world.phases(), [Phase::Failed, Phase::Ready]);
     }

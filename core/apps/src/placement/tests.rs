@@ -343,15 +343,16 @@ fn a_pool_instance_leaves_an_ineligible_node_only_with_allowance() {
 
 #[test]
 fn a_follower_without_data_can_go_where_all_that_it_follows_can() {
-    let mut view = nodes(3).labelled(0, "fast").labelled(2, "fast");
-    view = view.with("db", |app| app.definition.place.need = vec!["fast".parse().unwrap()]);
+    let mut view = nodes(3).labelled(0, "a=b").labelled(2, "a=b");
+    view = view.with("db", |app| app.definition.place.need = vec!["a=b".parse().unwrap()]);
     view = view.with("shop", |app| app.definition.place.beside = vec![name("db")]);
     view = view.with("cron", |app| app.definition.place.beside = vec![name("shop")]);
     (0..3).for_each(|_| drop(view.apply_plan(Allowance::ALL)));
-    assert_eq!([view.at("db"), view.at("cron")], [vec![0, 2], vec![0]]);
-    assert_eq!(followed_to(&view, &name("cron")), [node(2)]);
-    view.apps.get_mut(&name("shop")).unwrap().definition.place.nodes = vec![node(0).to_string()];
-    assert_eq!(followed_to(&view, &name("cron")), []);
+    let [home, standby] = view.at("db")[..] else { panic!("two nodes have the label") };
+    assert_eq!(view.at("cron"), [home]);
+    assert_eq!(followed_to(&view, &name("cron")), [node(standby)]);
+    view.apps.get_mut(&name("shop")).unwrap().definition.place.nodes = vec![node(home).to_string()];
+    assert!(followed_to(&view, &name("cron")).is_empty());
 }
 
 #[test]

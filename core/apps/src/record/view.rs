@@ -88,6 +88,11 @@ impl View {
         self.features.get(&node)?.iter().find_map(|it| it.strip_prefix(crate::volumes::UNSUPPORTED))
     }
 
+    /// Returns the feature of `node` that begins with `prefix`.
+    pub(crate) fn feature(&self, node: NodeId, prefix: &str) -> Option<&String> {
+        self.features.get(&node)?.iter().find(|it| it.starts_with(prefix))
+    }
+
     fn take_app(&mut self, name: Name, value: Option<&[u8]>) {
         let Some(value) = value else {
             self.undecodable.remove(&name);

@@ -236,7 +236,9 @@ pub(super) async fn run(
     let request = match command {
         AppCommand::Init(init) => return init::run(&init, out).map(success),
         AppCommand::Import(import) => return import::run(&import, out).map(success),
-        AppCommand::Apply { file, wait } => return deploy::apply(data, &file, wait, out).await.map(success),
+        AppCommand::Apply { file, wait } => {
+            return deploy::apply(data, &file, wait, out).await.map(success);
+        }
         AppCommand::History(AppName { name }) => AppAsk::History { name },
         AppCommand::Exec(exec) => return exec::run(data, exec).await,
         AppCommand::Snapshot(it) => return backup::snapshot::run(data, it, out).await.map(success),

@@ -85,7 +85,9 @@ async fn latest_number(data: &Path, name: &Name) -> Result<u64, Failure> {
     let mut session = Session::open_soon(data, true).await?;
     let history = session.last_reply(wrap_request(AppAsk::History { name: name.clone() })).await;
     let number = match history {
-        Ok(Some(Reply::App(AppAnswer::History { deploys, .. }))) => deploys.first().map(|it| it.number),
+        Ok(Some(Reply::App(AppAnswer::History { deploys, .. }))) => {
+            deploys.first().map(|it| it.number)
+        }
         Err(failure) if failure.code != Code::NotFound => return Err(failure),
         _ => None,
     };

@@ -41,10 +41,7 @@ const GUESSES: &[(&[&str], &str)] = &[
         &["logs", "log"],
         "`quorate app logs APP` shows an application's output. A node logs to stderr",
     ),
-    (
-        &["run", "apply"],
-        "`quorate app init` writes a definition, and `quorate deploy` runs it",
-    ),
+    (&["run", "apply"], "`quorate app init` writes a definition, and `quorate deploy` runs it"),
     (
         &["kv"],
         "`quorate reg` has the strongly consistent keys, and `quorate put` and `get` those of a store",

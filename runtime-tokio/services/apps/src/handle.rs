@@ -19,8 +19,8 @@ use quorate_runtime_tokio::node::cluster::ClusterError;
 use quorate_runtime_tokio::trace;
 
 use crate::databases::{Database, NodeContext};
-use crate::move_traces;
 use crate::local_state::LocalState;
+use crate::move_traces;
 use crate::timeline::Moves;
 use crate::zones::{ZoneTicket, addresses, promote};
 

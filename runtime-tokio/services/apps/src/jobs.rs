@@ -125,7 +125,9 @@ impl Scheduler {
             let is_own = |run: &&Run| {
                 run.node.0 == me && run.started_ms == now_ms && run.outcome == Outcome::Running
             };
-            if history.runs.last().filter(is_own).is_none() && may_run_job(&view, &self.app, me, history) {
+            if history.runs.last().filter(is_own).is_none()
+                && may_run_job(&view, &self.app, me, history)
+            {
                 history.claim(job, me, now_ms, &offset);
             }
             history.runs.last().filter(is_own).map(|run| run.due_ms)

@@ -355,7 +355,9 @@ impl Runner {
                 Task::Send(gate, request) => {
                     Box::pin(zones::send(self.streams.clone(), gate, request))
                 }
-                Task::Stage(node, definition) => Box::pin(stage(self.instances(), node, definition)),
+                Task::Stage(node, definition) => {
+                    Box::pin(stage(self.instances(), node, definition))
+                }
                 task => Box::pin(self.standbys.start(&app, task)),
             };
         let finished = self.finished.clone();

@@ -6,23 +6,33 @@ use quorate_core::apps::record::{
     DEPLOYS, EXCLUSIONS, SERVICE_CHECKS, SETTINGS, encode, features_key,
 };
 use quorate_core::apps::settings::HOST_NAMES;
-use quorate_core::apps::volumes;
+use quorate_core::apps::{deploy, image, volumes};
 use quorate_core::machine::NodeId;
 
 use crate::presence::EphemeralKeys;
 
 /// Advertises this version's features for as long as the node is up.
 pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
-    let known = [SETTINGS, EXCLUSIONS, DEPLOYS, SERVICE_CHECKS, HOST_NAMES, volumes::FEATURE, quorate_core::apps::deploy::FEATURE];
+    let known = [SETTINGS, EXCLUSIONS, DEPLOYS, SERVICE_CHECKS, HOST_NAMES, volumes::FEATURE];
     let mut features = Vec::from(known.map(str::to_owned));
-    features.push(quorate_core::apps::image::FEATURE.to_owned());
+    features.extend([deploy::FEATURE, image::FEATURE].map(str::to_owned));
     // A simulation must not depend on the machine that runs it.
-    if !cfg!(madsim)
-        && let Err(why) = quorate_volume_host::check_support()
-    {
-        features.push(format!("{}{why}", volumes::UNSUPPORTED));
+    if !cfg!(madsim) {
+        let unsupported = quorate_volume_host::check_support().err();
+        features.extend(unsupported.map(|why| format!("{}{why}", volumes::UNSUPPORTED)));
+        features.push(format!("{}{}", deploy::MACHINE, machine_id()));
     }
     keys.set(features_key(me), Some(encode(&features)));
+}
+
+/// Returns what the nodes have in common that share their ports: the kernel and the network namespace.
+/// Without `/proc` it is the host name.
+fn machine_id() -> String {
+    let kernel = std::fs::read("/proc/sys/kernel/random/boot_id").ok();
+    let namespace = std::fs::read_link("/proc/self/ns/net").ok();
+    let name = kernel.is_none().then(nix::unistd::gethostname).and_then(Result::ok);
+    let hash = blake3::hash(format!("{kernel:?} {namespace:?} {name:?}").as_bytes());
+    hash.to_hex()[..16].to_owned()
 }
 
 /// Checks that this node's platform has everything that an application needs.

@@ -141,6 +141,9 @@ pub(crate) fn deploys(cx: &Context) -> Result {
     if !cx.input.args.is_empty() {
         return Ok(campaign().args(&cx.input.args).run()?);
     }
+    cmd!(cx.sh, "python3 -m unittest discover -v -s tests/e2e/deploys")
+        .env("QUORATE", &binary)
+        .run()?;
     for options in [
         "--good 2 --broken 5",
         "--good 5 --broken 5 --kill client --apps express --forms artifact",

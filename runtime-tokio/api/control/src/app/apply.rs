@@ -131,9 +131,11 @@ impl Apps<'_> {
     /// Returns to the version of the deploy `number`, or else to the last other one that was ready.
     pub(super) async fn roll_back(&self, name: &Name, number: Option<u64>) -> Result<(), Failure> {
         self.check_not_restoring(name).await?;
-        let withdraw = |view: &View, _| Ok(request().withdraw(view, name).filter(|_| number.is_none()));
+        let withdraw =
+            |view: &View, _| Ok(request().withdraw(view, name).filter(|_| number.is_none()));
         if self.write_change(name, withdraw).await?.1.is_some() {
-            let note = "the deploy in progress is withdrawn, and had not changed anything".to_owned();
+            let note =
+                "the deploy in progress is withdrawn, and had not changed anything".to_owned();
             return self.done(name, "rolled_back", Some(note)).await;
         }
         let view = self.view().await?;
@@ -230,7 +232,15 @@ fn request() -> Request {
 
 /// Returns the warnings about replacing the definition in `view` with `next`.
 pub(super) fn notes<'a>(view: &'a View, next: &'a Definition) -> impl Iterator<Item = String> + 'a {
-    let all = [dependency_note, leftover_note, owner_note, dropped_note, path_note, retry_note, former_note];
+    let all = [
+        dependency_note,
+        leftover_note,
+        owner_note,
+        dropped_note,
+        path_note,
+        retry_note,
+        former_note,
+    ];
     all.into_iter().filter_map(move |note| note(view, next))
 }
 
@@ -362,7 +372,8 @@ fn check_spare_nodes(mut view: View, app: &App, update: &Update) -> Result<(), F
     let name = &app.definition.name;
     view.take(Key::App(name.clone()).text().as_bytes(), Some(&encode(app)));
     view.take(Key::Update(name.clone()).text().as_bytes(), Some(&encode(update)));
-    let trial = Trial::of(&view, name).filter(|it| it.policy.strategy == Strategy::BlueGreen && it.update.terms.is_none());
+    let trial = Trial::of(&view, name)
+        .filter(|it| it.policy.strategy == Strategy::BlueGreen && it.update.terms.is_none());
     let Some(required) = trial.map(Trial::required) else { return Ok(()) };
     let spare = explain(&view, name).iter().filter(|node| node.score.is_some()).count();
     if spare >= required {

@@ -74,7 +74,8 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
 pub(super) fn describe_deploy(view: &View, deploy: &Deploy) -> DeployDoc {
     let Deploy { number, definition, .. } = deploy;
     let name = &definition.name;
-    let cause = |it: &Cause| CauseDoc { why: it.why.clone(), node: it.node.map(|id| id.0.to_string()) };
+    let cause =
+        |it: &Cause| CauseDoc { why: it.why.clone(), node: it.node.map(|id| id.0.to_string()) };
     let app = view.app(name);
     let is_current = |it: &&Deploy| {
         app.is_some_and(|app| app.definition == it.definition)

@@ -17,9 +17,9 @@ use super::apply::{notes, refusal};
 use super::deployment::describe_deploy;
 use super::{Apps, missing};
 use crate::date::now_ms;
+use crate::protocol::Failure;
 use crate::protocol::app::AppAnswer;
 use crate::protocol::deploy::{PlanDoc, SettingDoc};
-use crate::protocol::Failure;
 
 /// Maximum length of each part of a deploy's origin, in bytes.
 const MAX_ORIGIN_BYTES: usize = 256;
@@ -34,7 +34,8 @@ impl Apps<'_> {
         dry_run: bool,
     ) -> Result<(), Failure> {
         if origin.author.len().max(origin.commit.len()) > MAX_ORIGIN_BYTES {
-            let message = format!("the author and the commit can have at most {MAX_ORIGIN_BYTES} bytes");
+            let message =
+                format!("the author and the commit can have at most {MAX_ORIGIN_BYTES} bytes");
             return Err(Failure::usage(message));
         }
         let name = &definition.name.clone();
@@ -60,7 +61,9 @@ impl Apps<'_> {
         self.prune_artifacts(name).await;
         self.retry_orders(&before, name).await?;
         match change.and_then(|it| it.deploys.into_values().flatten().next_back()) {
-            Some(deploy) => self.send(AppAnswer::Deploy(Box::new(describe_deploy(&before, &deploy)))).await,
+            Some(deploy) => {
+                self.send(AppAnswer::Deploy(Box::new(describe_deploy(&before, &deploy)))).await
+            }
             None => self.done(name, "unchanged", None).await,
         }
     }
@@ -133,7 +136,8 @@ fn settings(definition: &Definition) -> BTreeMap<String, Value> {
         table.into_iter().for_each(|(inner, value)| add(all, format!("{key}{dot}{inner}"), value));
     }
     // The archive of `files` and the image of the volumes are not the user's settings.
-    let database = definition.own_databases().map(|(name, it)| (name.clone(), it.clone())).collect();
+    let database =
+        definition.own_databases().map(|(name, it)| (name.clone(), it.clone())).collect();
     let own = Definition { database, ..definition.clone() };
     let mut all = BTreeMap::new();
     add(&mut all, String::new(), serde_json::to_value(own).expect("a definition can be encoded"));

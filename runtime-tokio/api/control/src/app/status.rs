@@ -54,7 +54,8 @@ pub(super) fn app_status(view: &View, names: &NodeNames, name: &Name, app: &App)
         () if awaits_first_version(view, name) => match view.active_deploy(name) {
             Some(_) => ("starting", Some("its first version is being deployed".to_owned()), None),
             None => {
-                let why = "it is stopped, because no deploy has brought a working version".to_owned();
+                let why =
+                    "it is stopped, because no deploy has brought a working version".to_owned();
                 ("stopped", Some(why), Some(format!("`quorate app history {name}` has the cause")))
             }
         },

@@ -8,8 +8,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::apps::{DeployNumber, app};
-use crate::operation::Permission::{Owner, ReadAll};
 use crate::apps;
+use crate::operation::Permission::{Owner, ReadAll};
 use crate::operation::{Operation, delete, get, post, put};
 use crate::routing::erased;
 use crate::schemas::{NewDefinition, of};

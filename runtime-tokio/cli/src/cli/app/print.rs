@@ -232,7 +232,8 @@ pub(in crate::cli) fn outcome(deploy: &DeployDoc) -> &'static str {
 
 /// Returns the line of an application's status about its latest deploy.
 fn summary(deploy: &DeployDoc) -> String {
-    let by = Some(&deploy.author).filter(|it| !it.is_empty()).map(|it| format!(" by {}", plain(it)));
+    let by =
+        Some(&deploy.author).filter(|it| !it.is_empty()).map(|it| format!(" by {}", plain(it)));
     let by = by.unwrap_or_default();
     format!("deploy {}{by} at {}: {}", deploy.number, utc(deploy.requested_ms), outcome(deploy))
 }

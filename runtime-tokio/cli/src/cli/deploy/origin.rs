@@ -59,7 +59,8 @@ pub(super) fn of(file: &Path) -> Origin {
     let user = variable("SUDO_USER").or_else(|| variable("USER")).or_else(account);
     let machine = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
     let shorten = |name: String| name.chars().take(MAX_NAME_CHARS).collect::<String>();
-    origin.author = [user, machine].into_iter().flatten().map(shorten).collect::<Vec<_>>().join("@");
+    origin.author =
+        [user, machine].into_iter().flatten().map(shorten).collect::<Vec<_>>().join("@");
     let directory = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(".".as_ref());
     if let Some(commit) = git(directory, &["rev-parse", "--verify", "HEAD"]) {
         let changes = git(directory, &["status", "--porcelain", "--untracked-files=no"]);

@@ -35,14 +35,18 @@ impl Show for PlanDoc {
                 false => value.to_string(),
             };
             for (sign, value) in [('-', old), ('+', new)] {
-                value.iter().try_for_each(|it| writeln!(out, "{sign} {} = {}", plain(key), text(it)))?;
+                value
+                    .iter()
+                    .try_for_each(|it| writeln!(out, "{sign} {} = {}", plain(key), text(it)))?;
             }
         }
         let name = &self.name;
         match self.method.as_str() {
             "none" => writeln!(out, "nothing to deploy: this version is running"),
             "keep" => writeln!(out, "{name} keeps running, with the new settings"),
-            "overlap" => writeln!(out, "{name} keeps serving until the new version has passed its trial"),
+            "overlap" => {
+                writeln!(out, "{name} keeps serving until the new version has passed its trial")
+            }
             "rolling" => writeln!(out, "the instances of {name} restart in turn"),
             "restart" => writeln!(out, "{name} stops before the new version starts"),
             _ => writeln!(out, "{name} starts with this version"),
@@ -63,7 +67,11 @@ impl Show for DeployDoc {
     }
 }
 
-pub(in crate::cli) fn history(name: &str, deploys: &[DeployDoc], out: &mut Output) -> io::Result<()> {
+pub(in crate::cli) fn history(
+    name: &str,
+    deploys: &[DeployDoc],
+    out: &mut Output,
+) -> io::Result<()> {
     if deploys.is_empty() {
         return writeln!(out, "{name} has no recorded deploys; its next change begins the history");
     }
@@ -75,7 +83,8 @@ pub(in crate::cli) fn history(name: &str, deploys: &[DeployDoc], out: &mut Outpu
             Kind::Rollback => "rollback",
             _ => "found",
         };
-        let commit = Some(format!("commit {}", deploy.commit)).filter(|_| !deploy.commit.is_empty());
+        let commit =
+            Some(format!("commit {}", deploy.commit)).filter(|_| !deploy.commit.is_empty());
         let author = Some(deploy.author.clone()).filter(|it| !it.is_empty());
         let program = deploy.artifact.clone().or(deploy.image.clone());
         let details: Vec<String> = [program, commit, author].into_iter().flatten().collect();
@@ -87,7 +96,10 @@ pub(in crate::cli) fn history(name: &str, deploys: &[DeployDoc], out: &mut Outpu
             plain(&abbreviate(&details.join("  ")))
         );
         writeln!(out, "{}", line.trim_end())?;
-        deploy.failure.iter().try_for_each(|cause| writeln!(out, "       {}", plain(&cause.why)))?;
+        deploy
+            .failure
+            .iter()
+            .try_for_each(|cause| writeln!(out, "       {}", plain(&cause.why)))?;
     }
     Ok(())
 }

@@ -90,7 +90,8 @@ async fn an_artifact_warns_of_confidential_files_and_is_the_same_from_an_archive
     let site = shop.home.path().join("site");
     let key = format!("-----BEGIN {}-----\n{}\n", "PRIVATE KEY", "Ab3/".repeat(16));
     fs::create_dir_all(site.join("tls")).unwrap();
-    for (name, text) in [(".env.production", "A=1"), (".env.example", "A="), ("tls/site", &key)] {
+    fs::write(site.join("tls/site"), key).unwrap();
+    for (name, text) in [(".env.production", "A=1"), (".env.example", "A=")] {
         fs::write(site.join(name), text).unwrap();
     }
     let apply = |artifact: &str| {

@@ -26,7 +26,10 @@ async fn a_broken_version_is_undone_and_a_pool_migrates_once() {
     assert!(deploy(working, &["--dry-run"]).ok().contains("+ count = 2"));
     node.run(&["app", "history", "shop"]).refused(3);
     let output = deploy(working, &[]).ok();
-    assert!(output.contains("serving\n") && output.ends_with("deploy 1 of shop is ready\n"), "{output}");
+    assert!(
+        output.contains("serving\n") && output.ends_with("deploy 1 of shop is ready\n"),
+        "{output}"
+    );
     assert_eq!(fs::read_to_string(shop.notes()).unwrap(), "migrated\n");
     assert_eq!(node.shop()["ready"], 2);
 

@@ -38,7 +38,9 @@ impl Node {
             Task::Stage(node, definition) => {
                 let result = match node == self.cx.me || self.links.contains(&node) {
                     false => Ok(Output::Unreachable("no connection".to_owned())),
-                    true if definition.env.contains_key(UNFETCHABLE) => Err("no such file".to_owned()),
+                    true if definition.env.contains_key(UNFETCHABLE) => {
+                        Err("no such file".to_owned())
+                    }
                     true => Ok(Output::Done),
                 };
                 let at = self.cx.now.after_us(1 + self.rng.below(STAGE_US));

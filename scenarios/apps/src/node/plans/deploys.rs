@@ -57,7 +57,8 @@ pub(super) fn node_deploys(seed: u64) -> (Deployment, Plan<Op>) {
         script.deploy(at, DeployOp::Deploy(target, flaw));
         if !is_calm {
             // This reaches every step, on the primary, the spare or the placer.
-            let crash = Fault::crash(script.below(sites.nodes())).lasting(script.duration(secs(20)));
+            let crash =
+                Fault::crash(script.below(sites.nodes())).lasting(script.duration(secs(20)));
             let crashed = at.after_us(script.duration(secs(14)));
             script.fault(crashed.min(active), crash);
         }

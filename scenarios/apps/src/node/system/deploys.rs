@@ -112,7 +112,9 @@ impl Deployment {
         let versions = self.deploys.entry(target).or_default();
         versions.begun += 1;
         let (version, expected, flaw) = match op {
-            DeployOp::Prepare(_) => return versions.prepared.replace((versions.begun, latest)).map(drop),
+            DeployOp::Prepare(_) => {
+                return versions.prepared.replace((versions.begun, latest)).map(drop);
+            }
             DeployOp::Finish(_) => versions.prepared.take().map(|it| (it.0, it.1, Flaw::None))?,
             DeployOp::Deploy(_, flaw) => (versions.begun, latest, flaw),
             DeployOp::ApplyBroken(_) => (versions.begun, latest, Flaw::CrashesAfterMs(0)),
@@ -144,7 +146,11 @@ impl Deployment {
     }
 
     /// Checks the deploy that has been written under `key`, if that is one.
-    pub(super) fn on_deploy_changed(&mut self, key: &[u8], view: &View<'_, Self>) -> Result<(), String> {
+    pub(super) fn on_deploy_changed(
+        &mut self,
+        key: &[u8],
+        view: &View<'_, Self>,
+    ) -> Result<(), String> {
         let records = &self.zones[0].records;
         let find = |target: &Target| {
             let name = self.name_of(*target);
@@ -171,7 +177,9 @@ impl Deployment {
                 versions.working = Some(deploy.definition);
                 versions.is_sabotaged = false;
             }
-            Phase::Failed if deploy.kind == Kind::Deploy => self.check_failure(target, &deploy, view)?,
+            Phase::Failed if deploy.kind == Kind::Deploy => {
+                self.check_failure(target, &deploy, view)?
+            }
             _ => {}
         }
         Ok(())
@@ -179,21 +187,35 @@ impl Deployment {
 
     fn check_history(&mut self, target: Target, deploy: &Deploy) -> Result<(), String> {
         let versions = self.deploys.get_mut(&target).expect("it has been deployed");
-        let history: Vec<&Deploy> = self.zones[0].records.deploys(&deploy.definition.name).collect();
+        let history: Vec<&Deploy> =
+            self.zones[0].records.deploys(&deploy.definition.name).collect();
         let (highest, number) = versions.recorded;
         if let Some(version) = version(&deploy.definition).filter(|_| deploy.number > number) {
-            let promise = "a command that began earlier does not replace the version of a later one";
+            let promise =
+                "a command that began earlier does not replace the version of a later one";
             ensure(version > highest, promise, format!("a version after {highest}"), version)?;
             versions.recorded = (version, deploy.number);
         }
         // The records that one change deletes come before those that it adds.
-        ensure(history.len() <= MAX_DEPLOYS::get(), "the history is bounded", MAX_DEPLOYS::get(), history.len())?;
-        let has = |working: &Definition| history.iter().any(|it| it.was_ready && it.definition == *working);
+        ensure(
+            history.len() <= MAX_DEPLOYS::get(),
+            "the history is bounded",
+            MAX_DEPLOYS::get(),
+            history.len(),
+        )?;
+        let has = |working: &Definition| {
+            history.iter().any(|it| it.was_ready && it.definition == *working)
+        };
         let promise = "the history keeps the last working version";
         ensure(versions.working.iter().all(has), promise, "its record", "none")
     }
 
-    fn check_failure(&mut self, target: Target, deploy: &Deploy, view: &View<'_, Self>) -> Result<(), String> {
+    fn check_failure(
+        &mut self,
+        target: Target,
+        deploy: &Deploy,
+        view: &View<'_, Self>,
+    ) -> Result<(), String> {
         let name = &deploy.definition.name;
         if self.assumptions.is_calm && !is_broken(&deploy.definition) {
             return Err(format!("a working version must be deployed: {:?}", deploy.failure));
@@ -215,7 +237,12 @@ impl Deployment {
         versions.is_sabotaged = false;
         let mut serving = view.machines().filter_map(|(_, node)| node.serving(name));
         let is_back = serving.any(|(_, it)| it == working) || !self.assumptions.is_calm;
-        ensure(is_back, "a deploy fails only once the working version serves again", "it does", "it does not")
+        ensure(
+            is_back,
+            "a deploy fails only once the working version serves again",
+            "it does",
+            "it does not",
+        )
     }
 
     /// Checks that without faults, a deploy keeps a site without data serving, and one with data within the
@@ -234,8 +261,12 @@ impl Deployment {
                 versions.served = Some(view.now());
             }
             let allowed_ms = if target == Target::Shop { HOLD_MS } else { 0 };
-            if !is_served && versions.served.is_some_and(|at| at.after_us(ms(allowed_ms)) < view.now()) {
-                return Err(format!("a deploy must not interrupt `{name}` for over {allowed_ms} ms"));
+            if !is_served
+                && versions.served.is_some_and(|at| at.after_us(ms(allowed_ms)) < view.now())
+            {
+                return Err(format!(
+                    "a deploy must not interrupt `{name}` for over {allowed_ms} ms"
+                ));
             }
         }
         Ok(())
@@ -246,14 +277,21 @@ impl Deployment {
         let records = &self.zones[0].records;
         for name in self.deploys.keys().map(|target| self.name_of(*target)) {
             if let Some(deploy) = records.active_deploy(&name) {
-                return Err(format!("every deploy must end, but one of `{name}` is {:?}", deploy.phase));
+                return Err(format!(
+                    "every deploy must end, but one of `{name}` is {:?}",
+                    deploy.phase
+                ));
             }
             let Some(app) = records.app(&name) else { continue };
             let serving = view.machines().filter_map(|(_, node)| node.serving(&name));
             let running: Vec<&Definition> = serving.map(|(_, it)| it).collect();
             let wanted = if app.stopped { 0 } else { app.definition.instances() };
-            if running.len() != wanted || running.iter().any(|it| is_broken(it) || **it != app.definition) {
-                return Err(format!("`{name}` must run the outcome of its last deploy, and no spare"));
+            if running.len() != wanted
+                || running.iter().any(|it| is_broken(it) || **it != app.definition)
+            {
+                return Err(format!(
+                    "`{name}` must run the outcome of its last deploy, and no spare"
+                ));
             }
         }
         Ok(())

@@ -40,7 +40,9 @@ impl Deployment {
             ensure(is_logged, "a witness logs each election", "a line", "none")?;
         }
         let mut updates = self.applications().filter_map(|it| self.zones[0].records.update(it));
-        let is_logged = self.has_verdict || !self.deploys.is_empty() || updates.all(|it| it.phase == Phase::Trial);
+        let is_logged = self.has_verdict
+            || !self.deploys.is_empty()
+            || updates.all(|it| it.phase == Phase::Trial);
         ensure(is_logged, "the verdict of a trial is logged", "a line", "none")
     }
 }

@@ -42,7 +42,8 @@ impl Apps<'_> {
         let members = health::Members::of(self.hosted).await;
         let view = self.view_after_change().await?;
         // `app apply` records no deploy for an unchanged definition.
-        let number = number.or_else(|| view.active_deploy(name).map(|_| latest_number(&view, name)));
+        let number =
+            number.or_else(|| view.active_deploy(name).map(|_| latest_number(&view, name)));
         let mut shown = BTreeMap::<Source, ProgramOutput>::new();
         let mut last = String::new();
         loop {
@@ -96,7 +97,8 @@ impl Apps<'_> {
         let nodes = view.reports(name).filter(|(_, it)| it.is_at_work() && it.build == app.build);
         let has_release = !deploy.definition.release.is_empty();
         let sources = nodes.flat_map(|(node, _)| [(node, true), (node, false)]);
-        let sources: Vec<Source> = sources.filter(|(_, is_release)| has_release || !is_release).collect();
+        let sources: Vec<Source> =
+            sources.filter(|(_, is_release)| has_release || !is_release).collect();
         let until = Instant::now() + LOG_TIMEOUT;
         for source in sources.into_iter().take_while(|_| Instant::now() < until) {
             let Some(output) = self.read_log(name, source, MAX_NEW_LINES).await else { continue };
@@ -119,7 +121,12 @@ impl Apps<'_> {
     }
 
     /// Returns the result of a deploy that has ended.
-    async fn conclude(&self, view: &View, names: &NodeNames, deploy: &Deploy) -> Result<(), Failure> {
+    async fn conclude(
+        &self,
+        view: &View,
+        names: &NodeNames,
+        deploy: &Deploy,
+    ) -> Result<(), Failure> {
         let Deploy { number, definition, .. } = deploy;
         let name = &definition.name;
         let cause = match (deploy.phase, &deploy.failure) {
@@ -179,11 +186,14 @@ fn aftermath(view: &View, names: &NodeNames, deploy: &Deploy) -> String {
     let name = &deploy.definition.name;
     let current = view.deploys(name).find(|it| describe_deploy(view, it).current);
     let previous = current.filter(|it| it.number != deploy.number);
-    let previous = previous.map_or("The previous version".to_owned(), |it| format!("Deploy {}", it.number));
+    let previous =
+        previous.map_or("The previous version".to_owned(), |it| format!("Deploy {}", it.number));
     let state = match &deploy.rollback_failure {
         _ if deploy.started_ms.is_none() => "Nothing was changed".to_owned(),
         Some(cause) => format!("The previous version has failed too{}", locate(names, cause)),
-        None if view.app(name).is_some_and(|app| app.stopped) => "The application is stopped".to_owned(),
+        None if view.app(name).is_some_and(|app| app.stopped) => {
+            "The application is stopped".to_owned()
+        }
         None if view.app(name).is_some_and(|app| app.definition == deploy.definition) => {
             format!("It was not rolled back: `quorate app rollback {name}` does that")
         }
