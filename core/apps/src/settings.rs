@@ -23,9 +23,9 @@ pub const MAX_NAME_BYTES: usize = 64;
 #[doc(hidden)]
 pub const HOST_NAMES: &str = "hostname";
 /// The feature of a node that accepts `job` and `release` for every backend and mode. Earlier versions
-/// do so only for a singleton with `run`. It came with deploy records, so one name serves both.
+/// do so only for a singleton with `run`.
 #[doc(hidden)]
-pub const COMMANDS: &str = crate::deploy::FEATURE;
+pub const COMMANDS: &str = "commands";
 
 impl Definition {
     /// Returns the network that a container joins.

@@ -5,7 +5,7 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{
     DEPLOYS, EXCLUSIONS, SERVICE_CHECKS, SETTINGS, encode, features_key,
 };
-use quorate_core::apps::settings::HOST_NAMES;
+use quorate_core::apps::settings::{COMMANDS, HOST_NAMES};
 use quorate_core::apps::{deploy, image, volumes};
 use quorate_core::machine::NodeId;
 
@@ -16,6 +16,7 @@ pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
     let known = [SETTINGS, EXCLUSIONS, DEPLOYS, SERVICE_CHECKS, HOST_NAMES, volumes::FEATURE];
     let mut features = Vec::from(known.map(str::to_owned));
     features.extend([deploy::FEATURE, image::FEATURE].map(str::to_owned));
+    features.push(COMMANDS.to_owned());
     // A simulation must not depend on the machine that runs it.
     if !cfg!(madsim) {
         let unsupported = quorate_volume_host::check_support().err();
