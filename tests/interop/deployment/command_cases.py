@@ -113,7 +113,14 @@ def build_image() -> None:
     quiet = ["--quiet"] if BACKEND == "podman" else []
     for version in ("1", "2"):
         changes = [f"ENTRYPOINT {json.dumps(SERVER)}", f"ENV OWN=own{version}", f"WORKDIR {WORK}", f"USER {UID}"]
-        output(*ENGINE, "import", *quiet, *[f"--change={it}" for it in changes], "/srv/image.tar", f"localhost/shop:{version}")
+        output(
+            *ENGINE,
+            "import",
+            *quiet,
+            *[f"--change={it}" for it in changes],
+            "/srv/image.tar",
+            f"localhost/shop:{version}",
+        )
 
 
 def write_units() -> None:
@@ -227,6 +234,12 @@ class Exec(Case):
         self.assertTrue(shell("cat /dev/stdin", data).stdout == data)
         self.assertEqual(shell("head -c 3", data).stdout, data[:3])
 
+    def test_a_slow_reader_gets_all_of_the_output(self) -> None:
+        command = [BINARY, "app", "exec", "shop", "--", "head", "-c", "2000000", "/dev/zero"]
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as client:
+            time.sleep(6)
+            self.assertEqual((len(client.communicate(timeout=60)[0]), client.returncode), (2_000_000, 0))
+
     def test_a_signal_and_leftover_processes_are_reported(self) -> None:
         self.assertEqual(shell("kill -TERM $$").returncode, 143)
         self.assertIn(b"left in the background", shell("sleep 7777 &").stderr)
@@ -289,6 +302,9 @@ class Exec(Case):
 
 
 class Release(Case):
+    def setUp(self) -> None:
+        self.addCleanup(self.tearDownClass)
+
     def test_it_runs_once_before_each_version(self) -> None:
         script = (
             f"busybox wget -qO- 127.0.0.1:{PORT}; echo migrating $OWN $QUORATE_JOB $WORD $(cat $KEY_FILE);"
@@ -312,7 +328,6 @@ class Release(Case):
         apply(release("sleep 7777"))
         wait("it runs", sleeps)
         quorate("app", "stop", "shop")
-        self.addCleanup(quorate, "app", "start", "shop")
         wait("it ends", lambda: not sleeps(), 10)
 
     @unittest.skipUnless(IS_CONTAINER, "only containers have networks")
@@ -333,6 +348,14 @@ class Jobs(Case):
         wait("both have ended", lambda: "timed out" in status() and "code 9" in status(), 100)
         self.assertIn("sent by mail", log_of("mail"))
         self.assertFalse(sleeps())
+
+
+@unittest.skipUnless(IS_CONTAINER and Path("/dev/fuse").exists(), "needs a container and FUSE")
+class Volume(Case):
+    def test_commands_share_the_volume(self) -> None:
+        apply('volume.data = { path = "/data", copies = 1, size = "1GB" }\n' + release("echo schema >/data/a"))
+        done = quorate("app", "exec", "shop", "--", "cat", "${QUORATE_VOLUME_DATA}/a")
+        self.assertEqual((done.stdout, done.stderr), (b"schema\n", b""))
 
 
 class Pool(Case):

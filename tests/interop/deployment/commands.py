@@ -44,7 +44,9 @@ def run(binary: Path, backend: str) -> None:
             run_isolated(out, SERVICE.replace("/test/installed.sh /test/one.deb /test/newer.deb", cases))
             return
         unshare = ["unshare", "--mount", "--net", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        subprocess.run([*unshare, "sh", "-c", MACHINE, "sh", str(out), backend, SELECTED], check=True, timeout=2 * TIMEOUT_S)
+        subprocess.run(
+            [*unshare, "sh", "-c", MACHINE, "sh", str(out), backend, SELECTED], check=True, timeout=2 * TIMEOUT_S
+        )
 
 
 def main() -> None:
