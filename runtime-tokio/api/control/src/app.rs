@@ -39,6 +39,7 @@ use super::nodes::{resolve, resolve_target};
 use super::protocol::app::{AppAnswer, AppAsk, NodeChange};
 use super::protocol::{Code, Failure, Reply};
 use super::refusals::{failure, only_witness};
+use crate::boxed::boxed;
 pub(super) use health::examine;
 use status::{NodeNames, local_app_status, unreadable_app_status};
 
@@ -63,15 +64,15 @@ pub(super) async fn answer(
     let registry = Registry::new(hosted.node.cluster().with_timeout(timeout));
     let apps = Apps { hosted, registry, replies };
     match request {
-        AppAsk::Apply { definition } => apps.apply(*definition).await,
+        AppAsk::Apply { definition } => boxed(|| apps.apply(*definition)).await,
         AppAsk::Renew { name } => apps.renew(&name).await,
         AppAsk::Deploy { definition, origin, expected, dry_run } => {
-            apps.deploy(*definition, origin, expected, dry_run).await
+            boxed(|| apps.deploy(*definition, origin, expected, dry_run)).await
         }
         AppAsk::AwaitDeploy { name, number } => apps.await_deploy(&name, number).await,
         AppAsk::History { name } => apps.history(&name).await,
-        AppAsk::Rollback { name } => apps.roll_back(&name, None).await,
-        AppAsk::RollbackTo { name, number } => apps.roll_back(&name, Some(number)).await,
+        AppAsk::Rollback { name } => boxed(|| apps.roll_back(&name, None)).await,
+        AppAsk::RollbackTo { name, number } => boxed(|| apps.roll_back(&name, Some(number))).await,
         AppAsk::Rebalance { dry_run } => apps.rebalance(dry_run).await,
         AppAsk::Status { name } => apps.status_with_moves(name.as_ref()).await,
         AppAsk::Show { name } => apps.show(&name).await,

@@ -35,6 +35,7 @@ use super::{
     app, backup, cluster, doctor, event, import, joining, long, mirror, naming, proof, recorder,
     refusals, report, rollout, service, snapshot, store, stores, token, zone,
 };
+use crate::boxed::boxed;
 
 /// The future of a request in progress. Boxed, so that the compiler need not analyse the futures of
 /// all request types at every place where one is awaited.
@@ -123,12 +124,14 @@ async fn perform(hosted: &Hosted, request: Request, replies: &Replies) -> Result
         }
         Request::Rollout { ask } => rollout::answer(hosted, ask, replies).await,
         Request::Mirror { ask } => mirror::answer(hosted, ask, replies).await,
-        Request::App { timeout_ms, ask } => app::answer(hosted, timeout_ms, *ask, replies).await,
+        Request::App { timeout_ms, ask } => {
+            boxed(|| app::answer(hosted, timeout_ms, *ask, replies)).await
+        }
         Request::Service { timeout_ms, ask } => {
             service::answer(hosted, timeout_ms, ask, replies).await
         }
         Request::Zone { ask } => zone::answer(hosted, ask, replies).await,
-        Request::Backup { ask } => Box::pin(backup::answer(hosted, ask, replies)).await,
+        Request::Backup { ask } => boxed(|| backup::answer(hosted, ask, replies)).await,
         Request::Key { ask } => send(replies, key(hosted, ask).await?).await,
         Request::JoinToken { ask } => joining::tokens::answer(hosted, ask, replies).await,
         Request::Audit { query } => audit::answer(hosted, *query, replies).await,

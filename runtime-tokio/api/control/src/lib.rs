@@ -16,6 +16,7 @@ pub mod address;
 mod app;
 pub mod audit;
 pub mod backup;
+mod boxed;
 pub mod backup_state;
 pub mod cluster;
 #[doc(hidden)]

@@ -21,6 +21,7 @@ use super::registry::SavedRegistry;
 use super::support::{Source, at, blocking, cluster_failure, failure, refused};
 use crate::app::restoring;
 use crate::backup_state::TEMPORARY;
+use crate::boxed::boxed;
 use crate::failures::node_failure;
 use crate::hosted::{Hosted, REPLY_QUEUE};
 use crate::protocol::app::AppAsk;
@@ -360,6 +361,7 @@ async fn define(
 /// Executes an application request and discards its replies.
 async fn perform(hosted: &Hosted, request: AppAsk) -> Result<(), Failure> {
     let (sender, mut replies) = mpsc::channel(REPLY_QUEUE);
-    let answer = async move { crate::app::answer(hosted, TIMEOUT_MS, request, &sender).await };
-    tokio::join!(Box::pin(answer), async { while replies.recv().await.is_some() {} }).0
+    let answer =
+        async move { boxed(|| crate::app::answer(hosted, TIMEOUT_MS, request, &sender)).await };
+    tokio::join!(answer, async { while replies.recv().await.is_some() {} }).0
 }

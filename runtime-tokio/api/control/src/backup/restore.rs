@@ -11,6 +11,7 @@ use super::marker::Marker;
 use super::registry::{SavedRegistry, lacking};
 use super::support::{Source, backups, failure, has_user_keys, refused, reply};
 use super::{app, audit, half_restored, store};
+use crate::boxed::boxed;
 use crate::date::utc;
 use crate::failures::node_failure;
 use crate::hosted::{Hosted, Replies};
@@ -120,7 +121,8 @@ pub(super) async fn restore(
             one_store(hosted, &source, (name, into), options.overwrite).await?
         }
         RestoreScope::App { name } => {
-            app::restore(hosted, &source, &app_name(name)?, options).await?
+            let name = app_name(name)?;
+            boxed(|| app::restore(hosted, &source, &name, options)).await?
         }
     };
     todo.extend(source.manifest.parts.iter().filter_map(|part| conflicts(part, &options.scope)));
