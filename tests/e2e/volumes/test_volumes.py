@@ -264,7 +264,7 @@ class Data(Case):
         self.put(primary, "second")
         since_ms = time.time() * 1000
         until("it has shipped all", lambda: self.site.volume(primary).get("snapshot_ms", 0) > since_ms)
-        self.assertIn("increments up to", self.site.run(1, "backup", "list", self.home / "shipped" / NAME))
+        self.assertRegex(self.site.run(1, "backup", "list", self.home / "shipped" / NAME), "increments? up to")
         for machine in self.lan.machines:
             self.site.kill(machine)
         with machines("new") as others:

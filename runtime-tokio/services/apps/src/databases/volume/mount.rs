@@ -126,6 +126,16 @@ pub(super) async fn serve(
     .await
 }
 
+async fn read_superblock(device: &Arc<Live>) -> Result<Option<Superblock>> {
+    let device = Arc::clone(device);
+    blocking(move || {
+        let mut first = [0; BLOCK_BYTES];
+        device.read(0, &mut first).map_err(|why| VolumeError::Helper(why.to_string()))?;
+        Ok(Superblock::read(&first))
+    })
+    .await
+}
+
 impl OpenVolume {
     fn live_directory(&self) -> PathBuf {
         directory(&self.node_context.folder, &self.spec.app).join(LIVE)
@@ -188,7 +198,7 @@ impl OpenVolume {
         let volumes = self.directories(&definition)?;
         let paths = volumes.iter().filter_map(|it| it.path.clone()).chain([root.clone()]).collect();
         let binary = &self.node_context.binary;
-        let existing = helper::output(binary, &Task::Mount(image.clone(), root.clone())).await?;
+        let existing = self.mount_sound(&device, &image, &root).await?;
         for name in
             definition.volume.keys().filter(|it| existing.lines().all(|name| name != it.as_str()))
         {
@@ -240,6 +250,21 @@ impl OpenVolume {
         Ok(all)
     }
 
+    /// Mounts the file system, and returns the names of its volumes. An error that only the journal has
+    /// recorded shows once that is replayed, and is then repaired.
+    async fn mount_sound(&self, device: &Arc<Live>, image: &Path, root: &Path) -> Result<String> {
+        let binary = &self.node_context.binary;
+        let mount = Task::Mount(image.to_owned(), root.to_owned());
+        let names = helper::output(binary, &mount).await?;
+        if read_superblock(device).await?.is_some_and(|it| !it.has_errors) {
+            return Ok(names);
+        }
+        helper::run(binary, &Task::Unmount(root.to_owned())).await?;
+        self.repair_if_marked(device, image).await?;
+        fs::create_private_dir_all(root).map_err(failed("create", root))?;
+        helper::output(binary, &mount).await
+    }
+
     /// Repairs a file system in which the kernel has found an inconsistency. Returns its superblock from
     /// before that.
     async fn repair_if_marked(
@@ -247,13 +272,7 @@ impl OpenVolume {
         device: &Arc<Live>,
         image: &Path,
     ) -> Result<Option<Superblock>> {
-        let device = Arc::clone(device);
-        let read = move || {
-            let mut first = [0; BLOCK_BYTES];
-            device.read(0, &mut first).map_err(|why| VolumeError::Helper(why.to_string()))?;
-            Ok(Superblock::read(&first))
-        };
-        let superblock = blocking(read).await?;
+        let superblock = read_superblock(device).await?;
         if superblock.is_some_and(|superblock| !superblock.has_errors) {
             return Ok(superblock);
         }
