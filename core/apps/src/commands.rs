@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn the_identity_of_a_process_is_the_stored_one() {
         let identity = read(r#""run":["x"],"files":["f"]"#).release_identity();
-        assert_eq!(identity, br#"[null,["x"],["m"],["f"],[]]"#);
+        assert_eq!(identity, br#"[null,["x"],["m"],["f"],[".file-archive/archive.db"]]"#);
     }
 
     #[test]

@@ -85,6 +85,15 @@ class Site(Cluster):
     def kill(self, machine: int) -> None:
         self.lan.kill(machine)
         self._nodes[machine].wait()
+        if self._engine:
+            self._reset_network(machine)
+
+    def _reset_network(self, machine: int) -> None:
+        """Removes the engine's rules and bridges, as a reboot would. They lead to containers that are gone."""
+        with self.lan.inside(machine):
+            run("iptables-restore", input="*nat\nCOMMIT\n*filter\nCOMMIT\n")
+            for bridge in json.loads(run("ip", "-json", "link", "show", "type", "bridge")):
+                run("ip", "link", "delete", bridge["ifname"])
 
     def load_image(self, machine: int, archive: Path) -> None:
         """Gives one machine an image, as if it had been built there."""

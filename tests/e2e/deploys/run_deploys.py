@@ -96,7 +96,7 @@ class Campaign:
             took_s = time.monotonic() - began
             lost = primary if killed and self._victim == "primary" else None
             problems = list(self._check_end(version, client, earlier, None if killed and not lost else code))
-            if not version.fault:
+            if not version.fault and not problems:
                 self._serving = version.number
             problems += self._check_serving([it for it in site.lan.machines if it != lost])
         problems += self._check_load(load.exchanges, killed if lost else None)

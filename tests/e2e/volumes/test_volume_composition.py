@@ -206,13 +206,14 @@ class Upkeep(Case):
 
     def test_space_that_was_freed_just_before_a_crash_is_discarded(self) -> None:
         primary = self.start(volume='keep = "0s"')
-        self.put(primary, "large", 150 * MB)
+        self.put(primary, "large", 250 * MB)
         # The next mount frees an open file without a name, but does not discard it.
         with (self.site.mount_point(primary) / "large").open("rb"):
             self.delete(primary, "large")
             self.site.kill(primary)
         image = self.site.replica(self.site.await_takeover(primary)) / "image"
-        until("the image has shrunk", lambda: image.stat().st_blocks * 512 < 100 * MB)
+        # The journal has 64 MiB, and as much may wait for the next checkpoint.
+        until("the image has shrunk", lambda: image.stat().st_blocks * 512 < 160 * MB)
 
     def test_a_restore_of_volumes_does_not_mention_sqlite(self) -> None:
         primary = self.start()

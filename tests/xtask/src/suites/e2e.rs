@@ -104,7 +104,8 @@ pub(crate) fn programs(cx: &Context) -> Result {
 pub(crate) fn volumes(cx: &Context) -> Result {
     let is_root = cmd!(cx.sh, "id -u").read()? == "0";
     tools::require(is_root, "only root can mount a volume")?;
-    tools::programs(cx, &["ip", "fio", "debugfs"], "iproute2 fio e2fsprogs")?;
+    let programs = ["ip", "fio", "debugfs", "dockerd", "podman", "runc", "busybox"];
+    tools::programs(cx, &programs, "iproute2 fio e2fsprogs docker.io podman runc busybox-static")?;
     let binary = cx.binary()?;
     let patterns = &cx.input.args;
     let tests = cmd!(cx.sh, "python3 -m unittest discover -v -s tests/e2e/volumes {patterns...}");
