@@ -343,7 +343,7 @@ impl Fetch {
             }
         }
         bug!(deploy_starts_before_the_fetch => return Some(Ok(())));
-        (!is_pending).then(|| if is_done { Ok(()) } else { Err(unreachable) })
+        (!is_pending).then_some(if is_done { Ok(()) } else { Err(unreachable) })
     }
 }
 

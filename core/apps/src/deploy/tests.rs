@@ -135,9 +135,9 @@ fn a_broken_first_version_is_stopped_until_another_comes() {
         world.deploy("bad");
         assert!(awaits_first_version(&world.view, &name()));
         if is_applied {
-            world.apply("one")
+            world.apply("one");
         } else {
-            world.deploy("one")
+            world.deploy("one");
         }
         assert!(world.app().runs());
         assert_eq!(world.phases(), [Phase::Failed, Phase::Ready]);

@@ -16,8 +16,8 @@ pub mod address;
 mod app;
 pub mod audit;
 pub mod backup;
-mod boxed;
 pub mod backup_state;
+mod boxed;
 pub mod cluster;
 #[doc(hidden)]
 pub mod concealment;

@@ -102,16 +102,7 @@ impl DatabasePart {
             DatabasePart::ClosedImage(it) => {
                 it.handle().scrub_closed_image(index, it.is_relied_on).await.map_err(error_text)
             }
-            DatabasePart::ClosedImageHistory(it) => {
-                let pass = &it.node_context.closed_pass;
-                let cursor = pass.lock().unwrap_or_else(PoisonError::into_inner).history;
-                let cursor = if index == 0 { (0, 0) } else { cursor };
-                let (bytes, next) =
-                    it.handle().scrub_closed_history(cursor).await.map_err(error_text)?;
-                pass.lock().unwrap_or_else(PoisonError::into_inner).history =
-                    next.unwrap_or_default();
-                Ok((bytes, next.map(|_| index + 1)))
-            }
+            DatabasePart::ClosedImageHistory(it) => scrub_closed_image_history(it, index).await,
             DatabasePart::Replica(it) => {
                 run_job(&it.now()?.jobs, |reply| Job::Scrub(index, reply)).await
             }
@@ -165,6 +156,15 @@ impl DatabasePart {
             }
         }
     }
+}
+
+async fn scrub_closed_image_history(replica: &ClosedReplica, index: u64) -> Progress {
+    let pass = &replica.node_context.closed_pass;
+    let cursor = pass.lock().unwrap_or_else(PoisonError::into_inner).history;
+    let cursor = if index == 0 { (0, 0) } else { cursor };
+    let (bytes, next) = replica.handle().scrub_closed_history(cursor).await.map_err(error_text)?;
+    pass.lock().unwrap_or_else(PoisonError::into_inner).history = next.unwrap_or_default();
+    Ok((bytes, next.map(|_| index + 1)))
 }
 
 /// Verifies a file whose check at the program's exit was deferred, and has ended with its replica. An

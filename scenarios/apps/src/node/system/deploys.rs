@@ -131,7 +131,10 @@ impl Deployment {
             }
             _ => match request.enqueue(&site.records, &definition, expected, site.revision) {
                 Ok(change) => change,
-                Err(_) => return Some(cx.mark("deploy refused")),
+                Err(_) => {
+                    cx.mark("deploy refused");
+                    return Some(());
+                }
             },
         };
         let get = Query::Get { key: Key::App(name).text().into() };
@@ -178,7 +181,7 @@ impl Deployment {
                 versions.is_sabotaged = false;
             }
             Phase::Failed if deploy.kind == Kind::Deploy => {
-                self.check_failure(target, &deploy, view)?
+                self.check_failure(target, &deploy, view)?;
             }
             _ => {}
         }
@@ -221,7 +224,8 @@ impl Deployment {
             return Err(format!("a working version must be deployed: {:?}", deploy.failure));
         }
         if deploy.started_ms.is_none() {
-            return Ok(view.mark("deploy failed to fetch"));
+            view.mark("deploy failed to fetch");
+            return Ok(());
         }
         let app = self.zones[0].records.app(name).expect("its deploy has just ended");
         let versions = self.deploys.get_mut(&target).expect("it has been deployed");

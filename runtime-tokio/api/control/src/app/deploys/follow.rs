@@ -159,9 +159,12 @@ impl Apps<'_> {
             let stamped = times_ms.into_iter().zip(text.lines().map(str::to_owned));
             // The previous version may have started on that node since.
             let during = started_ms..=deploy.failed_ms.unwrap_or(u64::MAX);
-            lines.extend(stamped.filter(|(at_ms, _)| during.contains(at_ms)).map(|(_, line)| line));
+            lines.extend(stamped.filter(|(at_ms, _)| during.contains(at_ms)));
         }
-        lines.split_off(lines.len().saturating_sub(LAST_LINES))
+        // The previous version's last output comes before that of the release command.
+        lines.sort_by_key(|(at_ms, _)| *at_ms);
+        let skipped = lines.len().saturating_sub(LAST_LINES);
+        lines.into_iter().skip(skipped).map(|(_, line)| line).collect()
     }
 }
 

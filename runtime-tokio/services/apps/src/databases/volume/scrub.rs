@@ -96,7 +96,7 @@ impl OpenVolume {
             total += bytes;
             match next.filter(|_| self.damage.unrepaired().is_empty()) {
                 Some(next) if total < CLOSED_STEP_BYTES && Instant::now() < deadline => {
-                    cursor = next
+                    cursor = next;
                 }
                 next => return Ok((total, next)),
             }
