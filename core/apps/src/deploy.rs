@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 use crate::definition::Definition;
 use crate::record::update::Update;
 use crate::record::{App, View};
-use crate::words::Name;
+use crate::words::{Name, Span};
 
 mod instances;
 mod machine;
@@ -43,7 +43,7 @@ pub const MACHINE: &str = "machine:";
 /// Number of deploys in an application's history.
 pub const MAX_DEPLOYS: usize = 20;
 quorate_machine::limit!(pub MAX_DEPLOYS: usize, 12..=14);
-/// Number of versions that were ready whose artifacts and images are kept.
+/// Number of programs that were ready whose artifacts and images are kept.
 pub const MAX_RETAINED: usize = 5;
 
 /// The records of one application that are written together, unless any has changed since it was read.
@@ -121,12 +121,13 @@ impl View {
         self.deploys(name).find(|it| !it.phase.is_over())
     }
 
-    /// Returns whether `quorate deploy` is trying the version `definition`.
+    /// Returns for how long `quorate deploy` observes an instance, if it is trying the version `definition`.
     #[must_use]
-    pub fn is_deploying(&self, definition: &Definition) -> bool {
-        self.active_deploy(&definition.name).is_some_and(|it| {
+    pub fn trial_time(&self, definition: &Definition) -> Option<Span> {
+        let is_trying = self.active_deploy(&definition.name).is_some_and(|it| {
             it.kind == Kind::Deploy && it.phase == Phase::Starting && it.definition == *definition
-        })
+        });
+        is_trying.then(|| start::policy(definition).observe)
     }
 }
 
@@ -141,6 +142,35 @@ fn ready_versions<'a>(view: &'a View, name: &Name) -> Vec<&'a Deploy> {
     found
 }
 
+/// Returns the latest deploy of each of the last programs that were ready. A change of other settings
+/// displaces none.
+fn ready_programs<'a>(view: &'a View, name: &Name) -> Vec<&'a Deploy> {
+    let program =
+        |it: &'a Deploy| (&it.definition.artifact, &it.definition.image, &it.definition.run);
+    let mut found = Vec::<&Deploy>::new();
+    for deploy in ready_versions(view, name) {
+        if found.len() < MAX_RETAINED && found.iter().all(|it| program(it) != program(deploy)) {
+            found.push(deploy);
+        }
+    }
+    found
+}
+
+/// Returns the version of the deploy in progress, if its release command has only ever run for deploys
+/// that failed, with the time at which the last release before this deploy began. The operator may have
+/// undone that migration, so it must run again.
+#[must_use]
+pub fn rejected_release<'a>(view: &'a View, name: &Name) -> Option<(&'a Definition, u64)> {
+    let active = view.active_deploy(name).filter(|it| it.kind == Kind::Deploy)?;
+    let earlier_ms = active.earlier_release_ms.filter(|_| active.phase == Phase::Starting)?;
+    let identity = active.definition.release_identity();
+    let earlier = view.deploys(name).filter(|it| it.number < active.number);
+    let same: Vec<&Deploy> =
+        earlier.filter(|it| it.definition.release_identity() == identity).collect();
+    let is_rejected = same.iter().any(|it| it.has_migrated) && same.iter().all(|it| !it.was_ready);
+    is_rejected.then_some((&active.definition, earlier_ms))
+}
+
 /// Returns the versions whose artifacts and images are needed: the current one, those of the deploys
 /// that have not ended, and those that a rollback can reach.
 #[must_use]
@@ -148,7 +178,7 @@ pub fn retained<'a>(view: &'a View, name: &Name) -> Vec<&'a Definition> {
     let Some(app) = view.app(name) else { return Vec::new() };
     let previous = view.update(name).map(|update| &update.previous);
     let unfinished = view.deploys(name).filter(|it| !it.phase.is_over());
-    let ready = ready_versions(view, name).into_iter().take(MAX_RETAINED);
+    let ready = ready_programs(view, name);
     let deployed = unfinished.chain(ready).map(|it| &it.definition);
     [&app.definition].into_iter().chain(previous).chain(deployed).collect()
 }

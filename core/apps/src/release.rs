@@ -48,6 +48,9 @@ struct Release {
     /// The application's build when the command last failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     failed_build: Option<u64>,
+    /// Whether a signal has ended the last attempt. The next start repeats it.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    is_interrupted: bool,
     /// Whether the next build comes from a restore, which is no request to try again.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     is_restored: bool,
@@ -64,6 +67,14 @@ impl Releases {
     #[must_use]
     pub fn is_done(&self, version: &str) -> bool {
         self.releases.iter().any(|it| it.version == version && it.is_done)
+    }
+
+    /// Forgets a successful release of `version` that began by `rejected_ms`, so that it runs again. That
+    /// time is from [`rejected_release`](crate::deploy::rejected_release).
+    pub fn forget_rejected(&mut self, version: &str, rejected_ms: Option<u64>) {
+        self.releases.retain(|it| {
+            !(it.version == version && it.is_done && Some(it.started_ms) <= rejected_ms)
+        });
     }
 
     /// Returns whether the latest release is that of `version`, and has not succeeded.
@@ -102,6 +113,7 @@ impl Releases {
                 is_done: false,
                 finished_ms: None,
                 failed_build: None,
+                is_interrupted: false,
                 is_restored: false,
                 is_undone: false,
                 node: Some(Id(node)),
@@ -109,14 +121,17 @@ impl Releases {
         }
         if let Some(last) = self.releases.last_mut() {
             last.failed_build = None;
+            last.is_interrupted = false;
         }
         true
     }
 
-    /// Returns whether the latest release has begun, and has neither succeeded nor failed.
+    /// Returns whether the latest release has begun, and has not ended.
     #[must_use]
     pub fn is_under_way(&self) -> bool {
-        self.releases.last().is_some_and(|it| !it.is_done && it.failed_build.is_none())
+        self.releases
+            .last()
+            .is_some_and(|it| !it.is_done && it.failed_build.is_none() && !it.is_interrupted)
     }
 
     /// Records that the release of `version` has succeeded.
@@ -143,11 +158,13 @@ impl Releases {
     /// a request to stop means that it was interrupted, which is no failure. A crash is one.
     pub fn fail(&mut self, version: &str, build: u64, code: i32) {
         // A shell adds 128 to a signal. SIGILL to SIGFPE, and SIGSEGV, come from the program itself.
-        if matches!(code, 129..=192) && !matches!(code, 132..=136 | 139) {
-            return;
+        let is_interrupted = matches!(code, 129..=192) && !matches!(code, 132..=136 | 139);
+        for release in self.releases.iter_mut().filter(|it| it.version == version) {
+            match is_interrupted {
+                true => release.is_interrupted = true,
+                false => release.failed_build = Some(build),
+            }
         }
-        let own = self.releases.iter_mut().filter(|it| it.version == version);
-        own.for_each(|it| it.failed_build = Some(build));
     }
 
     /// Returns whether the release of `version` has failed, and no operator has restarted or changed the
@@ -318,7 +335,7 @@ mod tests {
         let mut releases = Releases::default();
         releases.begin("1", NODE, 10);
         releases.fail("1", 7, 143);
-        assert!(!releases.has_failed("1", 7));
+        assert!(!releases.has_failed("1", 7) && !releases.is_under_way());
         releases.fail("1", 7, 1);
         assert!(releases.has_failed("1", 7) && !releases.has_failed("1", 8));
         assert!(!releases.is_under_way());

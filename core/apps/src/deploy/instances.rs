@@ -45,11 +45,35 @@ pub fn is_working(view: &View, name: &Name) -> bool {
     view.app(name).is_some_and(|app| app.runs() && !healthy(view, app).is_empty())
 }
 
+/// Returns whether the current definition works on all the instances that it can have.
+pub(super) fn is_complete(view: &View, app: &App) -> bool {
+    app.runs() && healthy(view, app).len() >= required(view, app)
+}
+
+/// Returns whether no instance of any version is running, starting or stopping.
+pub(super) fn is_down(view: &View, name: &Name) -> bool {
+    let is_active = |state| matches!(state, State::Starting | State::Ready | State::Stopping);
+    !view.reports(name).any(|(_, report)| is_active(report.state))
+}
+
+/// Returns a node's reason for not starting the program.
+pub(super) fn obstacle<'a>(view: &'a View, name: &Name) -> Option<(NodeId, &'a str)> {
+    let mut reasons = Vec::new();
+    // An instance only says that its replica is not ready.
+    for database in view.app(name)?.definition.database.keys() {
+        reasons.extend(view.copies(name, database).map(|(node, it)| (node, it.why.as_str())));
+    }
+    reasons.extend(view.reports(name).map(|(node, it)| (node, it.why.as_str())));
+    reasons.into_iter().find(|(_, why)| !why.is_empty())
+}
+
 impl View {
     /// Returns whether the application's release command is running.
     #[must_use]
     pub fn is_releasing(&self, name: &Name) -> bool {
-        self.reports(name).any(|(_, report)| report.state == State::Starting)
+        let Some(app) = self.app(name) else { return false };
+        let may_have_one = |it: &Report| it.build < app.build || !app.definition.release.is_empty();
+        self.reports(name).any(|(_, it)| it.state == State::Starting && may_have_one(it))
             && self.deployments().releases.get(name).is_some_and(Releases::is_under_way)
     }
 }

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 use quorate_machine::{NodeId, Time};
 
-use super::instances::{failures, has_outdated, healthy, is_working, required};
+use super::instances::{failures, has_outdated, healthy, is_down, is_working, obstacle, required};
 use super::{Cause, Change, Deploy, Kind, Phase, awaits_first_version, start};
 use crate::definition::Definition;
 use crate::record::update::{self, Update};
@@ -90,6 +90,10 @@ struct Watch {
     passing: (Vec<(NodeId, u64)>, Time),
     /// The first failure. Its report disappears if the instance is moved.
     failure: Option<Cause>,
+    /// The number of failures that each node had when a build that was already running came under watch.
+    earlier_failures: Vec<(NodeId, u32)>,
+    /// Since when no instance has been running, or even starting.
+    down: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,6 +173,8 @@ impl Deployer {
 
     /// Has every eligible node fetch the version, and then starts it.
     fn fetch(&mut self, at: &Moment<'_>, app: &App, deploy: &Deploy) -> Next {
+        // The deploy before this one may have had the same build.
+        self.watch = None;
         let refuse = |cause| write(at, None, Some(failed(at, deploy, cause)));
         if app.stopped && !deploy.starts && !awaits_first_version(at.view, at.name) {
             return refuse(Cause::new("an operator has stopped the application"));
@@ -200,8 +206,9 @@ impl Deployer {
             Err(why) => refuse(Cause::new(why.to_string())),
             Ok(records) => {
                 let started = deploy.clone().started(at.view, at.wall_ms);
-                // A program that keeps running has nothing to prove.
-                let deploy = match records.0.build == app.build {
+                // A program that keeps running where it is has nothing to prove.
+                let is_kept = records.0.build == app.build;
+                let deploy = match is_kept && start::is_placed_alike(&app.definition, definition) {
                     true => end(at, &started, Phase::Ready),
                     false => Deploy { starts: app.stopped, ..started },
                 };
@@ -290,15 +297,8 @@ impl Deployer {
     fn judge(&mut self, at: &Moment<'_>, subject: (Stage, u64), sighting: Sighting) -> Verdict {
         let now = at.now;
         self.watch.take_if(|watch| watch.subject != subject);
-        let new = || Watch { subject, started: now, passing: (Vec::new(), now), failure: None };
-        let watch = self.watch.get_or_insert_with(new);
-        watch.failure = watch.failure.take().or_else(|| {
-            let mut failures = failures(at.view, at.name, subject.1);
-            // Outside a trial, the build may be an old one that has recovered long ago.
-            let (node, report) =
-                failures.find(|(_, it)| subject.0 == Stage::Trial || !it.is_stable())?;
-            Some(Cause { why: report.why.clone(), node: Some(Id(node)) })
-        });
+        let watch = self.watch.get_or_insert_with(|| Watch::new(at, subject));
+        watch.failure = watch.failure.take().or_else(|| watch.find_failure(at));
         if let Some(cause) = &watch.failure {
             return Verdict::Failed(cause.clone());
         }
@@ -316,15 +316,62 @@ impl Deployer {
         if at.view.is_releasing(at.name) {
             watch.started = now;
         }
+        watch.down = is_down(at.view, at.name).then(|| watch.down.unwrap_or(now));
+        let outage = watch.down.zip(outage_limit(at, subject.0));
+        let outage = outage.map(|(since, limit)| (since.after_ms(limit.0), limit));
+        if let Some((_, limit)) = outage.filter(|(until, _)| *until <= now) {
+            let obstacle = obstacle(at.view, at.name);
+            let node = obstacle.map(|(node, _)| Id(node));
+            let why = obstacle.map_or("`quorate app status` has the reason", |(_, why)| why);
+            let why = format!("the program could not be started for {limit}: {why}");
+            return Verdict::Failed(Cause { why, node });
+        }
         let within = policy.within;
         let until = watch.started.after_ms(within.0);
         match until <= now {
             true => Verdict::Failed(Cause::new(format!(
                 "{count} of {required} new instances were stable after {within}"
             ))),
-            false => Verdict::Pending(until),
+            false => Verdict::Pending(outage.map_or(until, |(end, _)| end.min(until))),
         }
     }
+}
+
+impl Watch {
+    fn new(at: &Moment<'_>, subject: (Stage, u64)) -> Watch {
+        let is_kept = at.view.update(at.name).is_some_and(|it| it.build == it.previous_build);
+        let earlier = failures(at.view, at.name, subject.1);
+        let earlier = earlier.filter(|_| is_kept && subject.0 != Stage::Trial);
+        Watch {
+            subject,
+            started: at.now,
+            passing: (Vec::new(), at.now),
+            failure: None,
+            earlier_failures: earlier.map(|(node, it)| (node, it.failures)).collect(),
+            down: None,
+        }
+    }
+
+    fn find_failure(&self, at: &Moment<'_>) -> Option<Cause> {
+        let (stage, build) = self.subject;
+        let mut new = failures(at.view, at.name, build)
+            .filter(|(node, it)| !self.earlier_failures.contains(&(*node, it.failures)));
+        // Outside a trial, the build may be an old one that has recovered long ago.
+        let (node, report) = new.find(|(_, it)| stage == Stage::Trial || !it.is_stable())?;
+        Some(Cause { why: report.why.clone(), node: Some(Id(node)) })
+    }
+}
+
+/// Returns how long a deploy lets the application be down while no node even tries to start it. No
+/// instance fails then, so no other limit would apply before the trial's `within`.
+fn outage_limit(at: &Moment<'_>, stage: Stage) -> Option<Span> {
+    at.view.active_deploy(at.name).filter(|it| it.kind == Kind::Deploy)?;
+    let definition = &at.view.app(at.name)?.definition;
+    let terms = at.view.update(at.name).and_then(|it| it.terms).filter(|_| stage == Stage::Trial);
+    let usual = definition.start_within.0.max(crate::definition::START_WITHIN_MS);
+    let start_ms = terms.and_then(|it| it.ready_within).map_or(usual, |it| it.0);
+    // A failover may come first.
+    Some(Span(start_ms + definition.ttl.0))
 }
 
 impl Fetch {

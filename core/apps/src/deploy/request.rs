@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::instances::is_working;
+use super::instances::{is_complete, is_working};
 use super::{Change, Deploy, Kind, MAX_DEPLOYS, Origin, Phase, ready_versions, retained, start};
 use crate::definition::Definition;
 use crate::duty::has_failed;
@@ -28,6 +28,8 @@ pub enum Refusal {
     Elsewhere,
     /// The change could not be rolled back.
     Irreversible(Wrong),
+    /// The program could not start with the change.
+    Unstartable(Wrong),
     /// There is nothing to roll back to.
     NoEarlierVersion,
     /// The last change has been undone already.
@@ -55,7 +57,7 @@ impl fmt::Display for Refusal {
             Refusal::Elsewhere => f.write_str(
                 "does not run in this zone, so a version cannot be tried here: use `quorate app apply`",
             ),
-            Refusal::Irreversible(why) => write!(f, "was not changed: {why}"),
+            Refusal::Irreversible(why) | Refusal::Unstartable(why) => write!(f, "was not changed: {why}"),
             Refusal::NoEarlierVersion => f.write_str(
                 "has no earlier definition: use `quorate app apply FILE` for another version",
             ),
@@ -130,7 +132,12 @@ impl Request {
             Some(app) if app.zone.as_ref().is_some_and(|zone| !zone.runs()) => {
                 return Err(Refusal::Elsewhere);
             }
-            Some(app) if app.definition == *definition && queued == 0 && is_settled(view, name) => {
+            Some(app)
+                if app.definition == *definition
+                    && queued == 0
+                    && is_settled(view, name)
+                    && is_complete(view, app) =>
+            {
                 // This only acknowledges a rollback, which `app status` warns of until then.
                 let acknowledge = |it: &Update| Update { failure: String::new(), ..it.clone() };
                 change.app = Some((app.clone(), view.update(name).map(acknowledge)));
@@ -138,6 +145,7 @@ impl Request {
             }
             Some(app) => {
                 start::check_reversible(view, app, definition).map_err(Refusal::Irreversible)?;
+                start::check_startable(view, definition).map_err(Refusal::Unstartable)?;
             }
             // There is a placer only while an application exists.
             None => {
@@ -245,8 +253,9 @@ fn trim(view: &View, change: &mut Change) {
     let latest = latest_number(view, &change.name);
     let added = change.deploys.range(latest + 1..).filter(|(_, it)| it.is_some());
     let count = view.deploys(&change.name).count() + added.count();
-    let mut needed = ready_versions(view, &change.name);
-    needed.truncate(super::MAX_RETAINED);
+    let mut needed = super::ready_programs(view, &change.name);
+    // A rollback without a number goes to one of these.
+    needed.extend(ready_versions(view, &change.name).into_iter().take(2));
     let current = view.app(&change.name).map(|app| &app.definition);
     needed.extend(view.deploys(&change.name).rfind(|it| Some(&it.definition) == current));
     bug!(failed_deploys_displace_the_working_one => needed.clear());

@@ -1,10 +1,11 @@
 //! How a deploy puts its version in place.
 
+use alloc::format;
 use alloc::vec::Vec;
 
 use quorate_machine::NodeId;
 
-use super::instances::is_working;
+use super::instances::{is_complete, is_working};
 use super::{Deploy, Kind, MACHINE, ready_versions};
 use crate::backend::Mount;
 use crate::definition::Definition;
@@ -103,6 +104,37 @@ pub(super) fn check_reversible(view: &View, app: &App, next: &Definition) -> Res
          database: make that change with `quorate app apply --wait`"
             .into(),
     ))
+}
+
+/// Refuses a change with which the program would never start, before the running version stops.
+pub(super) fn check_startable(view: &View, next: &Definition) -> Result<(), Wrong> {
+    let name = &next.name;
+    let missing = next.after.iter().find(|it| view.app(it).is_none());
+    if let Some(missing) = missing.filter(|_| is_working(view, name)) {
+        return Err(Wrong(format!(
+            "it would wait for `{missing}`, which does not exist: correct `after`, or deploy that first"
+        )));
+    }
+    // A failed deploy leaves the databases that it has added.
+    for (database, wanted) in next.own_databases() {
+        let started = view.deploys(name).rev().filter(|it| it.started_ms.is_some());
+        let mut earlier =
+            started.filter_map(|it| Some((it.number, &it.definition.database.get(database)?.path)));
+        let earlier = earlier.next().filter(|_| view.synced(name, database).is_some());
+        if let Some((number, path)) = earlier.filter(|(_, path)| **path != wanted.path) {
+            return Err(Wrong(format!(
+                "database `{database}` has been at `{}` since deploy {number}, and does not follow its \
+                 `path`: keep that path, or give the database another name to start with an empty one",
+                path.escape_debug()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a change of settings leaves every instance on its node.
+pub(super) fn is_placed_alike(old: &Definition, new: &Definition) -> bool {
+    old.place == new.place && old.instances() == new.instances() && old.size == new.size
 }
 
 /// Returns whether a singleton's two versions may run at the same time. It must be a site, and have
@@ -210,8 +242,9 @@ pub(super) fn records(
     crate::change::check(cluster, next)?;
     check_reversible(view, app, next)?;
     let (mut started, mut update) = update::replace(app, next, revision);
-    if started.build == app.build && is_working(view, &next.name) {
-        let is_same = *next == app.definition;
+    let is_same = *next == app.definition;
+    let works = if is_same { is_complete(view, app) } else { is_working(view, &next.name) };
+    if started.build == app.build && works {
         return Ok((
             started,
             if is_same { view.update(&next.name).cloned() } else { Some(update) },

@@ -14,7 +14,8 @@ use crate::words::{Id, Span};
 
 const NODE: NodeId = NodeId([1; 32]);
 
-/// A registry, its placer, and one node whose program fails if its version begins with `bad`.
+/// A registry, its placer, and one node whose program fails if its version begins with `bad`, and never
+/// starts if that is `stuck`. The version `fragile` fails once it has a `size`.
 #[derive(Default)]
 struct World {
     view: View,
@@ -51,8 +52,10 @@ impl World {
         let Some((app, update)) = &change.app else { return };
         self.put(&Key::App(name()).text(), Some(encode(app)));
         self.put(&Key::Update(name()).text(), update.as_ref().map(encode));
-        let is_bad = app.definition.run[0].starts_with("/bad");
-        let report = Report {
+        let program = &app.definition.run[0];
+        let is_bad =
+            program.starts_with("/bad") || program == "/fragile" && app.definition.size > 1;
+        let mut report = Report {
             state: if is_bad { State::Pausing } else { State::Ready },
             build: app.build,
             token: Some(1),
@@ -62,22 +65,29 @@ impl World {
             why: if is_bad { "it exited".to_owned() } else { String::new() },
             details: None,
         };
+        if program == "/stuck" {
+            report.state = State::StandingBy;
+            report.why = "its file is missing".to_owned();
+        }
         self.put(&Key::Report(name(), NODE).text(), app.runs().then(|| encode(&report)));
     }
 
-    fn settle(&mut self) {
-        loop {
-            let World { view, revision, now, .. } = self;
-            let name = &name();
-            let at =
-                Moment { name, view, revision: *revision, cluster: view, now: *now, wall_ms: 0 };
-            match self.deployer.next(&at) {
-                Next::Wait(None) => return,
-                Next::Wait(Some(until)) => self.now = until,
-                Next::Stage(number, ..) => self.deployer.on_staged(number, NODE, Staged::Done),
-                Next::Write(change) => self.write(&change),
-            }
+    /// Returns false once the placer has nothing left to do.
+    fn step(&mut self) -> bool {
+        let World { view, revision, now, .. } = self;
+        let name = &name();
+        let at = Moment { name, view, revision: *revision, cluster: view, now: *now, wall_ms: 0 };
+        match self.deployer.next(&at) {
+            Next::Wait(None) => return false,
+            Next::Wait(Some(until)) => self.now = until,
+            Next::Stage(number, ..) => self.deployer.on_staged(number, NODE, Staged::Done),
+            Next::Write(change) => self.write(&change),
         }
+        true
+    }
+
+    fn settle(&mut self) {
+        while self.step() {}
     }
 
     fn enqueue(&mut self, definition: &Definition) -> Result<(), Refusal> {
@@ -202,4 +212,59 @@ fn the_history_of_a_removed_application_is_not_inherited() {
     world.deploy("bad");
     assert_eq!(world.phases(), [Phase::Failed]);
     assert!(world.app().stopped);
+}
+
+#[test]
+fn a_version_that_never_starts_is_given_up_like_a_slow_one() {
+    let mut world = World::default();
+    world.deploy("one");
+    let before = world.now;
+    world.deploy("stuck");
+    assert_eq!(world.app().definition, version("one"));
+    let Definition { start_within, ttl, .. } = version("stuck");
+    assert_eq!(world.now, before.after_ms(start_within.0 + ttl.0));
+    let cause = world.view.deploys(&name()).next_back().unwrap().failure.clone().unwrap();
+    assert!(cause.why.ends_with("its file is missing"), "{cause:?}");
+}
+
+#[test]
+fn a_missing_dependency_is_refused_while_the_old_version_runs() {
+    let mut world = World::default();
+    world.deploy("one");
+    let mistyped = Definition { after: vec!["postgress".parse().unwrap()], ..version("two") };
+    assert!(matches!(world.enqueue(&mistyped), Err(Refusal::Unstartable(_))));
+}
+
+#[test]
+fn a_change_of_placement_is_observed_and_undone() {
+    let mut world = World::default();
+    world.deploy("fragile");
+    world.enqueue(&Definition { size: 2, ..version("fragile") }).unwrap();
+    // The node fails only after the placer has seen the change.
+    let report = encode(world.view.report(&name(), NODE).unwrap());
+    while world.app().definition.size == 1 {
+        assert!(world.step());
+    }
+    let failed = encode(world.view.report(&name(), NODE).unwrap());
+    world.put(&Key::Report(name(), NODE).text(), Some(report));
+    assert!(world.step());
+    world.put(&Key::Report(name(), NODE).text(), Some(failed));
+    world.settle();
+    assert_eq!(world.phases(), [Phase::Ready, Phase::Failed]);
+    assert_eq!(world.app().definition, version("fragile"));
+}
+
+#[test]
+fn changes_of_settings_displace_no_program() {
+    let mut world = World::default();
+    let program = |digest: &str| Definition { artifact: Some(digest.into()), ..version("one") };
+    world.enqueue(&program("old")).unwrap();
+    world.settle();
+    for number in 0..MAX_DEPLOYS::get() + 5 {
+        let mut next = program("new");
+        next.env.insert("NUMBER".into(), number.to_string());
+        world.enqueue(&next).unwrap();
+        world.settle();
+    }
+    assert_eq!(world.target(Some(1)), Ok(&program("old")));
 }

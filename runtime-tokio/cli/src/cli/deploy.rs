@@ -13,7 +13,7 @@ use quorate_control::session::Session;
 use quorate_core::apps::words::Name;
 use tokio::time::{Instant, sleep};
 
-use super::app::artifact::Packed;
+use super::app::artifact::{HiddenData, Packed};
 use super::app::print::plain;
 use super::app::{file, wrap_request};
 use super::ask::{ask, load_aliases};
@@ -42,7 +42,7 @@ pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result
     // Packing and uploading take time, in which a later command may deploy a later version.
     let expected = Some(latest_number(data, &name).await?);
     let origin = origin::of(&path);
-    let packed = Packed::of(definition, &path)?;
+    let packed = Packed::of(definition, &path, HiddenData::Refuse)?;
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
     let request = AppAsk::Deploy { definition: Box::new(definition), origin, expected, dry_run };
     let mut number = None;

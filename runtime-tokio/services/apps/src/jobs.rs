@@ -6,8 +6,10 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use quorate_core::apps::deploy::rejected_release;
 use quorate_core::apps::duty::may_run_job;
 use quorate_core::apps::jobs::{History, Job, Outcome, Run};
+use quorate_core::apps::record::View;
 use quorate_core::apps::record::deployment::{job_key, release_key};
 use quorate_core::apps::release::{OUTPUT_NAME, RELEASE_TIMEOUT_MS, Releases};
 use quorate_core::apps::words::Name;
@@ -203,7 +205,7 @@ pub(crate) async fn release(
 ) -> Result<(), ReleaseError> {
     let registry = Registry::new(node.cluster());
     let key = release_key(app);
-    if registry.update(&key, |all: &mut Releases| all.is_done(version)).await? {
+    if is_released(&registry, app, version).await? {
         return Ok(());
     }
     let migrate = migrate(node, program, app, version, run, databases);
@@ -224,6 +226,22 @@ pub(crate) async fn release(
     result
 }
 
+async fn is_released(registry: &Registry, app: &Name, version: &str) -> Result<bool, ClusterError> {
+    let rejected_ms = rejected_ms(&registry.view_of(app).await?, app, version);
+    let is_done = |all: &mut Releases| {
+        // The record stays until the next attempt begins, which notes its time as abandoned.
+        let mut valid = all.clone();
+        valid.forget_rejected(version, rejected_ms);
+        valid.is_done(version)
+    };
+    registry.update(&release_key(app), is_done).await
+}
+
+fn rejected_ms(view: &View, app: &Name, version: &str) -> Option<u64> {
+    let (definition, at_ms) = rejected_release(view, app)?;
+    (release_version(definition) == version).then_some(at_ms)
+}
+
 /// Runs a release command, while no other node does.
 async fn migrate(
     node: &Node,
@@ -236,7 +254,7 @@ async fn migrate(
     let registry = Registry::new(node.cluster());
     let key = release_key(app);
     // Another instance may have run it meanwhile.
-    if registry.update(&key, |all: &mut Releases| all.is_done(version)).await? {
+    if is_released(&registry, app, version).await? {
         return Ok(());
     }
     let current_build = async || registry.app(app).await.map(|it| it.0.map_or(0, |app| app.build));
@@ -253,6 +271,7 @@ async fn migrate(
         if let Some(update) = view.update(app).filter(|it| it.is_new_version()) {
             all.on_new_version(update.build, &release_version(&update.previous));
         }
+        all.forget_rejected(version, rejected_ms(&view, app, version));
         all.begin(version, node.id(), now_ms)
     };
     registry.update(&key, begin).await?;

@@ -404,8 +404,8 @@ impl Runner {
                 let databases = self.databases.of(&app);
                 match step {
                     Step::Ready => {
-                        let is_on_trial = self.supervisor.view().is_deploying(&definition);
-                        self.steps.wait_until_ready(&app, (run, token), definition, is_on_trial);
+                        let trial = self.supervisor.view().trial_time(&definition);
+                        self.steps.wait_until_ready(&app, (run, token), definition, trial);
                     }
                     _ => self.steps.begin(&app, (run, step, token), &definition, until, databases),
                 }

@@ -19,7 +19,7 @@ use quorate_core::apps::process::Limits;
 use quorate_core::apps::record::Key;
 use quorate_core::apps::ring::registry::RingKey;
 use quorate_core::apps::ring::words::ToProgram;
-use quorate_core::apps::words::{Mode, Name, Ready};
+use quorate_core::apps::words::{Mode, Name, Ready, Span};
 use quorate_core::machine::bug;
 use quorate_core::machine::sorted::SortedMap;
 use quorate_runtime_tokio::Node;
@@ -469,20 +469,20 @@ impl Steps {
     }
 
     /// Waits until the program is ready. If it has a network health check, keeps running that as a
-    /// liveness check. A site that a deploy has on trial must answer a request, even without one.
+    /// liveness check. During a deploy's `trial`, a site must answer requests even without such a check.
     pub(crate) fn wait_until_ready(
         &mut self,
         app: &Name,
         (run, token): (u64, u64),
         definition: Arc<Definition>,
-        is_on_trial: bool,
+        trial: Option<Span>,
     ) {
         let Some((start, program)) = self.programs.get(app).cloned() else { return };
         let (command_tx, name) = (self.tell.clone(), app.clone());
         let check = definition.check;
         let [every, within] = [check.every, check.within].map(|span| Duration::from_millis(span.0));
         let mut probe = Probe::of_app(&definition, self.node.address());
-        let first = if is_on_trial { Probe::of_trial } else { Probe::of_app };
+        let first = if trial.is_some() { Probe::of_trial } else { Probe::of_app };
         let mut first = first(&definition, self.node.address());
         let complete = Definition {
             env: self.environment(token, &definition),
@@ -535,9 +535,14 @@ impl Steps {
             if matches!(readiness, Ready::Started | Ready::Notify) {
                 return std::future::pending().await;
             }
+            let trial_end = Instant::now() + Duration::from_millis(trial.map_or(0, |it| it.0));
+            // A failed check prolongs the trial.
+            let mut is_failing = false;
             loop {
                 sleep(every).await;
-                let answer = probe.check(within).await;
+                let is_on_trial = is_failing || Instant::now() < trial_end;
+                let answer = if is_on_trial { &mut first } else { &mut probe }.check(within).await;
+                is_failing = is_on_trial && answer.is_err();
                 if checked(answer).await.is_err() {
                     return;
                 }

@@ -45,7 +45,7 @@ pub(super) fn refusal(name: &Name, why: &Refusal) -> Failure {
 impl Apps<'_> {
     pub(super) async fn apply(&self, mut definition: Definition) -> Result<(), Failure> {
         self.validate(&mut definition).await?;
-        self.stage(&definition).await?;
+        self.stage(&definition, Kind::Apply).await?;
         let pull_failure = self.pull(&mut definition).await?;
         let name = &definition.name;
         let next = |view: &View, build| match view.app(name) {
@@ -145,7 +145,7 @@ impl Apps<'_> {
             return self.done(name, "unchanged", None).await;
         }
         self.check_secrets(target).await?;
-        self.stage(target).await?;
+        self.stage(target, Kind::Rollback).await?;
         let next = |view: &View, revision| {
             let app = view.app(name).ok_or_else(|| missing(name))?;
             // The placer may have rolled it back meanwhile.
@@ -349,7 +349,7 @@ fn retry_note(view: &View, next: &Definition) -> Option<String> {
         view.deployments().releases.get(&next.name)?.is_unfinished(&release_version(next));
     let restarts = !view.app(&next.name)?.definition.runs_like(next);
     (is_unfinished && restarts && !view.is_releasing(&next.name))
-        .then(|| "its release command has failed before, and runs again".to_owned())
+        .then(|| "its release command has failed or was undone, and runs again".to_owned())
 }
 
 /// Warns that a name is given up that was served while its successor had no certificate.

@@ -4,7 +4,7 @@ use quorate_app_host::instances::{Instances, Refusal};
 use quorate_core::apps::artifact::{key_prefix, obsolete};
 use quorate_core::apps::definition::Definition;
 pub(super) use quorate_core::apps::deploy::eligible_nodes;
-use quorate_core::apps::deploy::retained;
+use quorate_core::apps::deploy::{FEATURE, Kind, retained};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::node::read::Keys;
 use quorate_runtime_tokio::task;
@@ -23,10 +23,15 @@ impl Apps<'_> {
 
     /// Refuses an artifact, a new command or a host name that an eligible node cannot run. The old version is not touched
     /// before this has succeeded, and the new one then starts without waiting for its files.
-    pub(super) async fn stage(&self, definition: &Definition) -> Result<(), Failure> {
+    pub(super) async fn stage(&self, definition: &Definition, kind: Kind) -> Result<(), Failure> {
         let name = &definition.name;
         let view = self.view().await?;
-        let needs_staging = definition.needs_staging(view.app(name));
+        // Pinning has just provided any other image. An earlier one may have been deleted by hand.
+        let has_old_image = kind == Kind::Rollback
+            && definition.image.is_some()
+            && view.app(name).is_some_and(|app| app.definition.image != definition.image)
+            && view.lacking(FEATURE).next().is_none();
+        let needs_staging = has_old_image || definition.needs_staging(view.app(name));
         let had_namespaces = view.app(name).is_some_and(|app| app.definition.needs_namespaces());
         let needs_trial = definition.needs_namespaces() && !had_namespaces;
         if !needs_staging && !needs_trial {

@@ -30,19 +30,31 @@ pub(in crate::cli) struct Packed {
     upload: Option<(Blob, File)>,
 }
 
+/// What to do if the artifact has files of its own at a path that should be replicated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::cli) enum HiddenData {
+    /// `app apply` has always accepted that.
+    Warn,
+    Refuse,
+}
+
 impl Packed {
     /// Reads the definition file `path` and packs its artifact, without contacting a node. Warnings go
     /// to standard error.
     pub(in crate::cli) fn read(path: &Path) -> Result<Packed, Failure> {
-        Packed::of(file::read(path)?, path)
+        Packed::of(file::read(path)?, path, HiddenData::Warn)
     }
 
     /// Like [`read`](Self::read), for the definition that was read from `path`.
-    pub(in crate::cli) fn of(mut definition: Definition, path: &Path) -> Result<Packed, Failure> {
+    pub(in crate::cli) fn of(
+        mut definition: Definition,
+        path: &Path,
+        hidden: HiddenData,
+    ) -> Result<Packed, Failure> {
         let artifact = definition.artifact.as_ref().filter(|it| !it.starts_with(DIGEST_PREFIX));
         let Some(artifact) = artifact else { return Ok(Packed { definition, upload: None }) };
         let source = path.parent().unwrap_or(path).join(artifact);
-        let (archive, digest) = pack_source(&source, &definition)?;
+        let (archive, digest) = pack_source(&source, &definition, hidden)?;
         definition.artifact = Some(format!("{DIGEST_PREFIX}{digest}"));
         let key = Blob(format!("{}{digest}", key_prefix(&definition.name)).into_bytes());
         Ok(Packed { definition, upload: Some((key, archive)) })
@@ -61,15 +73,19 @@ impl Packed {
 }
 
 /// Returns the artifact for a file, a directory or an archive, and its digest.
-fn pack_source(source: &Path, definition: &Definition) -> Result<(File, String), Failure> {
+fn pack_source(
+    source: &Path,
+    definition: &Definition,
+    hidden: HiddenData,
+) -> Result<(File, String), Failure> {
     let Some(format) = Format::of(source, definition) else {
-        return pack_files(source, definition);
+        return pack_files(source, definition, hidden);
     };
     let extracted = tempfile::tempdir().map_err(|error| no_temporary_file(&error))?;
     format
         .extract(source, extracted.path())
         .map_err(|error| Failure::usage(format!("`artifact`: {}: {error}", source.display())))?;
-    pack_files(extracted.path(), definition).map_err(|mut failure| {
+    pack_files(extracted.path(), definition, hidden).map_err(|mut failure| {
         // The user does not know the temporary directory.
         let temporary = extracted.path().to_string_lossy();
         failure.message = failure.message.replace(&*temporary, &source.to_string_lossy());
@@ -77,9 +93,13 @@ fn pack_source(source: &Path, definition: &Definition) -> Result<(File, String),
     })
 }
 
-fn pack_files(source: &Path, definition: &Definition) -> Result<(File, String), Failure> {
+fn pack_files(
+    source: &Path,
+    definition: &Definition,
+    hidden: HiddenData,
+) -> Result<(File, String), Failure> {
     let exclusions = Exclusions::read(source)?;
-    check_data_paths(source, definition, &exclusions)?;
+    check_data_paths(source, definition, &exclusions, hidden)?;
     let mut archive = tempfile::tempfile().map_err(|error| no_temporary_file(&error))?;
     let mut findings = Findings::default();
     let mut select = |path: &Path, inside: &Path, metadata: &Metadata| {
@@ -108,6 +128,7 @@ fn check_data_paths(
     source: &Path,
     definition: &Definition,
     exclusions: &Exclusions,
+    hidden: HiddenData,
 ) -> Result<(), Failure> {
     for path in definition.linked_paths().filter(|_| definition.dir.is_none() && source.is_dir()) {
         let link = link_above(source, path.as_ref())
@@ -124,6 +145,13 @@ fn check_data_paths(
         }
         if !exclusions.leave_contents(source, path.as_ref()) {
             continue;
+        }
+        if hidden == HiddenData::Refuse {
+            return Err(Failure::usage(format!(
+                "the artifact has its own `{path}`, so the program's writes there would not be \
+                 replicated, and the next deploy would lose them: add the line `/{path}*` to \
+                 `{IGNORE_FILE}`"
+            )));
         }
         note(&format!(
             "warning: the artifact has its own `{path}`, which is not replicated, and which each \

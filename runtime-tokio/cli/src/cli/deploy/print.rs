@@ -43,7 +43,7 @@ impl Show for PlanDoc {
         let name = &self.name;
         match self.method.as_str() {
             "none" => writeln!(out, "nothing to deploy: this version is running"),
-            "keep" => writeln!(out, "{name} keeps running, with the new settings"),
+            "keep" => writeln!(out, "{name} keeps its version, with the new settings"),
             "overlap" => {
                 writeln!(out, "{name} keeps serving until the new version has passed its trial")
             }

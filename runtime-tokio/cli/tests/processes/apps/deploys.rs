@@ -113,6 +113,14 @@ async fn an_artifact_warns_of_confidential_files_and_is_the_same_from_an_archive
     tar.args(["-czf", "../site.tgz", "."]).env("COPYFILE_DISABLE", "1").current_dir(&site);
     assert!(tar.status().unwrap().success());
     assert!(apply("site.tgz").out.contains("is unchanged"));
+
+    // The program would write to this copy, which the next deploy replaces.
+    fs::write(site.join("app.db"), "rows").unwrap();
+    let file = shop.home.path().join("shop.toml");
+    let definition =
+        "name = 'shop'\nartifact = 'site'\nrun = ['true']\ndatabase.main.path = 'app.db'";
+    fs::write(&file, definition).unwrap();
+    assert!(node.run(&["deploy", file.to_str().unwrap()]).refused(2).contains("`/app.db*`"));
 }
 
 #[tokio::test]

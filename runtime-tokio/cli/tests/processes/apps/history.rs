@@ -39,6 +39,9 @@ async fn a_broken_version_is_undone_and_a_pool_migrates_once() {
         assert!(failed.err.contains(text), "{}", failed.err);
     }
     assert_eq!(history(), ["failed", "ready"]);
+    // The operator may have undone the migration of a version that was rolled back.
+    assert_eq!(deploy("echo no such table; exit 7", &[]).code, 1);
+    assert_eq!(fs::read_to_string(shop.notes()).unwrap(), "migrated\n".repeat(3));
     assert!(node.run(&["app", "rollback", "shop", "2"]).refused(4).contains("never ready"));
     assert!(deploy(working, &[]).ok().contains("unchanged"));
     assert!(node.shop()["update"].is_null());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_app_host::output::ProgramOutput;
 use quorate_core::apps::deploy::progress::{Step, step};
 use quorate_core::apps::deploy::request::latest_number;
-use quorate_core::apps::deploy::{Cause, Deploy, Kind, Phase, is_working};
+use quorate_core::apps::deploy::{Cause, Deploy, Kind, Phase, awaits_first_version, is_working};
 use quorate_core::apps::record::{State, View};
 use quorate_core::apps::release::OUTPUT_NAME;
 use quorate_core::apps::words::Name;
@@ -192,6 +192,9 @@ fn aftermath(view: &View, names: &NodeNames, deploy: &Deploy) -> String {
     let previous =
         previous.map_or("The previous version".to_owned(), |it| format!("Deploy {}", it.number));
     let state = match &deploy.rollback_failure {
+        _ if deploy.started_ms.is_none() && awaits_first_version(view, name) => {
+            format!("Nothing was started, and `quorate app remove {name}` frees its names")
+        }
         _ if deploy.started_ms.is_none() => "Nothing was changed".to_owned(),
         Some(cause) => format!("The previous version has failed too{}", locate(names, cause)),
         None if view.app(name).is_some_and(|app| app.stopped) => {
