@@ -55,6 +55,12 @@ def roll_back(site: Site, console: Console) -> None:
     assert "sleep" in site.ada.run("app", "show", "worker")
     until("worker runs again", lambda: site.ready_on("worker"))
     site.audited("roll back", "worker")
+    console.go("Applications", "worker", "Deploys")
+    rows = console.main.get_by_role("row")
+    expect(rows.filter(has_text="rollback")).to_contain_text("current")
+    expect(rows.filter(has_text="failed")).to_contain_text("the licence file is missing")
+    console.press("Return to this")
+    console.confirm("Roll back", "quorate app rollback worker 1")
 
 
 def move_an_application(site: Site, console: Console) -> None:

@@ -18,6 +18,7 @@ VIEWS = [
     "overview",
     "apps",
     "apps/shop",
+    "apps/shop/deploys",
     "apps/shop/logs",
     "apps/shop/definition",
     "apps/shop/placement",
