@@ -104,6 +104,22 @@ class Machines(unittest.TestCase):
             self.assertEqual(later.wait(120), 8)
         self.assert_served(load, "two")
 
+    def test_a_paused_node_loses_its_migration_before_another_repeats_it(self) -> None:
+        first, second, lock = (self.lan.home / it for it in ("first", "second", "migration.lock"))
+        script = f"""
+            [ -e {first} ] || {{ printf %s "$QUORATE_DATA" > {first}; exec flock {lock} sleep 1000; }}
+            (flock -n {lock} echo alone || echo beside) > {second}
+        """
+        command = self.begin("one", 'mode = "pool"', "count = 3", f"release = {json.dumps(['sh', '-c', script])}")
+        self.addCleanup(command.wait)
+        self.addCleanup(command.kill)
+        data = until("the migration runs", lambda: first.exists() and first.read_text())
+        node = f"{data} up "
+        subprocess.run(["pkill", "-STOP", "--newest", "--full", node], check=True)
+        self.addCleanup(subprocess.run, ["pkill", "-CONT", "--full", node], check=True)
+        result = until("another node repeats it", lambda: second.exists() and second.read_text(), timeout_s=90)
+        self.assertEqual(result, "alone\n")
+
     def test_a_job_of_a_pool_runs_on_one_instance(self) -> None:
         runs = self.lan.home / "runs"
         job = f'job.count = {{ schedule = "* * * * *", run = ["sh", "-c", "echo >> {runs}; sleep 3"] }}'

@@ -1,4 +1,4 @@
-//! What the instances' reports say about a version.
+//! The state of a version, derived from its instances' reports.
 
 use alloc::vec::Vec;
 
@@ -59,7 +59,7 @@ pub(super) fn is_down(view: &View, name: &Name) -> bool {
 /// Returns a node's reason for not starting the program.
 pub(super) fn obstacle<'a>(view: &'a View, name: &Name) -> Option<(NodeId, &'a str)> {
     let mut reasons = Vec::new();
-    // An instance only says that its replica is not ready.
+    // A replica's reason comes first, because an instance only reports that its replica is not ready.
     for database in view.app(name)?.definition.database.keys() {
         reasons.extend(view.copies(name, database).map(|(node, it)| (node, it.why.as_str())));
     }

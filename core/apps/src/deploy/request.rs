@@ -85,7 +85,7 @@ pub fn latest_number(view: &View, name: &Name) -> u64 {
     view.app(name).and(view.deploys(name).next_back()).map_or(0, |it| it.number)
 }
 
-/// What a command says about its change.
+/// The author and the time of a change.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Request {

@@ -35,7 +35,7 @@ impl Http {
     }
 
     /// Returns the origin of a client's next request, if the redirect `location` answers a request for
-    /// `path` at `from` and leads to the same path of this application. Such an answer says nothing
+    /// `path` at `from` and leads to the same path of this application. Such an answer shows nothing
     /// about that page.
     #[must_use]
     pub fn redirected_origin(&self, from: &Origin, path: &str, location: &str) -> Option<Origin> {

@@ -32,7 +32,7 @@ pub fn followed_to(view: &View, name: &Name) -> Vec<NodeId> {
             view.table(name).contains(&Id(planner.nodes[*at].id))
                 || !needs_standby && planner.score(&rules, *at, false, &mut |_, _| {}).is_some()
         });
-        // Those that run nowhere bind nobody.
+        // An application without a node constrains no other.
         let is_placed = |other: &&Name| !view.table(other).is_empty();
         left.extend(
             app.definition.place.beside.iter().filter(is_placed).filter(|it| seen.insert(it)),

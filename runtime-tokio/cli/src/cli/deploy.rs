@@ -111,7 +111,7 @@ async fn stream(
         if let Reply::App(answer) = &reply {
             inspect(answer);
         }
-        // The exit code must be right even if nobody reads the output.
+        // The exit code must be right even if standard output is closed.
         out.reply(&reply)?;
         out.finish()?;
     }

@@ -178,7 +178,7 @@ impl Task {
         Ok([ARGUMENT.to_owned(), serde_json::to_string(self)?])
     }
 
-    /// Returns whether the helper ends by itself once nobody reads its output. Killing it would leave its
+    /// Returns whether the helper exits by itself once its output pipe is closed. Killing it would leave its
     /// copy behind.
     #[must_use]
     pub fn ends_by_itself(&self) -> bool {

@@ -18,12 +18,14 @@ use quorate_core::replication::local::Lag;
 use quorate_runtime_tokio::Node;
 use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::ClusterError;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
+
 use tracing::{info, warn};
 use tz::TimeZone;
 
 use crate::databases::Database;
 use crate::guard::Exit;
+use crate::guard::boot_ns;
 use crate::guard::commands::{SideCommand, Streams};
 use crate::program::Program;
 use crate::program::commands::CommandError;
@@ -35,6 +37,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RELEASE_LOCK_TTL: Duration = Duration::from_secs(20);
 /// The part of that lease which is left when the command is stopped, because no renewal has succeeded.
 const RELEASE_STOP_TIME: Duration = Duration::from_secs(10);
+/// The part that is left when the watchdog kills the command.
+const RELEASE_KILL_TIME: Duration = Duration::from_secs(2);
+/// Interval at which the watchdog gets that deadline.
+const RELEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The directory of the system's time zones.
 const ZONES: &str = "/usr/share/zoneinfo";
 
@@ -215,10 +221,23 @@ pub(crate) async fn release(
     }
     let wait = Duration::from_millis(RELEASE_TIMEOUT_MS);
     let guard = node.cluster().lock(key, RELEASE_LOCK_TTL, wait).await?;
+    // A paused node cannot stop the command, so the watchdog enforces the lock's lease too.
+    let renew = async {
+        loop {
+            // The boot clock is read first, so any delay only makes the deadline earlier.
+            let boot = boot_ns();
+            let left = guard.valid_until().saturating_duration_since(Instant::now());
+            let left_ns = left.saturating_sub(RELEASE_KILL_TIME).as_nanos();
+            program.hold_until(boot + u64::try_from(left_ns).unwrap_or(0)).await;
+            sleep(RELEASE_RENEWAL_INTERVAL).await;
+        }
+    };
     // Dropping the command stops it.
     let result = tokio::select! {
-        result = migrate => result,
+        biased;
         () = guard.ending(RELEASE_STOP_TIME) => return Err(ReleaseError::LockLost),
+        never = renew => never,
+        result = migrate => result,
     };
     if let Err(error) = guard.release().await {
         warn!(%app, %error, "cannot release the lock of the release command, which expires by itself");

@@ -166,6 +166,13 @@ impl Program {
         self.until(|status| status.is_held).await
     }
 
+    /// Has the watchdog kill a held program and its commands at `time` on the boot clock, unless this is
+    /// called again or the program begins.
+    pub(crate) async fn hold_until(&self, time: u64) {
+        // If the watchdog has exited, the command reports that.
+        let _ = self.requests.send(Request::HoldUntil(time)).await;
+    }
+
     /// Executes the program that is held. If it has ended instead, `started` reports that.
     pub(crate) async fn begin(&self) {
         let _ = self.requests.send(Request::Begin).await;

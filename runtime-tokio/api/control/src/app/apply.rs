@@ -225,7 +225,7 @@ impl Apps<'_> {
     }
 }
 
-/// Only `quorate deploy` says who sends it. The audit log has the others.
+/// Returns a request without an author. Only `quorate deploy` sends one; the audit log has the rest.
 fn request() -> Request {
     Request::new(Origin::default(), now_ms())
 }

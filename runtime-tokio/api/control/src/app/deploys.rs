@@ -25,7 +25,7 @@ use crate::protocol::deploy::{PlanDoc, SettingDoc};
 const MAX_ORIGIN_BYTES: usize = 256;
 
 impl Apps<'_> {
-    /// Says what would change, and unless `dry_run` is set, records a deploy.
+    /// Reports the difference from the current version, and records a deploy unless `dry_run` is set.
     pub(super) async fn deploy(
         &self,
         mut definition: Definition,

@@ -120,7 +120,7 @@ pub(super) fn export(
     copied
 }
 
-/// Creates a directory in which nobody else can put a link, and makes it the working directory.
+/// Creates a directory in which no other user can put a link, and makes it the working directory.
 fn enter_new(directory: &Path) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(directory)?;
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;

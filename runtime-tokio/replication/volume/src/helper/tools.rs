@@ -113,7 +113,7 @@ pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
     status.success().then_some(()).ok_or_else(|| tool_error("cp", &errors))
 }
 
-/// Reads a pipe to its end. Returns `None` as soon as nobody reads this process's output any more.
+/// Reads a pipe to its end. Returns `None` as soon as this process's output pipe is closed.
 fn read_while_attended(mut pipe: ChildStderr) -> io::Result<Option<Vec<u8>>> {
     let stdout = io::stdout();
     let mut all = Vec::new();

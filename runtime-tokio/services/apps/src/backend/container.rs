@@ -326,8 +326,9 @@ impl<'a> Container<'a> {
             match removed.map(|answer| answer.status) {
                 Ok(status) if status.is_success() || status == StatusCode::NOT_FOUND => return,
                 Ok(_) => {
-                    // After an error, the next attempt fails too.
-                    let _ = self.remove_commands().await;
+                    if let Err(why) = self.remove_commands().await {
+                        tracing::warn!(container = %self.name, why, "cannot remove the containers of its commands; trying again");
+                    }
                     sleep(REMOVE_RETRY_DELAY).await;
                 }
                 Err(_) => sleep(RETRY_DELAY).await,

@@ -62,7 +62,7 @@ impl Uploader {
     }
 
     pub(crate) async fn finish(self) {
-        // If the engine has stopped reading, its response says why.
+        // If the engine has stopped reading, its response has the cause.
         let _ = self.0.send(None).await;
     }
 }

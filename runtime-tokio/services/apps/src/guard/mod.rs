@@ -86,6 +86,8 @@ pub(crate) enum WatchdogCommand {
     Start(Box<Spec>),
     /// The program may run until this time on the [`boot_ns`] clock.
     Until(u64),
+    /// A program that is held, and its release command, may run until this time on that clock.
+    HoldUntil(u64),
     /// Let the blocked commit with this number proceed (`true`) or fail (`false`).
     Synced(u64, bool),
     /// Verify a part of the replicated directories, from this index on.

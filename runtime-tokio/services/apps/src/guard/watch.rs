@@ -135,6 +135,7 @@ async fn guard() -> io::Result<()> {
     };
     syncs.iter().for_each(|syncs| syncs.cover(program.id));
     let mut until = spec.until;
+    let mut hold_until = None;
     let mut connected = true;
     let mut is_cut_short = false;
     let mut timer = StopTimer::new(spec.stop_ms);
@@ -170,9 +171,9 @@ async fn guard() -> io::Result<()> {
         }
         tokio::select! {
             biased;
-            () = sleep_until_boot_time(until) => {
+            () = sleep_until_boot_time(until.into_iter().chain(hold_until).min()) => {
                 processes.kill();
-                until = None;
+                (until, hold_until) = (None, None);
                 let _ = send(&mut node, &WatchdogEvent::Killed).await;
             }
             () = sleep_until_boot_time(timer.check_at) => if timer.has_expired(syncs.as_ref()) {
@@ -203,7 +204,9 @@ async fn guard() -> io::Result<()> {
                 Some(WatchdogCommand::Verify(index)) => {
                     syncs.iter().flat_map(|it| &it.files).for_each(|files| files.verify(index));
                 }
+                Some(WatchdogCommand::HoldUntil(time)) => hold_until = Some(time),
                 Some(WatchdogCommand::Begin) => if let Some(child) = &mut program.begins {
+                    hold_until = None;
                     is_released = child.write_all(&[0]).await.is_ok();
                 },
                 Some(WatchdogCommand::Run(number, command)) => {

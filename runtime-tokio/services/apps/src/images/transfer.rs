@@ -107,7 +107,7 @@ impl Answer {
 }
 
 impl Images {
-    /// Copies a pinned image from the first node that says it has it, or else from the next.
+    /// Copies a pinned image from the first node that has it, and tries the next after a failure.
     pub(super) async fn copy(&self, image: &str) -> Result<Image, ImageError> {
         let view = Registry::new(self.node.cluster()).heard().await;
         let mut view = view.map_err(|error| ImageError::Peers(Box::new(error)))?;
@@ -258,7 +258,7 @@ async fn send(stream: &mut Stream, id: &str) -> Result<(), TransferError> {
     Ok(())
 }
 
-/// Passes an archive on to the engine. If the engine stops reading, its response says why.
+/// Passes an archive on to the engine. If the engine stops reading, its response has the cause.
 async fn receive(stream: &mut Stream, uploader: Uploader) -> Result<(), TransferError> {
     while let Some(piece) = timeout(STALL_TIMEOUT, read_piece(stream)).await?? {
         if !timeout(STALL_TIMEOUT, uploader.send(piece)).await? {

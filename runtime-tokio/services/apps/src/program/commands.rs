@@ -32,6 +32,7 @@ type Progress = Option<Option<Result<Exit, CommandError>>>;
 #[derive(Debug)]
 pub(super) enum Request {
     Begin,
+    HoldUntil(u64),
     Waited(std::time::Duration),
     Start(u64, SideCommand, watch::Sender<Progress>),
     Signal(u64, bool),
@@ -51,6 +52,7 @@ impl Commands {
     ) -> Option<WatchdogCommand> {
         match request {
             Request::Begin => Some(WatchdogCommand::Begin),
+            Request::HoldUntil(time) => Some(WatchdogCommand::HoldUntil(time)),
             Request::Waited(time) => Some(WatchdogCommand::Waited(time)),
             Request::Start(_, _, progress) if self.0.len() >= MAX_COMMANDS => {
                 let why = format!("{MAX_COMMANDS} commands are already running beside the program");

@@ -184,7 +184,7 @@ fn locate(names: &NodeNames, Cause { why, node, .. }: &Cause) -> String {
     }
 }
 
-/// Says what runs after a failure, and what has happened to the data.
+/// Describes what runs after a failure, and what has happened to the data.
 fn aftermath(view: &View, names: &NodeNames, deploy: &Deploy) -> String {
     let name = &deploy.definition.name;
     let current = view.deploys(name).find(|it| describe_deploy(view, it).current);

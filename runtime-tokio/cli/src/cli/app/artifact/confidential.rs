@@ -13,7 +13,7 @@ use super::exclusions::IGNORE_FILE;
 const MAX_SEARCHED_BYTES: u64 = 1 << 20;
 /// Maximum number of files that a warning names.
 const MAX_NAMED: usize = 20;
-/// The parts of a dotenv file's name which say that it has no values in the clear.
+/// The parts of a dotenv file's name that mark it as a template or as encrypted.
 const HARMLESS: [&str; 11] =
     ["example", "sample", "template", "tpl", "dist", "schema", "enc", "age", "gpg", "vault", "j2"];
 /// What precedes the data of a key: in PEM, also of OpenSSH, and for OpenPGP, PuTTY and age.
