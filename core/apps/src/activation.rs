@@ -19,6 +19,10 @@
 //! confirmed, the lock is not released. The lock then expires with its lease, by which time the
 //! watchdog, using its own clock, has killed the program.
 //!
+//! **Rewinding.** [`Command::Rewind`] undoes only the steps after a given one, and [`Command::Resume`]
+//! performs them again. A step that fails then is undone only that far too. A stack replaces services
+//! in this way.
+//!
 //! **No timeout for data.** The host can lift the timeout of an undo that saves data ([`stop`]). Only
 //! the deadline of [`Command::Down`] then ends it by force.
 //!
@@ -56,6 +60,8 @@ pub enum Step {
     Prepare,
     /// Starts the program.
     Start,
+    /// Makes a stack's containers those of its version. Undoing this step leaves them running.
+    Services,
     /// Waits until the program is ready.
     Ready,
     /// Assigns the virtual IP to this node.
@@ -82,6 +88,7 @@ impl Step {
             Step::CatchUp => "catching up the database",
             Step::Replicate => "waiting for database replicas",
             Step::Start => "starting the program",
+            Step::Services => "starting the services",
             Step::Ready => "waiting for readiness",
             Step::Address => "assigning the virtual IP",
             Step::Publish => "registering for service discovery",
@@ -123,6 +130,16 @@ pub enum Command {
         run: u64,
         /// Success, or the reason for the failure.
         result: Result<(), String>,
+    },
+    /// Undoes the steps after `to`, which must have succeeded. Not valid during a deactivation.
+    Rewind {
+        /// The last step that stays.
+        to: Step,
+    },
+    /// Performs the remaining steps. Valid only after [`Event::Rewound`].
+    Resume {
+        /// All steps, of which those that have stayed must be the same as before.
+        way: Vec<Planned>,
     },
 }
 
@@ -175,6 +192,8 @@ pub enum Event {
         /// The fencing token of the activation that was undone.
         token: u64,
     },
+    /// The steps after the one in [`Command::Rewind`] have been undone.
+    Rewound,
 }
 
 /// The state machine that activates and deactivates one program. See the [module](self).
@@ -184,6 +203,8 @@ pub struct Activation {
     token: u64,
     runs: u64,
     stage: Stage,
+    /// The number of steps that are not undone, from a rewind until the next deactivation.
+    kept: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -197,6 +218,8 @@ enum Stage {
         until: Time,
     },
     Up,
+    /// Only the kept steps are done.
+    Rewound,
     /// The step at index `at` is being undone, and all later steps have been undone. If `until` is
     /// `None`, it is being stopped by force.
     Falling {
@@ -223,7 +246,31 @@ impl Activation {
     /// Returns whether deactivation is in progress.
     #[must_use]
     pub fn is_falling(&self) -> bool {
-        matches!(self.stage, Stage::Falling { .. })
+        matches!(self.stage, Stage::Falling { .. }) && self.kept == 0
+    }
+
+    /// Returns whether only the later steps are being undone.
+    #[must_use]
+    pub fn is_rewinding(&self) -> bool {
+        matches!(self.stage, Stage::Falling { .. }) && self.kept > 0
+    }
+
+    /// Returns whether they have been undone.
+    #[must_use]
+    pub fn is_rewound(&self) -> bool {
+        self.stage == Stage::Rewound
+    }
+
+    /// Returns whether `step` has succeeded, and is not about to be undone.
+    #[must_use]
+    pub fn has_passed(&self, step: Step) -> bool {
+        let done = match self.stage {
+            Stage::Down => 0,
+            Stage::Rising { at, .. } => at,
+            Stage::Up => self.steps.len(),
+            Stage::Rewound | Stage::Falling { .. } => self.kept,
+        };
+        self.steps[..done].iter().any(|it| it.step == step)
     }
 
     /// Returns whether `step` is being performed.
@@ -275,6 +322,10 @@ impl Activation {
         let left = &self.steps[..top];
         let last = left.iter().rposition(|planned| planned.step.leaves());
         bug!(undone_from_the_first => let last = left.iter().position(|it| it.step.leaves()));
+        if self.kept > 0 && last.is_none_or(|at| at < self.kept) {
+            self.stage = Stage::Rewound;
+            return fx.emit(Event::Rewound);
+        }
         let Some(at) = last else {
             self.stage = Stage::Down;
             return fx.emit(Event::Fallen { token });
@@ -301,9 +352,19 @@ impl Activation {
         self.undo_step(now, top, None, fx);
     }
 
-    fn on_down(&mut self, now: Time, by: Option<Time>, fx: &mut dyn Effects<Activation>) {
+    /// Begins to undo all but the first `kept` steps.
+    fn on_down(
+        &mut self,
+        now: Time,
+        kept: usize,
+        by: Option<Time>,
+        fx: &mut dyn Effects<Activation>,
+    ) {
+        let earlier = core::mem::replace(&mut self.kept, kept);
         match &mut self.stage {
             Stage::Down => {}
+            Stage::Rewound if kept == earlier => {}
+            Stage::Rewound => self.undo_step(now, earlier, by, fx),
             Stage::Up => self.undo_step(now, self.steps.len(), by, fx),
             Stage::Rising { at, run, .. } => {
                 let (at, run) = (*at, *run);
@@ -376,7 +437,18 @@ impl Machine for Activation {
                 (self.token, self.steps) = (token, way);
                 self.start_step(now, 0, fx);
             }
-            Input::Command(Command::Down { by }) => self.on_down(now, by, fx),
+            Input::Command(Command::Down { by }) => self.on_down(now, 0, by, fx),
+            Input::Command(Command::Rewind { to }) => {
+                assert!(self.has_passed(to), "only a step that has succeeded can stay");
+                self.on_down(now, self.steps.partition_point(|it| it.step <= to), None, fx);
+            }
+            Input::Command(Command::Resume { way }) => {
+                assert!(self.is_rewound(), "only a rewound activation can resume");
+                let mut kept = self.steps[..self.kept].iter().zip(&way);
+                assert!(kept.all(|(old, new)| old.step == new.step), "the kept steps must stay");
+                self.steps = way;
+                self.start_step(now, self.kept, fx);
+            }
             Input::Command(Command::Ended { run, result }) => self.on_ended(now, run, result, fx),
             Input::Tick => match self.stage {
                 Stage::Rising { at, run, until } if until <= now => {
@@ -397,7 +469,7 @@ impl Machine for Activation {
         match self.stage {
             Stage::Rising { until, .. } => Some(until),
             Stage::Falling { until, .. } => until.filter(|at| *at != NEVER),
-            Stage::Down | Stage::Up => None,
+            Stage::Down | Stage::Up | Stage::Rewound => None,
         }
     }
 

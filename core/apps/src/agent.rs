@@ -168,6 +168,15 @@ pub enum Command {
     },
     /// Like `Stop`, but without waiting for the programs or their data.
     ForceStop,
+    /// The status of a stack's services has changed.
+    Services {
+        /// The application's name.
+        app: Name,
+        /// The ID of the operation that started the program.
+        run: u64,
+        /// The status of each service that has a container.
+        services: Vec<crate::stack::health::Status>,
+    },
 }
 
 /// A request from the agent to its host.
@@ -404,6 +413,9 @@ impl Agent {
             }
             Command::Stopping { app, run, progress } => {
                 self.with_instance(cx, &app, out, |it, here| it.on_stopping(run, progress, here));
+            }
+            Command::Services { app, run, services } => {
+                self.with_instance(cx, &app, out, |it, _| it.on_services(run, services));
             }
             Command::Stop => self.stopping = true,
             Command::ForceStop => {

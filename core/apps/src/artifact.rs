@@ -117,7 +117,9 @@ impl Definition {
         let has_other_commands =
             |app: &&App| app.definition.run != self.run || app.definition.release != self.release;
         let interrupts = current.filter(has_other_commands).is_some_and(App::runs);
-        self.artifact.is_some() || (interrupts && self.deploy_setting().is_some())
+        self.artifact.is_some()
+            || self.stack.is_some()
+            || (interrupts && self.deploy_setting().is_some())
     }
 
     /// Returns the definition for a node that has extracted its artifact into `directory`. Relative

@@ -44,7 +44,7 @@ pub enum Backend<'a> {
 
 impl Definition {
     /// Returns the backend that runs this application. A custom backend counts as a process: its
-    /// `start` command.
+    /// `start` command. A stack counts as one without a command.
     #[must_use]
     pub fn backend(&self) -> Backend<'_> {
         match (&self.unit, &self.image) {
@@ -88,6 +88,7 @@ impl Definition {
             self.unit.is_some(),
             self.image.is_some(),
             self.backend.is_some(),
+            self.stack.is_some(),
         ];
         match is_set.into_iter().filter(|is_set| *is_set).count() {
             0 => {
@@ -100,13 +101,13 @@ impl Definition {
             1 => {}
             _ => {
                 return wrong(
-                    "`run`, `unit`, `image` and `backend` exclude each other: set only one of them",
+                    "`run`, `unit`, `image`, `backend` and `stack` exclude each other: set only one of them",
                 );
             }
         }
         self.backend.iter().try_for_each(|commands| self.check_custom(commands))?;
         match self.backend() {
-            Backend::Process(run) => check_program(&run[0])?,
+            Backend::Process(run) => run.first().map_or(Ok(()), |it| check_program(it))?,
             Backend::Unit(unit) => self.check_unit(unit)?,
             Backend::Container(image) => self.check_container(image)?,
         }
@@ -154,15 +155,7 @@ impl Definition {
     }
 
     fn check_container(&self, image: &str) -> Result<(), Wrong> {
-        let letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:@".contains(&byte);
-        if !image.starts_with(|char: char| char.is_ascii_alphanumeric())
-            || !image.bytes().all(letter)
-        {
-            return wrong(format!(
-                "`image`: `{}` is not a valid image name, such as \"shop:7\"",
-                image.escape_debug()
-            ));
-        }
+        check_image(image)?;
         if [&self.mounts, &self.ports, &self.devices].iter().any(|list| list.len() > MAX_LISTED) {
             return wrong(format!(
                 "`mounts`, `ports` and `devices` can have at most {MAX_LISTED} entries each"
@@ -239,6 +232,17 @@ impl Definition {
             None => Ok(()),
         }
     }
+}
+
+pub(crate) fn check_image(image: &str) -> Result<(), Wrong> {
+    let letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:@".contains(&byte);
+    if !image.starts_with(|char: char| char.is_ascii_alphanumeric()) || !image.bytes().all(letter) {
+        return wrong(format!(
+            "`image`: `{}` is not a valid image name, such as \"shop:7\"",
+            image.escape_debug()
+        ));
+    }
+    Ok(())
 }
 
 fn check_program(program: &str) -> Result<(), Wrong> {

@@ -21,6 +21,10 @@ impl Definition {
         let volumes = self.volume.values().map(|it| &it.path);
         let databases: Vec<&String> =
             self.database.values().map(|it| &it.path).chain(volumes).collect();
+        if let Some(stack) = &self.stack {
+            let service = self.release.first().and_then(|name| stack.services.get(name));
+            return encode(&(service.map(|it| &it.image), &self.artifact, &self.release));
+        }
         if self.run.is_empty() {
             let start = self.backend.as_ref().map(|it| &it.start);
             let program = (&self.image, &self.args, &self.entrypoint, &self.unit, start);

@@ -31,6 +31,7 @@ use crate::replication_defaults::{day, is_day, two};
 use crate::secret_name::SecretName;
 use crate::service::Service;
 use crate::snapshots::Snapshots;
+use crate::stack::Stack;
 use crate::strategy::Policy;
 use crate::volumes::{SyncReplies, Volume};
 use crate::window::Window;
@@ -126,6 +127,9 @@ pub struct Definition {
     /// The commands of a custom backend, as an alternative to `run`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<Commands>,
+    /// A Compose project, as an alternative to `run`. `quorate deploy` writes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<Stack>,
     /// The container's entry point, instead of its image's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entrypoint: Option<Vec<String>>,
@@ -409,6 +413,7 @@ impl Definition {
             size: one(),
             database: BTreeMap::new(),
             backend: None,
+            stack: None,
             health: Checks::new(),
             hooks: None,
             files: Vec::new(),
@@ -464,6 +469,7 @@ impl Definition {
             http: None,
             tcp: Vec::new(),
             job: BTreeMap::new(),
+            stack: of.stack.as_ref().map(Stack::essence),
             ..of.clone()
         };
         // Only a start checks that the program listens there, and only a start has a trial.
@@ -487,18 +493,24 @@ impl Definition {
         });
         let start_ms = if self.files.is_empty() { LOCAL_STEP_TIMEOUT_MS } else { FILES_TIMEOUT_MS };
         let release_ms = if self.release.is_empty() { 0 } else { RELEASE_TIMEOUT_MS };
-        let program = [
-            Planned {
-                step: Step::Start,
-                up_ms: start_ms + release_ms,
-                down_ms: self.stop_within.0,
-            },
-            Planned {
-                step: Step::Ready,
-                up_ms: self.start_within.0,
-                down_ms: LOCAL_STEP_TIMEOUT_MS,
-            },
-        ];
+        let has_services = self.stack.is_some();
+        let start = Planned {
+            step: Step::Start,
+            up_ms: start_ms + if has_services { 0 } else { release_ms },
+            down_ms: self.stop_within.0,
+        };
+        // A stack's release command needs some of its services.
+        let services = has_services.then_some(Planned {
+            step: Step::Services,
+            up_ms: self.start_within.0 + release_ms,
+            down_ms: LOCAL_STEP_TIMEOUT_MS,
+        });
+        let ready = Planned {
+            step: Step::Ready,
+            up_ms: self.start_within.0,
+            down_ms: LOCAL_STEP_TIMEOUT_MS,
+        };
+        let program = [start].into_iter().chain(services).chain([ready]);
         let publish = Planned {
             step: Step::Publish,
             up_ms: LOCAL_STEP_TIMEOUT_MS,
@@ -522,6 +534,7 @@ impl Definition {
     #[must_use]
     pub fn needs_preparation(&self) -> bool {
         self.artifact.is_some()
+            || self.stack.is_some()
             || self.program_secrets().next().is_some()
             || self.image.as_deref().is_some_and(crate::image::is_pinned)
     }

@@ -142,14 +142,22 @@ fn ready_versions<'a>(view: &'a View, name: &Name) -> Vec<&'a Deploy> {
     found
 }
 
+/// Returns whether two versions have the same artifact, images and Compose project.
+fn needs_the_same(one: &Definition, other: &Definition) -> bool {
+    let [own, others] = [one, other].map(|it| it.stack.as_ref().map(|stack| &stack.project));
+    one.artifact == other.artifact && one.images().eq(other.images()) && own == others
+}
+
 /// Returns the latest deploy of each of the last programs that were ready. A change of other settings
 /// displaces none.
 fn ready_programs<'a>(view: &'a View, name: &Name) -> Vec<&'a Deploy> {
-    let program =
-        |it: &'a Deploy| (&it.definition.artifact, &it.definition.image, &it.definition.run);
+    let is_same = |one: &Deploy, other: &Deploy| {
+        needs_the_same(&one.definition, &other.definition)
+            && one.definition.run == other.definition.run
+    };
     let mut found = Vec::<&Deploy>::new();
     for deploy in ready_versions(view, name) {
-        if found.len() < MAX_RETAINED && found.iter().all(|it| program(it) != program(deploy)) {
+        if found.len() < MAX_RETAINED && found.iter().all(|it| !is_same(it, deploy)) {
             found.push(deploy);
         }
     }

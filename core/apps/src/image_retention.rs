@@ -4,7 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::definition::ARTIFACT_TIMEOUT_MS;
+use crate::definition::{ARTIFACT_TIMEOUT_MS, Definition};
 use crate::deploy::retained;
 use crate::image::{digest, pinned_id, reference, short};
 use crate::record::View;
@@ -18,7 +18,7 @@ pub const PENDING_MS: u64 = 2 * ARTIFACT_TIMEOUT_MS;
 #[must_use]
 pub fn needed(view: &View) -> Option<BTreeSet<&str>> {
     let versions = view.apps().flat_map(|(name, _)| retained(view, name));
-    let digests = versions.filter_map(|it| digest(it.image.as_deref()?));
+    let digests = versions.flat_map(Definition::images).filter_map(|it| digest(it));
     view.unread().next().is_none().then(|| digests.collect())
 }
 

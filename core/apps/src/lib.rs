@@ -18,7 +18,8 @@
 //! 8. Events published to a subject are delivered to all its subscribers ([`event`]).
 //! 9. Another cluster takes over when an entire site is lost ([`zone`]).
 //! 10. Requests reach it through the [`ingress`] of any node. A [`deploy`] brings an [`artifact`], with
-//!     [`secrets`], a [`release`] command and scheduled [`jobs`].
+//!     [`secrets`], a [`release`] command and scheduled [`jobs`]. A Compose project is one
+//!     application, a [`stack`].
 //!
 //! [`agent`] combines a node's part of steps 1 to 4 and 7 in one state machine. The package
 //! `quorate-supervisor` connects it to the cluster, the databases and the zones. Each node also
@@ -86,6 +87,7 @@ pub mod service;
 pub mod settings;
 pub mod sharing;
 pub mod snapshots;
+pub mod stack;
 pub mod strategy;
 pub mod timeline;
 pub mod update;

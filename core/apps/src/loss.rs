@@ -1,5 +1,6 @@
 //! What a failover can lose by design. It follows from the definition alone, so it is no warning.
 
+use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt;
@@ -33,6 +34,10 @@ pub enum Loss {
     UnsyncedVolumes(SyncReplies),
     /// Replication between zones is asynchronous.
     Zone,
+    /// A stack uses this of its machine.
+    Local(String),
+    /// A stack's containers are created anew.
+    Containers,
 }
 
 impl Loss {
@@ -48,6 +53,8 @@ impl Loss {
             Loss::UnsyncedVolumes(_) => "volume",
             Loss::UnsyncedFiles => "files",
             Loss::Zone => "zone",
+            Loss::Local(_) => "local",
+            Loss::Containers => "containers",
         }
     }
 }
@@ -78,6 +85,10 @@ impl fmt::Display for Loss {
                 };
                 write!(f, "about the last second of writes to its volumes, but none that preceded an fsync{barrier}")
             }
+            Loss::Local(what) => f.write_str(what),
+            Loss::Containers => f.write_str(
+                "what a container writes outside its volumes and mounts, as `docker compose down` does",
+            ),
             Loss::Zone => f.write_str("the commits that another zone lacks, if that zone takes over"),
         }
     }
@@ -114,6 +125,10 @@ fn losses(definition: &Definition, has_zones: bool) -> Vec<Loss> {
         if has_ingress { definition.sync_replies.unwrap_or_default() } else { SyncReplies::Off };
     losses.extend(definition.volume_image().map(|_| Loss::UnsyncedVolumes(replies)));
     losses.extend(definition.archive().map(|_| Loss::UnsyncedFiles));
+    if let Some(stack) = &definition.stack {
+        losses.extend(stack.local.iter().map(|it| Loss::Local(it.what.clone())));
+        losses.push(Loss::Containers);
+    }
     losses.extend(has_zones.then_some(Loss::Zone));
     if losses.is_empty() { vec![Loss::Nothing] } else { losses }
 }

@@ -353,6 +353,9 @@ pub struct Details {
     /// over. Earlier versions do not.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub awaits_stops: bool,
+    /// The status of a stack's services.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<crate::stack::health::Status>,
 }
 
 /// The state of an application's instance on a node.

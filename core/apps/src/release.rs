@@ -126,6 +126,13 @@ impl Releases {
         true
     }
 
+    /// Records a restore point of `node` for a deploy that has no command to run. `name` identifies it.
+    pub fn mark(&mut self, name: &str, node: NodeId, now_ms: u64) {
+        if self.begin(name, node, now_ms) {
+            self.finish_at(name, now_ms);
+        }
+    }
+
     /// Returns whether the latest release has begun, and has not ended.
     #[must_use]
     pub fn is_under_way(&self) -> bool {

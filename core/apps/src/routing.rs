@@ -46,6 +46,11 @@ impl Definition {
         self.http.iter().map(|http| http.port).chain(self.tcp.iter().map(|tcp| tcp.port)).collect()
     }
 
+    /// Returns those of them that are on the machine. A stack's are inside its containers.
+    fn host_ports(&self) -> BTreeSet<u16> {
+        if self.stack.is_some() { BTreeSet::new() } else { self.program_ports() }
+    }
+
     pub(crate) fn check_ingress(&self) -> Result<(), Wrong> {
         let wrong = |why: &str| Err(Wrong(why.to_string()));
         if self.program_ports().contains(&0) || self.tcp.iter().any(|it| it.listen == 0) {
@@ -55,8 +60,7 @@ impl Definition {
             return Err(Wrong(format!("`tcp` can have at most {MAX_LISTED} entries")));
         }
         for (index, Tcp { listen, .. }) in self.tcp.iter().enumerate() {
-            let mut taken =
-                self.tcp[..index].iter().map(|it| it.listen).chain(self.program_ports());
+            let mut taken = self.tcp[..index].iter().map(|it| it.listen).chain(self.host_ports());
             if taken.any(|port| port == *listen) {
                 return Err(Wrong(format!(
                     "`tcp`: port {listen} is used twice. The ingress and the program may share a \
@@ -127,7 +131,7 @@ pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), W
     let own_hosts: Vec<&HostName> = hosts(definition).map(|(_, host)| host).collect();
     let ingresses = view.deployments().ingress.values().filter(|it| it.is_on_loopback);
     let mut taken = ingresses.flat_map(|it| [it.http, it.https]).flatten();
-    if let Some(port) = taken.find(|port| definition.program_ports().contains(port)) {
+    if let Some(port) = taken.find(|port| definition.host_ports().contains(port)) {
         return Err(Wrong(format!(
             "an ingress listens on port {port}: `port` is the one on which the program itself listens"
         )));
@@ -166,20 +170,20 @@ pub(crate) fn check_unique(view: &View, definition: &Definition) -> Result<(), W
 /// Returns a port that one application forwards and the other could take on the same machine.
 fn shared_port(one: &Definition, other: &Definition) -> Option<u16> {
     let has_port = |of: &Definition, port: u16| {
-        of.ready == Ready::Tcp(port) || of.program_ports().contains(&port)
+        of.stack.is_none() && of.ready == Ready::Tcp(port) || of.host_ports().contains(&port)
     };
     let conflict = |own: &Definition, other: &Definition| {
         let is_apart = are_apart(own, other) || are_apart(other, own);
         // The ingress listens on every node.
         let listened = own.tcp.iter().map(|tcp| tcp.listen);
         listened
-            .chain(own.program_ports().into_iter().filter(|_| !is_apart))
+            .chain(own.host_ports().into_iter().filter(|_| !is_apart))
             .find(|it| has_port(other, *it))
     };
     conflict(one, other).or_else(|| conflict(other, one))
 }
 
-fn are_apart(one: &Definition, other: &Definition) -> bool {
+pub(crate) fn are_apart(one: &Definition, other: &Definition) -> bool {
     let [own, others] = [one, other].map(|it| &it.place.nodes);
     let are_listed = !own.is_empty() && !others.is_empty();
     one.place.apart_from.contains(&other.name)

@@ -18,7 +18,8 @@ impl Definition {
 
     /// Returns all secrets that the definition refers to.
     pub fn all_secrets(&self) -> impl Iterator<Item = &SecretName> {
-        self.program_secrets().chain(self.http.iter().flat_map(|http| &http.certificate))
+        let certificate = self.http.iter().flat_map(|http| &http.certificate);
+        self.program_secrets().chain(certificate).chain(self.stack.iter().map(|it| &it.project))
     }
 
     pub(crate) fn check_secrets(&self) -> Result<(), Wrong> {

@@ -201,6 +201,9 @@ impl Definition {
                 .any(|check| !check.services.is_empty())
                 .then_some("health.*.services")
         };
+        self.check_feature(view, unreachable, crate::stack::FEATURE, |it| {
+            it.stack.as_ref().and(Some("stack"))
+        })?;
         self.check_feature(view, unreachable, crate::volumes::FEATURE, |it| {
             it.volume_image().and(Some("volume"))
         })?;

@@ -60,7 +60,7 @@ impl Definition {
     #[must_use]
     pub fn is_inside_container(&self, volume: &Volume) -> bool {
         let mut sources = self.mounts.iter().filter_map(|mount| Mount::read(mount));
-        self.image.is_some()
+        (self.image.is_some() || self.stack.is_some())
             && volume.path.starts_with('/')
             && !sources.any(|mount| contains(&volume.path, mount.source))
     }

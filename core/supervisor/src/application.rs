@@ -221,9 +221,12 @@ impl Application {
             // programs treat that as a failure.
             Step::Replicate => &[Operation::AwaitCopies(token), Operation::Attach(token)],
             Step::Start => &[],
-            Step::Prepare | Step::Ready | Step::Address | Step::Publish | Step::Own => {
-                return Ok(false);
-            }
+            Step::Prepare
+            | Step::Services
+            | Step::Ready
+            | Step::Address
+            | Step::Publish
+            | Step::Own => return Ok(false),
         };
         self.cancel_step(io);
         let databases = self.databases.as_ref();

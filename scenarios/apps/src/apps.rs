@@ -38,6 +38,7 @@ mod quiescence;
 mod registry;
 pub(crate) mod ring;
 pub(crate) mod services;
+pub(crate) mod stacks;
 pub(crate) mod updates;
 mod virtual_ip;
 
@@ -89,6 +90,8 @@ struct Program {
     /// Id of the step that started the program.
     run: u64,
     health: HealthState,
+    /// The version of a stack's services, once they have started.
+    services: String,
     /// The ring partitions that the program owns, each with its release time once a release is
     /// requested.
     owns: SortedMap<Partition, Option<SimTime>>,
@@ -260,6 +263,9 @@ impl Apps {
             (definition.mode, definition.partitions) = (Mode::Ring, ring);
             definition.partition_data.clone_from(&self.rings.directories.settings);
         }
+        if self.kinds[usize::from(app)].stack {
+            stacks::make_stack(&mut definition, 0, None);
+        }
         definition
     }
 
@@ -345,6 +351,7 @@ impl System for Apps {
                 self.write_slowly(node, cx);
                 self.call(node, cx);
                 self.run_health_checks(node, cx);
+                self.judge_trials(cx);
             }
             MemberEvent::Agent(event) => {
                 cx.mark(marks::asked(&event));
@@ -464,6 +471,7 @@ impl System for Apps {
         for (name, app) in records.apps() {
             let mut runs: Vec<usize> = self.alive(name, now).map(|program| program.node).collect();
             runs.sort_unstable();
+            self.check_services(&app.definition, now)?;
             let dies = self.kind(name).dies;
             let mut wanted: Vec<usize> = records.table(name).iter().map(index).collect();
             if app.definition.mode == Mode::Singleton {

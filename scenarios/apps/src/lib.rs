@@ -22,7 +22,7 @@ pub use databases::{Act as DatabaseAct, Databases, Logs, Move as LogMove};
 pub use events::{Act as EventAct, Events};
 
 /// The scenario table of each system. To add a system, give it its own file with a similar table.
-pub static SYSTEMS: [&[Named]; 20] = [
+pub static SYSTEMS: [&[Named]; 21] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
     &apps::pairs::SCENARIOS,
@@ -31,6 +31,7 @@ pub static SYSTEMS: [&[Named]; 20] = [
     &apps::services::SCENARIOS,
     &apps::health::SCENARIOS,
     &apps::updates::SCENARIOS,
+    &apps::stacks::SCENARIOS,
     &fuzz::OF_APPS,
     &databases::SCENARIOS,
     &databases::LOGS,

@@ -163,6 +163,7 @@ const CASUAL: &[&str] = &[
     "app snapshot export shop exported.db",
     "app volume import shop --from imported",
     "app volume export shop --to exported",
+    "app export shop exported",
     "node status @host",
     "node label @host rack=1",
     "node window @host 02:00-04:00",

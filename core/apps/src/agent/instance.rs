@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use quorate_machine::{Cx, Events, Input, Machine, NodeId, Time, earliest};
 
 use super::{Event, Office};
-use crate::activation::{self, Activation, Step};
+use crate::activation::{self, Activation, Planned, Step};
 use crate::checks::Monitor;
 use crate::definition::{Database, Definition};
 use crate::duty::{Duty, Now, duty, failed_on, is_complete_before, is_proven, waits_for};
@@ -25,11 +25,13 @@ use crate::release::Releases;
 use crate::replicas::are_last_leaving;
 use crate::ring::registry::RingKey;
 use crate::ring::{self, Ring};
+use crate::stack::health::Status;
 use crate::update::{Trial, is_surplus, reinstated_build};
 use crate::words::{Mode, Name, Span};
 use stop::Stopping;
 
 mod report;
+mod services;
 mod stop;
 
 /// Time that a primary gets to take its lock again after its databases have changed, in milliseconds.
@@ -58,6 +60,11 @@ pub(crate) struct Instance {
     ready_within: Option<Span>,
     /// The ID of the operation that started the program.
     program_run: u64,
+    /// The ID of the operation that last started a stack's services.
+    services_run: u64,
+    /// Whether they have failed since.
+    have_services_failed: bool,
+    services: Vec<Status>,
     /// The ID of the operation that assigned the virtual IP.
     address_run: u64,
     /// The failure that caused the deactivation in progress, if any.
@@ -146,6 +153,9 @@ impl Instance {
             is_spare: false,
             ready_within: None,
             program_run: 0,
+            services_run: 0,
+            have_services_failed: false,
+            services: Vec::new(),
             address_run: 0,
             failure: None,
             last_failure: String::new(),
@@ -227,8 +237,15 @@ impl Instance {
         duty = self.reconcile_stop(duty, here);
         if !self.activation.is_down() && !self.activation.is_falling() && self.must_stop(duty, here)
         {
-            self.deactivate(matches!(duty, Duty::Nothing | Duty::GiveWay), here);
-            duty = self.reconcile_stop(self.duty(here), here);
+            if self.next_services(duty, here).is_some() {
+                self.rewind(here);
+            } else {
+                self.deactivate(matches!(duty, Duty::Nothing | Duty::GiveWay), here);
+                duty = self.reconcile_stop(self.duty(here), here);
+            }
+        }
+        if self.activation.is_rewound() {
+            self.reconcile_rewound(duty, here);
         }
         self.reconcile_ring(here);
         if self.activation.is_down() {
@@ -286,8 +303,9 @@ impl Instance {
             let is_same = app.definition.release_identity() == self.definition.release_identity();
             app.runs() && (is_same || releases.is_some_and(Releases::is_under_way))
         };
+        let step = if self.definition.stack.is_some() { Step::Services } else { Step::Start };
         !self.definition.release.is_empty()
-            && self.activation.is_performing(Step::Start)
+            && self.activation.is_performing(step)
             && !here.stopping
             && here.view.app(here.name).is_some_and(is_wanted)
     }
@@ -459,13 +477,19 @@ impl Instance {
 
     fn activate(&mut self, definition: &Definition, token: u64, here: &mut InstanceContext<'_>) {
         self.definition = Arc::new(definition.clone());
+        let way = self.plan_steps(here);
+        self.drive(Input::Command(activation::Command::Up { token, way }), here);
+    }
+
+    /// Returns the steps of the instance's definition, with the timeouts of a deploy that is trying it.
+    fn plan_steps(&mut self, here: &InstanceContext<'_>) -> Vec<Planned> {
         let trial = Trial::of(here.view, here.name).filter(|it| self.build >= it.update.build);
         self.ready_within = trial.and_then(|it| it.update.terms?.ready_within);
-        let mut way = definition.way();
+        let mut way = self.definition.way();
         for planned in way.iter_mut().filter(|it| it.step == Step::Ready) {
             planned.up_ms = self.ready_within.map_or(planned.up_ms, |within| within.0);
         }
-        self.drive(Input::Command(activation::Command::Up { token, way }), here);
+        way
     }
 
     /// Returns whether a spare node of an aborted update starts nothing yet. The placer is about to
@@ -571,7 +595,38 @@ impl Instance {
             self.prerequisite_failed |= run == self.address_run;
             self.failure = Some(why);
             self.deactivate(false, here);
+        } else if is_active && run == self.services_run {
+            self.on_unhealthy(why, here);
         }
+    }
+
+    /// Restarts a program that runs, but does not work.
+    fn on_unhealthy(&mut self, why: String, here: &mut InstanceContext<'_>) {
+        self.failure = Some(why);
+        match self.has_services_on_trial(here) {
+            true => self.rewind(here),
+            false => self.deactivate(false, here),
+        }
+    }
+
+    pub(crate) fn on_services(&mut self, run: u64, services: Vec<Status>) {
+        if run == self.program_run {
+            self.services = services;
+        }
+    }
+
+    /// Records how the last run has ended, and returns whether it has failed.
+    fn end_run(&mut self, now: Time) -> bool {
+        (self.check_error, self.probation) = (None, None);
+        self.address_run = 0;
+        let Some(why) = self.failure.take() else {
+            self.health.ended(now);
+            return false;
+        };
+        self.last_failure = why;
+        self.failure_expires = Some(now.after_ms(STEADY_MS));
+        self.health.failed(now);
+        true
     }
 
     /// Handles a health check result for the program started by operation `run`.
@@ -591,7 +646,7 @@ impl Instance {
             && let Err(why) = answer
         {
             let times = self.definition.check.failures;
-            self.on_broke(run, format!("{times} health checks in a row failed: {why}"), here);
+            self.on_unhealthy(format!("{times} health checks in a row failed: {why}"), here);
         }
     }
 
@@ -621,6 +676,9 @@ impl Instance {
             None => "",
         };
         match (step, &self.check_error) {
+            (Step::Ready, cause) if self.definition.stack.is_some() => {
+                cause.iter().filter(|it| **it != why).fold(why.clone(), |why, it| why + ": " + it)
+            }
             (Step::Ready, Some(cause)) => format!("{why} (`ready = \"{ready}\"`): {cause}{advice}"),
             (Step::Ready, None) => format!("{why} (`ready = \"{ready}\"`){advice}"),
             _ => why,
@@ -643,6 +701,7 @@ impl Instance {
                 activation::Event::Do { run, step, token } => {
                     match step {
                         Step::Start => self.program_run = run,
+                        Step::Services => self.services_run = run,
                         Step::Ready => self.on_data_saved(here.cx.now),
                         Step::Address => self.address_run = run,
                         _ => {}
@@ -659,6 +718,8 @@ impl Instance {
                     continue;
                 }
                 activation::Event::Undo { run, step, .. } => {
+                    // What the replaced services report from now on is no failure of the next ones.
+                    self.services_run = 0;
                     Event::Undo { app: app.clone(), run, step }
                 }
                 activation::Event::Cancel { run } => Event::Cancel { app: app.clone(), run },
@@ -681,16 +742,15 @@ impl Instance {
                 activation::Event::Fallen { .. } => {
                     self.ring.on_program_exit();
                     self.monitor = Monitor::default();
-                    (self.check_error, self.probation) = (None, None);
                     // The exit of the stopped program may be reported after the next activation begins.
-                    (self.program_run, self.address_run) = (0, 0);
-                    if let Some(why) = self.failure.take() {
-                        self.last_failure = why;
-                        self.failure_expires = Some(here.cx.now.after_ms(STEADY_MS));
-                        self.health.failed(here.cx.now);
-                    } else {
-                        self.health.ended(here.cx.now);
-                    }
+                    self.program_run = 0;
+                    self.services.clear();
+                    self.have_services_failed = false;
+                    self.end_run(here.cx.now);
+                    continue;
+                }
+                activation::Event::Rewound => {
+                    self.have_services_failed = self.end_run(here.cx.now);
                     continue;
                 }
             });

@@ -25,7 +25,7 @@ impl Definition {
     /// Returns the first problem found, with a suggested fix.
     pub fn check(&self) -> Result<(), Wrong> {
         if self.artifact.is_some() {
-            if self.run.is_empty() {
+            if self.run.is_empty() && self.stack.is_none() {
                 return wrong(
                     "`artifact` needs `run`, as in [\"./server\"]; an `image` has its own files",
                 );
@@ -33,6 +33,7 @@ impl Definition {
             return self.located_at("/artifact").check();
         }
         self.check_backend()?;
+        self.check_stack()?;
         match (self.mode, self.count) {
             (Mode::Singleton, Some(_)) => {
                 return wrong(

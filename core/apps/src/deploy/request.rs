@@ -234,6 +234,10 @@ impl Request {
             }
             return number;
         }
+        // A take-over or a restore has defined it, and it has not run here.
+        if app.stopped && app.definition.stack.is_some() {
+            return number;
+        }
         let found = Deploy::new(number, Kind::Found, app.definition.clone(), self.now_ms);
         let is_doubtful = has_failed || Trial::of(view, &name).is_some();
         let phase = if is_doubtful && !is_settled { Phase::Replaced } else { Phase::Ready };
@@ -284,9 +288,8 @@ pub fn rollback_target<'a>(
     if !was_ready {
         return Err(Refusal::NeverReady(number));
     }
-    let has_program =
-        |it: &&Definition| it.artifact == definition.artifact && it.image == definition.image;
-    let is_installed = definition.artifact.is_none() && definition.image.is_none();
+    let has_program = |it: &&Definition| super::needs_the_same(it, definition);
+    let is_installed = definition.artifact.is_none() && definition.images().next().is_none();
     let is_kept = is_installed || retained(view, name).iter().any(has_program);
     is_kept.then_some(definition).ok_or(Refusal::Expired(number))
 }

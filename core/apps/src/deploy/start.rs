@@ -37,6 +37,8 @@ pub enum Method {
     Rolling,
     /// The old version stops first.
     Restart,
+    /// A stack's changed services are replaced, and the others keep running.
+    Replace,
 }
 
 impl Method {
@@ -49,6 +51,7 @@ impl Method {
         };
         match terms(view, view, app, definition).policy.strategy {
             _ if definition.runs_like(&app.definition) => Method::Keep,
+            _ if definition.continues_stack(&app.definition) => Method::Replace,
             Strategy::BlueGreen => Method::Overlap,
             _ if definition.instances() > 1 => Method::Rolling,
             _ => Method::Restart,
@@ -93,6 +96,13 @@ fn fallback<'a>(view: &'a View, app: &'a App) -> Option<&'a Definition> {
 /// Checks that the last working version could return after `next`.
 pub(super) fn check_reversible(view: &View, app: &App, next: &Definition) -> Result<(), Wrong> {
     let Some(earlier) = fallback(view, app) else { return Ok(()) };
+    if earlier.stack.is_some() != next.stack.is_some() {
+        return Err(Wrong(
+            "only one of it and the application of that name is a Compose project, so they would not \
+             share their data: choose another name"
+                .into(),
+        ));
+    }
     // Data that is only added is kept after a rollback, and the earlier version does not use it.
     let keeps_data = earlier.files.iter().all(|it| next.files.contains(it))
         && update::data_paths(earlier).iter().all(|it| update::data_paths(next).contains(it));

@@ -17,6 +17,8 @@ mod restore;
 pub(crate) mod restoring;
 mod ring;
 pub(crate) mod secrets;
+mod services;
+mod stacks;
 mod status;
 mod stops;
 mod usage;
@@ -67,7 +69,14 @@ pub(super) async fn answer(
         AppAsk::Apply { definition } => boxed(|| apps.apply(*definition)).await,
         AppAsk::Renew { name } => apps.renew(&name).await,
         AppAsk::Deploy { definition, origin, expected, dry_run } => {
-            boxed(|| apps.deploy(*definition, origin, expected, dry_run)).await
+            boxed(|| apps.deploy(*definition, None, origin, expected, dry_run)).await
+        }
+        AppAsk::DeployStack { definition, upload, origin, expected, dry_run } => {
+            boxed(|| apps.deploy(*definition, Some(&upload), origin, expected, dry_run)).await
+        }
+        AppAsk::ExportStack { name, to } => boxed(|| apps.export_stack(&name, to)).await,
+        AppAsk::Service { name, service, ask } => {
+            boxed(|| apps.ask_service(&name, &service, ask)).await
         }
         AppAsk::AwaitDeploy { name, number } => apps.await_deploy(&name, number).await,
         AppAsk::History { name } => apps.history(&name).await,
@@ -77,18 +86,24 @@ pub(super) async fn answer(
         AppAsk::Status { name } => apps.status_with_moves(name.as_ref()).await,
         AppAsk::Show { name } => apps.show(&name).await,
         AppAsk::Explain { name } => apps.explain(&name).await,
-        AppAsk::Usage { name } => apps.usage(&name).await,
+        AppAsk::Usage { name } => apps.usage(&name, None).await,
         AppAsk::Owner { name, key } => apps.owner(&name, &key).await,
         AppAsk::Logs { name, lines, node, follow } => {
             let lines = usize::try_from(lines).unwrap_or(usize::MAX);
-            apps.logs(&name, lines, requested(hosted, node).await?, follow).await
+            apps.logs(
+                &logs::Log { app: &name, part: None },
+                lines,
+                requested(hosted, node).await?,
+                follow,
+            )
+            .await
         }
         AppAsk::JobLogs { name, job, lines, node } => {
             let lines = usize::try_from(lines).unwrap_or(usize::MAX);
             apps.job_logs(&name, job, lines, requested(hosted, node).await?).await
         }
         AppAsk::Exec { name, run, node } => {
-            apps.exec(&name, run, requested(hosted, node).await?).await
+            apps.exec(&name, None, run, requested(hosted, node).await?).await
         }
         AppAsk::Input { id, bytes } => apps.feed(id, &bytes.0).await,
         AppAsk::Secrets => apps.list_secrets().await,

@@ -18,6 +18,7 @@ use super::keys::document;
 use super::problem::Problem;
 use super::{Front, documents};
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
+use quorate_control::protocol::deploy::ServiceAsk;
 use quorate_control::protocol::{Reply, Request};
 
 /// Timeout of each cluster request, in milliseconds.
@@ -31,12 +32,19 @@ type Answer = Result<Json<Document>, Problem>;
 pub(super) struct LogQuery {
     lines: Option<u64>,
     node: Option<String>,
+    service: Option<String>,
 }
 
 impl LogQuery {
     fn request(self, name: Name, follow: bool) -> Request {
         let lines = self.lines.unwrap_or(LOG_LINES);
-        request(AppAsk::Logs { name, lines, node: self.node, follow })
+        let node = self.node;
+        request(match self.service {
+            Some(service) => {
+                AppAsk::Service { name, service, ask: ServiceAsk::Logs { lines, node, follow } }
+            }
+            None => AppAsk::Logs { name, lines, node, follow },
+        })
     }
 }
 

@@ -20,13 +20,13 @@ use super::text::{column, short, utc};
 use super::{backup, deploy, health};
 use quorate_control::protocol::Failure;
 use quorate_control::protocol::app::{AppAnswer, AppAsk, NodeChange, OwnerDoc};
-use quorate_control::protocol::deploy::SecretDoc;
+use quorate_control::protocol::deploy::{SecretDoc, ServiceAsk};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum AppCommand {
     /// Write a short, commented definition for a command, to review and then apply
     Init(init::Init),
-    /// Convert a Docker Compose file into definitions, and list what they cannot express
+    /// Convert a Compose file into separate definitions; `quorate deploy` runs it unchanged instead
     Import(import::Import),
     /// Create or update an application from a TOML definition
     #[command(after_help = APPLY_HELP)]
@@ -58,7 +58,13 @@ pub(super) enum AppCommand {
     /// Explain an application's placement: each node's scheduling score and the reasons for it
     Explain(AppName),
     /// Show each instance's use of the processor and of memory, now and in the last ten minutes
-    Usage(AppName),
+    Usage {
+        /// The application's name
+        name: Name,
+        /// Only this service of a Compose stack
+        #[arg(long, value_name = "NAME")]
+        service: Option<String>,
+    },
     /// Show which node owns a key's partition (shard) in a ring, with its address and fencing token
     Owner {
         /// The name of an application in ring mode
@@ -87,6 +93,9 @@ pub(super) enum AppCommand {
         /// Print the output of this job, or of `release`, instead of the program's
         #[arg(long, value_name = "JOB", conflicts_with = "follow")]
         job: Option<Name>,
+        /// Only this service of a Compose stack
+        #[arg(long, value_name = "NAME", conflicts_with = "job")]
+        service: Option<String>,
     },
     /// Run a command or a shell beside the program, with its user, environment and replication
     Exec(exec::Exec),
@@ -122,6 +131,9 @@ pub(super) enum AppCommand {
     Restart {
         /// The application's name
         name: Name,
+        /// Only this service of a Compose stack
+        #[arg(long, value_name = "NAME")]
+        service: Option<String>,
         #[command(flatten)]
         wait: Wait,
     },
@@ -143,8 +155,8 @@ pub(super) enum AppCommand {
         /// The point in time: "2026-12-21 14:30" or "14:30:05" (UTC), or an age such as 10m
         #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
         at: Option<u64>,
-        /// Restore to the moment before the latest release command
-        #[arg(long)]
+        /// Restore to the moment before the latest release command, or before a stack's latest deploy
+        #[arg(long, visible_alias = "before-deploy")]
         before_release: bool,
         /// Restore from this SQLite file, or this snapshot or image of volumes, on the local machine
         #[arg(long, value_name = "FILE")]
@@ -155,6 +167,13 @@ pub(super) enum AppCommand {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
+    },
+    /// Write a Compose stack and its data to a directory on this node, for plain Compose
+    Export {
+        /// The application's name
+        name: Name,
+        /// The directory, which must not exist
+        directory: PathBuf,
     },
     /// Create, list and export snapshots of an application's data
     #[command(subcommand)]
@@ -247,10 +266,19 @@ pub(super) async fn run(
         AppCommand::Status { name } | AppCommand::Check { name } => AppAsk::Status { name },
         AppCommand::Show(AppName { name }) => AppAsk::Show { name },
         AppCommand::Explain(AppName { name }) => AppAsk::Explain { name },
-        AppCommand::Usage(AppName { name }) => AppAsk::Usage { name },
+        AppCommand::Usage { name, service: Some(service) } => {
+            AppAsk::Service { name, service, ask: ServiceAsk::Usage }
+        }
+        AppCommand::Usage { name, .. } => AppAsk::Usage { name },
+        AppCommand::Export { name, directory } => {
+            AppAsk::ExportStack { name, to: absolute(directory)? }
+        }
         AppCommand::Owner { name, key } => AppAsk::Owner { name, key: key.as_bytes().into() },
         AppCommand::Logs { name, lines, on, job: Some(job), .. } => {
             AppAsk::JobLogs { name, job, lines, node: on }
+        }
+        AppCommand::Logs { name, lines, on, follow, service: Some(service), .. } => {
+            AppAsk::Service { name, service, ask: ServiceAsk::Logs { lines, node: on, follow } }
         }
         AppCommand::Logs { name, lines, on, follow, .. } => {
             AppAsk::Logs { name, lines, node: on, follow }
@@ -273,7 +301,10 @@ pub(super) async fn run(
                 .await
                 .map(success);
         }
-        AppCommand::Restart { name, wait } => {
+        AppCommand::Restart { name, service: Some(service), .. } => {
+            AppAsk::Service { name, service, ask: ServiceAsk::Restart }
+        }
+        AppCommand::Restart { name, wait, .. } => {
             let request = (name.clone(), AppAsk::Restart { name });
             return stops::request(data, request, wait, out).await.map(success);
         }
@@ -335,8 +366,11 @@ impl Show for AppAnswer {
                 }
                 Ok(())
             }
-            AppAnswer::Usage { node, samples, problem, .. } => {
-                writeln!(out, "{}  {}", column(node), print::usage(samples, problem.as_deref()))
+            AppAnswer::Usage { node, samples, problem, services, .. } => {
+                writeln!(out, "{}  {}", column(node), print::usage(samples, problem.as_deref()))?;
+                services.iter().try_for_each(|(service, samples)| {
+                    writeln!(out, "  {:<16} {}", print::plain(service), print::usage(samples, None))
+                })
             }
             AppAnswer::Owner(OwnerDoc { partition, node, address, token }) => {
                 let address = address.iter().map(|address| format!("  {}", print::plain(address)));
@@ -394,6 +428,13 @@ fn print_outcome(name: &str, done: &str, out: &mut Output) -> io::Result<()> {
         "restored" => writeln!(out, "{name} is restored"),
         "imported" => writeln!(out, "copied the files into the volume of {name}"),
         "exported" => writeln!(out, "copied the files out of the volume of {name}"),
+        "written_out" => writeln!(
+            out,
+            "wrote {name} and its data; `docker compose up -d` in that directory runs it"
+        ),
+        "service_restarted" => {
+            writeln!(out, "restarted the service; the others of {name} have kept running")
+        }
         "removed" => writeln!(out, "{name} is removed; its data was not deleted"),
         "ending" => writeln!(
             out,

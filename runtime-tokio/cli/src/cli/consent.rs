@@ -99,12 +99,17 @@ fn was_typed() -> bool {
 }
 
 fn prompt_yes_no(question: &str) -> bool {
+    let answer = prompt(&format!("{question} [y/N]")).unwrap_or_default();
+    matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes")
+}
+
+/// Asks a question at the terminal. Returns `None` if that fails, or the answer is empty.
+pub(super) fn prompt(question: &str) -> Option<String> {
     let mut err = sys::stderr();
-    let prompted =
-        write!(err, "{} [y/N] ", super::terminal::printable(question)).and_then(|()| err.flush());
+    write!(err, "{} ", super::terminal::printable(question)).and_then(|()| err.flush()).ok()?;
     let mut answer = String::new();
-    let read = prompted.and_then(|()| sys::stdin().read_line(&mut answer));
-    read.is_ok() && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
+    sys::stdin().read_line(&mut answer).ok()?;
+    Some(answer.trim().to_owned()).filter(|it| !it.is_empty())
 }
 
 /// Returns the full id of the only member whose id starts with `text`, or `text` itself if there is

@@ -2,6 +2,7 @@
 
 mod origin;
 pub(super) mod print;
+mod stack;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,25 +27,47 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct Deploy {
-    /// The application's definition, a TOML file; `-` reads standard input [default: quorate.app.toml,
-    /// or the only definition in this directory]
-    file: Option<PathBuf>,
+    /// A Compose file and those that override it, or a definition in TOML; `-` reads a definition from
+    /// standard input [default: quorate.app.toml, the only definition here, or the Compose project here]
+    #[arg(value_name = "FILE")]
+    files: Vec<PathBuf>,
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    stack: stack::StackOptions,
 }
 
-pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result<(), Failure> {
-    let Deploy { file, dry_run } = deploy;
-    let path = file.map_or_else(origin::default_file, Ok)?;
-    let definition = file::read(&path)?;
+/// Uploads the artifact of the definition at `path`, and returns its name and the request.
+async fn prepare(data: &Path, path: &Path, dry_run: bool) -> Result<(Name, AppAsk), Failure> {
+    let definition = file::read(path)?;
     let name = definition.name.clone();
     // Packing and uploading take time, in which a later command may deploy a later version.
     let expected = Some(latest_number(data, &name).await?);
-    let origin = origin::of(&path);
-    let packed = Packed::of(definition, &path, HiddenData::Refuse)?;
+    let origin = origin::of(path);
+    let packed = Packed::of(definition, path, HiddenData::Refuse)?;
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
-    let request = AppAsk::Deploy { definition: Box::new(definition), origin, expected, dry_run };
+    Ok((name, AppAsk::Deploy { definition: Box::new(definition), origin, expected, dry_run }))
+}
+
+pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result<(), Failure> {
+    let Deploy { mut files, dry_run, stack: options } = deploy;
+    let has_options = options != stack::StackOptions::default();
+    if files.is_empty() {
+        files.push(origin::default_file(has_options)?);
+    }
+    let (name, request) = match &files[..] {
+        [first, ..] if stack::is_project(first) => {
+            Box::pin(stack::prepare(data, &files, options, dry_run)).await?
+        }
+        [path] if !has_options => prepare(data, path, dry_run).await?,
+        _ => {
+            return Err(Failure::usage(
+                "several files, and options such as `--host`, are for a Compose file, whose name ends with \
+                 .yaml or .yml; a definition has its settings in the file",
+            ));
+        }
+    };
     let mut number = None;
     let note_number = |answer: &AppAnswer| {
         if let AppAnswer::Deploy(deploy) = answer {

@@ -70,10 +70,24 @@ fn imported_definitions_are_accepted_and_refused_settings_are_named() {
     });
     assert_eq!(db["files"], json!(["data"]));
     assert_eq!(db["mounts"], json!(["data:/var/lib/postgresql/data:z"]));
-    assert_eq!(web["env"], json!({ "COLOUR": "green", "NAME": "a $b" }));
+    let variables = json!({ "COLOUR": "green", "NAME": "a $b", "COMPOSE_IMPORTED_FROM": "shop" });
+    assert_eq!(web["env"], variables);
     assert_eq!(web["entrypoint"], json!([]));
     assert_eq!(web["devices"], json!(["/dev/null"]));
     assert_eq!(web["ports"], json!(["8080:80"]));
+
+    let apply = |file: &str| node.run(&["app", "apply", home.join(file).to_str().unwrap()]);
+    fs::write(home.join("project/compose.yaml"), COMPOSE.replace("name: shop", "name: wiki"))
+        .unwrap();
+    import(&node, &["project", "--output", "wiki"]).ok();
+    let refused = apply("wiki/db.toml");
+    assert!(refused.code != 0 && refused.err.contains("project `shop`"), "{}", refused.err);
+    assert!(refused.err.contains("quorate deploy"), "{}", refused.err);
+
+    fs::write(home.join("cron.toml"), "name = 'cron'\nimage = 'cron'\nmounts = ['data:/data']")
+        .unwrap();
+    let warned = apply("cron.toml").ok();
+    assert!(warned.contains("`db` also mounts the volume `data`"), "{warned}");
 }
 
 #[test]

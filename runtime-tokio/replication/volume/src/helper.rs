@@ -9,6 +9,7 @@ mod mounts;
 mod table;
 mod tools;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -77,7 +78,7 @@ pub enum Task {
     Unmount(PathBuf),
     /// Aborts the devices and removes all mounts below a directory, and those that show their files.
     CleanUp(PathBuf),
-    /// Copies a directory into a volume of the file system in `image`.
+    /// Copies files and directories into a volume of the file system in `image`.
     Import {
         /// A plain file.
         image: PathBuf,
@@ -85,8 +86,8 @@ pub enum Task {
         root: PathBuf,
         /// The volume's name.
         volume: String,
-        /// The directory to copy.
-        from: PathBuf,
+        /// What to copy, by its path in the volume, which is empty for all of it.
+        parts: BTreeMap<PathBuf, PathBuf>,
         /// What the file system may hold, in bytes.
         limit: u64,
         /// Whether the volume's present files may be deleted.
@@ -197,8 +198,8 @@ impl Task {
             Task::Trim(root) => tools::trim(root),
             Task::Unmount(root) => mounts::unmount(root),
             Task::CleanUp(directory) => mounts::clean_up(directory),
-            Task::Import { image, root, volume, from, limit, overwrite } => {
-                contents::import(image, root, volume, from, *limit, *overwrite)
+            Task::Import { image, root, volume, parts, limit, overwrite } => {
+                contents::import(image, root, volume, parts, *limit, *overwrite)
             }
             Task::Export { image, root, volume, path, to } => {
                 contents::export(image, root, volume, path, to)

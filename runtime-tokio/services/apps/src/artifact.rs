@@ -36,22 +36,32 @@ pub fn pack_selected(
     archive: impl Write,
     select: &mut Select<'_>,
 ) -> io::Result<String> {
-    let mut packer = Packer {
-        select,
-        builder: Builder::new(Hashing(archive, blake3::Hasher::new())),
-        bytes: 0,
-        entries: 0,
-        root: source.canonicalize().map_err(|error| at(source, &error))?,
-    };
+    let mut packer = Packer::new(archive, select);
+    packer.root = source.canonicalize().map_err(|error| at(source, &error))?;
     let metadata = fs::metadata(source).map_err(|error| at(source, &error))?;
     match source.file_name().filter(|_| !metadata.is_dir()) {
         // A download is not executable.
         Some(name) => packer.add(&source.canonicalize()?, name.as_ref(), true)?,
         None => packer.add_children(source, Path::new(""))?,
     }
-    let mut written = packer.builder.into_inner()?;
-    written.flush()?;
-    Ok(written.1.finalize().to_string())
+    packer.finish()
+}
+
+/// Like [`pack_selected`], for several files and directories, each with its path in the artifact. `select`
+/// is not asked about those themselves, and must refuse one that is inside another.
+#[doc(hidden)]
+pub fn pack_parts(
+    parts: &[(&Path, &Path)],
+    archive: impl Write,
+    select: &mut Select<'_>,
+) -> io::Result<String> {
+    let mut packer = Packer::new(archive, select);
+    for (source, inside) in parts {
+        let source = source.canonicalize().map_err(|error| at(source, &error))?;
+        let metadata = fs::metadata(&source).map_err(|error| at(&source, &error))?;
+        packer.append(&source, inside, &metadata, false)?;
+    }
+    packer.finish()
 }
 
 struct Hashing<W>(W, blake3::Hasher);
@@ -70,13 +80,25 @@ impl<W: Write> Write for Hashing<W> {
 
 struct Packer<'a, 'b, W: Write> {
     select: &'a mut Select<'b>,
-    builder: Builder<W>,
+    builder: Builder<Hashing<W>>,
     bytes: u64,
     entries: u64,
+    /// The directory that becomes the artifact's top, or empty.
     root: PathBuf,
 }
 
-impl<W: Write> Packer<'_, '_, W> {
+impl<'a, 'b, W: Write> Packer<'a, 'b, W> {
+    fn new(archive: W, select: &'a mut Select<'b>) -> Packer<'a, 'b, W> {
+        let builder = Builder::new(Hashing(archive, blake3::Hasher::new()));
+        Packer { select, builder, bytes: 0, entries: 0, root: PathBuf::new() }
+    }
+
+    fn finish(self) -> io::Result<String> {
+        let mut written = self.builder.into_inner()?;
+        written.flush()?;
+        Ok(written.1.finalize().to_string())
+    }
+
     fn add_children(&mut self, directory: &Path, inside: &Path) -> io::Result<()> {
         let names =
             fs::read_dir(directory).and_then(|all| all.map(|it| Ok(it?.file_name())).collect());
@@ -99,9 +121,20 @@ impl<W: Write> Packer<'_, '_, W> {
     fn add(&mut self, path: &Path, inside: &Path, is_program: bool) -> io::Result<()> {
         let failed = |error: io::Error| at(path, &error);
         let metadata = fs::symlink_metadata(path).map_err(failed)?;
-        if !(self.select)(path, inside, &metadata).map_err(failed)? {
-            return Ok(());
+        match (self.select)(path, inside, &metadata).map_err(failed)? {
+            true => self.append(path, inside, &metadata, is_program),
+            false => Ok(()),
         }
+    }
+
+    fn append(
+        &mut self,
+        path: &Path,
+        inside: &Path,
+        metadata: &Metadata,
+        is_program: bool,
+    ) -> io::Result<()> {
+        let failed = |error: io::Error| at(path, &error);
         self.entries += 1;
         self.bytes += if metadata.is_file() { metadata.len() } else { 0 };
         if self.entries > MAX_ENTRIES || self.bytes > MAX_BYTES {
@@ -129,7 +162,7 @@ impl<W: Write> Packer<'_, '_, W> {
             let is_program = is_program || metadata.permissions().mode() & 0o111 != 0;
             header.set_mode(if is_program { 0o555 } else { 0o444 });
             if inside.components().count() > 1
-                && let Some(script) = virtualenv::relocated(path, &metadata).map_err(failed)?
+                && let Some(script) = virtualenv::relocated(path, metadata).map_err(failed)?
             {
                 header.set_size(script.len() as u64);
                 return self

@@ -70,7 +70,14 @@ impl Inspector {
                 Err(error) => vec![error.to_string()],
             };
             let late = |_| Err("systemd or the container engine does not answer".to_owned());
-            let external = timeout(INTERVAL, backend::inspect(&with_node)).await;
+            let external = async {
+                self.provisions
+                    .inspect_stack(&self.definition)
+                    .await
+                    .map_err(|it| it.to_string())?;
+                backend::inspect(&with_node).await
+            };
+            let external = timeout(INTERVAL, external).await;
             obstacles.extend(external.unwrap_or_else(late).err());
             obstacles.extend(self.taken_port().await);
             obstacles.extend(pull_failure.clone().filter(|_| !obstacles.is_empty()));
@@ -79,13 +86,16 @@ impl Inspector {
             if agent.send(Command::Inspected { app, obstacles }).await.is_err() {
                 return;
             }
-            if let Some(image) =
-                self.definition.image.as_ref().filter(|_| pull_at <= Instant::now())
-            {
-                let provided = self.provisions.images.provide(image, Need::Defined).await;
-                pull_failure = provided.err().map(|error| error.to_string());
-                let was_refused = pull_failure.is_some() && pinned_id(image).is_none();
-                pull_at = Instant::now() + if was_refused { PULL_INTERVAL } else { INTERVAL };
+            if pull_at <= Instant::now() {
+                pull_failure = None;
+                let mut pause = INTERVAL;
+                for image in self.definition.images() {
+                    if let Err(error) = self.provisions.images.provide(image, Need::Defined).await {
+                        pull_failure = Some(error.to_string());
+                        pause = if pinned_id(image).is_none() { PULL_INTERVAL } else { pause };
+                    }
+                }
+                pull_at = Instant::now() + pause;
             }
             sleep(pause).await;
         }
@@ -105,9 +115,9 @@ impl Inspector {
     }
 
     fn own_commands(&self) -> impl Iterator<Item = &Vec<String>> {
-        let Definition { run, release, job, image, unit, .. } = &self.definition;
+        let Definition { run, release, job, image, unit, stack, .. } = &self.definition;
         // A container or a unit has its own files, directory and `PATH`.
-        let is_on_host = image.is_none() && unit.is_none();
+        let is_on_host = image.is_none() && unit.is_none() && stack.is_none();
         let all = [run, release].into_iter().chain(job.values().map(|job| &job.run));
         all.filter(move |_| is_on_host)
     }

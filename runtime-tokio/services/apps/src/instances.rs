@@ -63,6 +63,8 @@ enum Request {
     ConnectReadOnly(Name),
     /// Ask the registry for this digest. Only nodes that transfer images are asked.
     ConfirmImage(String),
+    /// Like `Usage`, for each service of a stack.
+    ServiceUsage(Name),
 }
 
 /// Why a request to a node failed. Nothing was sent to the program, so a retry is safe.
@@ -208,6 +210,7 @@ impl Instances {
             }
             Request::Exec(app, run) => exec::serve(apps, &app, run, stream).await,
             Request::Usage(app) => usage::serve(apps, &app, stream).await,
+            Request::ServiceUsage(app) => usage::serve_services(apps, &app, stream).await,
             Request::HostNames => {
                 send_verdict(&mut stream, check_host_names(apps).await.as_ref().copied()).await
             }
@@ -229,13 +232,21 @@ async fn stage(apps: &Apps, definition: &Definition) -> Result<(), Refusal> {
     let provisions = &apps.local.provisions;
     let staged = provisions.stage(definition, Purpose::Deploy).await;
     staged.map_err(|error| Refusal::Failed(error.to_string()))?;
-    if let Some(image) = &definition.image {
-        provisions.images.provide(image, Need::Pending).await.map_err(image::refusal)?;
+    for image in definition.images() {
+        match provisions.images.provide(image, Need::Pending).await.map_err(image::refusal) {
+            // It would keep a replica, and could never take over.
+            Err(Refusal::NoEngine(why)) if definition.stack.is_some() => {
+                let remedy = "or keep the stack off this node with `place` under `x-quorate`";
+                return Err(Refusal::Failed(format!("{why}; {remedy}")));
+            }
+            provided => provided?,
+        }
     }
     // Simulated programs are not files.
     if cfg!(madsim) {
         return Ok(());
     }
+    provisions.stage_stack(definition).await.map_err(|error| Refusal::Failed(error.to_string()))?;
     let inspector = Inspector {
         definition: provisions.locate(definition),
         folder: provisions.folder.clone(),

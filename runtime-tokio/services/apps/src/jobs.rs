@@ -185,6 +185,8 @@ pub(crate) enum ReleaseError {
     Command(#[from] CommandError),
     #[error("its release command was not run, because the data from before it cannot be kept: {0}")]
     History(String),
+    #[error("it was not started, because the data from before this deploy cannot be kept: {0}")]
+    RestorePoint(String),
     #[error("the commits of its release command were not replicated: {0}")]
     Replicas(String),
     #[error("its release command was stopped, because the node has lost contact with the cluster")]
@@ -209,9 +211,8 @@ pub(crate) async fn release(
     run: Vec<String>,
     databases: &[Database],
 ) -> Result<(), ReleaseError> {
-    let registry = Registry::new(node.cluster());
     let key = release_key(app);
-    if is_released(&registry, app, version).await? {
+    if is_released(node, app, version).await? {
         return Ok(());
     }
     let migrate = migrate(node, program, app, version, run, databases);
@@ -245,7 +246,27 @@ pub(crate) async fn release(
     result
 }
 
-async fn is_released(registry: &Registry, app: &Name, version: &str) -> Result<bool, ClusterError> {
+/// Records the restore point from before the deploy `number`, which has no release command to run.
+pub(crate) async fn mark_deploy(
+    node: &Node,
+    app: &Name,
+    number: u64,
+    databases: &[Database],
+) -> Result<(), ReleaseError> {
+    for database in databases {
+        database.record_restore_point().await.map_err(ReleaseError::RestorePoint)?;
+    }
+    let now_ms = wall().0;
+    let mark = |all: &mut Releases| all.mark(&format!("deploy {number}"), node.id(), now_ms);
+    Ok(Registry::new(node.cluster()).update(&release_key(app), mark).await?)
+}
+
+pub(crate) async fn is_released(
+    node: &Node,
+    app: &Name,
+    version: &str,
+) -> Result<bool, ClusterError> {
+    let registry = Registry::new(node.cluster());
     let rejected_ms = rejected_ms(&registry.view_of(app).await?, app, version);
     let is_done = |all: &mut Releases| {
         // The record stays until the next attempt begins, which notes its time as abandoned.
@@ -273,7 +294,7 @@ async fn migrate(
     let registry = Registry::new(node.cluster());
     let key = release_key(app);
     // Another instance may have run it meanwhile.
-    if is_released(&registry, app, version).await? {
+    if is_released(node, app, version).await? {
         return Ok(());
     }
     let current_build = async || registry.app(app).await.map(|it| it.0.map_or(0, |app| app.build));

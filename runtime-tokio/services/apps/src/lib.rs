@@ -14,8 +14,8 @@
 //! [`instances`] reaches a program from any node. [`secrets`], [`artifact`] and [`jobs`] are what their
 //! settings name.
 //!
-//! `backend` implements the ways to run a program: as a process, a systemd unit or a container, or
-//! through custom commands.
+//! `backend` implements the ways to run a program: as a process, a systemd unit, a container or a
+//! Compose project, or through custom commands.
 //!
 //! ```text
 //! DATA/apps/.images                   the container images that this node keeps, and later deletes
@@ -101,6 +101,12 @@ mod tokens;
 pub mod usage;
 pub mod zones;
 
+#[doc(hidden)]
+pub use backend::stack::commands::RESTART as RESTART_SERVICE;
+#[doc(hidden)]
+pub use backend::stack::takeover::Original;
+#[doc(hidden)]
+pub use backend::stack::{StackError, output_name};
 pub use databases::Database;
 pub use databases::damage::Damage;
 pub use databases::ownership::apply_ownership;

@@ -168,6 +168,7 @@ fn step_name(step: Step) -> &'static str {
         Step::Seal | Step::CatchUp | Step::Replicate => step.doing(),
         Step::Prepare => "prepare artifact and secrets",
         Step::Start => "start program",
+        Step::Services => "start services",
         Step::Ready => "await readiness",
         Step::Address => "assign virtual IP",
         Step::Publish => "register services",

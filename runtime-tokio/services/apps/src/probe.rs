@@ -43,6 +43,8 @@ pub(crate) struct Probe {
     ingress: Option<Http>,
     /// Whether the page is not meant as a health check, so that only a server error counts against it.
     is_lenient: bool,
+    /// For a stack, the service and its container's addresses, which take the place of loopback.
+    inside: Option<(String, Vec<IpAddr>)>,
 }
 
 /// What has arrived of an HTTP response.
@@ -72,6 +74,7 @@ impl Probe {
             has_proxy: None,
             ingress: None,
             is_lenient: false,
+            inside: None,
         }
     }
 
@@ -105,6 +108,11 @@ impl Probe {
         }
     }
 
+    /// Makes the check connect to a container of `service`, which has these `addresses` while it runs.
+    pub(crate) fn inside(self, service: &str, addresses: Vec<IpAddr>) -> Probe {
+        Probe { inside: Some((service.to_owned(), addresses)), has_proxy: Some(false), ..self }
+    }
+
     /// Runs the check once. The error is a human-readable cause. A program without a network check
     /// always passes.
     pub(crate) async fn check(&mut self, within: Duration) -> Result<(), String> {
@@ -116,7 +124,10 @@ impl Probe {
                 let result = self.http(&address, &path, deadline).await;
                 // The query may contain a secret.
                 let path = path.split_once('?').map_or(path.as_str(), |(path, _)| path);
-                result.map_err(|cause| format!("http://{address}{path} {cause}"))
+                let inside =
+                    self.inside.as_ref().map(|(it, _)| format!("{it}:{}", port_of(&address)));
+                result
+                    .map_err(|cause| format!("http://{}{path} {cause}", inside.unwrap_or(address)))
             }
         };
         if result.is_err() {
@@ -160,7 +171,9 @@ impl Probe {
     }
 
     pub(crate) async fn connect_tcp(&self, port: u16) -> Result<TcpStream, String> {
-        let refused = |error| format!("nothing is listening on port {port}: {error}");
+        let of = self.inside.as_ref().map(|(service, _)| format!(" of `{service}`"));
+        let of = of.unwrap_or_default();
+        let refused = |error| format!("nothing is listening on port {port}{of}: {error}");
         let own = if self.needs_published { self.own_addresses().await } else { Vec::new() };
         let Some(first) = own.first() else {
             return self.connect(&LOOPBACK, port).await.map_err(refused);
@@ -180,6 +193,13 @@ impl Probe {
 
     /// Connects on one of the loopback addresses, or else on a published one.
     async fn connect(&self, loopback: &[IpAddr], port: u16) -> io::Result<TcpStream> {
+        match &self.inside {
+            Some((_, addresses)) if addresses.is_empty() => {
+                return Err(io::Error::other("it is not running"));
+            }
+            Some((_, addresses)) => return connect_any(addresses, port).await,
+            None => {}
+        }
         match connect_any(loopback, port).await {
             Ok(stream) => Ok(stream),
             Err(error) => connect_any(&self.own_addresses().await, port).await.map_err(|_| error),

@@ -10,13 +10,14 @@ use std::os::unix::net::UnixStream as StdStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use quorate_core::apps::artifact::expand;
+use quorate_core::apps::definition::Definition;
 use quorate_core::replication::local::Lag;
 use quorate_runtime_tokio::disk::open_files::with_the_usual_limit;
 use quorate_runtime_tokio::task;
@@ -29,7 +30,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use self::commands::{CommandError, Commands, MAX_COMMANDS, Request, RunningCommand};
 use self::stop::StopStatus;
-use crate::backend;
+use crate::backend::{self, stack::Snapshot};
 use crate::databases::Database;
 use crate::databases::volume::Barrier;
 use crate::guard::commands::SideCommand;
@@ -56,6 +57,7 @@ pub(crate) struct ProgramStatus {
     /// Whether the program waits for its release command.
     is_held: bool,
     ready: bool,
+    containers: Arc<Snapshot>,
     stop: StopStatus,
     /// How the program ended, once all of its processes are gone.
     ended: Option<String>,
@@ -77,6 +79,8 @@ pub(crate) struct Program {
     status: watch::Receiver<ProgramStatus>,
     requests: mpsc::Sender<Request>,
     last_command: Arc<AtomicU64>,
+    /// Counts the connections to a stack, which take turns among a service's containers.
+    connections: Arc<AtomicUsize>,
     stop_ms: u64,
     /// Whether it has replicated databases, files or volumes.
     has_data: bool,
@@ -142,6 +146,7 @@ impl Program {
             status,
             requests,
             last_command: Arc::default(),
+            connections: Arc::default(),
             stop_ms,
             has_data,
             barrier,
@@ -207,6 +212,24 @@ impl Program {
     /// Waits until the program reports readiness.
     pub(crate) async fn ready(&self) -> Result<(), String> {
         self.until(|status| status.ready).await
+    }
+
+    /// Returns a stack's containers.
+    pub(crate) fn containers(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.status.borrow().containers)
+    }
+
+    /// Waits until they differ from `seen`.
+    pub(crate) async fn containers_after(&self, seen: &Snapshot) -> Result<Arc<Snapshot>, String> {
+        self.until(|status| *status.containers != *seen).await.map(|()| self.containers())
+    }
+
+    /// Directs a probe of a stack to the service for the ingress's TCP port `listen`, or else for HTTP.
+    pub(crate) fn aim(&self, probe: Probe, definition: &Definition, listen: Option<u16>) -> Probe {
+        let service = definition.stack.as_ref().and_then(|it| it.forwarded_service(listen));
+        let Some(service) = service else { return probe };
+        let turn = self.connections.fetch_add(1, Ordering::Relaxed);
+        probe.inside(service, self.containers().addresses(service, turn))
     }
 
     /// Returns whether another process passed the program's health check before the program was
@@ -316,6 +339,7 @@ async fn supervise(
                     Ok(WatchdogEvent::Running(id)) => commands.on_started(id),
                     Ok(WatchdogEvent::Ran(id, exit)) => commands.on_ended(id, exit),
                     Ok(WatchdogEvent::Ready) => status.ready = true,
+                    Ok(WatchdogEvent::Containers(all)) => status.containers = Arc::new(all),
                     Ok(WatchdogEvent::Ended(how)) => status.ended = Some(how),
                     Ok(WatchdogEvent::Files(text)) => {
                         reporter.iter().for_each(|it| it.report_files(&text));

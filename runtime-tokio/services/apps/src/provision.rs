@@ -4,6 +4,7 @@
 //! again if its files have changed or are damaged, or its program keeps failing. So they need no fsync.
 
 pub(crate) mod scrub;
+mod stack;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -31,6 +32,7 @@ use crate::artifact::checksums::Checksums;
 use crate::artifact::{Census, writes};
 use crate::backend::find_user;
 use crate::backend::images::ImageError;
+use crate::backend::stack::StackError;
 use crate::databases::damage::DamageReporter;
 use crate::databases::path_of;
 use crate::executable::{self, Defect};
@@ -93,6 +95,8 @@ pub(crate) enum ProvisionError {
     HostName(#[from] HostNameError),
     #[error(transparent)]
     Image(#[from] ImageError),
+    #[error(transparent)]
+    Stack(#[from] StackError),
 }
 
 impl From<NodeError> for ProvisionError {
@@ -166,6 +170,8 @@ pub(crate) struct Provisions {
     damaged: watch::Sender<BTreeMap<Name, (PathBuf, DamageReporter)>>,
     /// The secrets with which each program was last started.
     secrets: Arc<Mutex<BTreeMap<Name, BTreeMap<SecretName, Value>>>>,
+    /// The same for stacks.
+    of_stacks: Arc<Mutex<BTreeMap<Name, Redactor>>>,
 }
 
 impl Provisions {
@@ -180,14 +186,20 @@ impl Provisions {
             artifacts: Arc::default(),
             damaged: watch::Sender::default(),
             secrets: Arc::default(),
+            of_stacks: Arc::default(),
         }
     }
 
     /// Provides everything for a start of the program.
     pub(crate) async fn prepare(&self, definition: &Definition) -> Result<(), ProvisionError> {
         self.stage(definition, Purpose::Start).await?;
-        if let Some(image) = &definition.image {
+        lock(&self.of_stacks).remove(&definition.name);
+        for image in definition.images() {
             self.images.provide(image, Need::Defined).await?;
+        }
+        if let Some(stack) = &definition.stack {
+            let values = self.open_project(stack).await?.confidential_values();
+            lock(&self.of_stacks).insert(definition.name.clone(), values.into_iter().collect());
         }
         self.link_data(definition).await?;
         let secrets = self.open_secrets(definition).await?;
@@ -289,6 +301,9 @@ impl Provisions {
 
     /// Returns what must not be quoted from the output of the program and its commands.
     pub(crate) fn redactor(&self, app: &Name) -> Redactor {
+        if let Some(redactor) = lock(&self.of_stacks).get(app) {
+            return redactor.clone();
+        }
         let secrets = lock(&self.secrets);
         let values = secrets.get(app).into_iter().flat_map(BTreeMap::values);
         values.map(|value| value.expose().to_vec()).collect()

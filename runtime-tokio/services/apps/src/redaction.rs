@@ -51,6 +51,14 @@ impl FromIterator<Vec<u8>> for Redactor {
 }
 
 impl Redactor {
+    /// Returns the beginning of a message as one line.
+    pub(crate) fn line(&self, message: &str) -> String {
+        let mut tail = Tail::default();
+        let bytes = message.replace('\n', " ").into_bytes();
+        tail.push(&bytes[..bytes.len().min(MAX_TAIL_BYTES)]);
+        self.last_line(&tail)
+    }
+
     /// Returns the last line that is not blank, or an empty string.
     pub(crate) fn last_line(&self, Tail(raw): &Tail) -> String {
         let in_raw = self.find(raw);

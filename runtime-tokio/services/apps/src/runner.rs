@@ -407,6 +407,16 @@ impl Runner {
                         let trial = self.supervisor.view().trial_time(&definition);
                         self.steps.wait_until_ready(&app, (run, token), definition, trial);
                     }
+                    Step::Services => {
+                        let view = self.supervisor.view();
+                        let deploy = view.trial_time(&definition).and(view.active_deploy(&app));
+                        self.steps.start_services(
+                            run,
+                            definition,
+                            databases,
+                            deploy.map(|it| it.number),
+                        );
+                    }
                     _ => self.steps.begin(&app, (run, step, token), &definition, until, databases),
                 }
             }

@@ -15,10 +15,11 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 
+use crate::backend::stack::Running;
 use crate::jobs::Scheduler;
 use crate::program::Program;
 use crate::provision::Provisions;
-use crate::usage;
+use crate::usage::{self, Subject};
 
 /// A program that is ready.
 #[derive(Clone, Debug)]
@@ -45,12 +46,17 @@ impl Serving {
 
     pub(crate) fn begin(&self, definition: Arc<Definition>, program: Program) {
         self.lock().entry(definition.name.clone()).or_insert_with(|| {
-            let (history, usage) = watch::channel(usage::History::new());
+            let (history, usage) = watch::channel(usage::History::default());
             // The process of a unit or a container is only its proxy, and a simulated one is none.
             if let Some(main) =
                 program.process().filter(|_| !definition.run.is_empty() && !cfg!(madsim))
             {
-                task::spawn(usage::record(main, history));
+                task::spawn(usage::record(move || vec![Subject::Program(main)], history));
+            } else if definition.stack.is_some() {
+                let program = program.clone();
+                let subject = |it: &Running| Subject::Container(it.service.clone(), it.process);
+                let subjects = move || program.containers().running.values().map(subject).collect();
+                task::spawn(usage::record(subjects, history));
             }
             let served = Served { definition, program, connections: watch::Sender::new(()), usage };
             (served, Schedulers::new())

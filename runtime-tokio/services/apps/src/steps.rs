@@ -4,6 +4,8 @@
 //! or after its readiness is a separate step, in the order defined by
 //! [`quorate_core::apps::activation`].
 
+mod stack;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,6 +75,8 @@ pub(crate) struct Steps {
     tell: mpsc::Sender<Command>,
     /// Each application's program, with the run that started it.
     programs: SortedMap<Name, (u64, Program)>,
+    /// The latest start of each stack's services.
+    services: SortedMap<Name, stack::Services>,
     /// The sockets on which ring programs receive their partition assignments.
     ring_sockets: SortedMap<Name, RingSocket>,
     /// The task of each application's current step, with the run that it belongs to.
@@ -118,6 +122,7 @@ impl Steps {
             guard,
             tell: command_tx,
             programs,
+            services: SortedMap::new(),
             ring_sockets: lines,
             runs,
             waits,
@@ -216,6 +221,7 @@ impl Steps {
                 self.start(app, (run, token), definition, until, databases);
             }
             Step::Ready => unreachable!("the runner calls `wait_until_ready`"),
+            Step::Services => unreachable!("the runner calls `start_services`"),
             Step::Seal | Step::CatchUp | Step::Replicate => {
                 unreachable!("the supervisor performs the database steps")
             }
@@ -300,7 +306,8 @@ impl Steps {
                 }
             }
         }
-        let probe = matches!(definition.ready, Ready::Tcp(_) | Ready::Http { .. })
+        let has_probe = matches!(definition.ready, Ready::Tcp(_) | Ready::Http { .. });
+        let probe = (has_probe && definition.stack.is_none())
             .then(|| Probe::of_app(definition, self.node.address()));
         let migrated = databases.iter().chain(&image).filter(|_| !located.release.is_empty());
         let migrated = migrated.cloned().collect();
@@ -333,17 +340,24 @@ impl Steps {
         let app = &definition.name;
         let command_tx = self.tell.clone();
         let name = app.clone();
-        let release = self.provisions.locate(definition).release;
+        let has_services = definition.stack.is_some();
+        let release =
+            if has_services { Vec::new() } else { self.provisions.locate(definition).release };
+        let services = has_services
+            .then(|| stack::report_services(program.clone(), app.clone(), run, self.tell.clone()));
         let node = self.node.clone();
         let provisions = self.provisions.clone();
         let version = crate::jobs::release_version(definition);
-        let artifact = self.provisions.directory(definition).filter(|_| !cfg!(madsim));
+        // A stack runs from copies in its volume.
+        let artifact =
+            self.provisions.directory(definition).filter(|_| !cfg!(madsim) && !has_services);
         let with_target = |it: &str| (it.into(), path_of(&self.folder, app, it));
         let links = definition.linked_paths().map(with_target).collect();
         let search =
             artifact.clone().map(|it| writes::report(app.clone(), it, links, self.tell.clone()));
         let wait = async move {
             let _search = search.map(|it| AbortOnDropHandle::new(task::spawn(it)));
+            let _services = services.map(|it| AbortOnDropHandle::new(task::spawn(it)));
             let start = async {
                 // These handles must not keep the replicas open afterwards.
                 let databases = migrated;
@@ -454,7 +468,7 @@ impl Steps {
             run,
             env,
             dir: definition.dir.clone().filter(|_| !outside),
-            hold: !definition.release.is_empty(),
+            hold: !definition.release.is_empty() && definition.stack.is_none(),
             notify: outside || definition.ready == Ready::Notify,
             stop_ms: definition.stop_within.0,
             max_lag_ms: definition.max_lag.map_or(0, |lag| lag.0),
@@ -477,6 +491,9 @@ impl Steps {
         definition: Arc<Definition>,
         trial: Option<Span>,
     ) {
+        if definition.stack.is_some() {
+            return self.wait_for_services(run, definition, trial);
+        }
         let Some((start, program)) = self.programs.get(app).cloned() else { return };
         let (command_tx, name) = (self.tell.clone(), app.clone());
         let check = definition.check;

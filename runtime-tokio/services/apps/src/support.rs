@@ -6,7 +6,7 @@ use quorate_core::apps::record::{
     DEPLOYS, EXCLUSIONS, SERVICE_CHECKS, SETTINGS, encode, features_key,
 };
 use quorate_core::apps::settings::{COMMANDS, HOST_NAMES};
-use quorate_core::apps::{deploy, image, volumes};
+use quorate_core::apps::{deploy, image, stack, volumes};
 use quorate_core::machine::NodeId;
 
 use crate::presence::EphemeralKeys;
@@ -15,7 +15,7 @@ use crate::presence::EphemeralKeys;
 pub(crate) fn advertise_features(me: NodeId, keys: &EphemeralKeys) {
     let known = [SETTINGS, EXCLUSIONS, DEPLOYS, SERVICE_CHECKS, HOST_NAMES, volumes::FEATURE];
     let mut features = Vec::from(known.map(str::to_owned));
-    features.extend([deploy::FEATURE, image::FEATURE].map(str::to_owned));
+    features.extend([deploy::FEATURE, image::FEATURE, stack::FEATURE].map(str::to_owned));
     features.push(COMMANDS.to_owned());
     // A simulation must not depend on the machine that runs it.
     if !cfg!(madsim) {
@@ -44,6 +44,7 @@ fn machine_id() -> String {
 pub fn check_platform(definition: &Definition) -> Result<(), String> {
     let feature = match definition.backend() {
         _ if !quorate_platform::is_portable() => return Ok(()),
+        _ if definition.stack.is_some() => "a Compose project",
         _ if !definition.files.is_empty() => "`files`",
         _ if !definition.volume.is_empty() => "a `volume`",
         _ if definition.backend.is_some() => "a custom `backend`",

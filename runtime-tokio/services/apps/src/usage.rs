@@ -1,6 +1,6 @@
 //! Measures the processor time and memory of a program, and keeps a short history.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::time::Duration;
 
@@ -29,35 +29,83 @@ pub struct Sample {
 }
 
 /// The latest samples, oldest first.
-pub(crate) type History = VecDeque<Sample>;
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    pub(crate) total: VecDeque<Sample>,
+    /// Those of each service of a stack.
+    pub(crate) services: BTreeMap<String, VecDeque<Sample>>,
+}
 
-/// Samples the process `main` until nobody reads the history.
-pub(crate) async fn record(main: i32, history: watch::Sender<History>) {
-    let mut previous = None::<(Instant, u64)>;
+/// Processes that are measured together, with all their descendants.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Subject {
+    /// The main process of a plain program.
+    Program(i32),
+    /// The first process of a container of this service.
+    Container(String, i32),
+}
+
+/// Samples the current `subjects` until nobody reads the history.
+pub(crate) async fn record(subjects: impl Fn() -> Vec<Subject>, history: watch::Sender<History>) {
+    let mut previous = None::<(Instant, BTreeMap<Subject, (u64, u64)>)>;
     while !history.is_closed() {
-        let Ok(Some((cpu_ms, memory_bytes))) = spawn_blocking(move || measure(main)).await else {
-            return;
-        };
-        if let Some((since, before_ms)) = previous.replace((Instant::now(), cpu_ms)) {
+        let all = subjects().into_iter().filter_map(|it| measure(&it).map(|used| (it, used)));
+        let Ok(now) = spawn_blocking(|| all.collect::<BTreeMap<_, _>>()).await else { return };
+        if let Some((since, before)) = previous.replace((Instant::now(), now.clone()))
+            && !now.is_empty()
+        {
             let elapsed_ms = (since.elapsed().as_millis() as u64).max(1);
-            let millicores = cpu_ms.saturating_sub(before_ms) * 1_000 / elapsed_ms;
+            let empty = Sample { at_ms: wall().0, millicores: 0, memory_bytes: 0 };
+            let mut total = empty;
+            let mut services = BTreeMap::new();
+            for (subject, (cpu_ms, memory_bytes)) in &now {
+                let before_ms = before.get(subject).map_or(0, |(cpu_ms, _)| *cpu_ms);
+                let own = match subject {
+                    Subject::Container(service, _) => {
+                        Some(services.entry(service).or_insert(empty))
+                    }
+                    Subject::Program(_) => None,
+                };
+                for sample in own.into_iter().chain([&mut total]) {
+                    sample.millicores += cpu_ms.saturating_sub(before_ms) * 1_000 / elapsed_ms;
+                    sample.memory_bytes += memory_bytes;
+                }
+            }
             history.send_modify(|all| {
-                all.drain(..all.len().saturating_sub(MAX_SAMPLES - 1));
-                all.push_back(Sample { at_ms: wall().0, millicores, memory_bytes });
+                append(&mut all.total, total);
+                // A service that does not run uses nothing.
+                for (service, samples) in &mut all.services {
+                    append(samples, services.remove(service).unwrap_or(empty));
+                }
+                let new = services.into_iter().map(|(service, it)| (service.clone(), [it].into()));
+                all.services.extend(new);
             });
         }
         sleep(INTERVAL).await;
     }
 }
 
-/// Returns the processor time in milliseconds and the memory of a program's processes, or `None` if it
-/// has ended or the system has no `/proc`. They all descend from its watchdog, which adopts the orphans.
-fn measure(main: i32) -> Option<(u64, u64)> {
+fn append(samples: &mut VecDeque<Sample>, sample: Sample) {
+    samples.drain(..samples.len().saturating_sub(MAX_SAMPLES - 1));
+    samples.push_back(sample);
+}
+
+/// Returns the processor time in milliseconds and the memory, or `None` if the processes have ended or the
+/// system has no `/proc`.
+fn measure(subject: &Subject) -> Option<(u64, u64)> {
     let setting = |name| u64::try_from(sysconf(name).ok()??).ok();
     let page_bytes = setting(SysconfVar::PAGE_SIZE)?;
-    let watchdog = counters(main)?.parent;
-    let all = descendants(Pid::from_raw(watchdog));
-    let mut ticks = counters(watchdog)?.exited_ticks;
+    let (mut ticks, all) = match *subject {
+        // They all descend from its watchdog, which adopts the orphans.
+        Subject::Program(main) => {
+            let watchdog = counters(main)?.parent;
+            (counters(watchdog)?.exited_ticks, descendants(Pid::from_raw(watchdog)))
+        }
+        Subject::Container(_, first) => {
+            counters(first)?;
+            (0, [vec![Pid::from_raw(first)], descendants(Pid::from_raw(first))].concat())
+        }
+    };
     let mut bytes = 0;
     for process in all.iter().map(|it| it.as_raw()) {
         let Counters { own_ticks, exited_ticks, pages, .. } = counters(process).unwrap_or_default();

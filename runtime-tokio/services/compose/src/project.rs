@@ -62,6 +62,11 @@ pub fn convert(options: &Options, validate: Validate<'_>) -> Result<Conversion, 
     let mut applications = Vec::new();
     for Member { mut service, mut draft, .. } in members {
         environment::convert(&mut service.node, &source, &mut draft)?;
+        if let Some(variable) = &options.project_variable
+            && let Err(why) = draft.try_set(&format!("env.{variable}"), source.project.as_str())
+        {
+            draft.note(NoteKind::LeftOut, format!("the variable `{variable}`: {why}"));
+        }
         draft.notes.leftovers(service.node);
         applications.push(draft.finish(&notes).map_err(in_file)?);
     }

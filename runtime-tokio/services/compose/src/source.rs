@@ -24,6 +24,8 @@ pub struct Options {
     pub env_file: Option<PathBuf>,
     /// The profiles to enable, instead of those in `COMPOSE_PROFILES`.
     pub profiles: Vec<String>,
+    /// The variable in which each definition is to name the project.
+    pub project_variable: Option<String>,
 }
 
 impl Options {
@@ -36,6 +38,7 @@ impl Options {
             environment: Variables::new(),
             env_file: None,
             profiles: Vec::new(),
+            project_variable: None,
         }
     }
 }

@@ -24,6 +24,9 @@ marks! {
         Command::Down { by: Some(_) } => "shutdown requested with a deadline",
         Command::Ended { result: Ok(()), .. } => "step done",
         Command::Ended { result: Err(_), .. } => "step failed",
+        ;
+        // `app_stack` covers these.
+        Command::Rewind { .. } | Command::Resume { .. } => "later steps repeated",
     }
     /// Coverage marks for the state machine's events.
     said(Event) in SAID {
@@ -34,6 +37,8 @@ marks! {
         Event::Risen { .. } => "up",
         Event::Failed { .. } => "failed",
         Event::Fallen { .. } => "down",
+        ;
+        Event::Rewound => "rewound",
     }
 }
 
@@ -131,6 +136,7 @@ impl ActivationHost {
                 cx.command_after(takes_us, Command::Ended { run: *run, result: Ok(()) });
             }
             Event::Failed { .. } | Event::Risen { .. } => self.running = None,
+            Event::Rewound => unreachable!("this host never rewinds"),
             Event::Fallen { .. } => {
                 self.ends(cx.now())?;
                 self.in_effect.retain(|step| step.leaves());

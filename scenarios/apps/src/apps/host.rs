@@ -312,7 +312,10 @@ impl Apps {
                 let result = if fails { Err("it cannot be read".to_owned()) } else { Ok(()) };
                 cx.command_after(ms(5), Command::Ended { app, run, result });
             }
-            Event::Undo { app, run, step: Step::Replicate } => {
+            Event::Do { run, step: Step::Services, token, definition, .. } => {
+                self.start_services(node, (run, token), &definition, cx);
+            }
+            Event::Undo { app, run, step: Step::Replicate | Step::Services } => {
                 cx.command_after(ms(5), Command::Ended { app, run, result: Ok(()) });
             }
             Event::Do { app, run, step: Step::Address, .. } => {
@@ -482,6 +485,7 @@ impl Apps {
             until,
             run,
             health,
+            services: String::new(),
             owns,
         });
         cx.command_after(from.0 - now.0 + ms(2), Command::Ended { app, run, result: Ok(()) });
@@ -489,7 +493,7 @@ impl Apps {
 
     /// Completes the readiness step once the program is ready.
     fn wait(&mut self, node: usize, app: Name, run: u64, cx: &mut HostCx<'_, Self>) {
-        if self.flaw(node, &app) == Some(Flaw::Hangs) {
+        if self.flaw(node, &app) == Some(Flaw::Hangs) || self.has_hung_services(node, &app) {
             return;
         }
         let most_ms = if cx.rng().below(8) == 0 { 2_500 } else { 300 };

@@ -24,6 +24,8 @@ pub(crate) struct Kind {
     pub(crate) service: bool,
     /// Whether the application has a replicated database.
     pub(crate) database: bool,
+    /// Whether the application is a stack.
+    pub(crate) stack: bool,
     /// Indexes of the applications that must be ready before this one starts.
     pub(crate) after: &'static [u8],
     /// How the program responds to health checks.
@@ -56,6 +58,7 @@ pub(super) const SINGLE: Kind = Kind {
     address: false,
     service: false,
     database: false,
+    stack: false,
     after: &[],
     pulse: HealthBehaviour::None,
 };

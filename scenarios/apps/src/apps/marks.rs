@@ -45,6 +45,8 @@ quorate_sim::marks! {
         Act::Release(_, None) => "good version applied",
         // `app_prefers` covers this.
         Act::Prefer(_) => "preference set",
+        // `app_stack` covers this.
+        Act::Deploy(..) => "stack deployed",
     }
 
     /// Coverage marks for the agent's commands.
@@ -80,6 +82,7 @@ quorate_sim::marks! {
         // Only the runtime inspects a standby or an artifact.
         Command::Inspected { .. } => "standby inspected",
         Command::WroteToArtifact { .. } => "artifact searched",
+        Command::Services { .. } => "containers reported",
         // `node_updates` covers this.
         Command::HookEnded { .. } => "hook ended",
         // `ring_data` covers this.
@@ -115,6 +118,8 @@ quorate_sim::marks! {
         ;
         // `node_updates` covers this.
         Event::Hook { .. } => "hook started",
+        // `app_stack` covers this.
+        Event::Do { step: Step::Services, .. } => "services started",
         // `node_stops` covers this.
         Event::RecordStop { .. } => "stop recorded",
         // `ring_data` covers this.

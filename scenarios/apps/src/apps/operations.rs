@@ -72,6 +72,8 @@ pub(crate) enum Act {
     Release(u8, Option<Flaw>),
     /// Makes the application prefer nodes with the label `zone`, without restarting instances.
     Prefer(u8),
+    /// Deploys a new version of a stack, which has this flaw or none.
+    Deploy(u8, Option<Flaw>),
 }
 
 /// A fault of an application on one node.
@@ -185,6 +187,7 @@ impl Apps {
                 };
                 self.change(app, |app, revision| app.build = revision);
             }
+            Act::Deploy(app, flaw) => self.deploy(app, flaw),
             Act::Prefer(app) => self.change(app, |app, _| {
                 app.definition.place.prefer = vec!["zone".parse().expect("a label")];
             }),

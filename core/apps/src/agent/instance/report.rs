@@ -87,7 +87,10 @@ impl Instance {
         let state = if self.activation.is_up() {
             why = self.instability(here.view);
             State::Ready
-        } else if self.activation.is_falling() || self.is_stop_blocked() {
+        } else if self.activation.is_falling()
+            || self.activation.is_rewinding()
+            || self.is_stop_blocked()
+        {
             State::Stopping
         } else if !self.activation.is_down() {
             if let Some(cause) = self.check_error.as_ref().filter(|_| why.is_empty()) {
@@ -134,6 +137,7 @@ impl Instance {
             stop: stop.map(Stopping::describe).unwrap_or_default(),
             awaits_stops: !self.known_databases.is_empty(),
             is_stop_blocked: stop.is_some_and(Stopping::has_failed_again) || self.is_stop_blocked(),
+            services: self.services.clone(),
         };
         let details = (details != Details::default()).then(|| details.into());
         Some(Report { state, build, token, priority, failures, since_ms, why, details })

@@ -17,6 +17,7 @@ use quorate_core::apps::record::update::Update;
 use quorate_core::apps::record::{App, Key, Moved, View, encode};
 use quorate_core::apps::release::Releases;
 use quorate_core::apps::routing::former_hosts;
+use quorate_core::apps::stack::imported::split_volume;
 use quorate_core::apps::strategy::Strategy;
 use quorate_core::apps::update::{self, Trial};
 use quorate_core::apps::volumes::Volume;
@@ -240,6 +241,7 @@ pub(super) fn notes<'a>(view: &'a View, next: &'a Definition) -> impl Iterator<I
         path_note,
         retry_note,
         former_note,
+        split_note,
     ];
     all.into_iter().filter_map(move |note| note(view, next))
 }
@@ -248,6 +250,14 @@ fn dependency_note(view: &View, next: &Definition) -> Option<String> {
     let unknown = change::unknown_dependencies(view, next).map(|other| format!("`{other}`"));
     let unknown = unknown.reduce(|all, it| all + " and " + &it)?;
     Some(format!("the application waits for dependencies that are not defined yet: {unknown}"))
+}
+
+fn split_note(view: &View, next: &Definition) -> Option<String> {
+    let (volume, other) = split_volume(view, next)?;
+    Some(format!(
+        "`{other}` also mounts the volume `{volume}`, but the two do not see the same files, because \
+         only one has it in `files`: `quorate deploy` runs a Compose file whose services share a volume"
+    ))
 }
 
 /// Warns that the archive of earlier `files` is still there.

@@ -28,6 +28,7 @@ pub(super) fn describe(view: &View, definition: &Definition) -> DeploymentDoc {
         failed_release_ms: records.releases.get(name).and_then(|it| it.abandoned_ms()),
         follows_to: followed_to(view, name).iter().map(ToString::to_string).collect(),
         deploy: view.deploys(name).next_back().map(|it| describe_deploy(view, it)),
+        services: super::services::describe(view, definition),
         ..DeploymentDoc::default()
     };
     for (http, host) in
@@ -94,7 +95,7 @@ pub(super) fn describe_deploy(view: &View, deploy: &Deploy) -> DeployDoc {
         author: deploy.origin.author.clone(),
         commit: deploy.origin.commit.clone(),
         artifact: definition.artifact.clone(),
-        image: definition.image.clone(),
+        image: definition.image.clone().or_else(|| main_image(definition)),
         replaces: deploy.replaces,
         requested_ms: deploy.requested_ms,
         ended_ms: deploy.ended_ms,
@@ -106,6 +107,12 @@ pub(super) fn describe_deploy(view: &View, deploy: &Deploy) -> DeployDoc {
     }
 }
 
+/// Returns the image that stands for a stack in its history.
+fn main_image(definition: &Definition) -> Option<String> {
+    let stack = definition.stack.as_ref()?;
+    Some(stack.services.get(stack.service(None).ok()?)?.image.clone())
+}
+
 pub(super) fn warnings(
     view: &View,
     names: &NodeNames,
@@ -114,7 +121,7 @@ pub(super) fn warnings(
 ) -> Vec<String> {
     let records = view.deployments();
     let name = &definition.name;
-    let mut all = Vec::new();
+    let mut all: Vec<String> = definition.stack.iter().flat_map(super::stacks::warnings).collect();
     if records.ingress.is_empty() && (definition.http.is_some() || !definition.tcp.is_empty()) {
         all.push(
             "no node has an ingress, so clients cannot reach it: start nodes with `--ingress`"

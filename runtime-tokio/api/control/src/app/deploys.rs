@@ -10,6 +10,7 @@ use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::request::{Request, latest_number};
 use quorate_core::apps::deploy::{self, Method, Origin};
 use quorate_core::apps::record::View;
+use quorate_core::apps::stack::VOLUME;
 use quorate_core::apps::words::Name;
 use serde_json::Value;
 
@@ -19,7 +20,7 @@ use super::{Apps, missing};
 use crate::date::now_ms;
 use crate::protocol::Failure;
 use crate::protocol::app::AppAnswer;
-use crate::protocol::deploy::{PlanDoc, SettingDoc};
+use crate::protocol::deploy::{PlanDoc, SettingDoc, StackUpload};
 
 /// Maximum length of each part of a deploy's origin, in bytes.
 const MAX_ORIGIN_BYTES: usize = 256;
@@ -29,6 +30,7 @@ impl Apps<'_> {
     pub(super) async fn deploy(
         &self,
         mut definition: Definition,
+        upload: Option<&StackUpload>,
         origin: Origin,
         expected: Option<u64>,
         dry_run: bool,
@@ -43,7 +45,13 @@ impl Apps<'_> {
         let expected = expected.unwrap_or_else(|| latest_number(&view, name));
         self.check_not_restoring(name).await?;
         self.validate(&mut definition).await?;
-        let image_note = self.pin(&mut definition).await?;
+        let mut project = None;
+        if let Some(upload) = upload {
+            project = Some(self.name_project(&view, &mut definition, upload).await?);
+            // Pulling images takes time.
+            self.check_deployable(&view, &definition).await?;
+        }
+        let image_notes = self.pin(&mut definition, upload.is_some_and(|it| it.pulls)).await?;
         let next = |view: &View, revision| {
             let request = Request::new(origin.clone(), now_ms());
             request.enqueue(view, &definition, expected, revision).map_err(|it| refusal(name, &it))
@@ -52,10 +60,16 @@ impl Apps<'_> {
         self.check_deployable(&view, &definition).await?;
         let is_needed = !next(&view, 0)?.deploys.is_empty();
         let mut plan = plan(&view, &definition, is_needed);
-        plan.notes.extend(image_note.into_iter().chain(notes(&view, &definition)));
+        plan.notes.extend(image_notes.into_iter().chain(notes(&view, &definition)));
+        if let Some(project) = &project {
+            self.plan_services(&view, &definition, project, &mut plan).await;
+        }
         self.send(AppAnswer::Plan(plan)).await?;
         if dry_run {
             return Ok(());
+        }
+        if let Some(project) = &project {
+            self.provide_project(&view, &definition, project).await?;
         }
         let (before, change) = self.write_change(name, |view, at| next(view, at).map(Some)).await?;
         self.prune_artifacts(name).await;
@@ -118,12 +132,14 @@ fn plan(view: &View, next: &Definition, is_needed: bool) -> PlanDoc {
         Method::Overlap => "overlap",
         Method::Rolling => "rolling",
         Method::Restart => "restart",
+        Method::Replace => "replace",
         _ => "start",
     };
     PlanDoc {
         name: name.to_string(),
         changes: keys.into_iter().map(setting).collect(),
         method: method.to_owned(),
+        services: Vec::new(),
         notes: Vec::new(),
     }
 }
@@ -138,8 +154,22 @@ fn settings(definition: &Definition) -> BTreeMap<String, Value> {
     // The archive of `files` and the image of the volumes are not the user's settings.
     let database =
         definition.own_databases().map(|(name, it)| (name.clone(), it.clone())).collect();
-    let own = Definition { database, ..definition.clone() };
+    let own = Definition { database, stack: None, ..definition.clone() };
     let mut all = BTreeMap::new();
     add(&mut all, String::new(), serde_json::to_value(own).expect("a definition can be encoded"));
+    // Nor are the rest of a stack, and the keys that `quorate deploy` chooses for it.
+    if let Some(stack) = &definition.stack {
+        all.remove(&format!("volume.{VOLUME}.path"));
+        let files = all.remove("artifact");
+        all.extend(files.map(|it| ("mounted files".to_owned(), it)));
+        all.extend(stack.web.clone().map(|it| ("web".to_owned(), it.into())));
+        for (name, service) in &stack.services {
+            all.insert(format!("services.{name}.image"), service.image.clone().into());
+            let ports = Some(&service.ports).filter(|it| !it.is_empty());
+            all.extend(
+                ports.map(|it| (format!("services.{name}.ports"), it.iter().cloned().collect())),
+            );
+        }
+    }
     all
 }

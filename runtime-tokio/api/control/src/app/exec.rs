@@ -3,7 +3,7 @@
 use std::io;
 
 use quorate_app_host::instances::Refusal;
-use quorate_app_host::instances::exec::{Output, PIECE_BYTES};
+use quorate_app_host::instances::exec::{Execution, Output, PIECE_BYTES};
 use quorate_core::apps::record::{App, DEPLOYS, State, View};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
@@ -21,13 +21,13 @@ pub(super) fn explain(view: &View, node: NodeId, refusal: &Refusal) -> String {
 }
 
 impl Apps<'_> {
-    /// Runs a command beside a ready instance: the one on `requested`, or else preferably this node's.
-    pub(super) async fn exec(
+    /// Starts a command beside a ready instance: the one on `requested`, or else preferably this node's.
+    pub(super) async fn start_beside(
         &self,
         name: &Name,
-        mut run: Vec<String>,
+        run: Vec<String>,
         requested: Option<NodeId>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(NodeId, Execution), Failure> {
         let is_starting = |view: &View| {
             let has =
                 |state| view.live_reports(name).iter().any(|(_, report)| report.state == state);
@@ -55,14 +55,35 @@ impl Apps<'_> {
             );
             return Err(Failure::refused(message));
         };
-        if run.is_empty() {
-            run = ["sh", "-i"].map(String::from).into();
-        }
         let node_name = node_names(self.hosted).await?.node(node);
-        let mut execution = self.instances()?.exec(node, name, run).await.map_err(|why| {
+        let execution = self.instances()?.exec(node, name, run).await.map_err(|why| {
             let why = explain(&view, node, &why);
             Failure::refused(format!("cannot run a command beside `{name}` on {node_name}: {why}"))
         })?;
+        Ok((node, execution))
+    }
+
+    /// Runs a command, or else a shell, and sends its output. A stack runs it in one of its services.
+    pub(super) async fn exec(
+        &self,
+        name: &Name,
+        service: Option<&str>,
+        mut run: Vec<String>,
+        requested: Option<NodeId>,
+    ) -> Result<(), Failure> {
+        if run.is_empty() {
+            run = ["sh", "-i"].map(String::from).into();
+        }
+        if let Some(stack) =
+            self.view().await?.app(name).and_then(|it| it.definition.stack.as_ref())
+        {
+            let service = stack
+                .service(service)
+                .map_err(|why| Failure::usage(format!("{why} with `--service`")))?;
+            run.insert(0, service.clone());
+        }
+        let (node, mut execution) = self.start_beside(name, run, requested).await?;
+        let node_name = node_names(self.hosted).await?.node(node);
         self.send(AppAnswer::Executing { id: execution.id, node: node.to_string() }).await?;
         loop {
             let output = tokio::select! {

@@ -11,6 +11,7 @@ use quorate_core::apps::duty::has_failed;
 use quorate_core::apps::record::{App, Report, State, View};
 use quorate_core::apps::service::State as ServiceState;
 use quorate_core::apps::service::catalog::{Filter, Found};
+use quorate_core::apps::stack::health::Status;
 use quorate_core::apps::update::Trial;
 use quorate_core::apps::words::{Id, Mode, Name};
 use quorate_core::machine::NodeId;
@@ -228,7 +229,9 @@ fn details(report: &Report) -> impl Iterator<Item = String> {
             file.escape_debug()
         )
     });
+    let services = report.details.iter().flat_map(|it| &it.services).filter_map(Status::problem);
     hook.chain(obstacles)
+        .chain(services.filter(|it| report.state == State::Ready && !report.why.contains(it)))
         .chain(written)
         .chain(failing.map(|(name, it)| format!("the health check `{name}` fails: {}", it.why)))
 }

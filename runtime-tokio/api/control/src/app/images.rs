@@ -1,5 +1,7 @@
 //! Pins a container's image, and has the nodes fetch it, before its definition is applied.
 
+use std::collections::BTreeSet;
+
 use quorate_app_host::instances::Refusal;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::image::choice::{Choice, Details, Found, Survey};
@@ -29,11 +31,30 @@ struct Pinned {
 }
 
 impl Apps<'_> {
-    /// Pins the definition's image to a digest, for which one node may pull it. Returns a note for
-    /// the operator.
-    pub(super) async fn pin(&self, definition: &mut Definition) -> Result<Option<String>, Failure> {
-        let Pinned { note, failure, .. } = self.pin_image(definition).await?;
-        failure.map_or(Ok(note), Err)
+    /// Pins the definition's images to digests, for which one node may pull them. With `pulls`, no service
+    /// of a stack keeps its digest. Returns notes for the operator.
+    pub(super) async fn pin(
+        &self,
+        definition: &mut Definition,
+        pulls: bool,
+    ) -> Result<Vec<String>, Failure> {
+        let Some(mut stack) = definition.stack.clone() else {
+            let Pinned { note, failure, .. } = self.pin_image(definition, false).await?;
+            return failure.map_or(Ok(Vec::from_iter(note)), Err);
+        };
+        let mut notes = Vec::new();
+        for name in definition.images().cloned().collect::<BTreeSet<_>>() {
+            let mut users: Vec<_> =
+                stack.services.values_mut().filter(|it| it.image == name).collect();
+            let keeps = !pulls && users.iter().any(|it| it.keeps_image);
+            let mut one = Definition { image: Some(name), ..definition.clone() };
+            let Pinned { note, failure, .. } = self.pin_image(&mut one, keeps).await?;
+            failure.map_or(Ok(()), Err)?;
+            notes.extend(note);
+            users.iter_mut().for_each(|it| it.image = one.image.clone().unwrap_or_default());
+        }
+        definition.stack = Some(stack);
+        Ok(notes)
     }
 
     /// Like [`pin`](Self::pin), and has the eligible nodes fetch the image. If the name cannot be
@@ -42,7 +63,7 @@ impl Apps<'_> {
         &self,
         definition: &mut Definition,
     ) -> Result<Option<String>, Failure> {
-        let Pinned { note, nodes, fallback, .. } = self.pin_image(definition).await?;
+        let Pinned { note, nodes, fallback, .. } = self.pin_image(definition, false).await?;
         let Some(pinned) = definition.image.clone() else { return Ok(note) };
         let answers = self.ask_for_image(&nodes, &pinned, true).await?;
         let Some((node, why)) = first_failure(answers) else { return Ok(note) };
@@ -58,7 +79,8 @@ impl Apps<'_> {
         Ok(Some(notes.join("; ")))
     }
 
-    async fn pin_image(&self, definition: &mut Definition) -> Result<Pinned, Failure> {
+    /// With `keeps`, a registry is not asked for a newer image than the one that runs.
+    async fn pin_image(&self, definition: &mut Definition, keeps: bool) -> Result<Pinned, Failure> {
         let Some(name) = definition.image.clone() else { return Ok(Pinned::default()) };
         let mut view = self.view().await?;
         view.assume_idle_nodes_are_up();
@@ -71,7 +93,9 @@ impl Apps<'_> {
         nodes.retain(|node| found.iter().any(|it| it.node == *node));
         let app = view.app(&definition.name);
         let mut survey = Survey::new(&name, self.hosted.node.id(), &found);
-        survey.current = app.and_then(|app| app.definition.image.as_deref());
+        let mut earlier = app.iter().flat_map(|app| app.definition.images());
+        let is_current = |it: &&String| definition.stack.is_none() || image::is_pin_of(it, &name);
+        survey.current = earlier.find(is_current).map(String::as_str);
         survey.can_transfer = obstacle.is_none();
         let running = self.describe_running(&survey).await?;
         survey.running = running.as_ref();
@@ -87,7 +111,11 @@ impl Apps<'_> {
             Choice::Digest(_, digest) => format!("{name}@{digest}"),
             Choice::Id(_, id) => image::pin_to_id(&name, id),
             Choice::Current => kept.unwrap_or(&name).to_owned(),
+            Choice::Registry(_) if let Some(kept) = kept.filter(|_| keeps) => kept.to_owned(),
             Choice::Registry(holder) => {
+                if definition.stack.is_some() {
+                    self.announce(format!("pulling {name}")).await?;
+                }
                 let own = nodes.iter().copied().find(|it| *it == survey.me);
                 let node = holder.or(own).or(nodes.first().copied()).unwrap_or(found[0].node);
                 match self.resolve(node, &survey).await {

@@ -22,6 +22,13 @@ const REPLY_LINES: usize = 5_000;
 /// Maximum length of an unfinished line in a note, in bytes.
 const MAX_QUOTED_BYTES: usize = 1_000;
 
+/// An application's output.
+pub(super) struct Log<'a> {
+    pub(super) app: &'a Name,
+    /// The name under which only a part of it is kept, such as that of one service.
+    pub(super) part: Option<Name>,
+}
+
 /// The last lines of an application's log, and the node that they came from.
 struct LogTail {
     node: NodeId,
@@ -59,17 +66,17 @@ impl Apps<'_> {
     /// until the client disconnects.
     pub(super) async fn logs(
         &self,
-        name: &Name,
+        log: &Log<'_>,
         lines: usize,
         requested: Option<NodeId>,
         follow: bool,
     ) -> Result<(), Failure> {
         if !follow {
-            let LogTail { node, said, note } = self.fetch_log(name, lines, requested).await?;
+            let LogTail { node, said, note } = self.fetch_log(log, lines, requested).await?;
             return self.send_lines(node, said, note).await;
         }
         // Fetch more lines than are shown: the extra lines identify the position in the log.
-        let found = self.fetch_log(name, lines.max(MAX_FOLLOWED), requested).await?;
+        let found = self.fetch_log(log, lines.max(MAX_FOLLOWED), requested).await?;
         let (mut node, mut seen) = (found.node, found.said.whole());
         self.send_lines(node, seen.tail(lines), found.note).await?;
         let mut unfinished = Unfinished::default();
@@ -80,13 +87,13 @@ impl Apps<'_> {
             }
             // The application's location may be unknown while it moves between nodes.
             let fetched = tokio::select! {
-                fetched = self.fetch_log(name, MAX_FOLLOWED, requested) => fetched,
+                fetched = self.fetch_log(log, MAX_FOLLOWED, requested) => fetched,
                 () = self.wait_until_lost(node) => continue,
             };
             let Ok(now) = fetched else { continue };
             let (moved, last_ms) = (now.node != node, seen.times_ms.last().copied());
             let note = unfinished.note(&now.said);
-            let Ok(all) = self.fetch_log_since(name, now.node, now.said, last_ms).await else {
+            let Ok(all) = self.fetch_log_since(log, now.node, now.said, last_ms).await else {
                 continue;
             };
             if moved {
@@ -95,7 +102,7 @@ impl Apps<'_> {
                 if news.text.is_empty() && note.is_none() {
                     continue;
                 }
-                self.send_final_lines(name, node, &seen).await?;
+                self.send_final_lines(log, node, &seen).await?;
                 self.send_lines(now.node, news, now.note).await?;
             } else {
                 self.send_new_lines(node, &all, &seen).await?;
@@ -126,7 +133,7 @@ impl Apps<'_> {
     /// still has them. `latest` holds the log's last lines.
     async fn fetch_log_since(
         &self,
-        name: &Name,
+        log: &Log<'_>,
         node: NodeId,
         latest: ProgramOutput,
         last_ms: Option<u64>,
@@ -134,7 +141,7 @@ impl Apps<'_> {
         if latest.times_ms.len() < MAX_FOLLOWED || latest.times_ms.first().copied() < last_ms {
             return Ok(latest.whole());
         }
-        Ok(self.fetch_log(name, usize::MAX, Some(node)).await?.said.whole())
+        Ok(self.fetch_log(log, usize::MAX, Some(node)).await?.said.whole())
     }
 
     /// Sends the lines of `all` that follow `seen`, with a note if lines are missing in between.
@@ -157,13 +164,13 @@ impl Apps<'_> {
     /// Sends the last lines from the node that the program has left.
     async fn send_final_lines(
         &self,
-        name: &Name,
+        log: &Log<'_>,
         node: NodeId,
         seen: &ProgramOutput,
     ) -> Result<(), Failure> {
         let fetched = match node != self.hosted.node.id() && self.is_down(node).await {
             true => Err(Failure::unreachable("the previous node is unreachable")),
-            false => self.fetch_log(name, usize::MAX, Some(node)).await,
+            false => self.fetch_log(log, usize::MAX, Some(node)).await,
         };
         match fetched {
             Ok(found) => self.send_new_lines(node, &found.said.whole(), seen).await,
@@ -179,7 +186,7 @@ impl Apps<'_> {
     /// with its most recent output.
     async fn fetch_log(
         &self,
-        name: &Name,
+        log: &Log<'_>,
         lines: usize,
         requested: Option<NodeId>,
     ) -> Result<LogTail, Failure> {
@@ -187,6 +194,8 @@ impl Apps<'_> {
         let Some(logs) = &self.hosted.logs else {
             return Err(Failure::refused("applications belong to the main store"));
         };
+        let name = log.app;
+        let logs = log.part.clone().map_or_else(|| logs.clone(), |part| logs.of_job(part));
         // Use a local read, so that this node's own logs are available without a quorum.
         let view = self.registry.heard().await.unwrap_or_default();
         let names = node_names(self.hosted).await?;

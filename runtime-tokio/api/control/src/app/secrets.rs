@@ -37,7 +37,7 @@ impl Apps<'_> {
         Secrets::new(&self.hosted.node)
     }
 
-    async fn load_secrets(&self) -> Result<secrets::Known, Failure> {
+    pub(super) async fn load_secrets(&self) -> Result<secrets::Known, Failure> {
         let known = self.secrets().load(Read::Linearizable).await;
         known.map_err(|error| self.failed("the secrets", &error))
     }
@@ -63,6 +63,7 @@ impl Apps<'_> {
             let message = format!("the value of {name} must have 1 to {MAX_VALUE_BYTES} bytes");
             return Err(Failure::usage(message));
         }
+        super::stacks::check_own_secret(&self.view().await?, name.as_str())?;
         for _ in 0..MAX_ATTEMPTS {
             let known = self.load_secrets().await?;
             let identity = self.hosted.node.identity();
@@ -133,7 +134,11 @@ impl Apps<'_> {
     }
 
     /// Waits until the secret no longer depends on this node alone. Nodes that are late get it later.
-    async fn await_sharing(&self, view: &View, name: &SecretName) -> Result<(), Failure> {
+    pub(super) async fn await_sharing(
+        &self,
+        view: &View,
+        name: &SecretName,
+    ) -> Result<(), Failure> {
         let deadline = Instant::now() + SHARING_TIMEOUT;
         while Instant::now() < deadline {
             let known = self.load_secrets().await?;
@@ -178,7 +183,10 @@ impl Apps<'_> {
         let is_certificate = |name: &SecretName| {
             definition.http.iter().any(|http| http.certificate.as_ref() == Some(name))
         };
-        for name in definition.all_secrets() {
+        // A deploy stores its project later, and the nodes check it when they stage the version.
+        let is_project =
+            |name: &&SecretName| definition.stack.iter().any(|it| it.project == **name);
+        for name in definition.all_secrets().filter(|it| !is_project(it)) {
             let value = known
                 .get(name.as_str())
                 .map(|it| it.open(name.as_str(), &self.hosted.node.identity()));

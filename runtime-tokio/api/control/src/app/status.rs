@@ -228,7 +228,9 @@ impl StatusContext<'_> {
         let obstacle = replicas::obstacle(self.view, self.app, &|node| self.called.node(node));
         if let Some((why, help)) = obstacle.filter(|_| is_steady) {
             if replicas::are_being_created(self.view, self.app) {
-                return ("starting", Some("its database is about to be created".to_owned()), None);
+                let has_database = self.app.definition.own_databases().next().is_some();
+                let what = if has_database { "database" } else { "storage" };
+                return ("starting", Some(format!("its {what} is about to be created")), None);
             }
             return verdict("waiting", why, help);
         }

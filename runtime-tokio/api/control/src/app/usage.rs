@@ -1,5 +1,6 @@
 //! `quorate app usage`.
 
+use quorate_app_host::instances::Refusal;
 use quorate_app_host::usage::Sample;
 use quorate_core::apps::record::State;
 use quorate_core::apps::words::Name;
@@ -13,11 +14,14 @@ use crate::protocol::app::AppAnswer;
 use crate::protocol::deploy::UsageDoc;
 
 impl Apps<'_> {
-    pub(super) async fn usage(&self, name: &Name) -> Result<(), Failure> {
+    /// Sends what each instance uses, or only one `service` of a stack.
+    pub(super) async fn usage(&self, name: &Name, service: Option<&str>) -> Result<(), Failure> {
         let view = self.view().await?;
-        if view.app(name).ok_or_else(|| missing(name))?.definition.run.is_empty() {
+        let definition = &view.app(name).ok_or_else(|| missing(name))?.definition;
+        let is_stack = definition.stack.is_some();
+        if definition.run.is_empty() && !is_stack {
             let message = format!(
-                "only a program that is started with `run` is measured: for `{name}`, use `docker \
+                "only a program that is started with `run`, or a stack, is measured: for `{name}`, use `docker \
                  stats` or `systemctl status` on its node"
             );
             return Err(Failure::refused(message));
@@ -27,7 +31,15 @@ impl Apps<'_> {
         for (node, _) in reports.filter(|(_, report)| report.state == State::Ready) {
             let instances = self.instances()?.clone();
             let name = name.clone();
-            all.spawn(task::boxed(async move { (node, instances.usage(node, &name).await) }));
+            let read = async move {
+                let services = if is_stack {
+                    instances.service_usage(node, &name).await?
+                } else {
+                    <_>::default()
+                };
+                Ok::<_, Refusal>((instances.usage(node, &name).await?, services))
+            };
+            all.spawn(task::boxed(async move { (node, read.await) }));
         }
         let mut answers = all.join_all().await;
         answers.sort_by_key(|(node, _)| *node);
@@ -38,10 +50,15 @@ impl Apps<'_> {
                 memory_bytes,
             };
             let problem = answer.as_ref().err().map(|why| explain(&view, node, why));
-            let (samples, commits) = answer.unwrap_or_default();
-            let samples = samples.into_iter().map(document).collect();
-            self.send(AppAnswer::Usage { node: node.to_string(), samples, commits, problem })
-                .await?;
+            let ((mut samples, commits), mut services) = answer.unwrap_or_default();
+            if let Some(service) = service {
+                samples = std::mem::take(&mut services).remove(service).unwrap_or_default();
+            }
+            let documents = |all: Vec<Sample>| all.into_iter().map(document).collect();
+            let samples = documents(samples);
+            let services = services.into_iter().map(|(name, all)| (name, documents(all))).collect();
+            let node = node.to_string();
+            self.send(AppAnswer::Usage { node, samples, commits, problem, services }).await?;
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ fn select(app: &App, requested: Option<Name>) -> Result<(&Name, Name), Failure> 
     }
 }
 
-fn absolute(path: String) -> Result<PathBuf, Failure> {
+pub(super) fn absolute(path: String) -> Result<PathBuf, Failure> {
     match path.starts_with('/') {
         true => Ok(path.into()),
         false => Err(Failure::usage(format!("`{}` is not an absolute path", path.escape_debug()))),
@@ -125,6 +125,20 @@ impl Apps<'_> {
         path: Option<String>,
         at_ms: Option<u64>,
     ) -> Result<(), Failure> {
+        let taken_ms = self.copy_out(name, volume, to, path, at_ms).await?;
+        self.done(name, "exported", taken_ms.map(|ms| format!("the files are as of {}", utc(ms))))
+            .await
+    }
+
+    /// Returns when a past state was recorded.
+    pub(super) async fn copy_out(
+        &self,
+        name: &Name,
+        volume: Option<Name>,
+        to: String,
+        path: Option<String>,
+        at_ms: Option<u64>,
+    ) -> Result<Option<u64>, Failure> {
         let view = self.view().await?;
         let app = view.app(name).ok_or_else(|| missing(name))?;
         let (image, volume) = select(app, volume)?;
@@ -151,8 +165,6 @@ impl Apps<'_> {
         export.path = relative;
         export.at_ms = at_ms;
         let exported = replica.export_volume(export).await;
-        let taken_ms = exported.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
-        self.done(name, "exported", taken_ms.map(|ms| format!("the files are as of {}", utc(ms))))
-            .await
+        exported.map_err(|error| Failure::new(Code::Failed, error.to_string()))
     }
 }

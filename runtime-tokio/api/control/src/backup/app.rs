@@ -10,8 +10,10 @@ use quorate_app_host::registry::Registry;
 use quorate_app_host::secrets::key as secret_key;
 use quorate_backup::{Contents, FileOwner, Part};
 use quorate_core::apps::artifact::key_prefix;
+use quorate_core::apps::definition::Definition;
 use quorate_core::apps::record::{self, App, View};
 use quorate_core::apps::restore::consent::{Afterwards, Refusal, admit_app};
+use quorate_core::apps::secrets::SecretName;
 use quorate_core::apps::words::Name;
 use quorate_platform::fs::{self, Entry};
 use quorate_runtime_tokio::node::cluster::Read;
@@ -162,7 +164,7 @@ pub(super) async fn restore(
     saved.definition.check_readable(&view, &[]).map_err(|why| refused(why.to_string()))?;
     let is_serving = before.as_ref().is_some_and(App::runs) && !options.stopped;
     todo.extend(check_artifact(hosted, &saved, is_serving).await?);
-    todo.extend(missing_secrets(hosted, &saved).await?);
+    todo.extend(missing_secrets(hosted, &saved, is_serving).await?);
     todo.extend(unpin(hosted, &mut saved, before.as_ref()).await?);
     todo.extend(match &before {
         Some(before) => reverted_keys(before, &saved),
@@ -249,6 +251,9 @@ async fn check_artifact(
             "{why}, so it could not start: restore it with `--stopped`, `quorate app apply` a version \
              that fits the data, and start it. Nothing was changed"
         ))),
+        false if saved.definition.stack.is_some() => {
+            Ok(Some(format!("{why}: `quorate deploy` its file")))
+        }
         false => Ok(Some(format!("{why}: `quorate app apply` its file"))),
     }
 }
@@ -279,15 +284,37 @@ pub(super) fn shared_snapshots_advice(app: &App) -> Option<String> {
     ))
 }
 
+/// Names a secret that `definition` needs, and how to provide it.
+pub(super) fn missing_secret(definition: &Definition, secret: &SecretName) -> String {
+    match definition.stack.iter().any(|it| it.project == *secret) {
+        true => format!(
+            "the Compose project of `{}`, which is a secret: run `quorate deploy` with its files, which \
+             continues with the restored data",
+            definition.name
+        ),
+        false => format!("the secret {secret}: run `quorate secret set {secret}`"),
+    }
+}
+
 /// Returns advice for each secret that `saved` needs and the cluster lacks.
-async fn missing_secrets(hosted: &Hosted, saved: &App) -> Result<Vec<String>, Failure> {
+async fn missing_secrets(
+    hosted: &Hosted,
+    saved: &App,
+    is_serving: bool,
+) -> Result<Vec<String>, Failure> {
     let mut todo = Vec::new();
     for name in saved.definition.all_secrets().collect::<Vec<_>>() {
         let found = hosted.node.cluster().get(secret_key(name.as_str()), Read::Linearizable).await;
         if found.map_err(|error| cluster_failure(hosted, &error))?.1.is_none() {
-            todo.push(format!(
-                "the cluster lacks the secret {name}: run `quorate secret set {name}`"
-            ));
+            if is_serving && saved.definition.stack.iter().any(|it| it.project == *name) {
+                return Err(refused(format!(
+                    "the cluster no longer has the Compose project that `{}` had in this backup, so it could not \
+                     start: restore it with `--stopped`, and `quorate deploy` a version that fits the data. \
+                     Nothing was changed",
+                    saved.definition.name
+                )));
+            }
+            todo.push(format!("the cluster lacks {}", missing_secret(&saved.definition, name)));
         }
     }
     Ok(todo)

@@ -16,7 +16,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
-use super::deploy::{DeployDoc, DeploymentDoc, PlanDoc, SecretDoc, UsageDoc};
+use super::deploy::{
+    DeployDoc, DeploymentDoc, PlanDoc, SecretDoc, ServiceAsk, StackUpload, UsageDoc,
+};
 use super::properties::{Confirmation, Effect, Properties, change, read};
 use super::tagged::tagged;
 
@@ -37,6 +39,25 @@ pub enum AppAsk {
         expected: Option<u64>,
         #[serde(default)]
         dry_run: bool,
+    },
+    /// Like `Deploy`, for a Compose project.
+    DeployStack {
+        definition: Box<Definition>,
+        upload: StackUpload,
+        origin: Origin,
+        expected: Option<u64>,
+        dry_run: bool,
+    },
+    /// Writes a stack and its data to the new directory `to` on this machine, for plain Compose.
+    ExportStack {
+        name: Name,
+        to: String,
+    },
+    /// A request about one service of a stack.
+    Service {
+        name: Name,
+        service: String,
+        ask: ServiceAsk,
     },
     /// Streams the progress of a deploy, or else of the latest one. Fails unless its version is ready.
     AwaitDeploy {
@@ -208,10 +229,12 @@ impl AppAsk {
             | AppAsk::Logs { .. }
             | AppAsk::Rebalance { dry_run: true }
             | AppAsk::JobLogs { .. }
+            | AppAsk::Service { ask: ServiceAsk::Logs { .. } | ServiceAsk::Usage, .. }
             | AppAsk::Secrets
             | AppAsk::Nodes => read(),
             // Its arguments may contain a password, and so may a mistyped first word.
-            AppAsk::Exec { name, run, .. } => {
+            AppAsk::Exec { name, run, .. }
+            | AppAsk::Service { name, ask: ServiceAsk::Exec { run }, .. } => {
                 let is_path = |it: char| it.is_alphanumeric() || "/._-+".contains(it);
                 let program = run.first().map_or("sh", String::as_str);
                 let program = if program.chars().all(is_path) { program } else { "[redacted]" };
@@ -227,8 +250,10 @@ impl AppAsk {
                 change().audited("roll back application", &format!("{name} {number}"))
             }
             // Even a dry run may have a node pull an image.
-            AppAsk::Deploy { dry_run: true, .. } => change(),
-            AppAsk::Deploy { definition, .. } => {
+            AppAsk::Deploy { dry_run: true, .. } | AppAsk::DeployStack { dry_run: true, .. } => {
+                change()
+            }
+            AppAsk::Deploy { definition, .. } | AppAsk::DeployStack { definition, .. } => {
                 change().audited("deploy application", definition.name.as_str())
             }
             AppAsk::Apply { definition } => {
@@ -238,6 +263,9 @@ impl AppAsk {
                 change().audited("move application", &format!("{name} {node}"))
             }
             AppAsk::Restart { name } => change().audited("restart application", name.as_str()),
+            AppAsk::Service { name, service, ask: ServiceAsk::Restart } => {
+                change().online().audited("restart service", &format!("{name} {service}"))
+            }
             AppAsk::Stop { name } => change().audited("stop application", name.as_str()),
             AppAsk::ForceStop { name, node } => {
                 let target = name.as_ref().map(Name::as_str).or(node.as_deref());
@@ -253,7 +281,7 @@ impl AppAsk {
                 change().audited("import volume of", name.as_str())
             }
             // It creates files on the node.
-            AppAsk::ExportVolume { name, .. } => {
+            AppAsk::ExportVolume { name, .. } | AppAsk::ExportStack { name, .. } => {
                 change().audited("export volume of", name.as_str())
             }
             AppAsk::Node { node, change: what } => {
@@ -331,7 +359,7 @@ tagged! { "answer", JsonSchema
         Done {
             name: String,
             /// The outcome: `defined`, `changed`, `unchanged`, `moves`, `restarts`, `stops`,
-            /// `starts`, `restored`, `imported`, `exported`, `rolled_back`, `renews`, `forced`, `removed`, or `ending` (removed, but some instances are still
+            /// `starts`, `restored`, `imported`, `exported`, `written_out`, `service_restarted`, `rolled_back`, `renews`, `forced`, `removed`, or `ending` (removed, but some instances are still
             /// running).
             done: String,
             /// An additional note for the user.
@@ -356,6 +384,9 @@ tagged! { "answer", JsonSchema
             commits: Option<u64>,
             /// Why that is not known.
             problem: Option<String>,
+            /// The samples of each service of a stack.
+            #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+            services: BTreeMap<String, Vec<UsageDoc>>,
         },
         /// A command has started beside the program on `node`.
         Executing {
@@ -450,7 +481,8 @@ pub struct AppDoc {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct LossDoc {
-    /// `nothing`, `everything`, or the cause: `max_lag`, `copies`, `files`, `partition_data` or `zone`.
+    /// `nothing`, `everything`, or the cause: `max_lag`, `copies`, `files`, `volume`, `partition_data`,
+    /// `local`, `containers` or `zone`.
     pub kind: String,
     pub what: String,
 }

@@ -3,8 +3,62 @@
 use quorate_core::apps::deploy::progress::Step;
 use quorate_core::apps::deploy::{Kind, Phase};
 use quorate_core::apps::jobs::Run;
+use quorate_core::apps::stack::health::State;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+/// What a deploy of a Compose project has besides its definition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct StackUpload {
+    /// The encoded project, which becomes a secret.
+    pub project: quorate_secrets::Value,
+    /// Whether the services with data get newer images too.
+    pub pulls: bool,
+    /// The directory of the plain Compose project on this machine whose data it begins with.
+    pub takes_over: Option<String>,
+}
+
+impl StackUpload {
+    /// Creates an upload without options.
+    #[must_use]
+    pub fn new(project: quorate_secrets::Value) -> StackUpload {
+        StackUpload { project, pulls: false, takes_over: None }
+    }
+}
+
+/// A request about one service of a stack.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[non_exhaustive]
+pub enum ServiceAsk {
+    /// Returns the last lines of its output, from `node` if given.
+    Logs { lines: u64, node: Option<String>, follow: bool },
+    /// Runs a command in its container, or a shell if `run` is empty.
+    Exec { run: Vec<String> },
+    /// Restarts its containers.
+    Restart,
+    /// Returns its processor time and memory.
+    Usage,
+}
+
+/// One service of a stack.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct StackServiceDoc {
+    pub name: String,
+    /// Its image, with the digest.
+    pub image: String,
+    /// The state of its worst container, or `None` if it has none.
+    pub state: Option<State>,
+    /// How often its containers were restarted after an exit.
+    pub restarts: u32,
+    /// Whether the ingress sends it the HTTP requests.
+    pub is_web: bool,
+    /// The ports that it publishes on its machine.
+    pub ports: Vec<String>,
+}
 
 /// One change of an application's definition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -59,9 +113,12 @@ pub struct PlanDoc {
     /// The application's name.
     pub name: String,
     pub changes: Vec<SettingDoc>,
-    /// How the version takes over: `start`, `overlap`, `rolling`, `restart`, `keep` (the program keeps
-    /// running) or `none` (it is running already).
+    /// How the version takes over: `start`, `overlap`, `rolling`, `restart`, `replace` (a stack's
+    /// other services keep running), `keep` (the program keeps running) or `none` (it is running already).
     pub method: String,
+    /// A stack's services whose settings or images change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<String>,
     /// Warnings about the change.
     pub notes: Vec<String>,
 }
@@ -100,7 +157,7 @@ pub struct DeploymentDoc {
     pub tcp_ports: Vec<u16>,
     pub certificates: Vec<CertificateDoc>,
     pub jobs: Vec<JobDoc>,
-    /// When its latest release command began, in milliseconds since the Unix epoch.
+    /// When its latest release command began, or a stack's latest deploy, in milliseconds since the Unix epoch.
     pub release_ms: Option<u64>,
     /// When an earlier attempt began that has failed or was rolled back, unless a restore has undone it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -111,6 +168,9 @@ pub struct DeploymentDoc {
     /// The nodes to which it would follow the applications in its `place.beside`, in place of standbys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub follows_to: Vec<String>,
+    /// The services of a stack.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<StackServiceDoc>,
 }
 
 impl DeploymentDoc {

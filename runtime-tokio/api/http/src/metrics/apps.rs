@@ -6,6 +6,7 @@ use quorate_control::protocol::zone::ZoneDoc;
 use quorate_control::report::Overview;
 use quorate_core::apps::jobs::Outcome;
 use quorate_core::apps::record::State;
+use quorate_core::apps::stack::health;
 use quorate_core::apps::timeline::{Move, MoveKind, Totals};
 
 use crate::access::Caller;
@@ -160,6 +161,7 @@ pub(super) async fn export(out: &mut Exposition, state: &Front, caller: &Caller)
         overview = Overview::default();
     }
     applications(out, &overview);
+    services(out, &overview);
     databases(out, &overview);
     volumes(out, &overview);
     nodes(out, &overview);
@@ -211,6 +213,29 @@ fn applications(out: &mut Exposition, overview: &Overview) {
                 out.sample(&[("app", &app.name), ("node", &it.node)], u8::from(read(it)));
             }
         }
+    }
+}
+
+fn services(out: &mut Exposition, overview: &Overview) {
+    let all = || {
+        overview.apps.iter().flat_map(|(app, _)| {
+            app.deployment
+                .services
+                .iter()
+                .map(|it| ([("app", &*app.name), ("service", &*it.name)], it))
+        })
+    };
+    let help = "Whether the stack's service runs and passes its health check, or has completed";
+    out.gauge("quorate_stack_service_healthy", help);
+    for (labels, service) in all() {
+        out.sample(&labels, u8::from(service.state.is_some_and(|it| it <= health::State::Running)));
+    }
+    out.counter(
+        "quorate_stack_service_restarts_total",
+        "Restarts of its present containers after an exit",
+    );
+    for (labels, service) in all() {
+        out.sample(&labels, service.restarts);
     }
 }
 

@@ -7,6 +7,7 @@ use quorate_control::protocol::Request;
 use quorate_control::protocol::app::{AppAnswer, AppAsk, AppDoc, NodeChange, NodeDoc, OwnerDoc};
 use quorate_control::protocol::backup::{BackupAnswer, BackupAsk, CreatedDoc};
 use quorate_control::protocol::cluster::{Answer, Ask};
+use quorate_control::protocol::deploy::ServiceAsk;
 use quorate_core::apps::window::Window;
 use quorate_core::apps::words::{Label, Name};
 use schemars::JsonSchema;
@@ -24,7 +25,22 @@ use crate::{apps, backups};
 const LOGS: &[(&str, &str)] = &[
     ("lines", "Number of most recent lines; 200 by default"),
     ("node", "Read the output on this node: an id, id prefix or name"),
+    SERVICE,
 ];
+const SERVICE: (&str, &str) = ("service", "Only this service of a Compose stack");
+
+#[derive(Deserialize)]
+struct ServiceQuery {
+    service: Option<String>,
+}
+
+/// Where to write a stack.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct StackExport {
+    /// The absolute path of a directory on the node. It must not exist.
+    to: String,
+}
 
 #[derive(serde::Deserialize)]
 pub(super) struct DeployNumber {
@@ -174,7 +190,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .returns(|it| it.variant::<AppAnswer>("done")),
     post("/v1/apps/{name}/restart", "restartApp", Owner)
         .summary("Restart an application")
-        .sends(|it| Ok(app(AppAsk::Restart { name: it.segment()? })))
+        .sends(|it| {
+            let name = it.segment()?;
+            Ok(app(match it.query::<ServiceQuery>()?.service {
+                Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Restart },
+                None => AppAsk::Restart { name },
+            }))
+        })
+        .query(&[SERVICE])
         .returns(|it| it.variant::<AppAnswer>("done"))
         .cli(&["app restart"]),
     post("/v1/apps/{name}/rollback", "rollBackApp", Owner)
@@ -251,7 +274,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .cli(&["app explain"]),
     get("/v1/apps/{name}/usage", "appUsage", ReadAll)
         .summary("Get each instance's processor time and memory in the last ten minutes")
-        .lists(|it| Ok(app(AppAsk::Usage { name: it.segment()? })))
+        .lists(|it| {
+            let name = it.segment()?;
+            Ok(app(match it.query::<ServiceQuery>()?.service {
+                Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Usage },
+                None => AppAsk::Usage { name },
+            }))
+        })
+        .query(&[SERVICE])
         .returns(|it| it.variant::<AppAnswer>("usage"))
         .cli(&["app usage"]),
     post("/v1/apps/{name}/restore", "restoreApp", Owner)
@@ -285,6 +315,15 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .accepts(of::<VolumeExport>)
         .returns(|it| it.variant::<AppAnswer>("done"))
         .cli(&["app volume export"]),
+    post("/v1/apps/{name}/stack/export", "exportStack", Owner)
+        .summary("Write a Compose stack and its data to a directory on the node, for plain Compose")
+        .sends(|it| {
+            let StackExport { to } = it.body()?;
+            Ok(app(AppAsk::ExportStack { name: it.segment()?, to }))
+        })
+        .accepts(of::<StackExport>)
+        .returns(|it| it.variant::<AppAnswer>("done"))
+        .cli(&["app export"]),
     post("/v1/nodes/{node}/labels", "labelNode", Owner)
         .summary("Change a node's labels and capacity")
         .sends(|it| {

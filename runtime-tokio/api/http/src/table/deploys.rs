@@ -2,7 +2,7 @@
 
 use quorate_control::protocol::Blob;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
-use quorate_control::protocol::deploy::SecretDoc;
+use quorate_control::protocol::deploy::{SecretDoc, ServiceAsk};
 use quorate_core::apps::words::Name;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -22,6 +22,8 @@ struct Exec {
     run: Vec<String>,
     /// The instance's node: an id, id prefix or name.
     node: Option<String>,
+    /// The service of a Compose stack to run it in. By default that is the web service.
+    service: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -78,8 +80,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
     post("/v1/apps/{name}/exec", "execInApp", Owner)
         .summary("Run a command beside a program, and stream its output")
         .streams(|it| {
-            let Exec { run, node } = it.body()?;
-            Ok(app(AppAsk::Exec { name: it.segment()?, run, node }))
+            let Exec { run, node, service } = it.body()?;
+            let name = it.segment()?;
+            Ok(app(match service {
+                Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Exec { run } },
+                None => AppAsk::Exec { name, run, node },
+            }))
         })
         .accepts(of::<Exec>)
         .example(r#"{ "run": ["ls", "-l"] }"#)

@@ -15,13 +15,12 @@ use super::file;
 use crate::cli::output::note;
 use archive::Format;
 use confidential::Findings;
-use exclusions::Exclusions;
 
 mod archive;
 mod confidential;
 mod exclusions;
 
-pub(super) use exclusions::IGNORE_FILE;
+pub(in crate::cli) use exclusions::{Exclusions, IGNORE_FILE};
 
 /// A definition whose `artifact`, if it has one, is a digest.
 pub(in crate::cli) struct Packed {
@@ -47,17 +46,38 @@ impl Packed {
 
     /// Like [`read`](Self::read), for the definition that was read from `path`.
     pub(in crate::cli) fn of(
-        mut definition: Definition,
+        definition: Definition,
         path: &Path,
         hidden: HiddenData,
     ) -> Result<Packed, Failure> {
         let artifact = definition.artifact.as_ref().filter(|it| !it.starts_with(DIGEST_PREFIX));
-        let Some(artifact) = artifact else { return Ok(Packed { definition, upload: None }) };
+        let Some(artifact) = artifact else { return Ok(Packed::without_artifact(definition)) };
         let source = path.parent().unwrap_or(path).join(artifact);
         let (archive, digest) = pack_source(&source, &definition, hidden)?;
+        Ok(Packed::of_archive(definition, archive, &digest))
+    }
+
+    pub(in crate::cli) fn without_artifact(definition: Definition) -> Packed {
+        Packed { definition, upload: None }
+    }
+
+    /// Gives `definition` the artifact that `pack` writes. That returns its digest.
+    pub(in crate::cli) fn with(
+        definition: Definition,
+        pack: impl FnOnce(BufWriter<&File>) -> io::Result<String>,
+    ) -> Result<Packed, Failure> {
+        let mut archive = tempfile::tempfile().map_err(|error| no_temporary_file(&error))?;
+        let failed =
+            |error: io::Error| Failure::usage(format!("cannot pack a mounted file: {error}"));
+        let digest = pack(BufWriter::new(&archive)).map_err(failed)?;
+        archive.rewind().map_err(failed)?;
+        Ok(Packed::of_archive(definition, archive, &digest))
+    }
+
+    fn of_archive(mut definition: Definition, archive: File, digest: &str) -> Packed {
         definition.artifact = Some(format!("{DIGEST_PREFIX}{digest}"));
         let key = Blob(format!("{}{digest}", key_prefix(&definition.name)).into_bytes());
-        Ok(Packed { definition, upload: Some((key, archive)) })
+        Packed { definition, upload: Some((key, archive)) }
     }
 
     /// Stores the artifact, unless the store has it, and returns the definition.

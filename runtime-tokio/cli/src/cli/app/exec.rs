@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use clap::Args;
 use quorate_app_host::instances::exec::PIECE_BYTES;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
+use quorate_control::protocol::deploy::ServiceAsk;
 use quorate_control::protocol::{Blob, Code, Failure, Reply};
 use quorate_control::session::{Session, ended};
 use quorate_core::apps::words::Name;
@@ -22,6 +23,9 @@ pub(in crate::cli) struct Exec {
     /// Use the instance on this node: an id, id prefix or name
     #[arg(long, value_name = "NODE-ID")]
     on: Option<String>,
+    /// Run it in this service of a Compose stack [default: the web service]
+    #[arg(long, value_name = "NAME", conflicts_with = "on")]
+    service: Option<String>,
     /// The command and its arguments, after `--` [default: a shell]
     #[arg(last = true)]
     command: Vec<String>,
@@ -30,10 +34,14 @@ pub(in crate::cli) struct Exec {
 /// Returns the command's own exit code.
 pub(in crate::cli) async fn run(
     data: &Path,
-    Exec { name, on, command }: Exec,
+    Exec { name, on, service, command }: Exec,
 ) -> Result<ExitCode, Failure> {
     let mut session = Session::open_soon(data, true).await?;
-    session.ask(wrap_request(AppAsk::Exec { name, run: command, node: on })).await?;
+    let request = match service {
+        Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Exec { run: command } },
+        None => AppAsk::Exec { name, run: command, node: on },
+    };
+    session.ask(wrap_request(request)).await?;
     let Some(Reply::App(AppAnswer::Executing { id, .. })) = session.next().await? else {
         return Err(ended());
     };

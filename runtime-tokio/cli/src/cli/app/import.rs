@@ -6,16 +6,14 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use quorate_compose::{Application, Conversion, Error, Note, NoteKind, Options};
+use quorate_core::apps::stack::imported::PROJECT_VARIABLE;
+use quorate_stack::USUAL_NAMES;
 use serde_json::{Value as Json, json};
 
 use super::file;
 use crate::cli::output::Output;
 use crate::cli::{input, own_files};
 use quorate_control::protocol::Failure;
-
-/// The files that Compose looks for in a directory, in its order.
-const USUAL_NAMES: [&str; 4] =
-    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
 #[derive(Clone, Debug, clap::Args)]
 pub(in crate::cli) struct Import {
@@ -60,6 +58,7 @@ fn convert(import: &Import, directory: &Path) -> Result<Conversion, Failure> {
     options.environment = file::environment();
     options.env_file.clone_from(&import.env_file);
     options.profiles.clone_from(&import.profile);
+    options.project_variable = Some(PROJECT_VARIABLE.to_owned());
     // The directory may not exist yet, but then no `env_file` is relative to it.
     let validate =
         |text: &str| file::parse_in(directory, text.as_bytes()).map(drop).map_err(|(_, why)| why);
@@ -134,9 +133,12 @@ fn text_report(conversion: &Conversion, directory: &Path, is_dry_run: bool) -> S
         let names = at_risk.join(", ");
         text.push_str(&format!("\nwarning: a failover leaves some data behind for: {names}\n"));
     }
+    text.push_str(
+        "\n`quorate deploy` runs the Compose file as it is, and replicates all its data.\n",
+    );
     if !is_dry_run {
         text.push_str(
-            "\nReview the definitions. Each replaces any application of the same name.\n\
+            "\nReview the definitions. Each replaces an application of its name, but not another project's.\n\
              Then run `docker compose down`, and:\n",
         );
         for application in applications {

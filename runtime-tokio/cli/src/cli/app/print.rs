@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use quorate_core::apps::deploy::Phase;
+use quorate_core::apps::image::unpinned;
 use quorate_core::apps::jobs::Outcome;
 use quorate_core::apps::record::State;
 use quorate_core::apps::timeline::Move;
@@ -14,7 +15,9 @@ use quorate_control::protocol::app::{
     AppDoc, CopyDoc, DatabaseDoc, InstanceDoc, NodeDoc, RestoreDoc, RingDoc, StopDoc, StopState,
     TransferDoc,
 };
-use quorate_control::protocol::deploy::{DeployDoc, DeploymentDoc, JobDoc, UsageDoc};
+use quorate_control::protocol::deploy::{
+    DeployDoc, DeploymentDoc, JobDoc, StackServiceDoc, UsageDoc,
+};
 use quorate_control::protocol::health::NodeState;
 use quorate_units::{format_millis, format_size};
 
@@ -105,6 +108,7 @@ impl Show for AppDoc {
         for node in down {
             writeln!(out, "  {}  unreachable", column(node))?;
         }
+        deployment.services.iter().try_for_each(|service| service.show(out))?;
         databases.iter().try_for_each(|database| print_database(name, database, out))?;
         if let Some(ring) = ring {
             ring.show(out)?;
@@ -125,6 +129,21 @@ impl Show for AppDoc {
             writeln!(out, "  suggested fix: {}", plain(help))?;
         }
         Ok(())
+    }
+}
+
+impl Show for StackServiceDoc {
+    fn show(&self, out: &mut Output) -> io::Result<()> {
+        let StackServiceDoc { name, image, state, restarts, is_web, ports, .. } = self;
+        let state = state.map_or("down".to_owned(), |it| it.to_string());
+        let details = [
+            Some(unpinned(image).to_owned()),
+            is_web.then(|| "behind the ingress".to_owned()),
+            (!ports.is_empty()).then(|| format!("publishes {}", ports.join(" "))),
+            (*restarts > 0).then(|| format!("restarts: {restarts}")),
+        ];
+        let details: Vec<String> = details.into_iter().flatten().collect();
+        writeln!(out, "  service {:<16} {state:<10} {}", plain(name), plain(&details.join(", ")))
     }
 }
 
@@ -251,9 +270,12 @@ fn print_deployment(doc: &DeploymentDoc, out: &mut Output) -> io::Result<()> {
         .iter()
         .try_for_each(|port| writeln!(out, "  TCP port {port} of every ingress"))?;
     doc.deploy.iter().try_for_each(|it| writeln!(out, "  {}", summary(it)))?;
-    doc.release_ms
-        .iter()
-        .try_for_each(|at_ms| writeln!(out, "  latest release at {}", utc(*at_ms)))?;
+    let event = if doc.services.is_empty() {
+        "latest release"
+    } else {
+        "restore point of the latest deploy"
+    };
+    doc.release_ms.iter().try_for_each(|at_ms| writeln!(out, "  {event} at {}", utc(*at_ms)))?;
     for JobDoc { name, schedule, time_zone, runs, .. } in &doc.jobs {
         writeln!(out, "  job {name}: {} ({time_zone})", plain(schedule))?;
         for run in &runs[runs.len().saturating_sub(SHOWN_RUNS)..] {

@@ -13,8 +13,12 @@ const DEFAULT_FILE: &str = "quorate.app.toml";
 /// Maximum length of the author's name and of the machine's, in characters.
 const MAX_NAME_CHARS: usize = 30;
 
-/// Returns the definition in the working directory.
-pub(super) fn default_file() -> Result<PathBuf, Failure> {
+/// Returns the definition in the working directory, or else that directory if it has a Compose project.
+pub(super) fn default_file(prefers_project: bool) -> Result<PathBuf, Failure> {
+    let has_project = super::stack::is_project(".".as_ref());
+    if has_project && prefers_project {
+        return Ok(".".into());
+    }
     if Path::new(DEFAULT_FILE).exists() {
         return Ok(DEFAULT_FILE.into());
     }
@@ -26,8 +30,9 @@ pub(super) fn default_file() -> Result<PathBuf, Failure> {
     let names: Vec<String> = found.iter().map(|path| path.display().to_string()).collect();
     match &found[..] {
         [path] => Ok(path.clone()),
+        [] if has_project => Ok(".".into()),
         [] => Err(Failure::usage(
-            "this directory has no application's definition: give its file, or write one with `quorate app init`",
+            "this directory has no compose.yaml, and no application's definition: give its file, or write one with `quorate app init`",
         )),
         _ => Err(Failure::usage(format!(
             "this directory has several definitions ({}): give the file to deploy",

@@ -29,7 +29,7 @@ fn abbreviate(text: &str) -> String {
 impl Show for PlanDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
         for SettingDoc { key, old, new, .. } in &self.changes {
-            let is_digest = ["artifact", "image"].contains(&key.as_str());
+            let is_digest = ["artifact", "image", "files"].iter().any(|it| key.ends_with(it));
             let text = |value: &Value| match is_digest {
                 true => abbreviate(&value.to_string()),
                 false => value.to_string(),
@@ -46,6 +46,19 @@ impl Show for PlanDoc {
             "keep" => writeln!(out, "{name} keeps its version, with the new settings"),
             "overlap" => {
                 writeln!(out, "{name} keeps serving until the new version has passed its trial")
+            }
+            "replace" => {
+                let has_files = self.changes.iter().any(|it| it.key == "mounted files");
+                let of_files = has_files.then(|| "those whose files have changed".to_owned());
+                let all: Vec<String> = self.services.iter().cloned().chain(of_files).collect();
+                match all.is_empty() {
+                    true => writeln!(out, "the services of {name} keep running"),
+                    false => writeln!(
+                        out,
+                        "{name} replaces only these services: {}",
+                        plain(&all.join(", "))
+                    ),
+                }
             }
             "rolling" => writeln!(out, "the instances of {name} restart in turn"),
             "restart" => writeln!(out, "{name} stops before the new version starts"),

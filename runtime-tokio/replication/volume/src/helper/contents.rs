@@ -1,5 +1,6 @@
 //! Copies files into and out of a volume.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -30,6 +31,9 @@ pub(super) fn check(image: &Path, root: &Path, volumes: &[String]) -> Result<()>
 
 /// Returns about how much space a copy of `top` takes. A file with several names counts in shares.
 fn measure(top: &Path) -> io::Result<u64> {
+    if !top.is_dir() {
+        return Ok(top.symlink_metadata()?.len());
+    }
     let mut pending = vec![top.to_owned()];
     let mut bytes = 0;
     while let Some(directory) = pending.pop() {
@@ -47,15 +51,15 @@ pub(super) fn import(
     image: &Path,
     root: &Path,
     volume: &str,
-    from: &Path,
+    parts: &BTreeMap<PathBuf, PathBuf>,
     limit: u64,
     overwrite: bool,
 ) -> Result<()> {
-    // A program's user may have put a link on the way, to files that it may not read.
-    let entered = Entry::inside(from).and_then(|it| env::set_current_dir(it.path()));
-    entered.map_err(failed("enter", from))?;
-    let source = Path::new(".");
-    let needed = measure(source).map_err(failed("read", from))?;
+    let mut sizes = Vec::new();
+    for from in parts.values() {
+        sizes.push((measure(&enter(from)?).map_err(failed("read", from))?, from));
+    }
+    let needed: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
     mount_privately(image, root)?;
     let target = root.join(volume);
     if has_files(&target) && !overwrite {
@@ -74,10 +78,26 @@ pub(super) fn import(
     let status =
         rustix::fs::statvfs(root).map_err(|error| failed("examine", root)(error.into()))?;
     if (status.f_blocks - status.f_bfree) * status.f_frsize + needed > limit {
-        return Err(HelperError::TooLarge(from.to_owned(), limit / 1_000_000));
+        let largest = sizes.into_iter().max().map(|(_, from)| from.clone());
+        return Err(HelperError::TooLarge(largest.unwrap_or_default(), limit / 1_000_000));
     }
-    tools::copy(source, &target)?;
+    for (inside, from) in parts {
+        let to: PathBuf = target.components().chain(inside.components()).collect();
+        let parent = to.parent().unwrap_or(root);
+        fs::create_dir_all(parent).map_err(failed("create", parent))?;
+        tools::copy(&enter(from)?, &to)?;
+    }
     mounts::unmount(root)
+}
+
+/// Changes to the directory `from`, or to that of the file `from`, and returns the relative path. A
+/// program's user may have put a link on the way, to files that it may not read.
+fn enter(from: &Path) -> Result<PathBuf> {
+    let file = from.file_name().filter(|_| from.is_file());
+    let directory = file.and(from.parent()).unwrap_or(from);
+    let entered = Entry::inside(directory).and_then(|it| env::set_current_dir(it.path()));
+    entered.map_err(failed("enter", from))?;
+    Ok(file.map_or(".".into(), PathBuf::from))
 }
 
 pub(super) fn export(

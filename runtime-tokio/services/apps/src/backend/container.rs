@@ -233,46 +233,6 @@ impl<'a> Container<'a> {
         })));
     }
 
-    /// Runs a health check in the container: `command`, or else the image's own.
-    pub(super) async fn exec(&self, command: &[String], secrets: &Redactor) -> Result<(), String> {
-        let call = async |method, path: String, body: Option<Json>| {
-            let response = self.engine.request(method, &path, body.as_ref()).await?;
-            if response.status.is_success() {
-                Ok(response)
-            } else {
-                Err(response.error_message().await)
-            }
-        };
-        let command = match command {
-            [] => {
-                health_command(&call(Method::GET, self.path("/json"), None).await?.json().await?)?
-            }
-            command => json!(command),
-        };
-        let exec = json!({ "Cmd": command, "AttachStdout": true, "AttachStderr": true });
-        let exec = call(Method::POST, self.path("/exec"), Some(exec)).await?.json().await?;
-        let id = exec["Id"].as_str().unwrap_or_default();
-        let mut stream = call(Method::POST, format!("/exec/{id}/start"), Some(json!({}))).await?;
-        let mut left = Vec::new();
-        let mut tail = Tail::default();
-        while let Ok(Some(piece)) = stream.next_chunk().await {
-            left.extend_from_slice(&piece);
-            let mut output = Vec::new();
-            left.drain(..forward_frames(&left, &mut output));
-            tail.push(&output);
-        }
-        loop {
-            let state = call(Method::GET, format!("/exec/{id}/json"), None).await?.json().await?;
-            match state["ExitCode"].as_i64().filter(|_| state["Running"] != true) {
-                Some(0) => return Ok(()),
-                Some(code) => {
-                    return Err(Failure::exited(Some(code as i32), &tail, secrets).message);
-                }
-                None => sleep(REMOVE_RETRY_DELAY).await,
-            }
-        }
-    }
-
     /// Fails if the container could not or must not be started. Returns the engine's name for its image.
     pub(super) async fn prepare(&self) -> Result<String, String> {
         let image = self.engine_name().await?;
@@ -402,6 +362,52 @@ impl ExternalWorkload for Container<'_> {
     }
 }
 
+/// Runs a health check in the container `name`: `command`, or else the image's own.
+pub(super) async fn exec(
+    engine: &Engine,
+    name: &str,
+    command: &[String],
+    secrets: &Redactor,
+) -> Result<(), String> {
+    let call = async |method, path: String, body: Option<Json>| {
+        let response = engine.request(method, &path, body.as_ref()).await?;
+        if response.status.is_success() {
+            Ok(response)
+        } else {
+            Err(response.error_message().await)
+        }
+    };
+    let command = match command {
+        [] => health_command(
+            &call(Method::GET, format!("/containers/{name}/json"), None).await?.json().await?,
+        )?,
+        command => json!(command),
+    };
+    let exec = json!({ "Cmd": command, "AttachStdout": true, "AttachStderr": true });
+    let exec =
+        call(Method::POST, format!("/containers/{name}/exec"), Some(exec)).await?.json().await?;
+    let id = exec["Id"].as_str().unwrap_or_default();
+    let mut stream = call(Method::POST, format!("/exec/{id}/start"), Some(json!({}))).await?;
+    let mut left = Vec::new();
+    let mut tail = Tail::default();
+    while let Ok(Some(piece)) = stream.next_chunk().await {
+        left.extend_from_slice(&piece);
+        let mut output = Vec::new();
+        left.drain(..forward_frames(&left, &mut output));
+        tail.push(&output);
+    }
+    loop {
+        let state = call(Method::GET, format!("/exec/{id}/json"), None).await?.json().await?;
+        match state["ExitCode"].as_i64().filter(|_| state["Running"] != true) {
+            Some(0) => return Ok(()),
+            Some(code) => {
+                return Err(Failure::exited(Some(code as i32), &tail, secrets).message);
+            }
+            None => sleep(REMOVE_RETRY_DELAY).await,
+        }
+    }
+}
+
 fn set_limits(host_config: &mut Json, limits: Limits) {
     if let Some(memory) = limits.memory {
         host_config["Memory"] = json!(memory.bytes());
@@ -471,7 +477,7 @@ fn short_name(reference: &str) -> String {
 
 /// Writes the payload of each complete output frame in `bytes` to `out`, and returns the number of
 /// bytes consumed.
-fn forward_frames(bytes: &[u8], out: &mut impl Write) -> usize {
+pub(super) fn forward_frames(bytes: &[u8], out: &mut impl Write) -> usize {
     let mut at = 0;
     while let Some(header) = bytes[at..].first_chunk::<HEADER_BYTES>() {
         let length = u32::from_be_bytes([header[4], header[5], header[6], header[7]]) as usize;

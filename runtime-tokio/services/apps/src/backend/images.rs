@@ -59,7 +59,7 @@ pub(crate) enum ImageError {
 #[derive(Debug)]
 pub(crate) struct Image {
     /// The name by which the engine has found it.
-    name: String,
+    pub(super) name: String,
     document: Json,
 }
 
@@ -87,6 +87,12 @@ impl Image {
         tags
     }
 
+    /// Returns its `VOLUME` paths.
+    pub(super) fn volumes(&self) -> Vec<String> {
+        let all = self.document["Config"]["Volumes"].as_object().into_iter().flatten();
+        all.map(|(path, _)| path.clone()).filter(|path| path.starts_with('/')).collect()
+    }
+
     pub(crate) fn layers(&self) -> Vec<String> {
         strings(&self.document["RootFS"]["Layers"])
     }
@@ -98,7 +104,7 @@ fn strings(list: &Json) -> Vec<String> {
 }
 
 /// Converts a time in RFC 3339 to microseconds since 1970.
-fn microseconds(text: &str) -> Option<i64> {
+pub(super) fn microseconds(text: &str) -> Option<i64> {
     let part = |at: usize| text.get(at..at + 2)?.parse().ok();
     let year = text.get(..4)?.parse().ok()?;
     let time =

@@ -1,5 +1,5 @@
 //! The ways to run an application on this machine: as a child process (`process`), a systemd unit
-//! (`unit`), a container (`container`), or through the user's commands (`custom`), which are treated
+//! (`unit`), a container (`container`), a Compose project (`stack`), or through the user's commands (`custom`), which are treated
 //! like a unit. Each runs under a [watchdog](crate::guard).
 //!
 //! With the process backend, the watchdog's child *is* the program. A unit or a container is the
@@ -37,6 +37,7 @@ pub(crate) mod limits;
 pub(crate) mod owner;
 mod process;
 pub(crate) mod side;
+pub(crate) mod stack;
 mod unit;
 mod unit_gate;
 pub(crate) mod wrapper;
@@ -55,6 +56,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::{dup2_stdin, getppid};
 use quorate_core::apps::backend::Backend;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::stack::Stack;
 use quorate_core::apps::words::Span;
 use quorate_platform::process::{set_name, signal_on_parent_death};
 use quorate_platform::users::{self, Account};
@@ -128,7 +130,9 @@ pub(crate) fn command(
         return (definition.run.clone(), env);
     }
     let fixed_name = definition.fixed_host_name();
-    let definition = Definition { env, ..definition.clone() };
+    // A stack's services change while its proxy runs, and a variable has only room for 128 KiB.
+    let stack = definition.stack.as_ref().map(|it| Stack::new(it.project.clone()));
+    let definition = Definition { env, stack, ..definition.clone() };
     let task = Task { definition, folder: folder.to_owned(), one_off: None };
     // If serialization fails, the child process reports the error when it finds no task.
     let task = serde_json::to_string(&task).unwrap_or_default();
@@ -186,7 +190,8 @@ pub(crate) async fn exec_in_container(
     command: &[String],
     secrets: &Redactor,
 ) -> Result<(), String> {
-    container::Container::new(definition)?.exec(command, secrets).await
+    let container = container::Container::new(definition)?;
+    container::exec(&container.engine, &container.name, command, secrets).await
 }
 
 /// Checks, without starting it, that this machine has a program's unit or image.
@@ -262,6 +267,10 @@ pub(crate) fn orphan_kill_command(binary: &Path, folder: &Path) -> Option<Comman
 }
 
 impl Task {
+    fn stack(&self) -> Result<stack::Stack, String> {
+        stack::Stack::of(&self.definition, &self.folder).map_err(|error| error.to_string())
+    }
+
     fn marker_path(&self) -> PathBuf {
         match &self.one_off {
             Some(OneOff { id, .. }) => self.folder.join(format!("{COMMAND_MARKER_PREFIX}{id}")),
@@ -304,6 +313,9 @@ fn run_proxy(task: &Task, guard: i32) -> ExitCode {
         match task.definition.backend() {
             Backend::Unit(unit) => {
                 supervise(task, guard, unit::Unit::new(unit, &task.definition)).await
+            }
+            _ if task.definition.stack.is_some() => {
+                supervise(task, guard, stack::Proxied::new(task.stack()?)).await
             }
             _ if let Some(commands) = &task.definition.backend => {
                 supervise(task, guard, custom::Custom(&task.definition, commands)).await
@@ -373,7 +385,7 @@ async fn supervise(
     };
     let code = match &started {
         Some(Ok(true)) => {
-            notify_ready();
+            notify("READY=1");
             wait_for_exit(&mut signals, &mut outside).await
         }
         Some(Ok(false)) if task.marker_path().exists() => stop(&mut signals, &mut outside).await,
@@ -418,11 +430,11 @@ async fn stop(signals: &mut ProxySignals, outside: &mut impl ExternalWorkload) -
     }
 }
 
-/// Reports readiness to the watchdog through `NOTIFY_SOCKET`, as a program would.
-fn notify_ready() {
+/// Reports to the watchdog through `NOTIFY_SOCKET`, as a program would.
+fn notify(message: &str) {
     if let (Some(path), Ok(socket)) = (env::var_os("NOTIFY_SOCKET"), UnixDatagram::unbound()) {
         // If the watchdog has died, the parent-death signal reports that.
-        let _ = socket.send_to(b"READY=1", path);
+        let _ = socket.send_to(message.as_bytes(), path);
     }
 }
 
@@ -446,6 +458,7 @@ async fn end_task(task: &Task) -> Result<(), String> {
     match task.definition.backend() {
         _ if !task.marker_path().exists() => {}
         _ if let Some(one_off) = &task.one_off => side::remove(task, one_off).await?,
+        _ if task.definition.stack.is_some() => task.stack()?.kill().await,
         Backend::Unit(unit) => unit::Unit::new(unit, &task.definition).kill().await,
         _ if let Some(commands) = &task.definition.backend => {
             custom::Custom(&task.definition, commands).kill().await;

@@ -43,7 +43,8 @@ pub(crate) async fn of_container(
     timeout(TIMEOUT, found).await?.map_err(ImageError::Engine)
 }
 
-async fn ask_engine(
+/// Looks up `user`, or else that of `image`, through a container of this name.
+pub(super) async fn ask_engine(
     user: Option<&str>,
     image: &str,
     container: &str,

@@ -122,6 +122,8 @@ pub(crate) enum WatchdogEvent {
     Ran(u64, Result<Exit, String>),
     /// The program has reported readiness.
     Ready,
+    /// A stack's containers have changed.
+    Containers(backend::stack::Snapshot),
     /// The program is blocked in a commit. Contains the commit's number and the database's
     /// index.
     Syncs(u64, usize),

@@ -10,18 +10,23 @@ use nix::unistd::geteuid;
 use quorate_platform::is_portable;
 use quorate_platform::socket::ShortPath;
 use tokio::net::UnixDatagram;
+use tokio::sync::Mutex;
 
-use super::boot_ns;
 use super::user::Account;
+use super::{WatchdogEvent, boot_ns};
+use crate::backend::stack::SNAPSHOT;
 
 /// Maximum length of a Unix socket path, in bytes.
 const MAX_PATH_BYTES: usize = 100;
 const NAME: &str = "notify";
+/// Maximum size of a notification, in bytes. The largest describes a stack's containers.
+const MAX_MESSAGE_BYTES: usize = 192 << 10;
 
 pub(super) struct Notify {
     /// The value of `NOTIFY_SOCKET`.
     pub(super) path: PathBuf,
     socket: UnixDatagram,
+    buffer: Mutex<Vec<u8>>,
     /// Whether every user can write to it.
     is_open: bool,
     /// Keeps `path` valid, if the real one is too long.
@@ -57,7 +62,8 @@ impl Notify {
         fs::set_permissions(&path, Permissions::from_mode(if is_open { 0o666 } else { 0o600 }))?;
         chown(&path, account.map(|it| it.uid), None)?;
         fs::set_permissions(&directory.0, Permissions::from_mode(0o711))?;
-        Ok(Notify { path, socket, is_open, _short_path: None, _directory: Some(directory) })
+        let buffer = Mutex::new(vec![0; MAX_MESSAGE_BYTES]);
+        Ok(Notify { path, socket, buffer, is_open, _short_path: None, _directory: Some(directory) })
     }
 
     fn bind_here() -> io::Result<Notify> {
@@ -67,22 +73,28 @@ impl Notify {
         let is_long = real.as_os_str().len() > MAX_PATH_BYTES;
         let short = is_long.then(|| ShortPath::to(Path::new("."))).transpose()?;
         let path = short.as_ref().map_or(real, |it| it.shared(NAME).into());
-        Ok(Notify { path, socket, is_open: false, _short_path: short, _directory: None })
+        let buffer = Mutex::new(vec![0; MAX_MESSAGE_BYTES]);
+        Ok(Notify { path, socket, buffer, is_open: false, _short_path: short, _directory: None })
     }
 }
 
-/// Receives the program's next notification, and returns whether it reports readiness.
-pub(super) async fn receive_ready(notify: Option<&Notify>) -> bool {
+/// Receives the program's next notification, and returns what it tells the node.
+pub(super) async fn receive(notify: Option<&Notify>) -> Option<WatchdogEvent> {
     let Some(notify) = notify else { return pending().await };
-    let mut buffer = [0; 4_096];
+    let mut buffer = notify.buffer.lock().await;
     let received = match notify.is_open {
         true => senders::receive_own(&notify.socket, &mut buffer).await,
         false => notify.socket.recv(&mut buffer).await,
     };
-    match received {
-        Ok(length) => buffer[..length].split(|byte| *byte == b'\n').any(|line| line == b"READY=1"),
-        Err(_) => pending().await,
+    let Ok(length) = received else { return pending().await };
+    let message = &buffer[..length];
+    if let Some(snapshot) = message.strip_prefix(SNAPSHOT.as_bytes()) {
+        return serde_json::from_slice(snapshot).ok().map(WatchdogEvent::Containers);
     }
+    message
+        .split(|byte| *byte == b'\n')
+        .any(|line| line == b"READY=1")
+        .then_some(WatchdogEvent::Ready)
 }
 
 #[cfg(all(target_os = "linux", not(madsim)))]

@@ -30,7 +30,7 @@ use super::device::DeviceFence;
 use super::files::{FileEvent, FileThread};
 use super::last_capture::{self, CUT_SHORT, LEASE_ENDED, Permit};
 use super::link::{CommandLines, MAX_SLEEP, connect, next, send, sleep_until_boot_time};
-use super::notify::{Notify, receive_ready};
+use super::notify::{self, Notify};
 use super::processes::Processes;
 use super::secret_files::SecretFiles;
 use super::syncs::{SyncEvent, Syncs};
@@ -281,8 +281,8 @@ async fn guard() -> io::Result<()> {
                 program.has_begun = true;
                 let _ = send(&mut node, &WatchdogEvent::Started(program.id.as_raw())).await;
             },
-            ready = receive_ready(program.notify.as_ref()) => if ready {
-                let _ = send(&mut node, &WatchdogEvent::Ready).await;
+            event = notify::receive(program.notify.as_ref()) => if let Some(event) = event {
+                let _ = send(&mut node, &event).await;
             },
         }
     };

@@ -117,6 +117,7 @@ async fn connect(
     let (served, guard) = apps.local.serving.get(app).ok_or(Refusal::NotReady)?;
     let port = served.definition.forwarded_port(listen).ok_or(Refusal::NotReady)?;
     let probe = Probe::of_app(&served.definition, apps.node.address());
+    let probe = served.program.aim(probe, &served.definition, listen);
     let connected = timeout(TIMEOUT, probe.connect_tcp(port)).await.map_err(io::Error::from)?;
     let stream = connected.map_err(Refusal::Failed)?;
     stream.set_nodelay(true)?;

@@ -1,5 +1,6 @@
 //! Reads the [usage](crate::usage) of an instance on any node.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -30,6 +31,20 @@ impl Instances {
         let samples = timeout(TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await;
         Ok(samples.map_err(io::Error::from)??)
     }
+
+    /// Returns the history of each service of the stack on `node`.
+    pub async fn service_usage(
+        &self,
+        node: NodeId,
+        app: &Name,
+    ) -> Result<BTreeMap<String, Vec<Sample>>, Refusal> {
+        if node == self.node.id() {
+            return Ok(self.apps.as_ref().ok_or(Refusal::NotReady)?.service_usage(app));
+        }
+        let mut stream = self.request(node, Request::ServiceUsage(app.clone()), TIMEOUT).await?;
+        let samples = timeout(TIMEOUT, read_message(&mut stream, MAX_MESSAGE_BYTES)).await;
+        Ok(samples.map_err(io::Error::from)??)
+    }
 }
 
 impl Apps {
@@ -37,7 +52,15 @@ impl Apps {
     #[must_use]
     pub fn usage(&self, app: &Name) -> Vec<Sample> {
         let served = self.local.serving.get(app);
-        served.map(|(it, _)| it.usage.borrow().iter().copied().collect()).unwrap_or_default()
+        served.map(|(it, _)| it.usage.borrow().total.clone().into()).unwrap_or_default()
+    }
+
+    /// Returns the same for each service of a stack.
+    #[must_use]
+    pub fn service_usage(&self, app: &Name) -> BTreeMap<String, Vec<Sample>> {
+        let Some((served, _)) = self.local.serving.get(app) else { return BTreeMap::new() };
+        let usage = served.usage.borrow();
+        usage.services.iter().map(|(name, it)| (name.clone(), it.clone().into())).collect()
     }
 }
 
@@ -50,4 +73,9 @@ async fn read(apps: &Apps, app: &Name) -> (Vec<Sample>, Option<u64>) {
 pub(super) async fn serve(apps: &Apps, app: &Name, mut stream: Stream) -> io::Result<()> {
     send_verdict(&mut stream, Ok(())).await?;
     write_messages(&mut stream, &[read(apps, app).await]).await
+}
+
+pub(super) async fn serve_services(apps: &Apps, app: &Name, mut stream: Stream) -> io::Result<()> {
+    send_verdict(&mut stream, Ok(())).await?;
+    write_messages(&mut stream, &[apps.service_usage(app)]).await
 }

@@ -111,9 +111,14 @@ impl RunningCommand {
         }
     }
 
+    /// Waits for the exit of a command that acknowledges nothing.
+    pub(crate) async fn exited(&self) -> Result<Exit, CommandError> {
+        ended(self.progress.clone()).await
+    }
+
     /// Waits for the command's exit. That acknowledges its work, so its volumes are replicated first.
     pub(crate) async fn ended(&self) -> Result<Exit, CommandError> {
-        let exit = ended(self.progress.clone()).await?;
+        let exit = self.exited().await?;
         if let Some(barrier) = &self.barrier {
             barrier.pass().await.map_err(|_| CommandError::ProgramStopped)?;
         }

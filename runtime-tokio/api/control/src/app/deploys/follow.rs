@@ -9,6 +9,7 @@ use quorate_core::apps::deploy::request::latest_number;
 use quorate_core::apps::deploy::{Cause, Deploy, Kind, Phase, awaits_first_version, is_working};
 use quorate_core::apps::record::{State, View};
 use quorate_core::apps::release::OUTPUT_NAME;
+use quorate_core::apps::stack;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 use tokio::time::{Instant, sleep, timeout};
@@ -28,8 +29,8 @@ const MAX_NEW_LINES: usize = 200;
 /// Number of lines of the log in the report of a failure.
 const LAST_LINES: usize = 20;
 
-/// A node's log of the program, or of its release command.
-type Source = (NodeId, bool);
+/// A node's log of the program, or else of the command with this name.
+type Source = (NodeId, Option<&'static str>);
 
 impl Apps<'_> {
     /// Reports on the deploy `number`, or else on the latest one. Fails unless its version is ready.
@@ -95,10 +96,9 @@ impl Apps<'_> {
             return Ok(());
         };
         let nodes = view.reports(name).filter(|(_, it)| it.is_at_work() && it.build == app.build);
-        let has_release = !deploy.definition.release.is_empty();
-        let sources = nodes.flat_map(|(node, _)| [(node, true), (node, false)]);
-        let sources: Vec<Source> =
-            sources.filter(|(_, is_release)| has_release || !is_release).collect();
+        let parts = parts(deploy);
+        let sources = nodes.flat_map(|(node, _)| parts.iter().map(move |part| (node, *part)));
+        let sources: Vec<Source> = sources.collect();
         let until = Instant::now() + LOG_TIMEOUT;
         for source in sources.into_iter().take_while(|_| Instant::now() < until) {
             let Some(output) = self.read_log(name, source, MAX_NEW_LINES).await else { continue };
@@ -114,9 +114,10 @@ impl Apps<'_> {
 
     /// Returns `None` if there is no such log, or if its node does not answer. `app logs` reports that.
     async fn read_log(&self, name: &Name, source: Source, lines: usize) -> Option<ProgramOutput> {
-        let (node, is_release) = source;
+        let (node, part) = source;
         let logs = self.hosted.logs.as_ref()?;
-        let logs = if is_release { logs.of_job(OUTPUT_NAME.parse().ok()?) } else { logs.clone() };
+        let logs =
+            part.and_then(|it| it.parse().ok()).map_or_else(|| logs.clone(), |it| logs.of_job(it));
         timeout(LOG_TIMEOUT, logs.said(node, name, lines)).await.ok()?.ok()
     }
 
@@ -152,8 +153,8 @@ impl Apps<'_> {
             return Vec::new();
         };
         let mut lines = Vec::new();
-        for is_release in [true, false] {
-            let read = self.read_log(&deploy.definition.name, (node.0, is_release), MAX_NEW_LINES);
+        for part in parts(deploy) {
+            let read = self.read_log(&deploy.definition.name, (node.0, part), MAX_NEW_LINES);
             let ProgramOutput { text, times_ms } = read.await.unwrap_or_default();
             let text = String::from_utf8_lossy(&text);
             let stamped = times_ms.into_iter().zip(text.lines().map(str::to_owned));
@@ -166,6 +167,13 @@ impl Apps<'_> {
         let skipped = lines.len().saturating_sub(LAST_LINES);
         lines.into_iter().skip(skipped).map(|(_, line)| line).collect()
     }
+}
+
+/// Returns the logs in which a deploy's version has output.
+fn parts(Deploy { definition, .. }: &Deploy) -> Vec<Option<&'static str>> {
+    let release = (!definition.release.is_empty()).then_some(OUTPUT_NAME);
+    let compose = definition.stack.as_ref().map(|_| stack::OUTPUT_NAME);
+    release.into_iter().chain(compose).map(Some).chain([None]).collect()
 }
 
 /// Fails if an application that has no deploy in progress will not become ready by itself.
@@ -206,6 +214,16 @@ fn aftermath(view: &View, names: &NodeNames, deploy: &Deploy) -> String {
         None => format!("{previous} is serving"),
     };
     match (deploy.has_migrated, deploy.definition.database.is_empty()) {
+        (false, _)
+            if deploy.definition.stack.is_some()
+                && deploy.started_ms.is_some()
+                && current.is_some_and(|it| it.was_ready) =>
+        {
+            format!(
+                "{state}. If the failed version has changed the data, `quorate app restore {name} --before-deploy` \
+             undoes that, with every later write"
+            )
+        }
         (false, _) => state,
         (true, false) => format!(
             "{state}. The release command has run, and its changes remain: `quorate app restore {name} \

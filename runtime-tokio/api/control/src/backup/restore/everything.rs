@@ -6,11 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::backup::app::missing_secret;
 use bytes::Bytes;
 use quorate_app_host::secrets::key as secret_key;
 use quorate_backup::{Contents, Origin};
 use quorate_core::apps::record::{Card, Key, View, encode};
 use quorate_core::apps::restore::{Hold, Plan, Target, plan, replacements};
+use quorate_core::apps::secrets::SecretName;
 use quorate_core::apps::words::Id;
 use quorate_core::cluster::{InitialState, short_first_revision};
 use quorate_core::machine::{WallTime, bug};
@@ -308,13 +310,16 @@ impl ClusterPlan {
 
 /// Returns a step for each secret that an application needs and `items` lack.
 fn lacking_secrets(view: &View, items: &[Item]) -> Vec<String> {
-    let needed: BTreeSet<_> =
-        view.apps().flat_map(|(_, app)| app.definition.all_secrets()).collect();
-    let lacking =
-        needed.iter().filter(|name| !items.iter().any(|it| it.key == secret_key(name.as_str())));
-    let step =
-        |name| format!("the backup lacks the secret {name}: run `quorate secret set {name}`");
-    lacking.map(step).collect()
+    let mut steps = BTreeSet::new();
+    for (_, app) in view.apps() {
+        let is_lacking =
+            |name: &&SecretName| items.iter().all(|it| it.key != secret_key(name.as_str()));
+        let lacking = app.definition.all_secrets().filter(is_lacking);
+        steps.extend(
+            lacking.map(|it| format!("the backup lacks {}", missing_secret(&app.definition, it))),
+        );
+    }
+    steps.into_iter().collect()
 }
 
 /// Stops an application whose snapshots may be newer than the backup, and returns what to do.

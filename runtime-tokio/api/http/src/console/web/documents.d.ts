@@ -95,7 +95,17 @@ interface App {
     certificates: { host: string; expires_ms: number | null }[];
     jobs: Job[];
     release_ms: number | null;
+    services?: StackService[];
   };
+}
+
+interface StackService {
+  name: string;
+  image: string;
+  state: string | null;
+  restarts: number;
+  is_web: boolean;
+  ports: string[];
 }
 
 interface Deploy {
@@ -118,6 +128,7 @@ interface Usage {
   node: string;
   commits: number | null;
   samples: { at_ms: number; millicores: number; memory_bytes: number }[];
+  services?: Record<string, Usage['samples']>;
 }
 
 interface Job {

@@ -12,15 +12,15 @@ use quorate_core::apps::artifact::is_placeholder;
 
 use crate::cli::input;
 
-pub(in crate::cli::app) const IGNORE_FILE: &str = ".quorateignore";
+pub(in crate::cli) const IGNORE_FILE: &str = ".quorateignore";
 /// Maximum size of that file, in bytes.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-pub(super) struct Exclusions(Gitignore);
+pub(in crate::cli) struct Exclusions(Gitignore);
 
 impl Exclusions {
     /// Reads the patterns at the top of the artifact `source`, if it has any.
-    pub(super) fn read(source: &Path) -> Result<Exclusions, Failure> {
+    pub(in crate::cli) fn read(source: &Path) -> Result<Exclusions, Failure> {
         let path = source.join(IGNORE_FILE);
         if path.symlink_metadata().is_err() {
             return Ok(Exclusions(Gitignore::empty()));
@@ -40,7 +40,7 @@ impl Exclusions {
     }
 
     /// Returns whether to leave out the entry `inside`, given that its directory is not left out.
-    pub(super) fn matches(&self, inside: &Path, is_directory: bool) -> bool {
+    pub(in crate::cli) fn matches(&self, inside: &Path, is_directory: bool) -> bool {
         inside == Path::new(IGNORE_FILE) || self.0.matched(inside, is_directory).is_ignore()
     }
 

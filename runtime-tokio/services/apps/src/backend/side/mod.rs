@@ -6,7 +6,7 @@
 //! streams (`link`, `relay`). So signals, input and exit codes do not depend on the engine or on
 //! systemd, and the command is killed as soon as its proxy is gone.
 //!
-//! A custom backend's commands run on the host, as its `start` does.
+//! A custom backend's commands run on the host, as its `start` does, and a stack's through Compose.
 
 mod container;
 pub(crate) mod init;
@@ -33,14 +33,15 @@ use self::link::{Launch, Link};
 use self::relay::Relay;
 use self::unit::OneOffUnit;
 use super::{
-    OneOff, PROXY_ARG, ProxySignals, TASK, Task, block_on, end_command, rename_proxy, wrapper,
+    OneOff, PROXY_ARG, ProxySignals, TASK, Task, block_on, end_command, rename_proxy, stack,
+    wrapper,
 };
 
 /// The exit status of a command whose container or unit could not be started.
 pub(crate) const NOT_STARTED: u8 = 125;
 /// The statuses that a shell reports after SIGKILL and SIGTERM.
-const KILLED: u8 = 137;
-const TERMINATED: u8 = 143;
+pub(super) const KILLED: u8 = 137;
+pub(super) const TERMINATED: u8 = 143;
 
 /// The container or unit of one command.
 trait Sandbox {
@@ -102,6 +103,10 @@ pub(crate) fn run_proxy(args: impl Iterator<Item = OsString>) -> ExitCode {
         let signals = ProxySignals::listen(guard.ok_or("there is no watchdog")?)?;
         let definition = &task.definition;
         match &definition.unit {
+            None if definition.stack.is_some() => {
+                let ran = stack::commands::run(&task, one_off, &run, signals).await;
+                ran.map_err(|error| error.to_string())
+            }
             Some(unit) => {
                 supervise(&task, &run, signals, OneOffUnit::new(unit, definition, one_off)).await
             }
@@ -167,6 +172,7 @@ async fn follow(link: Link, launch: &Launch, signals: &mut ProxySignals) -> Resu
 /// Removes the container or unit of the command `one_off`.
 pub(super) async fn remove(task: &Task, one_off: &OneOff) -> Result<(), String> {
     match &task.definition.unit {
+        None if task.definition.stack.is_some() => task.stack()?.remove_command(one_off).await,
         Some(unit) => OneOffUnit::new(unit, &task.definition, one_off).remove().await,
         None => OneOffContainer::new(&task.definition, one_off)?.remove().await,
     }

@@ -1,5 +1,6 @@
 //! Gets data into and out of a volume's image: creates, restores, imports, exports and archives it.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -54,13 +55,15 @@ pub struct Import {
     from: Option<PathBuf>,
     /// Whether the volume's present files may be deleted.
     pub overwrite: bool,
+    /// Files and directories to copy instead of one directory, by their paths in the volume.
+    pub parts: Option<BTreeMap<PathBuf, PathBuf>>,
 }
 
 impl Import {
     /// Without `from`, the directory is the one at the volume's own path.
     #[must_use]
     pub fn new(definition: Definition, volume: Name, from: Option<PathBuf>) -> Import {
-        Import { definition, volume, from, overwrite: false }
+        Import { definition, volume, from, overwrite: false, parts: None }
     }
 }
 
@@ -207,7 +210,7 @@ impl OpenVolume {
     }
 
     async fn prepare_import(&self, import: Import) -> Result<Prepared> {
-        let Import { definition, volume, from, overwrite } = import;
+        let Import { definition, volume, from, overwrite, parts } = import;
         let apps = &self.node_context.folder;
         let from = from.unwrap_or_else(|| {
             crate::databases::path_of(apps, &definition.name, &definition.volume[&volume].path)
@@ -232,7 +235,9 @@ impl OpenVolume {
             .map_err(failed("read", &image))?;
         self.grow_if_due(&image, Superblock::read(&first), &definition).await?;
         let limit = self.limit(Some(&definition));
-        let task = Task::Import { image, root, volume: volume.to_string(), from, limit, overwrite };
+        let parts = parts.unwrap_or_else(|| BTreeMap::from([(PathBuf::new(), from)]));
+        let task =
+            Task::Import { image, root, volume: volume.to_string(), parts, limit, overwrite };
         helper::run(&self.node_context.binary, &task).await.map(|()| prepared)
     }
 

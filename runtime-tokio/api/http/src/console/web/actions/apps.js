@@ -31,6 +31,21 @@ export function restart({ name, mode }) {
   });
 }
 
+/**
+ * @param {string} name
+ * @param {string} service
+ */
+export function restartService(name, service) {
+  ask({
+    title: `Restart ${service}?`,
+    text: `The other services of ${name} keep running.`,
+    verb: 'Restart',
+    isDestructive: true,
+    command: () => quorate('app', 'restart', name, '--service', service),
+    run: () => perform('POST', url`/v1/apps/${name}/restart?service=${service}`, `${service} has restarted.`),
+  });
+}
+
 /** @param {App} app */
 export function stop({ name }) {
   ask({

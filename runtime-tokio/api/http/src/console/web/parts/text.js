@@ -9,10 +9,10 @@ import { html } from '../vendor/lit-html/lit-html.js';
 /** @type {[Tone, string[]][]} */
 const TONES = [
   ['good', ['healthy', 'up', 'ready', 'passing', 'writes', 'in_sync', 'succeeded', 'connected', 'owns', 'follows']],
-  ['good', ['success']],
+  ['good', ['success', 'completed']],
   ['warn', ['degraded', 'partly', 'starting', 'waiting', 'stopping', 'pausing', 'behind', 'warning', 'disconnected']],
   ['warn', ['cordoned', 'draining', 'drained', 'gives', 'wants', 'elected', 'conflict', 'paused', 'trial']],
-  ['warn', ['interrupted', 'partitioned']],
+  ['warn', ['interrupted', 'partitioned', 'restarting', 'unhealthy']],
   ['bad', ['failing', 'failed', 'unplaced', 'unreachable', 'critical', 'forked', 'revoked', 'refused']],
   ['bad', ['rolled_back', 'halted', 'not_fetched', 'wrong_hash', 'not_started', 'timed_out', 'quarantined']],
 ];

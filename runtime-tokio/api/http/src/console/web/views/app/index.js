@@ -78,12 +78,13 @@ export function appView(context) {
  * @param {App} app
  * @param {Context} context
  */
-function logsOf({ name, mode, instances }, { status }) {
+function logsOf({ name, mode, instances, deployment }, { status }) {
   // A node keeps the output after the application has left it.
   const others = status.health.nodes.filter((it) => it.role && it.role !== 'witness' && it.role !== 'mirror');
   const nodes = [...new Set([...instances, ...others].map((it) => it.node))];
+  const services = deployment?.services?.map((it) => it.name);
   // Only a singleton has one output that can be followed across moves.
-  return logsTab(name, nodes, mode === 'singleton' ? undefined : instances[0]?.node);
+  return logsTab(name, nodes, mode === 'singleton' ? undefined : instances[0]?.node, services);
 }
 
 /**

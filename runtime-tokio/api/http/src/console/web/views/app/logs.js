@@ -25,11 +25,14 @@ let frozen;
  * @param {string} name
  * @param {string[]} nodes Those that can be chosen.
  * @param {string} [preset] The node until one is chosen. By default, where the application runs.
+ * @param {string[]} [services] Those of a stack.
  */
-export function logsTab(name, nodes, preset) {
+export function logsTab(name, nodes, preset, services = []) {
   const { query } = current();
   const node = query.get('node') ?? preset;
-  const path = url`/v1/apps/${name}/logs/watch?lines=${MAX_LINES}` + (node ? url`&node=${node}` : '');
+  const service = query.get('service');
+  const chosen = (node ? url`&node=${node}` : '') + (service ? url`&service=${service}` : '');
+  const path = url`/v1/apps/${name}/logs/watch?lines=${MAX_LINES}` + chosen;
   const live = subscribe(path, (/** @type {import('../../lib/live.js').Live<Line[]>} */ state, signal) => {
     frozen = undefined;
     return follow(path, state, signal);
@@ -49,8 +52,14 @@ export function logsTab(name, nodes, preset) {
     ${preset ? nothing : html`<option value="">Where it runs</option>`}
     ${nodes.map((it) => html`<option value=${it} ?selected=${it === node}>${nodeName(it)}</option>`)}
   </select>`;
+  const pickedService = (/** @type {{ target: HTMLSelectElement }} */ { target }) =>
+    replaceQuery({ service: target.value });
+  const serviceChoice = html`<select aria-label="Service" @change=${pickedService}>
+    <option value="">All services</option>
+    ${services.map((it) => html`<option value=${it} ?selected=${it === service}>${it}</option>`)}
+  </select>`;
   return html`<div class="panel">
-    <header>${filter('Filter lines')}${nodes.length > 1 ? choice : nothing}${toggle('Pause', 'paused')}</header>
+    <header>${filter('Filter lines')}${services.length > 1 ? serviceChoice : nothing}${nodes.length > 1 ? choice : nothing}${toggle('Pause', 'paused')}</header>
     ${loaded(live, show)}
   </div>`;
 }

@@ -1,12 +1,14 @@
 // An application's status. Each function in `PANELS` draws one subject, or nothing if the application lacks it.
 
+import { restartService } from '../../actions/apps.js';
+import { href } from '../../lib/address.js';
 import { get, url } from '../../lib/api.js';
 import { capitalized, counted, duration, number, size } from '../../lib/format.js';
 import { poll } from '../../lib/live.js';
 import { rates, record, samples, watchMetrics } from '../../lib/samples.js';
 import { nodeName } from '../../lib/status.js';
 import { graph } from '../../parts/graph.js';
-import { empty, notice, panel } from '../../parts/layout.js';
+import { button, empty, notice, panel } from '../../parts/layout.js';
 import { table } from '../../parts/table.js';
 import { badge, joined, NONE, nodeLink, sentence, time, toneOf } from '../../parts/text.js';
 import { html, nothing } from '../../vendor/lit-html/lit-html.js';
@@ -17,7 +19,18 @@ const MAX_GRAPHED_INSTANCES = 6;
 const USAGE_POLL_MS = 5000;
 
 /** @type {((app: App, context: Context) => unknown)[]} */
-const PANELS = [problems, addresses, instances, losses, resources, certificates, databases, partitions, history];
+const PANELS = [
+  problems,
+  addresses,
+  instances,
+  services,
+  losses,
+  resources,
+  certificates,
+  databases,
+  partitions,
+  history,
+];
 
 /**
  * @param {App} app
@@ -61,6 +74,32 @@ function instances({ instances, down = [] }) {
       ['Failures', (it) => number(it.failures)],
       rows.some((it) => it.checks) && ['Checks', checks],
       rows.some((it) => it.why) && ['Cause', (it) => sentence(it.why ?? '')],
+    ]),
+  );
+}
+
+/**
+ * @param {App} app
+ * @param {Context} context
+ */
+function services({ name, deployment }, { session }) {
+  if (!deployment?.services) return nothing;
+  const used = poll(`usage ${name}`, (signal) => readUsage(name, signal), USAGE_POLL_MS).data?.[0]?.services;
+  /** @type {(it: StackService, show: (sample: Usage['samples'][number]) => string) => unknown} */
+  const latest = (it, show) => used?.[it.name]?.slice(-1).map(show)[0] ?? NONE;
+  const logs = (/** @type {StackService} */ it) => href(['apps', name, 'logs'], { service: it.name });
+  const ports = (/** @type {StackService} */ it) => [...(it.is_web ? ['ingress'] : []), ...it.ports].join(', ');
+  return panel(
+    'Services',
+    table(deployment.services, [
+      ['Service', (it) => (session.owner ? html`<a href=${logs(it)}>${it.name}</a>` : it.name)],
+      ['State', (it) => badge(it.state ?? 'down', it.state === 'running' ? 'good' : undefined)],
+      ['Image', (it) => html`<code title=${it.image}>${it.image.split('@')[0]}</code>`],
+      ['Ports', (it) => ports(it) || NONE],
+      ['Restarts', (it) => number(it.restarts)],
+      ['CPU', (it) => latest(it, (sample) => `${number(Math.ceil(sample.millicores / 10))} %`)],
+      ['Memory', (it) => latest(it, (sample) => size(sample.memory_bytes))],
+      session.owner && ['Action', (it) => button('Restart', () => restartService(name, it.name))],
     ]),
   );
 }

@@ -1,0 +1,310 @@
+//! The parts of a deploy that only a stack has, and `quorate app export`.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use quorate_app_host::Import;
+use quorate_app_host::secrets::{self, Secrets};
+use quorate_core::apps::definition::{ARTIFACT_TIMEOUT_MS, Definition};
+use quorate_core::apps::deploy::progress::Step;
+use quorate_core::apps::deploy::{Kind, retained};
+use quorate_core::apps::record::{App, View};
+use quorate_core::apps::stack::{Stack, VOLUME, is_secret_of, secret_name};
+use quorate_core::apps::words::Name;
+use quorate_runtime_tokio::host::secret;
+use quorate_runtime_tokio::node::cluster::WriteOptions;
+use quorate_stack::{ExportedFile, OWN_DIRECTORY, Project};
+use tokio::task::spawn_blocking;
+use tracing::warn;
+
+use super::restore::lock_timeout;
+use super::volumes::absolute;
+use super::{Apps, missing};
+use crate::date::now_ms;
+use crate::protocol::Failure;
+use crate::protocol::app::AppAnswer;
+use crate::protocol::deploy::{PlanDoc, StackUpload};
+
+/// Returns the stack of an application, or says that it has none.
+pub(super) fn stack_of<'a>(view: &'a View, name: &Name) -> Result<&'a Stack, Failure> {
+    let stack = view.app(name).ok_or_else(|| missing(name))?.definition.stack.as_ref();
+    stack.ok_or_else(|| Failure::refused(format!("`{name}` was not deployed from a Compose file")))
+}
+
+/// Describes what a stack leaves on its machine although it may be data.
+pub(super) fn warnings(stack: &Stack) -> impl Iterator<Item = String> {
+    let at_risk = stack.local.iter().filter_map(|it| Some((&it.what, it.remedy.as_ref()?)));
+    at_risk.map(|(what, remedy)| format!("{what}, is not replicated: {remedy}"))
+}
+
+/// A stack's project on its way into the cluster.
+pub(super) struct NewProject<'a> {
+    upload: &'a StackUpload,
+    project: Project,
+    /// Whether a version that the cluster keeps has the same project, and so its secret.
+    is_stored: bool,
+}
+
+impl Apps<'_> {
+    async fn open_project(&self, stack: &Stack) -> Result<Project, Failure> {
+        let value = Secrets::new(&self.hosted.node).open(stack.project.as_str()).await;
+        let value = value.map_err(|error| {
+            Failure::refused(format!("its Compose project is missing: {error}"))
+        })?;
+        Project::decode(value.expose()).map_err(|error| Failure::refused(error.to_string()))
+    }
+
+    /// Gives `definition` the secret for its project. A name is never derived from the contents, which would
+    /// let a reader of the registry guess passwords.
+    pub(super) async fn name_project<'a>(
+        &self,
+        view: &View,
+        definition: &mut Definition,
+        upload: &'a StackUpload,
+    ) -> Result<NewProject<'a>, Failure> {
+        let project = Project::decode(upload.project.expose());
+        let project = project.map_err(|error| Failure::usage(error.to_string()))?;
+        let known = self.load_secrets().await?;
+        let identity = self.hosted.node.identity();
+        let is_same = |name: &str| {
+            known.get(name).and_then(|it| it.open(name, &identity)).as_ref()
+                == Some(&upload.project)
+        };
+        let earlier =
+            retained(view, &definition.name).into_iter().filter_map(|it| it.stack.as_ref());
+        let same = earlier.map(|it| &it.project).find(|it| is_same(it.as_str())).cloned();
+        let [a, b, c, d, ..] = secret();
+        let new = secret_name(&definition.name, u32::from_le_bytes([a, b, c, d]));
+        let stack = definition
+            .stack
+            .as_mut()
+            .ok_or_else(|| Failure::usage("the definition has no `stack`"))?;
+        let is_stored = same.is_some();
+        stack.project = same.unwrap_or(new);
+        Ok(NewProject { upload, project, is_stored })
+    }
+
+    /// Adds the services that a deploy replaces to its plan, and what is not replicated.
+    pub(super) async fn plan_services(
+        &self,
+        view: &View,
+        next: &Definition,
+        new: &NewProject<'_>,
+        plan: &mut PlanDoc,
+    ) {
+        let Some(stack) = &next.stack else { return };
+        let earlier = view.app(&next.name).and_then(|app| app.definition.stack.as_ref());
+        if let Some(earlier) = earlier {
+            // After a restore without secrets, every service counts as changed.
+            let project = self.open_project(earlier).await.unwrap_or_default();
+            let mut changed = new.project.changed_services(&project);
+            let has_other_image = |name: &&String| {
+                earlier.services.get(*name).map(|it| &it.image)
+                    != Some(&stack.services[*name].image)
+            };
+            changed.extend(stack.services.keys().filter(has_other_image).cloned());
+            plan.services = changed.into_iter().collect();
+            plan.notes.extend(earlier.data.difference(&stack.data).map(|place| {
+                format!("no service writes to `{place}` any more. Its files are kept, and return with a mount of that name")
+            }));
+        }
+        plan.notes.extend(warnings(stack));
+        let others = stack.local.iter().filter(|it| it.remedy.is_none());
+        plan.notes.extend(others.map(|it| format!("not replicated: {}", it.what)));
+        let kept = stack.services.iter().filter(|(_, it)| it.keeps_image && !new.upload.pulls);
+        let kept: Vec<&str> = kept.map(|(name, _)| name.as_str()).collect();
+        if plan.method == "none" && !kept.is_empty() {
+            plan.notes.push(format!("`--pull` also looks for newer images of {}", kept.join(", ")));
+        }
+    }
+
+    /// Stores the project, and moves the data in if that is requested.
+    pub(super) async fn provide_project(
+        &self,
+        view: &View,
+        definition: &Definition,
+        new: &NewProject<'_>,
+    ) -> Result<(), Failure> {
+        if let Some(Stack { project: name, .. }) =
+            definition.stack.as_ref().filter(|_| !new.is_stored)
+        {
+            let stored =
+                Secrets::new(&self.hosted.node).set(name.as_str(), &new.upload.project).await;
+            stored.map_err(|error| Failure::refused(error.to_string()))?;
+            self.await_sharing(view, name).await?;
+        }
+        match &new.upload.takes_over {
+            Some(directory) => {
+                self.take_over(definition, &new.project, &absolute(directory.clone())?).await
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Reports a step that precedes the deploy's record.
+    pub(super) async fn announce(&self, text: String) -> Result<(), Failure> {
+        self.send(AppAnswer::Progress { number: 0, step: Step::Fetch, text }).await
+    }
+
+    /// Copies the data of the project that plain Compose runs on this node. Whatever can fail without its data
+    /// is checked while it still serves.
+    async fn take_over(
+        &self,
+        definition: &Definition,
+        project: &Project,
+        directory: &Path,
+    ) -> Result<(), Failure> {
+        let name = &definition.name;
+        let view = self.view().await?;
+        let has_served = view.app(name).is_some_and(|app| !app.stopped)
+            || view.app(name).is_some() && view.deploys(name).any(|it| it.was_ready);
+        if has_served {
+            return Err(Failure::refused(format!(
+                "`{name}` already has data of its own, which `--take-over` would replace: deploy without that \
+                 option, or choose another `--name`"
+            )));
+        }
+        let image = definition.volume_image().expect("a stack has a volume");
+        let app = App {
+            definition: definition.clone(),
+            build: 0,
+            stopped: true,
+            moved: None,
+            zone: None,
+        };
+        let replica = self.replica(&app, image)?;
+        let apps = self.hosted.apps.as_ref().expect("a node with a replica runs applications");
+        let original = apps.find_original(definition, project, directory).await;
+        let original = original.map_err(|error| Failure::refused(error.to_string()))?;
+        self.announce("the nodes are fetching and checking the images".to_owned()).await?;
+        self.stage(definition, Kind::Deploy).await?;
+        self.write(name, |_, build| Ok(App { build, ..app.clone() })).await?;
+        let view = self.view().await?;
+        self.may_take_over(&view, &super::node_names(self.hosted).await?, &app, image)?;
+        self.announce(format!("stopping the project `{}`, and copying its data", project.name()))
+            .await?;
+        let copy = async {
+            let restarting = original.stop().await.map_err(|error| error.to_string())?;
+            let mut import =
+                Import::new(definition.clone(), VOLUME.parse().expect("it is a valid name"), None);
+            // An earlier attempt may have copied data that the project has changed since.
+            import.overwrite = true;
+            import.parts = Some(original.data.clone());
+            replica.import_volume(import, lock_timeout(&view, &app)).await.map(|()| restarting)
+        };
+        let restarting = match copy.await {
+            Ok(restarting) => restarting,
+            Err(why) => {
+                let state = original.resume().await.map_or_else(
+                    |error| {
+                        format!("cannot be started again ({error}): run `docker compose up -d`")
+                    },
+                    |()| "runs under Compose again".to_owned(),
+                );
+                return Err(Failure::failed(format!(
+                    "its data was not copied: {why}. The project {state}"
+                )));
+            }
+        };
+        self.start_from_here(&view, &app, None).await?;
+        let advice = match restarting.is_empty() {
+            true => "`docker compose up -d --force-recreate` returns to them",
+            false => {
+                "the engine may start them after a reboot, so run `docker compose down` once the stack works"
+            }
+        };
+        self.announce(format!(
+            "the original containers are stopped, and their data is unchanged; {advice}"
+        ))
+        .await
+    }
+
+    /// Deletes the projects of the versions that an application no longer keeps.
+    pub(super) async fn prune_projects(&self, name: &Name) {
+        let prune = async {
+            let known = self.load_secrets().await?;
+            let own: Vec<_> = known.all().filter(|(it, _)| is_secret_of(name, it)).collect();
+            if own.is_empty() {
+                return Ok(());
+            }
+            let view = self.view().await?;
+            let stacks = retained(&view, name).into_iter().filter_map(|it| it.stack.as_ref());
+            let needed: BTreeSet<&str> = stacks.map(|it| it.project.as_str()).collect();
+            for (secret, sealed) in own {
+                // A recent one may belong to a deploy that has not been recorded yet.
+                let is_old = now_ms().saturating_sub(sealed.set_ms) > 2 * ARTIFACT_TIMEOUT_MS;
+                if !needed.contains(secret) && (is_old || view.app(name).is_none()) {
+                    let deleted = self
+                        .registry
+                        .cluster()
+                        .delete(secrets::key(secret), WriteOptions::default())
+                        .await;
+                    deleted.map_err(|error| self.failed(secret, &error))?;
+                }
+            }
+            Ok::<(), Failure>(())
+        };
+        if let Err(error) = prune.await {
+            warn!(app = %name, %error, "cannot delete old Compose projects; the next deploy tries again");
+        }
+    }
+
+    /// Writes a stack and its data to the new directory `to`, for plain Compose.
+    pub(super) async fn export_stack(&self, name: &Name, to: String) -> Result<(), Failure> {
+        let view = self.view().await?;
+        let stack = stack_of(&view, name)?.clone();
+        let project = self.open_project(&stack).await?;
+        self.copy_out(name, None, to.clone(), None, None).await?;
+        let directory = PathBuf::from(&to);
+        let written = spawn_blocking(move || {
+            complete_export(&directory, &project.export(&stack, &directory))
+        })
+        .await;
+        written.map_err(io::Error::other).flatten().map_err(|error| {
+            Failure::storage(format!(
+                "{to} has the data, but its Compose file cannot be written: {error}"
+            ))
+        })?;
+        let note = view.app(name).filter(|app| !app.stopped).map(|_| {
+            format!(
+                "the stack is still running, and the copy lacks its later writes: to move out, run `quorate app \
+                 stop {name}` before the export"
+            )
+        });
+        self.done(name, "written_out", note).await
+    }
+}
+
+/// Adds `files` to the copy of a stack's volume.
+fn complete_export(directory: &Path, files: &[ExportedFile]) -> io::Result<()> {
+    // An engine's volumes are private, and the containers' users need no access above their mounts.
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o700))?;
+    for ExportedFile { path, contents, .. } in files {
+        let path = directory.join(path);
+        DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(directory))?;
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+        file.write_all(contents)?;
+        file.set_permissions(fs::Permissions::from_mode(0o644))?;
+        file.sync_all()?;
+    }
+    match fs::remove_dir_all(directory.join(OWN_DIRECTORY)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => File::open(directory)?.sync_all(),
+    }
+}
+
+/// Refuses to change a secret that only `quorate deploy` writes.
+pub(super) fn check_own_secret(view: &View, secret: &str) -> Result<(), Failure> {
+    match view
+        .apps()
+        .find(|(name, app)| app.definition.stack.is_some() && is_secret_of(name, secret))
+    {
+        Some((name, _)) => Err(Failure::refused(format!(
+            "{secret} is the Compose project of `{name}`: change its `.env` or its file, and run `quorate deploy`"
+        ))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,114 @@
+//! Makes a stack's containers those of its plan. Compose replaces only those whose settings have changed.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use quorate_core::apps::stack::restart::{Decision, Restarts};
+use quorate_core::machine::Time;
+use quorate_stack::Site;
+use tokio::time::sleep;
+
+use super::containers::{Inspected, get};
+use super::places::Places;
+use super::{LOCK_FILE, Plan, Result, Stack, failed, processes, write_secret};
+use crate::private::SECRETS;
+
+const COMPOSE_FILE: &str = ".compose.json";
+/// Maximum number of times that Compose is run again because a service has exited while another waited for it.
+const MAX_REPEATS: u32 = 6;
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+
+/// Writes a line to the log that `quorate deploy` shows.
+pub(super) fn note(line: &str) {
+    // The log's reader may be gone.
+    let _ = writeln!(io::stdout(), "{line}");
+}
+
+impl Stack {
+    /// Returns a command for the file of the last [`up`](Self::up).
+    pub(super) fn compose_with_file(&self, plan: &Plan) -> tokio::process::Command {
+        let mut command = self.compose(&plan.compose);
+        command.arg("--file").arg(self.compose_file());
+        command
+    }
+
+    fn compose_file(&self) -> PathBuf {
+        self.folder.join(SECRETS).join(COMPOSE_FILE)
+    }
+
+    /// Starts all services, or those in `only`.
+    pub(super) async fn up(&self, plan: &Plan, only: Option<&[String]>) -> Result<()> {
+        let mut lock = self.lock().await?;
+        // Until this has ended, the proxy must not take a missing container for a removed one.
+        lock.set_len(0).map_err(failed("empty", LOCK_FILE.as_ref()))?;
+        let images = self.images(&plan.stack).await?;
+        let info = get(&self.engine, "/info").await?;
+        let cgroup =
+            processes::parent(&self.name, info["CgroupDriver"].as_str().unwrap_or_default());
+        let secrets = self.folder.join(SECRETS);
+        let site = Site {
+            name: &self.name,
+            volume: &plan.volume,
+            secrets: &secrets,
+            cgroup: &cgroup,
+            images: &images,
+        };
+        let rendered = plan.project.render(&site);
+        let earlier = self.containers().await?;
+        Places { stack: self, plan, images: &images, mounts: &rendered.mounts }.provide().await?;
+        for (name, contents) in plan.project.sealed_files() {
+            // A container may run as any user, and only root can enter the directory.
+            write_secret(&self.folder, name, &contents, 0o444)?;
+        }
+        write_secret(&self.folder, COMPOSE_FILE, &rendered.file, 0o600)?;
+        if only.is_none_or(|it| !it.is_empty()) {
+            self.run_up(plan, only.unwrap_or_default()).await?;
+        }
+        if only.is_some() {
+            return Ok(());
+        }
+        report(&earlier, &self.containers().await?);
+        write!(lock, "{}", plan.id).map_err(failed("write", LOCK_FILE.as_ref()))
+    }
+
+    async fn run_up(&self, plan: &Plan, services: &[String]) -> Result<()> {
+        let mut repeats = 0;
+        loop {
+            let mut command = self.compose_with_file(plan);
+            command.args(["up", "--detach", "--no-build", "--pull", "never", "--remove-orphans"]);
+            command.args(services);
+            let Err(error) = self.run(command).await else { return Ok(()) };
+            // Under its own restart policy, the engine would have restarted it while Compose waited.
+            let is_restarted = |it: &Inspected| {
+                let decide = |code| Restarts::default().on_exited(it.policy(), code, Time(0));
+                it.exit_code().is_some_and(|code| decide(code) != Decision::Leave)
+            };
+            let is_waiting = error.to_string().contains("dependency failed to start");
+            if repeats == MAX_REPEATS
+                || !is_waiting
+                || !self.containers().await?.iter().any(is_restarted)
+            {
+                return Err(error);
+            }
+            sleep(FIRST_PAUSE * (1 << repeats)).await;
+            repeats += 1;
+        }
+    }
+}
+
+/// Tells which services a deploy has left alone.
+fn report(earlier: &[Inspected], now: &[Inspected]) {
+    let names = |is_kept: bool| {
+        let chosen =
+            now.iter().filter(|it| earlier.iter().any(|old| old.id() == it.id()) == is_kept);
+        let names: BTreeSet<&str> = chosen.map(Inspected::service).collect();
+        Some(Vec::from_iter(names).join(", ")).filter(|it| !it.is_empty())
+    };
+    let parts = [
+        names(false).map(|it| format!("started {it}")),
+        names(true).map(|it| format!("kept {it}")),
+    ];
+    note(&parts.into_iter().flatten().collect::<Vec<_>>().join("; "));
+}

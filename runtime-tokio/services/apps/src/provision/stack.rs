@@ -1,0 +1,66 @@
+//! Whether this node could run a stack, and the handle's operations on one.
+
+use std::path::Path;
+
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::deploy::awaits_first_version;
+use quorate_core::apps::stack::Stack;
+use quorate_stack::Project;
+
+use super::Provisions;
+use crate::Apps;
+use crate::backend::stack::takeover::Original;
+use crate::backend::stack::{self, StackError};
+use crate::registry::Registry;
+use crate::secrets::{SecretError, Secrets};
+
+impl Provisions {
+    pub(crate) async fn open_project(&self, stack: &Stack) -> Result<Project, StackError> {
+        let value = Secrets::new(&self.node).open(stack.project.as_str()).await?;
+        Ok(Project::decode(value.expose())?)
+    }
+
+    fn instance(&self, Definition { name, .. }: &Definition) -> Result<stack::Stack, StackError> {
+        stack::Stack::new(name, &self.node.id().to_string(), &self.folder.join(name.as_str()))
+    }
+
+    /// Checks that a stack could start here. Any other application passes.
+    pub(crate) async fn inspect_stack(&self, definition: &Definition) -> Result<(), StackError> {
+        let Some(stack) = &definition.stack else { return Ok(()) };
+        self.instance(definition)?.inspect(stack, &self.open_project(stack).await?).await
+    }
+
+    /// Checks more thoroughly, before a version is deployed.
+    pub(crate) async fn stage_stack(&self, definition: &Definition) -> Result<(), StackError> {
+        let Some(stack) = &definition.stack else { return Ok(()) };
+        let name = &definition.name;
+        // A quorum read also makes sure that this node's replica of the registry has the new secret.
+        let view = Registry::new(self.node.cluster()).view_of(name).await;
+        let view = view.map_err(SecretError::from)?;
+        let instance = self.instance(definition)?;
+        let project = self.open_project(stack).await?;
+        instance.inspect(stack, &project).await?;
+        // A take-over has no record of a deploy while the original still runs.
+        if awaits_first_version(&view, name) && view.active_deploy(name).is_some() {
+            instance.check_no_original(&project).await?;
+        }
+        instance.validate(&project).await
+    }
+}
+
+impl Apps {
+    /// Finds the plain Compose project on this machine whose data the stack `definition` is to take over.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine has nothing of it.
+    #[doc(hidden)]
+    pub async fn find_original(
+        &self,
+        definition: &Definition,
+        project: &Project,
+        directory: &Path,
+    ) -> Result<Original, StackError> {
+        self.local.provisions.instance(definition)?.find_original(project, directory).await
+    }
+}

@@ -1,0 +1,312 @@
+//! The steps that start a stack's services, and wait until they work.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::apps::agent::Command;
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::stack::health::{Judge, Verdict, services};
+use quorate_core::apps::stack::{OUTPUT_NAME, VOLUME};
+use quorate_core::apps::words::{Name, Span};
+use quorate_runtime_tokio::{Node, task};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{READINESS_INTERVAL, REPORT_EVERY, Steps};
+use crate::backend::stack::commands::{RELEASE, UP};
+use crate::backend::stack::{Plan, Snapshot, find_compose};
+use crate::databases::{Database, volume};
+use crate::guard::Exit;
+use crate::guard::commands::{SideCommand, Streams};
+use crate::jobs::{self, ReleaseError};
+use crate::probe::Probe;
+use crate::program::Program;
+use crate::program::commands::CommandError;
+use crate::provision::Provisions;
+
+/// How long a web service that replaces a working one may accept connections without answering properly.
+const MAX_ERROR_TIME: Duration = Duration::from_secs(20);
+
+/// One start of a stack's services.
+#[derive(Clone, Debug)]
+pub(super) struct Services {
+    run: u64,
+    /// The containers from before it.
+    earlier: BTreeSet<String>,
+}
+
+/// What starts the services.
+struct Start {
+    node: Node,
+    provisions: Provisions,
+    program: Program,
+    definition: Arc<Definition>,
+    databases: Vec<Database>,
+    run: u64,
+    /// Whether the program was started with another version.
+    is_replacement: bool,
+    /// The number of the deploy that is trying this version.
+    deploy: Option<u64>,
+}
+
+impl Steps {
+    /// Starts or replaces the services. `deploy` is the number of the deploy that is trying them.
+    pub(crate) fn start_services(
+        &mut self,
+        run: u64,
+        definition: Arc<Definition>,
+        databases: Vec<Database>,
+        deploy: Option<u64>,
+    ) {
+        let app = definition.name.clone();
+        let Some((_, program)) = self.programs.get(&app).cloned() else { return };
+        let earlier = program.containers().containers.iter().map(|it| it.id.clone()).collect();
+        self.services.insert(app.clone(), Services { run, earlier });
+        let started = self.started.insert(app.clone(), Arc::clone(&definition));
+        let start = Start {
+            node: self.node.clone(),
+            provisions: self.provisions.clone(),
+            program,
+            is_replacement: started.is_none_or(|it| !Arc::ptr_eq(&it, &definition)),
+            definition,
+            databases,
+            run,
+            deploy,
+        };
+        let provisions = self.provisions.clone();
+        let name = app.clone();
+        let work = async move {
+            start.perform().await.map_err(|why| provisions.redactor(&name).line(&why))
+        };
+        self.spawn(&app, run, work);
+    }
+
+    /// Waits until the stack may serve, and then keeps checking it.
+    pub(super) fn wait_for_services(
+        &mut self,
+        run: u64,
+        definition: Arc<Definition>,
+        trial: Option<Span>,
+    ) {
+        let app = definition.name.clone();
+        let Some((start, program)) = self.programs.get(&app).cloned() else { return };
+        let Some(services) = self.services.get(&app).cloned() else { return };
+        let web = definition.stack.as_ref().and_then(|it| it.web.clone());
+        let has_predecessor = trial.is_some() && !services.earlier.is_empty();
+        let judge = Judge::new(web, trial.map(|_| services.earlier));
+        let agent = self.tell.clone();
+        let mut checks =
+            Checks { program, definition, judge, agent, start, services: services.run };
+        let care = async move {
+            let result = checks.until_ready(has_predecessor).await;
+            let is_ready = result.is_ok();
+            checks.tell(Command::Ended { app: checks.definition.name.clone(), run, result }).await;
+            if is_ready {
+                checks.repeat(trial).await;
+            }
+        };
+        self.runs.insert(app, (run, AbortOnDropHandle::new(task::spawn(care))));
+    }
+}
+
+impl Start {
+    async fn perform(&self) -> Result<(), String> {
+        let Start { provisions, program, definition, .. } = self;
+        if self.is_replacement {
+            provisions.prepare(definition).await.map_err(|error| error.to_string())?;
+        }
+        self.write_plan().await.map_err(|error| error.to_string())?;
+        // The proxy removes the containers of an earlier run first.
+        program.ready().await?;
+        self.release().await.map_err(|error| error.to_string())?;
+        let command = SideCommand {
+            run: vec![UP.to_owned()],
+            streams: Streams::Recorded(OUTPUT_NAME.to_owned()),
+        };
+        // The volume's barrier is not awaited, because nothing has been acknowledged yet.
+        match async { program.run(command).await?.exited().await }.await {
+            Ok(Exit::Code(0)) => Ok(()),
+            Ok(exit) => Err(format!("the process that starts its services {exit}")),
+            Err(CommandError::NotStarted(why)) => Err(why),
+            Err(CommandError::ProgramStopped) => Err(program.ended().await),
+        }
+    }
+
+    async fn write_plan(&self) -> Result<(), crate::StackError> {
+        let Start { provisions, definition, .. } = self;
+        let stack = definition.stack.clone().expect("only a stack has this step");
+        let name: Name = VOLUME.parse().expect("it is a valid name");
+        let plan = Plan {
+            id: self.run,
+            project: provisions.open_project(&stack).await?,
+            stack,
+            compose: find_compose().await?,
+            artifact: provisions.directory(definition),
+            volume: volume::host_path(&provisions.folder, definition, &name),
+        };
+        let folder = provisions.folder.join(definition.name.as_str());
+        crate::backend::stack::blocking(move || plan.write(&folder)).await
+    }
+
+    /// Runs the release command if it is due. A deploy gets a restore point in either case.
+    async fn release(&self) -> Result<(), ReleaseError> {
+        let Start { node, program, definition, databases, .. } = self;
+        let app = &definition.name;
+        let version = jobs::release_version(definition);
+        if !definition.release.is_empty() && !jobs::is_released(node, app, &version).await? {
+            let run = [RELEASE.to_owned()].into_iter().chain(definition.release.clone()).collect();
+            return jobs::release(node, program, app, &version, run, databases).await;
+        }
+        match self.deploy {
+            Some(number) => jobs::mark_deploy(node, app, number, databases).await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// Passes the status of the services on to the agent, until the program has ended.
+pub(super) async fn report_services(
+    program: Program,
+    app: Name,
+    run: u64,
+    agent: mpsc::Sender<Command>,
+) {
+    let mut seen = Arc::<Snapshot>::default();
+    while let Ok(snapshot) = program.containers_after(&seen).await {
+        // The agent may have shut down.
+        let _ = agent
+            .send(Command::Services {
+                app: app.clone(),
+                run,
+                services: services(&snapshot.containers),
+            })
+            .await;
+        seen = snapshot;
+    }
+}
+
+/// The health checks of a stack whose services have been started.
+struct Checks {
+    program: Program,
+    definition: Arc<Definition>,
+    judge: Judge,
+    agent: mpsc::Sender<Command>,
+    /// The operations that have started the program, and its services.
+    start: u64,
+    services: u64,
+}
+
+impl Checks {
+    async fn tell(&self, command: Command) {
+        // The agent may have shut down.
+        let _ = self.agent.send(command).await;
+    }
+
+    async fn answer(&self, answer: Result<(), String>) {
+        self.tell(Command::Asked { app: self.definition.name.clone(), run: self.start, answer })
+            .await;
+    }
+
+    fn within(&self) -> Duration {
+        Duration::from_millis(self.definition.check.within.0)
+    }
+
+    /// Checks that something listens on the port for the ingress's TCP port `listen`, or else for HTTP.
+    async fn connect(&self, listen: Option<u16>) -> Result<(), String> {
+        let Some(port) = self.definition.forwarded_port(listen) else { return Ok(()) };
+        let probe =
+            self.program.aim(Probe::of_app(&self.definition, None), &self.definition, listen);
+        let late = |_| Err(format!("port {port} did not answer in time"));
+        timeout(self.within(), probe.connect_tcp(port)).await.unwrap_or_else(late).map(drop)
+    }
+
+    /// With `is_strict`, a site must answer a request even if it has no check of its own.
+    async fn probe(&self, is_strict: bool) -> Result<(), String> {
+        let probe = if is_strict { Probe::of_trial } else { Probe::of_app };
+        self.program
+            .aim(probe(&self.definition, None), &self.definition, None)
+            .check(self.within())
+            .await
+    }
+
+    /// A web service answers with errors while its database recovers, so each start asks for a page.
+    async fn until_ready(&mut self, has_predecessor: bool) -> Result<(), String> {
+        let mut snapshot = self.program.containers();
+        while snapshot.settled != self.services {
+            snapshot = self.program.containers_after(&snapshot).await?;
+        }
+        let mut reported = None::<Instant>;
+        let mut failing_since = None;
+        loop {
+            let result = match self.judge.at_start(&self.program.containers().containers) {
+                Verdict::Broken(why) => return Err(why),
+                Verdict::Pending(why) => Err(why),
+                _ => self.check_ports().await,
+            };
+            let is_listening = result.is_ok();
+            let Err(why) = (if is_listening { self.probe(true).await } else { result }) else {
+                break;
+            };
+            failing_since = is_listening.then(|| failing_since.unwrap_or_else(Instant::now));
+            if has_predecessor
+                && failing_since.is_some_and(|it: Instant| it.elapsed() >= MAX_ERROR_TIME)
+            {
+                return Err(why);
+            }
+            if reported.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
+                reported = Some(Instant::now());
+                self.answer(Err(why)).await;
+            }
+            sleep(READINESS_INTERVAL).await;
+        }
+        self.answer(Ok(())).await;
+        Ok(())
+    }
+
+    async fn check_ports(&self) -> Result<(), String> {
+        for listen in [None].into_iter().chain(self.definition.tcp.iter().map(|it| Some(it.listen)))
+        {
+            self.connect(listen).await?;
+        }
+        Ok(())
+    }
+
+    /// A failed check during a deploy's `trial` begins that again.
+    async fn repeat(&mut self, trial: Option<Span>) {
+        let every = Duration::from_millis(self.definition.check.every.0);
+        // The placer begins its own count a little later.
+        let trial = trial.map(|it| Duration::from_millis(it.0) + REPORT_EVERY);
+        let mut trial_end = trial.map(|it| Instant::now() + it);
+        loop {
+            let left = trial_end.map(|end| end.saturating_duration_since(Instant::now()));
+            let snapshot = self.program.containers();
+            let mut is_due = true;
+            tokio::select! {
+                () = sleep(every) => {}
+                Ok(_) = self.program.containers_after(&snapshot), if left.is_some() => is_due = false,
+            }
+            let containers = self.program.containers();
+            let answer = match trial_end.map(|_| self.judge.on_trial(&containers.containers)) {
+                Some(Verdict::Broken(why)) => {
+                    let app = self.definition.name.clone();
+                    return self.tell(Command::Broke { app, run: self.services, why }).await;
+                }
+                Some(Verdict::Pending(why)) => Err(why),
+                _ if !is_due => continue,
+                _ => self.probe(trial_end.is_some()).await,
+            };
+            trial_end = match trial_end {
+                Some(_) if answer.is_err() => trial.map(|it| Instant::now() + it + every),
+                end => end.filter(|end| Instant::now() < *end),
+            };
+            let has_failed = answer.is_err();
+            self.answer(answer).await;
+            // One crash changes the containers several times, and must count as one failed check.
+            if has_failed && !is_due {
+                sleep(every).await;
+            }
+        }
+    }
+}

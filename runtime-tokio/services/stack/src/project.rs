@@ -1,0 +1,266 @@
+//! A project as the cluster stores it.
+//!
+//! Its model is a Compose file whose directory is the stack's volume: each replicated mount is a bind mount
+//! such as `./volumes/db`. It has no path of the machine on which it was read, so every checkout of a
+//! repository gives the same project.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
+
+use crate::error::Error;
+use crate::model::{dependencies, entries, items, services, text};
+
+/// The directory in the volume that no service mounts.
+pub const OWN_DIRECTORY: &str = ".quorate";
+/// The beginning of the places of confidential files, which are not in the volume.
+pub(crate) const SEALED: &str = "secrets/";
+/// The version of the encoding, which is its first byte.
+const FORMAT: u8 = 1;
+/// Maximum size of a decoded project, in bytes.
+const MAX_DECODED_BYTES: usize = 16 << 20;
+/// A variable with one of these in its name is probably confidential.
+const CONFIDENTIAL_PARTS: [&str; 7] =
+    ["PASS", "SECRET", "TOKEN", "KEY", "SALT", "_PW", "CREDENTIAL"];
+
+/// A Compose project. It has passwords.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Project {
+    pub(crate) model: Json,
+    /// What the volume has for its mounts, by path.
+    pub places: BTreeMap<String, Place>,
+    /// The contents of its confidential files in Base64, by place.
+    pub(crate) sealed: BTreeMap<String, String>,
+    /// The services and targets of the anonymous volumes that are left to the engine.
+    pub(crate) excluded: BTreeSet<(String, String)>,
+    /// The positions in each service's `ports` that are not published, because the ingress serves them.
+    pub(crate) withheld: BTreeMap<String, BTreeSet<usize>>,
+}
+
+impl std::fmt::Debug for Project {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("[project]")
+    }
+}
+
+/// A file or directory in the volume that services mount.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Place {
+    /// A volume, which an image fills. If it has a name, this is the one under plain Compose.
+    Volume(Option<String>),
+    /// A path of the machine, whose contents it begins with.
+    Host(String),
+    /// A path relative to the Compose file.
+    Beside {
+        /// That path.
+        path: String,
+        /// Whether a service can write to it.
+        is_writable: bool,
+        /// Set if the stack's artifact has its contents.
+        shipped: Option<Permissions>,
+    },
+}
+
+/// What an artifact does not record of a file or directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Permissions {
+    /// Its user and group.
+    pub owner: (u32, u32),
+    /// Its mode.
+    pub mode: u32,
+}
+
+impl Permissions {
+    /// Returns those of a file.
+    #[must_use]
+    pub fn of(metadata: &std::fs::Metadata) -> Permissions {
+        use std::os::unix::fs::MetadataExt;
+
+        Permissions { owner: (metadata.uid(), metadata.gid()), mode: metadata.mode() & 0o777 }
+    }
+}
+
+/// One use of a [`Place`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Mount {
+    /// The service.
+    pub service: String,
+    /// The path in the volume: that of a place, or one below it.
+    pub source: String,
+    /// The path in the container.
+    pub target: String,
+    /// Whether the service can write to it.
+    pub is_writable: bool,
+    /// Whether a new volume gets the image's files.
+    pub copies: bool,
+}
+
+/// Returns the place of a service's anonymous volume.
+#[must_use]
+pub fn anonymous_place(service: &str, target: &str) -> String {
+    let escaped = target.trim_matches('/').replace('%', "%25").replace('/', "%2F");
+    format!("anonymous/{service}/%2F{escaped}")
+}
+
+/// Returns the place that a source in the model names, unless that is a path of the machine.
+pub(crate) fn place_of(source: &Json) -> Option<String> {
+    text(source).strip_prefix("./").map(str::to_owned)
+}
+
+impl Project {
+    /// Returns the value of the project's secret.
+    ///
+    /// # Errors
+    ///
+    /// Fails if that has more than `max_bytes`.
+    pub fn encode(&self, max_bytes: usize) -> Result<Vec<u8>, Error> {
+        let plain = serde_json::to_vec(self).expect("a project has only JSON's types");
+        let encoded = [vec![FORMAT], lz4_flex::compress_prepend_size(&plain)].concat();
+        let fits = encoded.len() <= max_bytes && plain.len() <= MAX_DECODED_BYTES;
+        fits.then_some(encoded).ok_or(Error::TooLarge(max_bytes))
+    }
+
+    /// Reads what [`encode`](Self::encode) returns.
+    ///
+    /// # Errors
+    ///
+    /// Fails for anything else.
+    pub fn decode(encoded: &[u8]) -> Result<Project, Error> {
+        let decode = || {
+            let (length, packed) =
+                lz4_flex::block::uncompressed_size(encoded.strip_prefix(&[FORMAT])?).ok()?;
+            let plain = lz4_flex::decompress(packed, length.min(MAX_DECODED_BYTES)).ok()?;
+            let project: Project = serde_json::from_slice(&plain).ok()?;
+            let is_inside =
+                |place: &String| place.split('/').all(|it| !["", ".", ".."].contains(&it));
+            let sources: Vec<String> = project.mounts().into_iter().map(|it| it.source).collect();
+            let mut places = project.places.keys().chain(project.sealed.keys()).chain(&sources);
+            places.all(is_inside).then_some(project)
+        };
+        decode().ok_or(Error::Unreadable)
+    }
+
+    /// Returns the project's name under plain Compose.
+    #[must_use]
+    pub fn name(&self) -> String {
+        text(&self.model["name"])
+    }
+
+    /// Returns the `user` of a service, if it has one.
+    #[must_use]
+    pub fn user(&self, service: &str) -> Option<String> {
+        self.model["services"][service].get("user").map(text)
+    }
+
+    /// Returns the names of the networks that must exist on the machine.
+    #[must_use]
+    pub fn external_networks(&self) -> Vec<String> {
+        let external = entries(&self.model["networks"]).filter(|(_, it)| it["external"] == true);
+        external.map(|(_, it)| text(&it["name"])).collect()
+    }
+
+    /// Returns the confidential files, by their names.
+    pub fn sealed_files(&self) -> impl Iterator<Item = (&str, Vec<u8>)> {
+        self.sealed.iter().filter_map(|(place, contents)| {
+            Some((place.strip_prefix(SEALED)?, BASE64_STANDARD.decode(contents).ok()?))
+        })
+    }
+
+    /// Returns the values that a message must not quote.
+    #[must_use]
+    pub fn confidential_values(&self) -> Vec<Vec<u8>> {
+        let mut all: Vec<Vec<u8>> = self.sealed_files().map(|(_, contents)| contents).collect();
+        for (name, value) in services(&self.model).flat_map(|(_, it)| entries(&it["environment"])) {
+            let value = text(value);
+            let is_named = CONFIDENTIAL_PARTS.iter().any(|it| name.to_uppercase().contains(it));
+            let login = value.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
+            let password = login.and_then(|(login, _)| login.split_once(':')).map(|(_, it)| it);
+            all.extend(password.or(is_named.then_some(&value)).map(|it| it.as_bytes().to_vec()));
+        }
+        all
+    }
+
+    /// Returns the mounts from the volume, those of the services that start first at the beginning.
+    #[must_use]
+    pub fn mounts(&self) -> Vec<Mount> {
+        mounts_of(&self.model)
+    }
+
+    /// Returns the services whose settings differ from those in `earlier`, or which it lacks.
+    #[must_use]
+    pub fn changed_services(&self, earlier: &Project) -> BTreeSet<String> {
+        let differs = |name: &&String| {
+            self.model["services"][name] != earlier.model["services"][name]
+                || self.inputs(name) != earlier.inputs(name)
+                || self.withheld.get(*name) != earlier.withheld.get(*name)
+        };
+        services(&self.model).map(|(name, _)| name).filter(differs).cloned().collect()
+    }
+
+    /// Returns a hash of a service's secrets and configs, whose contents Compose does not compare.
+    pub(crate) fn inputs(&self, name: &str) -> String {
+        let service = &self.model["services"][name];
+        let mut hasher = blake3::Hasher::new();
+        let mut sources: Vec<&Json> = items(&service["volumes"]).map(|it| &it["source"]).collect();
+        for kind in ["secrets", "configs"] {
+            for used in items(&service[kind]) {
+                let declared = &self.model[kind][text(&used["source"])];
+                hasher.update(declared.to_string().as_bytes());
+                sources.push(&declared["file"]);
+            }
+        }
+        for contents in sources.into_iter().filter_map(|it| self.sealed.get(&place_of(it)?)) {
+            hasher.update(contents.as_bytes());
+        }
+        hasher.finalize().to_hex()[..16].to_owned()
+    }
+
+    /// Returns the services that start before a release command in `service`: all but those that have its
+    /// image or wait for one that does, and in any case those that it waits for itself.
+    #[must_use]
+    pub fn before_release(&self, service: &str) -> Vec<String> {
+        let image = |name: &str| &self.model["services"][name]["image"];
+        let is_released = |name: &String| image(name) == image(service);
+        let needed = dependencies(&self.model, service);
+        let starts = |name: &&String| {
+            needed.contains(name)
+                || !is_released(name)
+                    && !dependencies(&self.model, name).into_iter().any(is_released)
+        };
+        services(&self.model).map(|(name, _)| name).filter(starts).cloned().collect()
+    }
+}
+
+pub(crate) fn mounts_of(model: &Json) -> Vec<Mount> {
+    let mut all = Vec::new();
+    for (name, service) in services(model) {
+        let mut add = |source: &Json, target: &Json, is_writable, copies| {
+            let source = place_of(source).filter(|it| !it.starts_with(SEALED));
+            let target = text(target);
+            let service = name.clone();
+            all.extend(source.map(|source| Mount { service, source, target, is_writable, copies }));
+        };
+        for mount in items(&service["volumes"]).filter(|it| it["type"] == "bind") {
+            let copies = mount["x-nocopy"] != true;
+            add(&mount["source"], &mount["target"], mount["read_only"] != true, copies);
+        }
+        for config in items(&service["configs"]) {
+            add(
+                &model["configs"][text(&config["source"])]["file"],
+                &config["target"],
+                false,
+                false,
+            );
+        }
+    }
+    all.sort_by_cached_key(|it| dependencies(model, &it.service).len());
+    all
+}

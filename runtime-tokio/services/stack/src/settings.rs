@@ -1,0 +1,160 @@
+//! Quorate's own settings for a project: the options of `quorate deploy`, and `x-quorate` in the file.
+//!
+//! An option overrides the file. Where neither has a setting, the last deploy's option continues to apply,
+//! so that a plain `quorate deploy` does not take the site's name away.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::{Map, Value as Json, json};
+
+use crate::error::Error;
+use crate::model::unescaped;
+
+/// The keys of `x-quorate` that are keys of a definition.
+const OF_DEFINITION: [&str; 11] = [
+    "address",
+    "after",
+    "check",
+    "place",
+    "size",
+    "snapshots",
+    "start_within",
+    "stop_within",
+    "sync_replies",
+    "ttl",
+    "update",
+];
+/// Those that are keys of a definition's `http`.
+const OF_HTTP: [&str; 4] = ["certificate", "drain", "hold", "https"];
+
+/// The values of the options that are also keys of `x-quorate`, by name.
+pub type Options = BTreeMap<String, Vec<String>>;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Settings {
+    pub(crate) host: Words,
+    pub(crate) web: Option<String>,
+    /// The path of the web service's health check.
+    pub(crate) ready: Option<String>,
+    pub(crate) exclude: Words,
+    pub(crate) replicate: Words,
+    pub(crate) release: Option<Command>,
+    pub(crate) jobs: BTreeMap<String, Job>,
+    pub(crate) tcp: Vec<Tcp>,
+    pub(crate) volume: Map<String, Json>,
+    #[serde(flatten)]
+    others: Map<String, Json>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(untagged, expecting = "expected a string, or a list of strings")]
+pub(crate) enum Words {
+    One(String),
+    More(Vec<String>),
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(untagged, deny_unknown_fields)]
+#[serde(expecting = "expected `release` to be a command, or to have `service` and `run`")]
+pub(crate) enum Command {
+    InWeb(Words),
+    In { service: Option<String>, run: Words },
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Job {
+    pub(crate) service: Option<String>,
+    pub(crate) run: Words,
+    #[serde(flatten)]
+    pub(crate) others: Map<String, Json>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Tcp {
+    pub(crate) listen: u16,
+    pub(crate) service: String,
+    pub(crate) port: u16,
+}
+
+impl Default for Words {
+    fn default() -> Words {
+        Words::More(Vec::new())
+    }
+}
+
+impl Words {
+    pub(crate) fn list(&self) -> &[String] {
+        match self {
+            Words::One(word) => std::slice::from_ref(word),
+            Words::More(words) => words,
+        }
+    }
+
+    /// A single string is a script for the shell.
+    pub(crate) fn command(&self) -> Vec<String> {
+        match self {
+            Words::One(script) => vec!["sh".into(), "-c".into(), script.clone()],
+            Words::More(words) => words.clone(),
+        }
+    }
+}
+
+impl Settings {
+    /// Returns the settings, and the options that the next deploy continues to use.
+    pub(crate) fn read(
+        extension: Option<&Json>,
+        given: &Options,
+        earlier: &Options,
+    ) -> Result<(Settings, Options), Error> {
+        let mut all = match extension.map(unescaped) {
+            None | Some(Json::Null) => Map::new(),
+            Some(Json::Object(all)) => all,
+            Some(_) => return Err(wrong("expected a mapping, as in `{host: shop.example.com}`")),
+        };
+        let mut options = earlier.clone();
+        options.retain(|key, _| !all.contains_key(key));
+        options.extend(given.clone());
+        // An empty value withdraws an option.
+        options.values_mut().for_each(|values| values.retain(|it| !it.is_empty()));
+        options.retain(|_, values| !values.is_empty());
+        for (key, values) in &options {
+            let value = match key.as_str() {
+                "host" | "exclude" | "replicate" => json!(values),
+                "web" | "release" => json!(values.last()),
+                _ => continue,
+            };
+            all.insert(key.clone(), value);
+        }
+        let settings: Settings = serde_json::from_value(all.into()).map_err(wrong)?;
+        let is_known = |key: &&String| OF_DEFINITION.iter().chain(&OF_HTTP).any(|it| it == key);
+        if let Some(key) = settings.others.keys().find(|key| !is_known(key)) {
+            return Err(wrong(format!(
+                "unknown key `{key}`; expected one of `host`, `web`, `ready`, `exclude`, `replicate`, \
+                 `release`, `jobs`, `tcp`, `volume`, `{}`, `{}`",
+                OF_HTTP.join("`, `"),
+                OF_DEFINITION.join("`, `")
+            )));
+        }
+        Ok((settings, options))
+    }
+
+    pub(crate) fn of_definition(&self) -> Map<String, Json> {
+        self.select(&OF_DEFINITION)
+    }
+
+    pub(crate) fn of_http(&self) -> Map<String, Json> {
+        self.select(&OF_HTTP)
+    }
+
+    fn select(&self, keys: &[&str]) -> Map<String, Json> {
+        let selected = self.others.iter().filter(|(key, _)| keys.contains(&key.as_str()));
+        selected.map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+}
+
+pub(crate) fn wrong(why: impl std::fmt::Display) -> Error {
+    Error::Setting(format!("`x-quorate`: {why}"))
+}
