@@ -22,12 +22,14 @@ from quorate_harness import ROOT, TIMEOUT_S, CommandError, require, retry, run, 
 from web_site import Acme
 
 sys.path.append(str(ROOT / "tests/bench/compare/applications"))
-from booted import CONTAINERS_CONF, boot_command, enter_command
+from booted import boot_command, enter_command
 from machines import CLIENT, Lan, lan, prepare
 
 HOST = "notes.example.com"
 LOGIN = {"identity": "you@example.com", "password": "a long password"}
 RECORDS = "collections/notes/records"
+# crun refuses a machine with both versions of cgroups.
+CONTAINERS_CONF = '[containers]\ndefault_ulimits = []\n[engine]\nruntime = "runc"\n'
 
 
 def blocks(heading: str, *languages: str) -> list[str]:
@@ -54,6 +56,7 @@ class Host:
         for directory in volumes.values():
             directory.mkdir()
         volumes |= {"usr/bin/quorate": binary, "test/acme.crt": acme.acme_certificate[0]}
+        volumes["usr/bin/docker-compose"] = Path(require("docker-compose", "it from conda-forge")).resolve()
         files = {"etc/hostname": self.name, "etc/containers/containers.conf": CONTAINERS_CONF}
         self.boot = network.start(number, "boot", boot_command(network, number, files, volumes))
         until(f"{self.name} has booted", network.log(number, "journal").read_bytes)
@@ -134,15 +137,11 @@ def deploy_binary(hosts: list[Host]) -> None:
 
 
 def deploy_compose(hosts: list[Host]) -> None:
-    section = blocks("From a Compose file", "sh", "yaml", "sh", "toml", "sh", "sh")
-    build, compose, convert, additions, apply, logs = section
+    build, compose, apply, logs = blocks("From a Compose file", "sh", "yaml", "sh", "sh")
     for host in hosts:
         host.add_pocketbase()
         host.follow(build)
     (hosts[0].home / "compose.yaml").write_text(compose)
-    hosts[0].follow(convert)
-    with (hosts[0].home / "notes.toml").open("a") as definition:
-        definition.write(additions)
     hosts[0].follow(apply)
     user = User(hosts[0].home.parent)
     retry(partial(user.ask, hosts[0], "health"))

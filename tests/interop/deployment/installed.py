@@ -69,6 +69,9 @@ for place in run tmp; do mount -t tmpfs none "$root/$place"; done
 mount -t tmpfs -o mode=755 none "$root/dev"
 # Copies, not bind mounts: a container runtime changes the owner of /dev/null.
 for device in null zero full random urandom tty; do cp -a "/dev/$device" "$root/dev/"; done
+# For volumes. The kernel creates further loop devices on demand, but their files only in the real /dev.
+for device in fuse loop-control; do [ ! -e "/dev/$device" ] || cp -a "/dev/$device" "$root/dev/"; done
+for number in $(seq 0 63); do mknod -m 600 "$root/dev/loop$number" b 7 "$number"; done
 mkdir "$root/dev/pts" "$root/dev/shm" "$root/dev/mqueue"
 mount -t devpts -o newinstance,ptmxmode=0666 devpts "$root/dev/pts"
 ln -s pts/ptmx "$root/dev/ptmx"

@@ -46,6 +46,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("programs",       Nightly, Timing, e2e::programs,          "BINARY [OPTION...]"),
     suite("volumes",        Nightly, Timing, e2e::volumes,           "BINARY [-k PATTERN]"),
     suite("deploys",        Nightly, Timing, e2e::deploys,           "BINARY [OPTION...]"),
+    suite("stacks",         Nightly, Timing, e2e::stacks,            "BINARY [OPTION...]"),
     suite("conditions",     Nightly, Timing, rust::conditions,       "[CONDITION...]"),
     suite("etcd",           Nightly, Timing, e2e::etcd,              "BINARY [TEST...]"),
     suite("traces",         Nightly, Timing, e2e::traces,            "BINARY [EARLIER_BINARY...]"),

@@ -114,8 +114,13 @@ fn check_variables(
 /// Removes what a node does not need. Returns the services whose images each deploy updates.
 fn simplify(model: &mut Json) -> Result<BTreeSet<String>, Error> {
     let project = text(&model["name"]);
+    let active: BTreeSet<String> = services(model).map(|(name, _)| name.clone()).collect();
     let mut updated = BTreeSet::new();
     for (name, service) in entries_mut(model, "services") {
+        // Compose keeps an optional dependency on a service of an inactive profile, and then refuses it.
+        if let Some(awaited) = service.get_mut("depends_on").and_then(Json::as_object_mut) {
+            awaited.retain(|other, _| active.contains(other));
+        }
         if service.get("build").is_some() || service["pull_policy"] == "always" {
             updated.insert(name.clone());
         }

@@ -22,11 +22,11 @@ pub enum Error {
     /// A setting is wrong, for this reason.
     #[error("{0}")]
     Setting(String),
-    /// The web service is not obvious. These are the likely ones, as `SERVICE:PORT`.
+    /// The web service is not obvious. These describe the choices, the likely ones first.
     #[error(
-        "name the service and the container's port that the ingress is to serve, as in `--web {}`{}",
-        .0.first().map_or("web:8080", String::as_str),
-        alternatives(.0)
+        "name the service and the container's port that the ingress is to serve, with `--web SERVICE:PORT`. \
+         The services are: {}",
+        .0.join(", ")
     )]
     WhichWeb(Vec<String>),
     /// These variables have no value.
@@ -45,13 +45,6 @@ pub enum Error {
     /// A stored project cannot be decoded.
     #[error("its Compose project is damaged, or from a later version: deploy the file again")]
     Unreadable,
-}
-
-fn alternatives(candidates: &[String]) -> String {
-    match candidates {
-        [] | [_] => String::new(),
-        [_, others @ ..] => format!("; the others are {}", others.join(", ")),
-    }
 }
 
 /// Returns the function that describes a failure to do `action` to `path`.

@@ -47,7 +47,9 @@ pub use draft::Draft;
 pub use error::Error;
 pub use export::ExportedFile;
 pub use mounts::Source;
-pub use project::{Mount, OWN_DIRECTORY, Permissions, Place, Project, anonymous_place};
+pub use project::{
+    Mount, OWN_DIRECTORY, Permissions, Place, Project, anonymous_place, describe_place,
+};
 pub use reading::{Files, Reading, USUAL_NAMES};
 pub use render::{Image, LEASE_DIRECTORY, RESTART_LABEL, Rendered, STACK_LABEL, Site};
 pub use settings::Options;

@@ -83,8 +83,14 @@ pub(crate) fn choose_web(model: &Json, requested: Option<&str>) -> Result<Target
             all.extend(
                 among("expose").into_iter().filter(|it| !all.contains(it)).collect::<Vec<_>>(),
             );
-            all.sort_by_key(|(name, _)| has_https(name));
-            Err(Error::WhichWeb(all.iter().map(|(name, port)| format!("{name}:{port}")).collect()))
+            let (proxies, likely): (Vec<_>, Vec<_>) = all.iter().partition(|it| has_https(&it.0));
+            let likely = likely.iter().map(|(name, port)| format!("{name}:{port}"));
+            let others = services(model).map(|(name, _)| name.clone());
+            let others = others.filter(|name| all.iter().all(|(it, _)| it != name));
+            let proxies = proxies.iter().map(|(name, port)| {
+                format!("{name}:{port} (which may redirect the ingress to its own HTTPS)")
+            });
+            Err(Error::WhichWeb(likely.chain(others).chain(proxies).collect()))
         }
     }
 }

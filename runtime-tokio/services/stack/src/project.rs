@@ -110,6 +110,20 @@ pub fn anonymous_place(service: &str, target: &str) -> String {
     format!("anonymous/{service}/%2F{escaped}")
 }
 
+/// Returns the name by which the user knows a place.
+#[must_use]
+pub fn describe_place(place: &str) -> String {
+    let (kind, rest) = place.split_once('/').unwrap_or((place, ""));
+    let levels = kind.strip_prefix("parent-").and_then(|it| it.parse().ok());
+    match (kind, levels) {
+        ("volumes", _) => format!("the volume `{rest}`"),
+        ("anonymous", _) => rest.replacen('/', ":", 1).replace("%2F", "/").replace("%25", "%"),
+        ("host", _) => format!("/{rest}"),
+        (_, Some(levels)) => "../".repeat(levels) + rest,
+        _ => format!("./{rest}"),
+    }
+}
+
 /// Returns the place that a source in the model names, unless that is a path of the machine.
 pub(crate) fn place_of(source: &Json) -> Option<String> {
     text(source).strip_prefix("./").map(str::to_owned)

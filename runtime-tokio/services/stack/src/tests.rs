@@ -133,7 +133,17 @@ fn the_web_service_is_chosen_only_if_it_is_obvious() {
         json!({ "web": with(json!([port(1, 3000)])), "streaming": with(json!([port(2, 4000)])) });
     assert_eq!(choose(two).unwrap(), ("web".into(), 3000));
     let proxy = json!({ "caddy": with(json!([port(80, 80), port(443, 443)])), "blog": { "image": "a", "expose": ["2368"] } });
-    assert!(matches!(choose(proxy), Err(Error::WhichWeb(all)) if all == ["blog:2368", "caddy:80"]));
+    assert!(
+        matches!(choose(proxy), Err(Error::WhichWeb(all)) if all[0] == "blog:2368" && all[1].starts_with("caddy:80 ("))
+    );
+}
+
+#[test]
+fn an_optional_dependency_on_an_inactive_service_is_dropped() {
+    let awaited = json!({ "db": {}, "analytics": { "required": false } });
+    let model = json!({ "services": { "web": { "image": "a", "depends_on": awaited }, "db": { "image": "b" } } });
+    let file = render(&draft(model, &[]).project, &[]);
+    assert_eq!(file["services"]["web"]["depends_on"], json!({ "db": {} }));
 }
 
 #[test]

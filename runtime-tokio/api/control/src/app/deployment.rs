@@ -104,6 +104,7 @@ pub(super) fn describe_deploy(view: &View, deploy: &Deploy) -> DeployDoc {
         migrated: deploy.has_migrated,
         failure: deploy.failure.as_ref().map(cause),
         rollback_failure: deploy.rollback_failure.as_ref().map(cause),
+        urls: Vec::new(),
     }
 }
 

@@ -16,7 +16,7 @@ use quorate_core::apps::stack::{Stack, VOLUME, is_secret_of, secret_name};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::cluster::WriteOptions;
-use quorate_stack::{ExportedFile, OWN_DIRECTORY, Project};
+use quorate_stack::{ExportedFile, OWN_DIRECTORY, Project, describe_place};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
@@ -37,7 +37,7 @@ pub(super) fn stack_of<'a>(view: &'a View, name: &Name) -> Result<&'a Stack, Fai
 /// Describes what a stack leaves on its machine although it may be data.
 pub(super) fn warnings(stack: &Stack) -> impl Iterator<Item = String> {
     let at_risk = stack.local.iter().filter_map(|it| Some((&it.what, it.remedy.as_ref()?)));
-    at_risk.map(|(what, remedy)| format!("{what}, is not replicated: {remedy}"))
+    at_risk.map(|(what, remedy)| format!("not replicated: {what}; {remedy}"))
 }
 
 /// A stack's project on its way into the cluster.
@@ -108,9 +108,14 @@ impl Apps<'_> {
             changed.extend(stack.services.keys().filter(has_other_image).cloned());
             plan.services = changed.into_iter().collect();
             plan.notes.extend(earlier.data.difference(&stack.data).map(|place| {
-                format!("no service writes to `{place}` any more. Its files are kept, and return with a mount of that name")
+                let place = describe_place(place);
+                format!("no service writes to {place} any more. Its files are kept, and return with a mount of that name")
             }));
         }
+        let is_new = |place: &&String| earlier.is_none_or(|it| !it.data.contains(*place));
+        let added = stack.data.iter().filter(is_new).map(|place| describe_place(place));
+        let added = added.reduce(|all, it| all + ", " + &it);
+        plan.notes.extend(added.map(|it| format!("replicated: {it}")));
         plan.notes.extend(warnings(stack));
         let others = stack.local.iter().filter(|it| it.remedy.is_none());
         plan.notes.extend(others.map(|it| format!("not replicated: {}", it.what)));

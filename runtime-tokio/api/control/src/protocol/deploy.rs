@@ -95,6 +95,9 @@ pub struct DeployDoc {
     pub failure: Option<CauseDoc>,
     /// Why the previous version was not ready again afterwards, if it was not.
     pub rollback_failure: Option<CauseDoc>,
+    /// The application's addresses, in the last report of a deploy that is being followed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub urls: Vec<String>,
 }
 
 /// Why a version has failed.

@@ -72,7 +72,10 @@ impl Show for DeployDoc {
     fn show(&self, out: &mut Output) -> io::Result<()> {
         let DeployDoc { name, number, .. } = self;
         match self.phase {
-            Phase::Ready => writeln!(out, "deploy {number} of {name} is ready"),
+            Phase::Ready => {
+                let site = self.urls.first().map(|url| format!(" at {url}")).unwrap_or_default();
+                writeln!(out, "deploy {number} of {name} is ready{site}")
+            }
             // The command's error describes it.
             Phase::Failed | Phase::Replaced => Ok(()),
             _ => writeln!(out, "deploy {number} of {name} has begun, and continues after Ctrl-C"),

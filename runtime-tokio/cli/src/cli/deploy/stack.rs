@@ -52,6 +52,9 @@ pub(super) struct StackOptions {
     /// Also look for newer images of the services that have data, such as a database
     #[arg(long)]
     pull: bool,
+    /// Do not build the services that have `build`, and use the images of their names
+    #[arg(long)]
+    no_build: bool,
     /// Stop the project that plain Compose runs on this node, and begin with a copy of its data
     #[arg(long)]
     take_over: bool,
@@ -105,7 +108,7 @@ pub(super) async fn prepare(
     let has_data = |place: &String| options.take_over || known.is_some_and(|it| it.contains(place));
     let (packed, project) = files::pack(draft, &files.directory, &has_data)?;
     let project = project.encode(quorate_secrets::MAX_VALUE_BYTES).map_err(failure)?;
-    if reading.has_builds() && !dry_run {
+    if reading.has_builds() && !options.no_build {
         build(&files, &compose)?;
     }
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
@@ -165,9 +168,7 @@ fn draft(
 }
 
 fn ask_for_web(candidates: &[String]) -> Result<String, Failure> {
-    if !candidates.is_empty() {
-        note(&format!("These services have a port: {}", candidates.join(", ")));
-    }
+    note(&format!("The services are: {}", candidates.join(", ")));
     let answer = prompt("Which SERVICE:PORT is the site?");
     answer.ok_or_else(|| failure(Error::WhichWeb(candidates.to_vec())))
 }
@@ -201,6 +202,7 @@ fn unused_override(paths: &[PathBuf], directory: &Path) -> Option<String> {
 }
 
 fn build(files: &Files, compose: &Compose) -> Result<(), Failure> {
+    note("building the images; `--no-build` skips this");
     let mut command = files.command(compose);
     // Standard output may be JSON.
     let status = command.arg("build").stdin(Stdio::null()).stdout(std::io::stderr()).status();

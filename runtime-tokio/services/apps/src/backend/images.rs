@@ -44,7 +44,7 @@ pub(crate) enum ImageError {
     #[error("this node has not fetched the image `{0}` yet")]
     Missing(String),
     #[error(
-        "no node that is up has the image `{0}`: start one that has it, or build it and apply the definition file again"
+        "no node that is up has the image `{0}`: start one that has it, or build it and deploy again"
     )]
     Nowhere(String),
     #[error("cannot find the nodes that may have its image: {0}")]

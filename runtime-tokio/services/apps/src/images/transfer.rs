@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
 use super::Images;
@@ -34,6 +34,10 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Time without progress after which a transfer is given up. An engine is silent while it writes or
 /// unpacks a whole archive.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+/// Number of times that the nodes are asked for an image that none offers. One that has only just joined
+/// may not know the holder yet, or be known to it.
+const SEARCHES: u32 = 3;
+const SEARCH_PAUSE: Duration = Duration::from_secs(2);
 /// Maximum size of a message, in bytes.
 const MAX_MESSAGE_BYTES: usize = 64 << 10;
 /// Maximum size of a piece of an archive, in bytes.
@@ -109,6 +113,16 @@ impl Answer {
 impl Images {
     /// Copies a pinned image from the first node that has it, and tries the next after a failure.
     pub(super) async fn copy(&self, image: &str) -> Result<Image, ImageError> {
+        for _ in 1..SEARCHES {
+            match self.search(image).await {
+                Err(ImageError::Nowhere(_)) => sleep(SEARCH_PAUSE).await,
+                result => return result,
+            }
+        }
+        self.search(image).await
+    }
+
+    async fn search(&self, image: &str) -> Result<Image, ImageError> {
         let view = Registry::new(self.node.cluster()).heard().await;
         let mut view = view.map_err(|error| ImageError::Peers(Box::new(error)))?;
         view.assume_idle_nodes_are_up();

@@ -64,7 +64,9 @@ impl Apps<'_> {
             })?;
             self.send_output(&view, deploy, &mut shown).await?;
             let Some(step) = step(&view, deploy) else {
-                self.send(AppAnswer::Deploy(Box::new(describe_deploy(&view, deploy)))).await?;
+                let mut doc = describe_deploy(&view, deploy);
+                doc.urls = status.deployment.urls;
+                self.send(AppAnswer::Deploy(Box::new(doc))).await?;
                 return self.conclude(&view, &names, deploy).await;
             };
             if deploy.kind != Kind::Deploy && !app.runs() {

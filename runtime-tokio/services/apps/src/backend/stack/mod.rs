@@ -76,6 +76,12 @@ pub enum StackError {
     /// An action on a file has failed.
     #[error("cannot {0} {1}: {2}")]
     Io(&'static str, PathBuf, io::Error),
+    /// The containers' processes cannot be found.
+    #[error(
+        "the node cannot find the containers' processes, so it could not stop them if the engine hung: \
+         enable the engine's cgroups, and run the node outside a container"
+    )]
+    Hidden,
     /// An external network is missing.
     #[error("there is no network `{0}` on this machine: run `docker network create {0}`")]
     NoNetwork(String),

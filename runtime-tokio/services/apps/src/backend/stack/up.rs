@@ -12,13 +12,15 @@ use tokio::time::sleep;
 
 use super::containers::{Inspected, get};
 use super::places::Places;
-use super::{LOCK_FILE, Plan, Result, Stack, failed, processes, write_secret};
+use super::{LOCK_FILE, Plan, Result, Stack, StackError, failed, processes, write_secret};
 use crate::private::SECRETS;
 
 const COMPOSE_FILE: &str = ".compose.json";
 /// Maximum number of times that Compose is run again because a service has exited while another waited for it.
 const MAX_REPEATS: u32 = 6;
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
+/// Time that the engine gets to notice the exit of a container.
+const EXIT_TIME: Duration = Duration::from_secs(2);
 
 /// Writes a line to the log that `quorate deploy` shows.
 pub(super) fn note(line: &str) {
@@ -66,11 +68,30 @@ impl Stack {
         if only.is_none_or(|it| !it.is_empty()) {
             self.run_up(plan, only.unwrap_or_default()).await?;
         }
+        self.check_killable().await?;
         if only.is_some() {
             return Ok(());
         }
         report(&earlier, &self.containers().await?);
         write!(lock, "{}", plan.id).map_err(failed("write", LOCK_FILE.as_ref()))
+    }
+
+    /// Fails if the containers could not be killed without the engine, as when it creates no cgroups.
+    async fn check_killable(&self) -> Result<()> {
+        let earlier = self.containers().await?;
+        if !earlier.iter().any(Inspected::is_running) || !processes::find(&self.name).is_empty() {
+            return Ok(());
+        }
+        // One that has only just exited has no processes either.
+        sleep(EXIT_TIME).await;
+        let kept_running = |now: &Inspected| {
+            let is_same = |it: &Inspected| {
+                it.id() == now.id() && it.time_us("StartedAt") == now.time_us("StartedAt")
+            };
+            now.is_running() && earlier.iter().any(is_same)
+        };
+        let is_hidden = self.containers().await?.iter().any(kept_running);
+        if is_hidden { Err(StackError::Hidden) } else { Ok(()) }
     }
 
     async fn run_up(&self, plan: &Plan, services: &[String]) -> Result<()> {
