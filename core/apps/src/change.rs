@@ -20,8 +20,8 @@ use crate::words::{Mode, Name, Wrong};
 pub fn check(view: &View, definition: &Definition) -> Result<(), Wrong> {
     definition.check_variables()?;
     crate::routing::check_unique(view, definition)?;
-    crate::stack::ports::check(view, definition)?;
-    crate::stack::imported::check(view, definition)?;
+    crate::stack_ports::check(view, definition)?;
+    crate::imported::check(view, definition)?;
     crate::data_paths::check(view, definition)?;
     if definition.artifact.is_some()
         && view.app(&definition.name).is_some_and(|it| it.zone.is_some())

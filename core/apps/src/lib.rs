@@ -60,6 +60,7 @@ pub mod hooks;
 pub mod image;
 #[doc(hidden)]
 pub mod image_retention;
+pub mod imported;
 pub mod ingress;
 pub mod jobs;
 #[cfg(test)]
@@ -88,6 +89,8 @@ pub mod settings;
 pub mod sharing;
 pub mod snapshots;
 pub mod stack;
+mod stack_checks;
+mod stack_ports;
 pub mod strategy;
 pub mod timeline;
 pub mod update;

@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from http.client import HTTPException
 from pathlib import Path
 
@@ -46,9 +47,12 @@ class Client:
     def __init__(self, name: str, port: int = 80) -> None:
         self.machine = 1
         self.port = port
-        self.stack: Stack = STACKS[name](lambda *it: request(self.machine, *it, port=self.port))
+        self.stack: Stack = STACKS[name](self._request)
         self.acknowledged: set[int] = set()
         self._numbers = itertools.count(1)
+
+    def _request(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes]:
+        return request(self.machine, method, path, body, headers, self.port)
 
     def write(self) -> None:
         number = next(self._numbers)
@@ -115,7 +119,7 @@ def compare_speed(site: StackSite, name: str, ours: Client, plain: Client) -> li
     misses = []
     for kind, method in [("reads", Client.read), ("writes", Client.write)]:
         # In turns, since the machine's speed varies, and the data grows.
-        rounds = [[rate(method.__get__(it)) for it in (ours, plain)] for _ in range(ROUNDS)]
+        rounds = [[rate(partial(method, it)) for it in (ours, plain)] for _ in range(ROUNDS)]
         as_stack, as_plain = map(statistics.median, zip(*rounds, strict=True))
         ratio = as_stack / as_plain
         say(f"{name}: {as_stack:.1f} {kind}/s, {as_plain:.1f} under plain Compose: {ratio:.2f}")

@@ -139,7 +139,14 @@ class StackSite(Site):
         env = {**os.environ, "DOCKER_HOST": f"unix://{self.socket_of(machine)}"}
         with self.lan.inside(machine):
             return subprocess.run(
-                words, cwd=cwd, env=env, input=text, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False
+                words,
+                cwd=cwd,
+                env=env,
+                input=text,
+                capture_output=True,
+                text=True,
+                timeout=COMMAND_TIMEOUT_S,
+                check=False,
             )
 
     def must(self, machine: int, *words: str | Path, cwd: Path | None = None) -> str:

@@ -11,6 +11,7 @@ import socket
 import subprocess
 import time
 import unittest
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from urllib.request import urlopen
@@ -131,9 +132,25 @@ class Stacks(unittest.TestCase):
         with self.assertRaises(OSError):
             socket.create_connection((ip_of(primary), 8080), 2).close()
         self.assertIn("excluded volume `cache`", site.must(1, "app", "check", "shop"))
-        self.assertEqual({it["HostConfig"]["RestartPolicy"]["Name"] or "no" for it in site.containers(primary, "shop").values()}, {"no"})
+        self.assertEqual(
+            {it["HostConfig"]["RestartPolicy"]["Name"] or "no" for it in site.containers(primary, "shop").values()},
+            {"no"},
+        )
         standby = site.other_than(primary)
-        found = subprocess.run(["grep", "-rl", "-e", PASSWORD, "-e", TOKEN, site.data(standby) / "apps/shop", *site.data(standby).glob("[!a]*")], capture_output=True, check=False)
+        found = subprocess.run(
+            [
+                "grep",
+                "-rl",
+                "-e",
+                PASSWORD,
+                "-e",
+                TOKEN,
+                site.data(standby) / "apps/shop",
+                *site.data(standby).glob("[!a]*"),
+            ],
+            capture_output=True,
+            check=False,
+        )
         self.assertEqual(found.stdout, b"")
         site.kill(primary)
         site.primary("shop", standby, standbys=1)
@@ -147,7 +164,9 @@ class Stacks(unittest.TestCase):
         }
         self.assertEqual({path: self.read(path, standby) for path in expected}, expected)
         self.assertEqual(self.read("db", standby, "wiki.test"), "rows of wiki")
-        self.assertEqual(site.must(standby, "app", "exec", "shop", "--service", "worker", "--", "cat", "/shared/a"), "/uploads/a")
+        self.assertEqual(
+            site.must(standby, "app", "exec", "shop", "--service", "worker", "--", "cat", "/shared/a"), "/uploads/a"
+        )
         self.assertEqual(site.must(standby, "app", "exec", "shop", "--", "sh", "-c", "echo $PRICE"), "5$\n")
         site.start(primary)
         site.primary("shop")
@@ -161,11 +180,13 @@ class Stacks(unittest.TestCase):
         self.assertIn("nothing to deploy", self.deploy(shop))
         self.write("/uploads/a", "before")
 
-        def replaced(change) -> set[str]:
+        def replaced(change: Callable[[], object]) -> set[str]:
             before = site.containers(primary, "shop")
             change()
             after = site.containers(primary, "shop")
-            started = {name for name, it in after.items() if it["State"]["StartedAt"] != before[name]["State"]["StartedAt"]}
+            started = {
+                name for name, it in after.items() if it["State"]["StartedAt"] != before[name]["State"]["StartedAt"]
+            }
             return started - {"init"}
 
         self.assertEqual(replaced(lambda: self.deploy(self.project(version="2"))), {"web"})
@@ -205,7 +226,9 @@ class Stacks(unittest.TestCase):
         self.assertIn("web | web 2", site.must(other, "app", "logs", "shop"))
         self.assertEqual(site.attempt(other, "app", "logs", "shop", "--service", "web").stdout, "web 1\nweb 2\n")
         self.assertIn("`db`, `init`, `web`, `worker`", site.attempt(1, "app", "logs", "shop", "--service", "x").stderr)
-        done = site.attempt(other, "app", "exec", "shop", "--service", "init", "--", "sh", "-c", "cat; exit 7", text="in")
+        done = site.attempt(
+            other, "app", "exec", "shop", "--service", "init", "--", "sh", "-c", "cat; exit 7", text="in"
+        )
         self.assertEqual((done.returncode, done.stdout), (7, "in"))
 
         def services() -> dict[str, tuple[str, int]]:
@@ -220,7 +243,11 @@ class Stacks(unittest.TestCase):
             metrics = urlopen("http://127.0.0.1:4480/metrics").read().decode()
         self.assertIn('quorate_stack_service_restarts_total{app="shop",service="worker"} 1', metrics)
         self.assertIn('quorate_stack_service_memory_bytes{app="shop",service="db"}', metrics)
-        until("the job has run", lambda: "tick of shop" in site.attempt(1, "app", "logs", "shop", "--job", "tick").stdout, 90)
+        until(
+            "the job has run",
+            lambda: "tick of shop" in site.attempt(1, "app", "logs", "shop", "--job", "tick").stdout,
+            90,
+        )
         site.ask_engine(primary, "DELETE", f"/containers/{self.ids(primary)['db']}?force=true")
         until("the stack has a database again", lambda: self.read("db") == "rows of shop", 90)
 
@@ -242,8 +269,12 @@ class Stacks(unittest.TestCase):
             (SHOP + "x-quorate: {release: {service: app, run: x}}", "there is no service `app`"),
         ]:
             self.assertIn(message, self.refusal(self.project(text=text)))
-        self.assertIn("`shop` already has port 2222/tcp", self.refusal(self.project("wiki", with_port), "--host", "wiki.test"))
-        self.assertIn("is the stack that serves shop.test", self.refusal(self.project("other/shop"), "--host", "wiki.test"))
+        self.assertIn(
+            "`shop` already has port 2222/tcp", self.refusal(self.project("wiki", with_port), "--host", "wiki.test")
+        )
+        self.assertIn(
+            "is the stack that serves shop.test", self.refusal(self.project("other/shop"), "--host", "wiki.test")
+        )
         self.assertIn("on which the ingress listens", self.refusal(self.project("wiki", SHOP.replace("8080:", "80:"))))
         site.socket_of(site.other_than(primary) if primary != 3 else 2).rename(site.lan.home / "away")
         self.assertIn("cannot connect to a container engine", self.refusal(self.project(version="2")))
@@ -260,7 +291,10 @@ class Stacks(unittest.TestCase):
             for process in Path("/proc").glob("[0-9]*"):
                 with suppress(OSError):
                     command = (process / "cmdline").read_bytes()
-                    if any(name in command for name in names) and str(site.socket_of(primary).parent).encode() in (process / "environ").read_bytes() + command:
+                    if (
+                        any(name in command for name in names)
+                        and str(site.socket_of(primary).parent).encode() in (process / "environ").read_bytes() + command
+                    ):
                         found.append(int(process.name))
             return found
 
@@ -269,13 +303,21 @@ class Stacks(unittest.TestCase):
             found = []
             for path in lists:
                 with suppress(OSError):
-                    if group in path.read_text() and "conmon" not in path.read_text() and path.with_name("cmdline").read_bytes():
+                    if (
+                        group in path.read_text()
+                        and "conmon" not in path.read_text()
+                        and path.with_name("cmdline").read_bytes()
+                    ):
                         found.append(path)
             return found
 
         group = site.containers(primary, "shop")["db"]["HostConfig"]["CgroupParent"]
         self.assertGreaterEqual(len(services()), 3)
-        engine = [it for it in processes(b"dockerd\0", b"containerd", b"podman\0", b"conmon") if b"bash" not in Path(f"/proc/{it}/cmdline").read_bytes()]
+        engine = [
+            it
+            for it in processes(b"dockerd\0", b"containerd", b"podman\0", b"conmon")
+            if b"bash" not in Path(f"/proc/{it}/cmdline").read_bytes()
+        ]
         for process in engine:
             os.kill(process, signal.SIGSTOP)
         site.lan.split(primary)
@@ -347,4 +389,6 @@ class Stacks(unittest.TestCase):
         shutil.rmtree(shop)
         site.compose(1, out, "up", "--detach")
         check(1, 8080)
-        self.assertEqual(json.loads(site.compose(1, out, "config", "--format", "json"))["services"]["web"]["restart"], "always")
+        self.assertEqual(
+            json.loads(site.compose(1, out, "config", "--format", "json"))["services"]["web"]["restart"], "always"
+        )

@@ -6,6 +6,7 @@ use quorate_machine::Time;
 use super::health::{Container, Judge, State, Status, Verdict, services};
 use super::restart::{Decision, Policy, Restarts};
 use super::*;
+use crate::definition::Definition;
 use crate::record::{App, Key, View, encode};
 
 fn stack(name: &str, web: &str, more: &str) -> Definition {

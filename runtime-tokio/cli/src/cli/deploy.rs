@@ -57,7 +57,7 @@ pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result
         files.push(origin::default_file(has_options)?);
     }
     let (name, request) = match &files[..] {
-        [first, ..] if stack::is_project(first) => {
+        [first, ..] if origin::is_project(first) => {
             Box::pin(stack::prepare(data, &files, options, dry_run)).await?
         }
         [path] if !has_options => prepare(data, path, dry_run).await?,

@@ -18,6 +18,8 @@ use quorate_runtime_tokio::net::streams::Streams;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use quorate_runtime_tokio::trace;
 
+use crate::backend::stack::StackError;
+use crate::backend::stack::takeover::Original;
 use crate::databases::{Database, NodeContext};
 use crate::local_state::LocalState;
 use crate::move_traces;
@@ -100,6 +102,21 @@ impl Apps {
     /// The reason why the zone did not respond.
     pub async fn meet(&self, pass: &ZoneTicket) -> Result<Met, String> {
         pass.meet(&self.streams).await
+    }
+
+    /// Finds the plain Compose project on this machine whose data the stack `definition` is to take over.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine has nothing of it.
+    #[doc(hidden)]
+    pub async fn find_original(
+        &self,
+        definition: &Definition,
+        project: &quorate_stack::Project,
+        directory: &std::path::Path,
+    ) -> Result<Original, StackError> {
+        self.local.provisions.instance(definition)?.find_original(project, directory).await
     }
 }
 

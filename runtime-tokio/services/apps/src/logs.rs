@@ -21,7 +21,7 @@ use tracing::debug;
 
 use crate::DIR;
 use crate::framing::{Trailing, read_with_trailer, write_messages};
-use crate::guard::commands::JOBS;
+use crate::output::JOBS;
 use crate::output::{MAX_BYTES, ProgramOutput, last_lines};
 use crate::timeline::Moves;
 

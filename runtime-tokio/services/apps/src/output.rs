@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::redaction::{Redactor, Tail};
 
+/// The directory of the jobs' output, in an application's directory.
+pub(crate) const JOBS: &str = "jobs";
 /// Maximum size of each of the two output files, in bytes.
 pub const MAX_BYTES: u64 = 4 << 20;
 

@@ -28,6 +28,8 @@ const SYSTEM_PATHS: [&str; 11] = [
     "/var/lib/docker",
     "/var/run",
 ];
+/// Many files mount these, and a list of them would bury the mounts that matter.
+const TIME_ZONE_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 /// Maximum size of a confidential file, in bytes.
 const MAX_SEALED_BYTES: u64 = 256 << 10;
 
@@ -216,6 +218,7 @@ impl<'a> Mounts<'a> {
                 redirect(mount, &place);
                 self.project.places.insert(place, Place::Host(path.into_owned()));
             }
+            None if !is_writable && TIME_ZONE_FILES.iter().any(|it| path == Path::new(it)) => {}
             None => {
                 let is_system = SYSTEM_PATHS.iter().any(|it| path.starts_with(it))
                     || path.parent().is_none()

@@ -7,10 +7,10 @@ use serde_json::Value as Json;
 use crate::error::Error;
 use crate::model::{items, services, text};
 
-/// The usual ports of SSH, mail, DNS, LDAP, databases and queues.
-const NOT_HTTP: [u16; 22] = [
+/// The usual ports of SSH, mail, DNS, LDAP, databases, queues and Zabbix.
+const NOT_HTTP: [u16; 24] = [
     21, 22, 25, 53, 110, 143, 389, 465, 587, 636, 993, 995, 1433, 1883, 2222, 3306, 5432, 5672,
-    6379, 9042, 11211, 27017,
+    6379, 9042, 10050, 10051, 11211, 27017,
 ];
 const HTTPS: [u16; 3] = [443, 8443, 9443];
 /// The ports that the ingress takes over from any service.
@@ -128,7 +128,8 @@ impl Ports {
                 let lost = lost.filter(|_| !is_served && protocol(port) == "tcp");
                 ports.notes.extend(lost.map(|port| {
                     format!(
-                        "`{name}` does not get port {port} of its machine, which the ingress has"
+                        "`{name}` does not get port {port} of its machine, which the ingress has: turn off \
+                         any HTTPS of its own"
                     )
                 }));
             }

@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use quorate_compose::{Application, Conversion, Error, Note, NoteKind, Options};
-use quorate_core::apps::stack::imported::PROJECT_VARIABLE;
+use quorate_core::apps::imported::PROJECT_VARIABLE;
 use quorate_stack::USUAL_NAMES;
 use serde_json::{Value as Json, json};
 

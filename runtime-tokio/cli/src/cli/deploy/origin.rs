@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use quorate_control::protocol::Failure;
 use quorate_core::apps::deploy::Origin;
+use quorate_stack::USUAL_NAMES;
 
 use crate::cli::app::file;
 
@@ -13,9 +14,15 @@ const DEFAULT_FILE: &str = "quorate.app.toml";
 /// Maximum length of the author's name and of the machine's, in characters.
 const MAX_NAME_CHARS: usize = 30;
 
+/// Returns whether `path` is a Compose file by its name, or a directory that has one.
+pub(super) fn is_project(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == "yaml" || it == "yml")
+        || USUAL_NAMES.iter().any(|name| path.join(name).is_file())
+}
+
 /// Returns the definition in the working directory, or else that directory if it has a Compose project.
 pub(super) fn default_file(prefers_project: bool) -> Result<PathBuf, Failure> {
-    let has_project = super::stack::is_project(".".as_ref());
+    let has_project = is_project(".".as_ref());
     if has_project && prefers_project {
         return Ok(".".into());
     }

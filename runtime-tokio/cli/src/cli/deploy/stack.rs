@@ -60,12 +60,6 @@ pub(super) struct StackOptions {
     take_over: bool,
 }
 
-/// Returns whether `path` is a Compose file by its name, or a directory that has one.
-pub(super) fn is_project(path: &Path) -> bool {
-    path.extension().is_some_and(|it| it == "yaml" || it == "yml")
-        || USUAL_NAMES.iter().any(|name| path.join(name).is_file())
-}
-
 fn failure(error: Error) -> Failure {
     match error {
         Error::NoCompose => Failure::refused(error.to_string()),

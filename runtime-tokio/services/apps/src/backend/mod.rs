@@ -68,6 +68,9 @@ use crate::redaction::Redactor;
 
 pub(crate) use process::{explain_failure, refuse};
 
+/// The statuses that a shell reports after SIGKILL and SIGTERM.
+const KILLED: u8 = 137;
+const TERMINATED: u8 = 143;
 /// First argument of the process that kills a unit or a container.
 pub(crate) const END: &str = "--end";
 /// Passed instead of a program name to make the process a proxy for a unit or container. A

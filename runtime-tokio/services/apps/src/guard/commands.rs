@@ -25,8 +25,6 @@ use crate::backend::side::{self, Prepared};
 use crate::command::RUNNER;
 use crate::{environment, output};
 
-/// The directory of the jobs' output, in an application's directory.
-pub(crate) const JOBS: &str = "jobs";
 /// Maximum length of the reason for which a proxy could not start its command, in bytes.
 const MAX_REASON_BYTES: u64 = 4 << 10;
 
@@ -146,7 +144,7 @@ impl SideCommand {
         let ends = match &self.streams {
             Streams::Recorded(job) => {
                 let (reader, writer) = io::pipe()?;
-                output::record_in(Path::new(JOBS).join(job), reader);
+                output::record_in(Path::new(output::JOBS).join(job), reader);
                 command.stdout(writer.try_clone()?);
                 Ends { input: None, errors: OwnedFd::from(writer).into(), proxy, is_recorded: true }
             }

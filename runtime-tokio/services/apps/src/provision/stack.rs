@@ -1,6 +1,4 @@
-//! Whether this node could run a stack, and the handle's operations on one.
-
-use std::path::Path;
+//! Whether this node could run a stack.
 
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::deploy::awaits_first_version;
@@ -8,8 +6,6 @@ use quorate_core::apps::stack::Stack;
 use quorate_stack::Project;
 
 use super::Provisions;
-use crate::Apps;
-use crate::backend::stack::takeover::Original;
 use crate::backend::stack::{self, StackError};
 use crate::registry::Registry;
 use crate::secrets::{SecretError, Secrets};
@@ -20,7 +16,10 @@ impl Provisions {
         Ok(Project::decode(value.expose())?)
     }
 
-    fn instance(&self, Definition { name, .. }: &Definition) -> Result<stack::Stack, StackError> {
+    pub(crate) fn instance(
+        &self,
+        Definition { name, .. }: &Definition,
+    ) -> Result<stack::Stack, StackError> {
         stack::Stack::new(name, &self.node.id().to_string(), &self.folder.join(name.as_str()))
     }
 
@@ -45,22 +44,5 @@ impl Provisions {
             instance.check_no_original(&project).await?;
         }
         instance.validate(&project).await
-    }
-}
-
-impl Apps {
-    /// Finds the plain Compose project on this machine whose data the stack `definition` is to take over.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the engine has nothing of it.
-    #[doc(hidden)]
-    pub async fn find_original(
-        &self,
-        definition: &Definition,
-        project: &Project,
-        directory: &Path,
-    ) -> Result<Original, StackError> {
-        self.local.provisions.instance(definition)?.find_original(project, directory).await
     }
 }

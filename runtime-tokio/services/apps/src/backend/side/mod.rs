@@ -32,6 +32,7 @@ use self::container::OneOffContainer;
 use self::link::{Launch, Link};
 use self::relay::Relay;
 use self::unit::OneOffUnit;
+use super::{KILLED, TERMINATED};
 use super::{
     OneOff, PROXY_ARG, ProxySignals, TASK, Task, block_on, end_command, rename_proxy, stack,
     wrapper,
@@ -39,9 +40,6 @@ use super::{
 
 /// The exit status of a command whose container or unit could not be started.
 pub(crate) const NOT_STARTED: u8 = 125;
-/// The statuses that a shell reports after SIGKILL and SIGTERM.
-pub(super) const KILLED: u8 = 137;
-pub(super) const TERMINATED: u8 = 143;
 
 /// The container or unit of one command.
 trait Sandbox {

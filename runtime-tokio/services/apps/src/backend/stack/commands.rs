@@ -10,8 +10,7 @@ use nix::unistd::Pid;
 use quorate_platform::process::with_variable;
 
 use super::{Plan, Result, Stack, StackError, failed};
-use crate::backend::side::{KILLED, TERMINATED};
-use crate::backend::{OneOff, ProxySignals, Task};
+use crate::backend::{KILLED, OneOff, ProxySignals, TERMINATED, Task};
 
 /// Starts the services of the plan.
 pub(crate) const UP: &str = "--up";

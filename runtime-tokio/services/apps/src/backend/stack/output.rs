@@ -14,13 +14,18 @@ use tokio::time::timeout;
 use super::containers::Inspected;
 use super::{Stack, output_name};
 use crate::backend::container::forward_frames;
-use crate::guard::commands::JOBS;
-use crate::output::record_in;
+use crate::output::{JOBS, record_in};
 
 /// A longer line is split, in bytes.
 const MAX_LINE_BYTES: usize = 16 << 10;
 /// Maximum time to wait for the remaining output of containers that have exited.
 const DRAIN_TIME: Duration = Duration::from_millis(300);
+
+/// Writes a line to the log that `quorate deploy` shows.
+pub(super) fn note(line: &str) {
+    // The log's reader may be gone.
+    let _ = writeln!(io::stdout(), "{line}");
+}
 
 #[derive(Default)]
 pub(super) struct Output {

@@ -18,7 +18,7 @@ use quorate_stack::{Image, LEASE_DIRECTORY, Mount, OWN_DIRECTORY, Place, STACK_L
 use serde_json::json;
 
 use super::containers::{call, escape};
-use super::up::note;
+use super::output::note;
 use super::{Plan, Result, Stack, StackError, failed};
 use crate::backend::engine::EngineResponse;
 use crate::backend::owner;

@@ -1,7 +1,7 @@
 //! Makes a stack's containers those of its plan. Compose replaces only those whose settings have changed.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use quorate_stack::Site;
 use tokio::time::sleep;
 
 use super::containers::{Inspected, get};
+use super::output::note;
 use super::places::Places;
 use super::{LOCK_FILE, Plan, Result, Stack, StackError, failed, processes, write_secret};
 use crate::private::SECRETS;
@@ -21,12 +22,6 @@ const MAX_REPEATS: u32 = 6;
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// Time that the engine gets to notice the exit of a container.
 const EXIT_TIME: Duration = Duration::from_secs(2);
-
-/// Writes a line to the log that `quorate deploy` shows.
-pub(super) fn note(line: &str) {
-    // The log's reader may be gone.
-    let _ = writeln!(io::stdout(), "{line}");
-}
 
 impl Stack {
     /// Returns a command for the file of the last [`up`](Self::up).

@@ -10,6 +10,7 @@ use hyper::Method;
 use quorate_core::apps::stack::health::{Container, State, Status};
 use quorate_core::apps::stack::restart::{Decision, Restarts};
 use quorate_core::machine::Time;
+use quorate_platform::clock::boot_ns;
 use quorate_runtime_tokio::task;
 use quorate_stack::STACK_LABEL;
 use tokio::sync::watch;
@@ -22,7 +23,6 @@ use super::output::Output;
 use super::{Result, Running, SNAPSHOT, Snapshot, Stack, processes};
 use crate::backend::container::exec;
 use crate::backend::notify;
-use crate::guard::boot_ns;
 use crate::redaction::Redactor;
 
 /// Maximum interval between two looks, in case an event is lost.
