@@ -208,6 +208,7 @@ def installed(quorate: list[str | Path], version: str, timestamp: int) -> Files:
     return {
         "usr/lib/systemd/system/quorate.service": (unit.encode(), 0o644),
         "usr/lib/systemd/system/quorate@.service": (template_unit(unit).encode(), 0o644),
+        "usr/lib/systemd/system/quorate-apps.service": ((HERE / "quorate-apps.service").read_bytes(), 0o644),
         "usr/lib/sysusers.d/quorate.conf": (b'u quorate - "Quorate node" /var/lib/quorate\n', 0o644),
         "etc/quorate/quorate.toml": ((HERE.parent / "cli/src/cli/settings/quorate.toml").read_bytes(), 0o644),
         "etc/quorate/quorate.env": ((HERE / "quorate.env").read_bytes(), 0o600),

@@ -31,13 +31,13 @@ if [ "$1" = 1 ]; then
 fi
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload || :
-    [ "$1" = 1 ] || systemctl try-restart quorate.service 'quorate@*.service' || :
+    [ "$1" = 1 ] || systemctl try-restart quorate.service quorate-apps.service 'quorate@*.service' || :
 fi
 
 %preun
 if [ "$1" = 0 ]; then
-    systemctl --no-reload disable quorate.service quorate@.service >/dev/null 2>&1 || :
-    [ ! -d /run/systemd/system ] || systemctl stop quorate.service 'quorate@*.service' || :
+    systemctl --no-reload disable quorate.service quorate-apps.service quorate@.service >/dev/null 2>&1 || :
+    [ ! -d /run/systemd/system ] || systemctl stop quorate.service quorate-apps.service 'quorate@*.service' || :
 fi
 
 %postun
@@ -49,6 +49,7 @@ fi
 %config(noreplace) /etc/quorate/quorate.env
 /usr/bin/quorate
 /usr/lib/systemd/system/quorate.service
+/usr/lib/systemd/system/quorate-apps.service
 /usr/lib/systemd/system/quorate@.service
 /usr/lib/sysusers.d/quorate.conf
 /usr/share/bash-completion/completions/quorate

@@ -226,6 +226,11 @@ const UNUSED: &[&str] = &[
     "demo",
     "shell",
     "sim",
+    // They need SSH or a browser.
+    "setup",
+    "server",
+    "context",
+    "console",
     // It takes etcd's flags in place of `--data`. The operator uses `up --etcd`.
     "etcd",
     // It needs the kernel's FUSE.

@@ -392,3 +392,62 @@ class Stacks(unittest.TestCase):
         self.assertEqual(
             json.loads(site.compose(1, out, "config", "--format", "json"))["services"]["web"]["restart"], "always"
         )
+
+    def test_a_take_over_never_replaces_data(self) -> None:
+        site = self.site
+        shop = self.project(text=SHOP.replace("{environment: TOKEN}", "{file: ./motd}"))
+        site.compose(1, shop, "--project-name", "old", "up", "--detach")
+        self.assertIn("COMPOSE_PROJECT_NAME=old", self.refusal(shop, "--take-over"))
+        site.compose(1, shop, "--project-name", "old", "down")
+        self.assertIn("neither containers nor volumes", self.refusal(shop, "--take-over"))
+        site.compose(1, shop, "up", "--detach")
+        (shop / "data/photo").write_text("a photo")
+        self.deploy(shop, "--host", "shop.test", "--take-over")
+        (shop / "data/photo").rename(shop / "data/default")
+        self.assertIn("./data/photo stays", self.deploy(shop))
+        self.assertEqual(self.read("/data/photo"), "a photo")
+        self.write("/uploads/a", "later")
+        site.must(1, "app", "remove", "shop")
+        for _ in range(2):
+            self.refusal(shop, "--host", "shop.test", "--take-over")
+        site.compose(1, shop, "stop")
+        self.assertIn("its data is still there", self.refusal(shop, "--host", "shop.test"))
+        self.deploy(shop, "--host", "shop.test", "--name", "shop")
+        self.assertEqual(self.read("/uploads/a"), "later")
+        self.write("/data/log", "a line")
+        (shop / "data/default").write_text("changed")
+        self.assertIn("--overwrite ./data", self.refusal(shop))
+        self.assertEqual(self.read("/data/default"), "a photo")
+        self.deploy(shop, "--overwrite", "./data")
+        self.assertEqual([self.read("/data/default"), self.read("/data/log")], ["changed", "a line"])
+
+    def test_the_site_outlasts_a_prune_and_a_broken_worker(self) -> None:
+        site = self.site
+        more = """    healthcheck: {test: "test ! -e /shared/broken", interval: 1s, retries: 1}
+  beat: {image: "localhost/db:1", depends_on: {worker: {condition: service_healthy}}}
+  init:"""
+        self.deploy(self.project(text=SHOP.replace("  init:\n", more + "\n")), "--host", "shop.test")
+        primary = site.primary("shop")
+        before = self.ids(primary)
+        site.ask_engine(primary, "DELETE", f"/containers/{before.pop('init')}")
+        self.write("/uploads/broken", "yes")
+        until("the worker is unhealthy", lambda: "unhealthy" in site.attempt(1, "app", "status", "shop").stdout)
+        self.assertEqual(self.ids(primary), before)
+        site.must(1, "app", "move", "shop", site.ids[site.other_than(primary)])
+        until("it has moved", lambda: site.primary("shop") != primary)
+        self.assertEqual(self.read("db"), "rows of shop")
+
+    def test_a_later_deploy_has_the_same_inputs(self) -> None:
+        site = self.site
+        photos = site.lan.home / "photos"
+        photos.mkdir()
+        (photos / "a").write_text("a photo")
+        shop = self.project(text=SHOP.replace('"/anonymous"', f'"{photos}:/photos"'))
+        (shop / "live.env").write_text((shop / ".env").read_text().replace(PASSWORD, "live"))
+        site.must(3, "deploy", "--host", "shop.test", "--env-file", "live.env", "--replicate", photos, cwd=shop)
+        self.assertEqual(site.primary("shop"), 3)
+        self.assertEqual(self.read("/photos/a"), "a photo")
+        self.assertIn("nothing to deploy", self.deploy(shop))
+        self.assertIn("--name shop", self.refusal(self.project("other/shop"), "--env-file", ".env"))
+        with_password = SHOP + "x-quorate: {release: 'migrate ${PASSWORD}'}"
+        self.assertIn("`$$NAME`", self.refusal(self.project(text=with_password)))

@@ -20,16 +20,16 @@ class Proxy:
         self.loop = asyncio.SelectorEventLoop(selectors.SelectSelector())
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
 
-    def forward(self, target: int) -> int:
-        """Returns a port that leads to the port `target`."""
+    def forward(self, target: int, host: str = "127.0.0.1") -> int:
+        """Returns a port that leads to the port `target` of `host`."""
         port = free_port()
-        server = asyncio.start_server(partial(self._accept, target), "127.0.0.1", port)
+        server = asyncio.start_server(partial(self._accept, (host, target)), "127.0.0.1", port)
         asyncio.run_coroutine_threadsafe(server, self.loop).result()
         return port
 
-    async def _accept(self, target: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _accept(self, target: tuple[str, int], reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError):
-            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", target)
+            far_reader, far_writer = await asyncio.open_connection(*target)
             await asyncio.gather(self._pipe(reader, far_writer), self._pipe(far_reader, writer))
 
     async def _pipe(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

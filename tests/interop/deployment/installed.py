@@ -64,6 +64,8 @@ root="$1/root"
 mount -t overlay overlay -o "lowerdir=/,upperdir=$1/upper,workdir=$1/work" "$root"
 mount -t proc proc "$root/proc"
 mount -t sysfs -o ro sysfs "$root/sys"
+# Volumes set the limits of their own file systems there.
+for place in fs devices/virtual/bdi; do mount --bind "/sys/$place" "$root/sys/$place"; done
 mount -t cgroup2 none "$root/sys/fs/cgroup"
 for place in run tmp; do mount -t tmpfs none "$root/$place"; done
 mount -t tmpfs -o mode=755 none "$root/dev"

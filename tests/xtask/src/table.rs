@@ -47,6 +47,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("volumes",        Nightly, Timing, e2e::volumes,           "BINARY [-k PATTERN]"),
     suite("deploys",        Nightly, Timing, e2e::deploys,           "BINARY [OPTION...]"),
     suite("stacks",         Nightly, Timing, e2e::stacks,            "BINARY [OPTION...]"),
+    suite("servers",        Nightly, Timing, e2e::servers,           "BINARY [-k PATTERN]"),
     suite("conditions",     Nightly, Timing, rust::conditions,       "[CONDITION...]"),
     suite("etcd",           Nightly, Timing, e2e::etcd,              "BINARY [TEST...]"),
     suite("traces",         Nightly, Timing, e2e::traces,            "BINARY [EARLIER_BINARY...]"),

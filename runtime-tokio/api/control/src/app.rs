@@ -6,6 +6,7 @@ mod artifacts;
 mod deployment;
 mod deploys;
 mod exec;
+mod existing_data;
 mod health;
 mod images;
 mod logs;

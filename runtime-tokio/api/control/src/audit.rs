@@ -74,6 +74,11 @@ impl Initiator {
         Initiator { actor, source: "command".into(), request_id: random_id() }
     }
 
+    /// A command that `person` has run on another machine.
+    pub(crate) fn ssh(person: String) -> Initiator {
+        Initiator { actor: person, source: "ssh".into(), request_id: random_id() }
+    }
+
     /// An HTTP request of the node's owner, with the id that its client has given it.
     #[must_use]
     pub fn http(peer: SocketAddr, request_id: Option<&str>) -> Initiator {

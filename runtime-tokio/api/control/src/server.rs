@@ -34,6 +34,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for sending a client the reason why the node has stopped.
 const SHUTDOWN_NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The beginning of the line with which a connection from another machine names its user.
+#[doc(hidden)]
+pub const PERSON: &str = "person ";
+/// Maximum length of that name, in characters.
+const MAX_PERSON_CHARS: usize = 64;
+
 /// The control socket server, which serves commands until it is stopped.
 #[derive(Clone, Debug)]
 pub struct Server {
@@ -155,10 +161,35 @@ impl Server {
 async fn serve(stream: &mut UnixStream, hosted: Arc<Hosted>) -> io::Result<()> {
     let (reader, mut writer) = stream.split();
     let mut reader = BufReader::new(reader);
-    match traces::accept_preamble(&mut reader, &mut writer).await? {
-        Some(span) => Box::pin(span.context().scope(serve_requests(reader, writer, hosted))).await,
-        None => serve_requests(reader, writer, hosted).await,
+    let person = accept_person(&mut reader, &mut writer).await?;
+    let serve = async {
+        match traces::accept_preamble(&mut reader, &mut writer).await? {
+            Some(span) => {
+                Box::pin(span.context().scope(serve_requests(reader, writer, hosted))).await
+            }
+            None => serve_requests(reader, writer, hosted).await,
+        }
+    };
+    match person {
+        Some(person) => Box::pin(Initiator::ssh(person).scope(serve)).await,
+        None => serve.await,
     }
+}
+
+/// Answers the line that names the user, if the connection begins with one. Only the node's owner can connect,
+/// so the name is their own claim.
+async fn accept_person(
+    reader: &mut (impl AsyncBufRead + Unpin),
+    writer: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<Option<String>> {
+    // The line is short and written at once, so it arrives in one piece.
+    let line = reader.fill_buf().await?;
+    let Some(name) = line.strip_prefix(PERSON.as_bytes()) else { return Ok(None) };
+    let name = String::from_utf8_lossy(name);
+    let name = name.chars().filter(|it| !it.is_control()).take(MAX_PERSON_CHARS).collect();
+    let length = line.len();
+    reader.consume(length);
+    lines::write(writer, &Reply::End).await.map(|()| Some(name))
 }
 
 /// Answers the requests on one connection in order. Cluster requests with a single reply are

@@ -5,7 +5,7 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_platform::sys;
@@ -37,6 +37,24 @@ const LOCK_POLL: Duration = Duration::from_millis(20);
 const PING_AFTER: Duration = Duration::from_secs(2);
 /// Time that the node has to answer a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What this process says before its first change.
+static ANNOUNCEMENT: Mutex<Option<String>> = Mutex::new(None);
+
+/// Has this process print `line` to stderr before it changes anything.
+#[doc(hidden)]
+pub fn announce_changes(line: String) {
+    *ANNOUNCEMENT.lock().unwrap_or_else(PoisonError::into_inner) = Some(line);
+}
+
+/// Prints that line now, unless it has been printed.
+#[doc(hidden)]
+pub fn announce() {
+    if let Some(line) = ANNOUNCEMENT.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        // The command must not fail for a closed stderr.
+        let _ = writeln!(sys::stderr(), "{line}");
+    }
+}
 
 /// A session with a node that executes requests.
 #[derive(Debug)]
@@ -194,6 +212,9 @@ impl Session {
     /// Sends a request. All of its replies must be read before the next request is sent.
     pub async fn ask(&mut self, request: Request) -> Result<(), Failure> {
         *self.changing() = request.changes();
+        if request.changes() {
+            announce();
+        }
         self.send(request).await.map_err(|failure| self.with_outcome(failure))
     }
 
@@ -250,6 +271,7 @@ impl Session {
         key: Blob,
         source: &mut long::Pieces,
     ) -> Result<Reply, Failure> {
+        announce();
         match self {
             Session::Remote(remote) => {
                 remote.skip_pings = true;

@@ -326,7 +326,11 @@ pub(super) async fn run(
             AppAsk::Restore { name, database, at_ms: at, from, yes }
         }
     };
-    ask(data, wrap_request(request), out).await.map(success)
+    match super::remote::link::current() {
+        Some(link) => Box::pin(super::transfers::ask_app(link, data, request, out)).await,
+        None => ask(data, wrap_request(request), out).await,
+    }
+    .map(success)
 }
 
 pub(super) async fn node(

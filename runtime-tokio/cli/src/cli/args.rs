@@ -11,6 +11,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use quorate_bulk::lines;
 use quorate_bulk::lines::Form;
+use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::node::values::{Row, RowValue};
 
 use super::app_commands::{AppCommand, NodeCommand};
@@ -29,7 +30,12 @@ use super::mirror::{GcCommand, MirrorCommand};
 use super::mount::MountArgs;
 use super::output::{Output, OutputKind, Show};
 use super::proof::ProofCommand;
+use super::remote::console::{self, Console};
+use super::remote::contexts::{self, ContextCommand};
+use super::remote::link;
+use super::remote::ssh::Destination;
 use super::rollout::RolloutCommand;
+use super::servers::{self, ServerCommand, SetupArgs};
 use super::services::ServiceCommand;
 use super::settings::ConfigFile;
 use super::settings::flags::Up;
@@ -77,6 +83,12 @@ pub(super) struct Global {
     #[arg(long, global = true, env = "QUORATE_DATA", hide_env_values = true, value_name = "DIR")]
     #[arg(help_heading = GLOBAL)]
     pub(super) data: Option<PathBuf>,
+    /// The cluster to use over SSH [default: QUORATE_CONTEXT, `.quorate-context`, or `quorate context use`]
+    #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
+    pub(super) context: Option<Name>,
+    /// Use the node of this server over SSH, instead of whichever of the context answers
+    #[arg(long, global = true, value_name = "DESTINATION", help_heading = GLOBAL)]
+    pub(super) server: Option<Destination>,
     /// The store to use, in commands that work on one store [default: main]
     // `mirror status` defines its own `--store` argument, which replaces this one.
     #[arg(long, global = true, value_name = "NAME")]
@@ -115,6 +127,16 @@ pub(super) enum Command {
     },
     /// Run a three-node cluster on this machine, and kill, pause or partition its nodes
     Dev(Dev),
+    /// Install nodes on servers over SSH, and make them one cluster; run it again to add more
+    Setup(SetupArgs),
+    /// Replace, remove and upgrade the servers that `quorate setup` has installed
+    #[command(subcommand)]
+    Server(ServerCommand),
+    /// Choose the cluster that commands reach over SSH
+    #[command(subcommand)]
+    Context(ContextCommand),
+    /// Open the web console in a browser, also that of a server
+    Console(Console),
     /// Write a commented settings file
     Init(ConfigFile),
     /// Show the effective configuration
@@ -476,6 +498,17 @@ pub(super) async fn run(
         }
         Command::Config { command: ConfigCommand::Show(up) } => {
             return settings::Settings::of(data, &up)?.show(out).map(success);
+        }
+        Command::Setup(it) => {
+            return Box::pin(servers::setup(global.context.as_ref(), it)).await.map(success);
+        }
+        Command::Server(it) => {
+            return Box::pin(servers::run(global.context.as_ref(), it)).await.map(success);
+        }
+        Command::Context(it) => return contexts::run(it, out).map(success),
+        Command::Console(it) => return console::run(data, it, out).await.map(success),
+        Command::Id { node: None, did } if link::current().is_some() => {
+            return key::id(data, Some(key::ask_for_id(data).await?), did, out).map(success);
         }
         Command::Id { node, did } => return key::id(data, node, did, out).map(success),
         Command::Key(it) => return key::run(data, it, out).await.map(success),

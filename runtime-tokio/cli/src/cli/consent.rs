@@ -105,6 +105,7 @@ fn prompt_yes_no(question: &str) -> bool {
 
 /// Asks a question at the terminal. Returns `None` if that fails, or the answer is empty.
 pub(super) fn prompt(question: &str) -> Option<String> {
+    quorate_control::session::announce();
     let mut err = sys::stderr();
     write!(err, "{} ", super::terminal::printable(question)).and_then(|()| err.flush()).ok()?;
     let mut answer = String::new();

@@ -11,14 +11,17 @@ use clap::Args;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::{Code, Failure, Reply};
 use quorate_control::session::Session;
+use quorate_core::apps::definition::Definition;
 use quorate_core::apps::words::Name;
 use tokio::time::{Instant, sleep};
 
 use super::app::artifact::{HiddenData, Packed};
 use super::app::print::plain;
 use super::app::{file, wrap_request};
+use super::app_requests::definition_of;
 use super::ask::{ask, load_aliases};
 use super::output::{Output, note};
+use super::remote::{images, link};
 use super::text::utc;
 
 /// How long to wait for the node or the cluster to answer again.
@@ -38,6 +41,18 @@ pub(super) struct Deploy {
     stack: stack::StackOptions,
 }
 
+impl Deploy {
+    pub(super) fn takes_over(&self) -> bool {
+        self.stack.take_over
+    }
+}
+
+/// Gives a server the image of a definition, if only this machine has it.
+async fn send_image(data: &Path, definition: &Definition) -> Result<(), Failure> {
+    let Some(link) = link::current().filter(|_| definition.image.is_some()) else { return Ok(()) };
+    images::send(link, definition, definition_of(data, &definition.name).await?.as_ref(), &[])
+}
+
 /// Uploads the artifact of the definition at `path`, and returns its name and the request.
 async fn prepare(data: &Path, path: &Path, dry_run: bool) -> Result<(Name, AppAsk), Failure> {
     let definition = file::read(path)?;
@@ -45,6 +60,7 @@ async fn prepare(data: &Path, path: &Path, dry_run: bool) -> Result<(Name, AppAs
     // Packing and uploading take time, in which a later command may deploy a later version.
     let expected = Some(latest_number(data, &name).await?);
     let origin = origin::of(path);
+    send_image(data, &definition).await?;
     let packed = Packed::of(definition, path, HiddenData::Refuse)?;
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
     Ok((name, AppAsk::Deploy { definition: Box::new(definition), origin, expected, dry_run }))
@@ -52,6 +68,7 @@ async fn prepare(data: &Path, path: &Path, dry_run: bool) -> Result<(Name, AppAs
 
 pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result<(), Failure> {
     let Deploy { mut files, dry_run, stack: options } = deploy;
+    let takes_over = options.take_over;
     let has_options = options != stack::StackOptions::default();
     if files.is_empty() {
         files.push(origin::default_file(has_options)?);
@@ -75,8 +92,15 @@ pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result
         }
     };
     stream(data, request, note_number, out).await?;
+    let with_way_back = |mut failure: Failure| {
+        if takes_over {
+            failure.message += ". The original project's data is unchanged: `docker compose up -d --force-recreate` \
+                                starts it again";
+        }
+        failure
+    };
     match number {
-        Some(_) => follow(data, &name, number, out).await,
+        Some(_) => follow(data, &name, number, out).await.map_err(with_way_back),
         None => Ok(()),
     }
 }
@@ -88,6 +112,7 @@ pub(super) async fn apply(
     out: &mut Output,
 ) -> Result<(), Failure> {
     let definition = Packed::read(path)?.upload(data).await?;
+    send_image(data, &definition).await?;
     let name = definition.name.clone();
     change(data, (&name, AppAsk::Apply { definition: Box::new(definition) }), waits, out).await
 }

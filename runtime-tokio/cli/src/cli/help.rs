@@ -14,7 +14,8 @@ use super::args::Cli;
 /// The top-level commands, by heading. A name without a command is skipped.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Getting started", &["dev", "demo", "up", "init", "config"]),
-    ("Node status", &["status", "doctor", "scrub", "peers", "id", "audit"]),
+    ("Servers", &["setup", "server", "context"]),
+    ("Node status", &["status", "console", "doctor", "scrub", "peers", "id", "audit"]),
     (
         "Mesh membership and access",
         &["invite", "join", "join-token", "remove", "name", "key", "token"],
@@ -54,15 +55,12 @@ const GUESSES: &[(&[&str], &str)] = &[
         &["down", "stop"],
         "a node stops on Ctrl-C or SIGTERM. `quorate app stop APP` stops an application",
     ),
-    (&["start", "serve", "server", "agent"], "`quorate up` runs a node"),
+    (&["start", "serve", "agent"], "`quorate up` runs a node"),
     (
         &["members", "nodes", "health", "ps"],
         "`quorate status` shows the nodes and the applications",
     ),
-    (
-        &["ui", "console", "dashboard"],
-        "every node serves the console, by default at http://127.0.0.1:4480",
-    ),
+    (&["ui", "dashboard"], "`quorate console` opens the web console"),
     (&["version"], "`quorate --version` prints it"),
 ];
 

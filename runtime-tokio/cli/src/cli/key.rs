@@ -167,6 +167,15 @@ pub(super) fn parse_id(text: &str) -> Result<NodeId, String> {
     parse_node_id(text).map_err(|failure| failure.message)
 }
 
+/// Returns the id of the running node.
+pub(super) async fn ask_for_id(data: &Path) -> Result<NodeId, Failure> {
+    let mut session = quorate_control::session::Session::open(data, true).await?;
+    match session.last_reply(Request::Status { quick: true }).await? {
+        Some(quorate_control::protocol::Reply::Status(status)) => parse_node_id(&status.node),
+        _ => Err(quorate_control::session::ended()),
+    }
+}
+
 /// Prints an id. Without `given`, prints the node's own, first creating the node if there is none.
 pub(super) fn id(
     data: &Path,

@@ -7,10 +7,11 @@
 //!
 //! Most commands send one request to a node. A running node answers over its control socket. If
 //! no node is running, this process opens the data directory with a temporary node that has no
-//! network access. Commands work the same way in both cases.
+//! network access. Commands work the same way in both cases, and also with the node of a [`remote`] server.
 
 mod app;
 mod app_commands;
+mod app_requests;
 mod args;
 mod ask;
 mod audit;
@@ -48,12 +49,15 @@ mod progress;
 mod proof;
 mod quoting;
 mod reload;
+mod remote;
 mod restart;
 mod rollout;
 #[cfg(test)]
 mod routes;
+mod scope;
 mod scrub;
 mod secondary;
+mod servers;
 mod service;
 mod services;
 mod settings;
@@ -67,6 +71,7 @@ mod terminal;
 mod text;
 mod token;
 mod traces;
+mod transfers;
 mod up;
 mod zones;
 
@@ -92,6 +97,12 @@ const RESTART_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Parses the process's arguments and runs the command.
 pub fn main() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|it| it == remote::ssh::HELPER) {
+        let words: Vec<String> =
+            std::env::args_os().skip(2).map(|it| it.to_string_lossy().into()).collect();
+        let helped = remote::helper::run(&words.iter().map(String::as_str).collect::<Vec<_>>());
+        return helped.map_or_else(|failure| exit(&failure, false), |()| ExitCode::SUCCESS);
+    }
     let mut cli = match help::parse(Cli::command, &arguments()) {
         Ok(cli) => cli,
         Err(error) => return report_parse_error(&error),
@@ -127,6 +138,7 @@ pub fn main() -> ExitCode {
     }
     let runs_another = matches!(cli.command, Command::Leader(_) | Command::Lock(_));
     let result = run_and_restart(&cli);
+    remote::link::close();
     log::flush();
     if runs_another {
         signals::end_if_interrupted();
@@ -252,7 +264,8 @@ fn log_config(cli: &Cli) -> Result<log::LogConfig, Failure> {
 
 /// Runs one command and returns the process's exit code.
 async fn run(cli: Cli) -> Result<ExitCode, Failure> {
-    let Cli { global, command } = cli;
+    let Cli { mut global, command } = cli;
+    scope::resolve(&mut global, &command)?;
     match command {
         Command::Shell => {
             shell::shell(&data_dir(&global)?, &global, |cli| Box::pin(run(cli))).await
@@ -304,7 +317,11 @@ async fn store_dir(data: PathBuf, name: &str, command: &Command) -> Result<PathB
         return Err(Failure::usage(message));
     }
     let path = data.join(stores::DIR).join(name);
-    if name.contains('/') || name.starts_with('.') || !path.is_dir() {
+    let is_name = !name.contains('/') && !name.starts_with('.');
+    if let Some(link) = remote::link::current().filter(|_| is_name) {
+        return link.store(name);
+    }
+    if !is_name || !path.is_dir() {
         return Err(store::missing(&data, name).await);
     }
     Ok(path)

@@ -403,6 +403,10 @@ impl Runner {
                 let until = self.deadlines.get(&app).map(watch::Sender::subscribe);
                 let databases = self.databases.of(&app);
                 match step {
+                    Step::Ready if definition.stack.is_some() => {
+                        let trial = self.supervisor.view().trial_time(&definition);
+                        self.steps.wait_for_services(run, definition, trial);
+                    }
                     Step::Ready => {
                         let trial = self.supervisor.view().trial_time(&definition);
                         self.steps.wait_until_ready(&app, (run, token), definition, trial);

@@ -491,9 +491,6 @@ impl Steps {
         definition: Arc<Definition>,
         trial: Option<Span>,
     ) {
-        if definition.stack.is_some() {
-            return self.wait_for_services(run, definition, trial);
-        }
         let Some((start, program)) = self.programs.get(app).cloned() else { return };
         let (command_tx, name) = (self.tell.clone(), app.clone());
         let check = definition.check;

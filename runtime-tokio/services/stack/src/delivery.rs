@@ -1,9 +1,9 @@
 //! Brings the files beside a Compose file into the stack's volume.
 //!
-//! A Compose file does not say whether `./config` is configuration, which each deploy must update, or data,
-//! which no deploy may touch. What the services do tells them apart. A place is updated as a whole, and only
-//! if that changes no file which a service has written, as a package manager treats a configuration file.
-//! So a database in `./data` is never mixed with the one on a developer's machine.
+//! A Compose file does not say whether a writable `./config` is configuration, which each deploy must update,
+//! or data, which no deploy may touch. Once a service has changed or added a file there, only the user knows,
+//! and must say so. So a database in `./data` is never mixed with the one on a developer's machine. Until the
+//! user has, nothing is deleted either, since an earlier deploy may have brought uploads along.
 //!
 //! A record in the volume lists what was delivered. The new list is added to it before the first change, so
 //! an interrupted delivery is not taken for the work of a service.
@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Error, failed};
 use crate::project::{OWN_DIRECTORY, Permissions, Place, Project};
 
+const REPLACED: &str = "replaced";
 const DIRECTORY: &str = "directory";
 const LINK: &str = "link ";
 const EXECUTABLE: &str = " executable";
@@ -32,6 +33,9 @@ struct Record {
     artifact: PathBuf,
     /// The version that the place has, followed by those whose delivery was interrupted.
     versions: Vec<Listing>,
+    /// The files that came with a take-over. They may be data, so each is kept when it is replaced.
+    #[serde(default)]
+    adopted: BTreeSet<PathBuf>,
 }
 
 /// The comparison of one place with an artifact.
@@ -45,7 +49,11 @@ pub struct Delivery {
     artifact: PathBuf,
     /// The places below it, which have deliveries of their own.
     nested: Vec<PathBuf>,
+    /// Whether it may hold a service's data.
     is_writable: bool,
+    /// Whether the user has declared that the project's files replace the services'.
+    overwrites: bool,
+    private: BTreeMap<PathBuf, Permissions>,
     record: Record,
     shipped: Listing,
 }
@@ -79,16 +87,23 @@ pub fn due(project: &Project, artifact: &Path, volume: &Path) -> Result<Vec<Deli
             volume: volume.to_owned(),
             artifact: artifact.to_owned(),
             nested: nested.map(Path::to_owned).collect(),
-            is_writable: *is_writable,
+            is_writable: *is_writable && !project.overwritten.contains(place),
+            overwrites: project.overwritten.contains(place),
+            private: project.private.clone(),
             record: Record::default(),
             shipped: Listing::new(),
         };
         delivery.record = delivery.read_record()?;
         if Some(delivery.record.artifact.as_os_str()) != artifact.file_name() {
             let source = artifact.join(place);
-            for path in delivery.walk(&source, usize::MAX)? {
+            for path in delivery.walk(&source)? {
                 let contents = describe(&join(&source, &path))?;
                 delivery.shipped.extend(contents.map(|it| (path, it)));
+            }
+            // The services have run since these files were packed, and the place has what they left.
+            if project.is_taken_over && *is_writable && delivery.record.versions.is_empty() {
+                delivery.record.versions.push(delivery.shipped.clone());
+                delivery.record.adopted = delivery.shipped.keys().cloned().collect();
             }
             all.push(delivery);
         }
@@ -131,6 +146,9 @@ impl Delivery {
         // Each path follows its parent, so no link of a service is followed.
         for path in self.known_paths() {
             let target = self.target(path);
+            if self.is_writable && !self.shipped.contains_key(path) {
+                continue;
+            }
             let has_parent = path.parent().is_none_or(|it| self.target(it).is_dir());
             let found = if has_parent { describe(&target)? } else { None };
             if is_same(found.as_ref(), self.shipped.get(path)) {
@@ -141,12 +159,29 @@ impl Delivery {
             // An engine leaves such an entry as a mount point, and a new place begins as one.
             let is_vacant = found.is_none() || is_empty(&target)?;
             let is_new = self.record.versions.first().is_none_or(|it| !it.contains_key(path));
-            if !(is_own || is_vacant && is_new) {
+            let hides_files = self.is_writable && found.as_deref() == Some(DIRECTORY) && !is_vacant;
+            let is_file = found.as_ref().is_none_or(|it| it != DIRECTORY && !it.starts_with(LINK));
+            if hides_files || !(is_own || is_vacant && is_new || self.overwrites && is_file) {
                 return Ok(Outcome::Conflict(join(self.shown.as_ref(), path)));
             }
             outcome = Outcome::Update;
         }
+        if outcome == Outcome::Update && self.is_writable {
+            // It may belong to a delivered file, as a write-ahead log does to its database.
+            return Ok(self.added_file()?.map_or(outcome, Outcome::Conflict));
+        }
         Ok(outcome)
+    }
+
+    /// Returns a file that no deploy has brought. Mount points are empty, and do not count.
+    fn added_file(&self) -> Result<Option<PathBuf>, Error> {
+        let known = self.known_paths();
+        for path in self.walk(&self.target("".as_ref()))?.iter().filter(|it| !known.contains(it)) {
+            if lookup(&self.target(path))?.is_some_and(|it| it.is_file() && it.len() > 0) {
+                return Ok(Some(join(self.shown.as_ref(), path)));
+            }
+        }
+        Ok(None)
     }
 
     /// Acts on the [`outcome`](Self::outcome), and returns it. No service may be using a place that is updated.
@@ -181,13 +216,18 @@ impl Delivery {
         join(&self.volume.join(&self.place), path)
     }
 
-    /// A directory to which a service adds files, such as its uploads, may need the delivered ones too.
+    /// Returns a file that the project no longer has, but which stays because the place is writable.
+    #[must_use]
+    pub fn leftover(&self) -> Option<PathBuf> {
+        let is_left =
+            |path: &&PathBuf| !self.shipped.contains_key(*path) && self.target(path).is_file();
+        let found = self.known_paths().into_iter().find(is_left).filter(|_| self.is_writable);
+        found.map(|path| join(self.shown.as_ref(), path))
+    }
+
     fn remove_obsolete(&self) -> Result<(), Error> {
-        let known = self.known_paths();
-        let present = self.walk(&self.target("".as_ref()), known.len() + 1)?;
-        let holds_data = self.is_writable && present.iter().any(|it| !known.contains(it));
-        let is_obsolete = |path: &&PathBuf| !holds_data && !self.shipped.contains_key(*path);
-        for path in known.into_iter().rev().filter(is_obsolete) {
+        let is_obsolete = |path: &&PathBuf| !self.is_writable && !self.shipped.contains_key(*path);
+        for path in self.known_paths().into_iter().rev().filter(is_obsolete) {
             let target = self.target(path);
             match lookup(&target)? {
                 Some(found) if found.is_dir() && !is_empty(&target)? => {}
@@ -216,12 +256,19 @@ impl Delivery {
                 }
                 _ => fs::copy(&source, &draft).map(drop),
             };
+            let inside = join(self.place.as_ref(), path);
+            let private = self.private.get(&inside).filter(|_| target != top);
+            let (user, group) = private.map_or((user, group), |it| it.owner);
             created
                 .and_then(|()| lchown(&draft, Some(user), Some(group)))
                 .map_err(failed("copy", &source))?;
             let is_executable = contents == DIRECTORY || contents.ends_with(EXECUTABLE);
             // A single file keeps the mode that it began with, since a program may insist on it.
             let base = if target == top && !top.is_dir() { mode & 0o666 } else { 0o644 };
+            let base = private.map_or(base, |it| it.mode & 0o666);
+            if self.record.adopted.contains(path) {
+                self.set_aside(&inside)?;
+            }
             if !contents.starts_with(LINK) {
                 set_mode(&draft, base | if is_executable { (base & 0o444) >> 2 } else { 0 })?;
             }
@@ -233,11 +280,24 @@ impl Delivery {
         Ok(())
     }
 
-    /// Returns the paths at and below `top`, without the nested places. It stops soon after `limit`.
-    fn walk(&self, top: &Path, limit: usize) -> Result<Vec<PathBuf>, Error> {
+    /// Keeps the first version of a file.
+    fn set_aside(&self, inside: &Path) -> Result<(), Error> {
+        let kept = Path::new(REPLACED).join(inside);
+        let file = self.volume.join(inside);
+        if lookup(&file)?.is_some_and(|it| it.is_file())
+            && lookup(&self.volume.join(&kept))?.is_none()
+        {
+            create_parents(&self.volume, &kept)?;
+            fs::hard_link(&file, self.volume.join(kept)).map_err(failed("keep", &file))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the paths at and below `top`, without the nested places.
+    fn walk(&self, top: &Path) -> Result<Vec<PathBuf>, Error> {
         let mut all = vec![PathBuf::new()];
         let mut next = 0;
-        while let Some(path) = all.get(next).cloned().filter(|_| all.len() <= limit) {
+        while let Some(path) = all.get(next).cloned() {
             next += 1;
             let directory = join(top, &path);
             if !lookup(&directory)?.is_some_and(|it| it.is_dir()) {

@@ -9,7 +9,7 @@ use quorate_apps::words::{Name, Span};
 use serde_json::{Value as Json, json};
 
 use crate::error::Error;
-use crate::model::{dependencies, entries_mut, services, take, text};
+use crate::model::{built_image, dependencies, entries_mut, services, take, text};
 use crate::mounts::{Mounts, Source, normalized};
 use crate::ports::{Ports, Target, choose_web};
 use crate::project::{Mount, Place, Project};
@@ -89,6 +89,13 @@ impl Draft {
         }
         let definition = define(name, &project, &settings, web.map(|(_, port)| port), stack)?;
         let sources = sources(&project, &reading.directory);
+        for entry in settings.overwrite.list() {
+            let path = normalized(&reading.directory.join(entry));
+            match sources.iter().find(|it| it.path == path) {
+                Some(source) => drop(project.overwritten.insert(source.place.clone())),
+                None => notes.push(format!("no service mounts `{entry}`: check its spelling")),
+            }
+        }
         Ok(Draft { definition, project, sources, notes })
     }
 }
@@ -126,7 +133,7 @@ fn simplify(model: &mut Json) -> Result<BTreeSet<String>, Error> {
         }
         match (service.get("image"), service.get("build")) {
             (Some(_), _) => {}
-            (None, Some(_)) => service["image"] = json!(format!("{project}-{name}").to_lowercase()),
+            (None, Some(_)) => service["image"] = json!(built_image(&project, name)),
             (None, None) => {
                 return Err(Error::Setting(format!(
                     "the service `{name}` has neither `image` nor `build`: only containers can fail over"

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_apps::image::{pinned_id, unpinned};
+use quorate_apps::image::pinned_id;
 use quorate_apps::stack::Stack;
 use serde_json::{Value as Json, json};
 
@@ -34,8 +34,9 @@ impl Project {
         self.add_image_volumes(&mut model, &found);
         for (name, service) in entries_mut(&mut model, "services") {
             let image = stack.services.get(name).map(|it| &it.image);
-            // Only Quorate knows images by their ID.
-            let image = image.map(|it| if pinned_id(it).is_some() { unpinned(it) } else { it });
+            // Only the node that has built such an image has its name, which may have moved on since.
+            let image = image
+                .map(|it| pinned_id(it).map_or_else(|| it.clone(), |id| format!("sha256:{id}")));
             image.into_iter().for_each(|image| service["image"] = json!(image));
         }
         let mut yaml = String::new();

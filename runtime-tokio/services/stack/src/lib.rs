@@ -19,10 +19,12 @@
 //!
 //! ```text
 //! volumes/NAME                 a named volume
+//! named/NAME                   one that has a `name` of its own, or is external
 //! anonymous/SERVICE/PATH       an anonymous volume, or an image's `VOLUME`; PATH is escaped
 //! project/PATH                 a file or directory beside the Compose file
 //! parent-N/PATH                one that is N directories above it
 //! host/PATH                    an absolute path that the user has chosen to replicate
+//! replaced/PLACE               files from a take-over that a deploy has replaced
 //! .quorate/                    what was delivered, and drafts
 //! ```
 #![forbid(unsafe_code)]
@@ -51,5 +53,7 @@ pub use project::{
     Mount, OWN_DIRECTORY, Permissions, Place, Project, anonymous_place, describe_place,
 };
 pub use reading::{Files, Reading, USUAL_NAMES};
-pub use render::{Image, LEASE_DIRECTORY, RESTART_LABEL, Rendered, STACK_LABEL, Site};
+pub use render::{
+    Image, LEASE_DIRECTORY, RESTART_LABEL, Rendered, STACK_LABEL, Site, VERSION_LABEL,
+};
 pub use settings::Options;

@@ -65,6 +65,11 @@ pub(crate) fn push(list: &mut Json, item: Json) {
     }
 }
 
+/// Returns the name that Compose gives the image of a service that has only `build`.
+pub(crate) fn built_image(project: &str, service: &str) -> String {
+    format!("{project}-{service}").to_lowercase()
+}
+
 /// Returns the number of containers that a service has.
 pub(crate) fn replicas(service: &Json) -> u64 {
     service["scale"].as_u64().or(service["deploy"]["replicas"].as_u64()).unwrap_or(1)

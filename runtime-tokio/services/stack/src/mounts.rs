@@ -150,7 +150,11 @@ impl<'a> Mounts<'a> {
             self.leave(&format!("the {kind} volume `{name}`"), service, mount, None);
             return Ok(());
         }
-        let place = format!("volumes/{name}");
+        // As under Compose, a `name` of its own identifies the data, whatever its key.
+        let own = declared.get("name").map(text);
+        let own =
+            own.filter(|it| *it != format!("{}_{name}", self.reading.name()) && !it.contains('/'));
+        let place = own.map_or_else(|| format!("volumes/{name}"), |it| format!("named/{it}"));
         let earlier =
             self.project.places.insert(place.clone(), Place::Volume(Some(text(&declared["name"]))));
         if declared["external"] == true && earlier.is_none() {

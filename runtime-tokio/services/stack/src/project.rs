@@ -5,6 +5,7 @@
 //! repository gives the same project.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -39,6 +40,15 @@ pub struct Project {
     pub(crate) excluded: BTreeSet<(String, String)>,
     /// The positions in each service's `ports` that are not published, because the ingress serves them.
     pub(crate) withheld: BTreeMap<String, BTreeSet<usize>>,
+    /// The shipped files that only their owner or group may read, by their paths in the volume.
+    #[serde(default)]
+    pub private: BTreeMap<PathBuf, Permissions>,
+    /// The writable places in which the shipped files replace those that a service has written.
+    #[serde(default)]
+    pub overwritten: BTreeSet<String>,
+    /// Whether its writable places begin as a copy of a running project's, and not with the shipped files.
+    #[serde(default)]
+    pub is_taken_over: bool,
 }
 
 impl std::fmt::Debug for Project {
@@ -116,7 +126,7 @@ pub fn describe_place(place: &str) -> String {
     let (kind, rest) = place.split_once('/').unwrap_or((place, ""));
     let levels = kind.strip_prefix("parent-").and_then(|it| it.parse().ok());
     match (kind, levels) {
-        ("volumes", _) => format!("the volume `{rest}`"),
+        ("volumes" | "named", _) => format!("the volume `{rest}`"),
         ("anonymous", _) => rest.replacen('/', ":", 1).replace("%2F", "/").replace("%25", "%"),
         ("host", _) => format!("/{rest}"),
         (_, Some(levels)) => "../".repeat(levels) + rest,
@@ -235,6 +245,27 @@ impl Project {
             hasher.update(contents.as_bytes());
         }
         hasher.finalize().to_hex()[..16].to_owned()
+    }
+
+    /// Returns the chosen services and those that must be replaced with them, in the order in which to stop them.
+    /// Compose marks a service that shares another's network with `restart`.
+    #[must_use]
+    pub fn with_attached(&self, is_chosen: impl Fn(&str) -> bool) -> Vec<String> {
+        let mut order: Vec<(&String, &Json)> = services(&self.model).collect();
+        order.sort_by_cached_key(|(name, _)| dependencies(&self.model, name).len());
+        let mut all: Vec<String> = Vec::new();
+        for (name, service) in order {
+            let restarts =
+                entries(&service["depends_on"]).filter(|(_, how)| how["restart"] == true);
+            let sources =
+                items(&service["volumes_from"]).filter_map(|it| it.as_str()?.split(':').next());
+            let mut needed = restarts.map(|(it, _)| it.as_str()).chain(sources);
+            if is_chosen(name) || needed.any(|it| all.iter().any(|known| known == it)) {
+                all.push(name.clone());
+            }
+        }
+        all.reverse();
+        all
     }
 
     /// Returns the services that start before a release command in `service`: all but those that have its

@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use crate::compose::{Compose, run};
 use crate::error::{Error, failed};
-use crate::model::{entries, items, services, text};
+use crate::model::{built_image, entries, items, services, text};
 
 /// The files that Compose looks for in a directory, in its order.
 pub const USUAL_NAMES: [&str; 4] =
@@ -21,7 +21,7 @@ pub struct Files {
     /// The project's directory, as an absolute path without links.
     pub directory: PathBuf,
     /// The Compose files. Without any, Compose finds them in the directory.
-    files: Vec<PathBuf>,
+    pub files: Vec<PathBuf>,
     /// The files with the variables. Without any, that is `.env`.
     pub env_files: Vec<PathBuf>,
     /// The active profiles.
@@ -98,7 +98,31 @@ impl Files {
         reading.unset = unset.map(str::to_owned).collect();
         reading.relative = self.relative_sources(compose, &reading.model)?;
         reading.variables = self.variables(compose, &reading.model)?;
+        self.check_commands(compose, &reading.model)?;
         Ok(reading)
+    }
+
+    /// The commands become part of the definition, which is no secret, so no variable's value may be in them.
+    fn check_commands(&self, compose: &Compose, model: &Json) -> Result<(), Error> {
+        let commands = |model: &Json| {
+            let settings = &model["x-quorate"];
+            let jobs = entries(&settings["jobs"]).map(|(_, job)| job["run"].to_string());
+            jobs.chain([settings["release"].to_string()]).collect::<String>()
+        };
+        if commands(model) == "null" {
+            return Ok(());
+        }
+        let (written, _) = config(self.command(compose), &["--no-interpolate"], b"")?;
+        let written = commands(&written).replace("$$", "");
+        let is_variable =
+            |rest: &str| rest.starts_with(|it: char| it == '{' || it == '_' || it.is_alphabetic());
+        if written.split('$').skip(1).any(is_variable) {
+            return Err(crate::settings::wrong(
+                "a command has a variable, whose value everyone could read in the definition: put it in the \
+                 service's `environment`, and write `$$NAME` for the container's shell",
+            ));
+        }
+        Ok(())
     }
 
     /// Tells `../data` from `/srv/data`, which look alike once Compose has resolved them.
@@ -154,10 +178,20 @@ impl Reading {
         text(&self.model["name"])
     }
 
-    /// Returns whether a service has an image to build.
+    /// Returns whether the file itself has the site's host name.
     #[must_use]
-    pub fn has_builds(&self) -> bool {
-        services(&self.model).any(|(_, service)| service.get("build").is_some())
+    pub fn names_host(&self) -> bool {
+        !self.model["x-quorate"]["host"].is_null()
+    }
+
+    /// Returns the names of the images that the project builds.
+    #[must_use]
+    pub fn built_images(&self) -> Vec<String> {
+        let built = services(&self.model).filter(|(_, service)| service.get("build").is_some());
+        let name = |(name, service): (&String, &Json)| {
+            service.get("image").map_or_else(|| built_image(&self.name(), name), text)
+        };
+        built.map(name).collect()
     }
 }
 

@@ -15,6 +15,8 @@ use crate::project::{Mount, Project, SEALED, anonymous_place, mounts_of, place_o
 pub const STACK_LABEL: &str = "quorate.stack";
 /// The label with a container's restart [`Policy`], in JSON.
 pub const RESTART_LABEL: &str = "quorate.restart";
+/// The label by which a deploy tells whether a container is outdated.
+pub const VERSION_LABEL: &str = "quorate.version";
 /// An empty directory in the volume that every container mounts. The volume is mounted only under the lease,
 /// so an engine cannot start a container without it, however late it executes a request.
 pub const LEASE_DIRECTORY: &str = ".quorate/lease";
@@ -53,6 +55,8 @@ pub struct Rendered {
     pub file: Vec<u8>,
     /// The mounts from the volume, including those for the images' `VOLUME` paths.
     pub mounts: Vec<Mount>,
+    /// Each service's value of [`VERSION_LABEL`].
+    pub versions: BTreeMap<String, String>,
 }
 
 impl Project {
@@ -74,11 +78,26 @@ impl Project {
             let files = entries_mut(&mut model, kind).filter_map(|(_, it)| it.get_mut("file"));
             files.for_each(|file| locate(file, site));
         }
+        let shared = json!([model["networks"], model["volumes"]]);
+        let mut versions = BTreeMap::new();
         for (name, service) in entries_mut(&mut model, "services") {
             self.name_service(name, service);
             self.control_service(name, service, site);
+            let version = self.version(name, service, &shared);
+            service["labels"][VERSION_LABEL] = json!(version);
+            versions.insert(name.clone(), version);
         }
-        Rendered { file: model.to_string().into_bytes(), mounts }
+        Rendered { file: model.to_string().into_bytes(), mounts, versions }
+    }
+
+    /// Returns a hash of all that a service's containers are made from. `shared` has the networks and volumes.
+    fn version(&self, name: &str, service: &Json, shared: &Json) -> String {
+        let networks = entries(&service["networks"]).map(|(it, _)| &shared[0][it]);
+        let volumes = items(&service["volumes"]).map(|it| &shared[1][text(&it["source"])]);
+        let mut own = service.clone();
+        take(&mut own, "depends_on");
+        let all = json!([own, self.inputs(name), networks.chain(volumes).collect::<Vec<_>>()]);
+        blake3::hash(all.to_string().as_bytes()).to_hex()[..16].to_owned()
     }
 
     /// Returns whether a `VOLUME` of a service's image at `target` gets a place.
@@ -155,7 +174,6 @@ impl Project {
         let labels = &mut service["labels"];
         labels[STACK_LABEL] = json!(site.name);
         labels[RESTART_LABEL] = json!(json!(policy).to_string());
-        labels["quorate.inputs"] = json!(self.inputs(name));
     }
 
     fn take_restart_policy(&self, name: &str, service: &mut Json) -> Policy {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_apps::stack::SINGLE_COPY;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
@@ -40,6 +41,7 @@ pub(crate) struct Settings {
     pub(crate) ready: Option<String>,
     pub(crate) exclude: Words,
     pub(crate) replicate: Words,
+    pub(crate) overwrite: Words,
     pub(crate) release: Option<Command>,
     pub(crate) jobs: BTreeMap<String, Job>,
     pub(crate) tcp: Vec<Tcp>,
@@ -122,18 +124,23 @@ impl Settings {
         options.retain(|_, values| !values.is_empty());
         for (key, values) in &options {
             let value = match key.as_str() {
-                "host" | "exclude" | "replicate" => json!(values),
+                "host" | "exclude" | "replicate" | "overwrite" => json!(values),
                 "web" | "release" => json!(values.last()),
                 _ => continue,
             };
             all.insert(key.clone(), value);
         }
-        let settings: Settings = serde_json::from_value(all.into()).map_err(wrong)?;
+        let mut settings: Settings = serde_json::from_value(all.into()).map_err(wrong)?;
+        if settings.volume.contains_key("copies") {
+            options.remove(SINGLE_COPY);
+        } else if options.contains_key(SINGLE_COPY) {
+            settings.volume.insert("copies".to_owned(), json!(1));
+        }
         let is_known = |key: &&String| OF_DEFINITION.iter().chain(&OF_HTTP).any(|it| it == key);
         if let Some(key) = settings.others.keys().find(|key| !is_known(key)) {
             return Err(wrong(format!(
                 "unknown key `{key}`; expected one of `host`, `web`, `ready`, `exclude`, `replicate`, \
-                 `release`, `jobs`, `tcp`, `volume`, `{}`, `{}`",
+                 `overwrite`, `release`, `jobs`, `tcp`, `volume`, `{}`, `{}`",
                 OF_HTTP.join("`, `"),
                 OF_DEFINITION.join("`, `")
             )));

@@ -147,6 +147,13 @@ fn an_optional_dependency_on_an_inactive_service_is_dropped() {
 }
 
 #[test]
+fn a_sidecar_is_replaced_with_its_service_and_stopped_first() {
+    let after = |restart| json!({ "image": "a", "depends_on": { "db": { "restart": restart } } });
+    let model = json!({ "services": { "db": { "image": "a" }, "sidecar": after(true), "web": after(false) } });
+    assert_eq!(draft(model, &[]).project.with_attached(|it| it == "db"), ["sidecar", "db"]);
+}
+
+#[test]
 fn the_served_port_is_not_published() {
     let model = json!({ "services": { "web": { "image": "a", "ports": [port(8080, 80), port(443, 443), port(2222, 22)] } } });
     let draft = draft(model, &[("host", "a.example")]);
@@ -253,9 +260,33 @@ fn configuration_follows_each_deploy() {
         let mut volume = Volume::new(is_writable);
         assert_eq!(volume.deploy(&[("a", "1"), ("old/b", "1")]).unwrap(), Outcome::Update);
         assert_eq!(volume.deploy(&[("a", "1"), ("old/b", "1")]).unwrap(), Outcome::Current);
-        assert_eq!(volume.deploy(&[("a", "2"), ("old", "a file")]).unwrap(), Outcome::Update);
-        assert_eq!([volume.read("a").unwrap(), volume.read("old").unwrap()], ["2", "a file"]);
+        assert_eq!(volume.deploy(&[("a", "2")]).unwrap(), Outcome::Update);
+        assert_eq!(volume.read("a").unwrap(), "2");
+        assert_eq!(volume.read("old/b").is_some(), is_writable);
     }
+}
+
+#[test]
+fn a_take_over_keeps_what_the_services_have_left() {
+    let mut volume = Volume::new(true);
+    volume.project.is_taken_over = true;
+    ["photo", "settings"].iter().for_each(|name| fs::write(volume.path(name), "theirs").unwrap());
+    volume.deploy(&[("lock", "1"), ("photo", "theirs"), ("settings", "theirs")]).unwrap();
+    assert_eq!(volume.read("lock"), None);
+    assert_eq!(volume.deploy(&[("settings", "new")]).unwrap(), Outcome::Update);
+    assert_eq!(["photo", "settings"].map(|it| volume.read(it).unwrap()), ["theirs", "new"]);
+    assert_eq!(volume.read("../../replaced/project/conf/settings").unwrap(), "theirs");
+}
+
+#[test]
+fn a_private_file_stays_private() {
+    let mut volume = Volume::new(false);
+    let mut permissions = Permissions::of(&volume.path("").metadata().unwrap());
+    permissions.mode = 0o600;
+    volume.project.private.insert("project/conf/key".into(), permissions);
+    volume.deploy(&[("key", "1"), ("certificate", "1")]).unwrap();
+    let mode = |name| Permissions::of(&volume.path(name).metadata().unwrap()).mode;
+    assert_eq!(["key", "certificate"].map(mode), [0o600, 0o644]);
 }
 
 #[test]
@@ -273,15 +304,19 @@ fn data_is_never_mixed_with_a_developers_copy() {
 }
 
 #[test]
-fn nothing_is_deleted_beside_a_services_files() {
+fn a_file_that_a_service_has_added_protects_the_others_until_the_user_decides() {
     let mut volume = Volume::new(true);
-    volume.deploy(&[("first.png", "1"), ("settings", "1")]).unwrap();
-    fs::write(volume.path("second.png"), "2").unwrap();
-    assert_eq!(volume.deploy(&[("settings", "2")]).unwrap(), Outcome::Update);
-    assert_eq!(
-        ["first.png", "second.png", "settings"].map(|it| volume.read(it).unwrap()),
-        ["1", "2", "2"]
-    );
+    volume.deploy(&[("app.db", "seed"), ("old", "1")]).unwrap();
+    fs::write(volume.path("app.db-wal"), "rows").unwrap();
+    let outcome = volume.deploy(&[("app.db", "laptop")]).unwrap();
+    assert_eq!(outcome, Outcome::Conflict("./conf/app.db-wal".into()));
+    assert_eq!(volume.read("app.db").unwrap(), "seed");
+
+    fs::write(volume.path("app.db"), "rows").unwrap();
+    volume.project.overwritten.insert("project/conf".into());
+    assert_eq!(volume.deploy(&[("app.db", "laptop")]).unwrap(), Outcome::Update);
+    let found = ["app.db", "app.db-wal", "old"].map(|it| volume.read(it));
+    assert_eq!(found, [Some("laptop".into()), Some("rows".into()), None]);
 }
 
 #[test]

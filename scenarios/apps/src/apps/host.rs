@@ -334,17 +334,18 @@ impl Apps {
             Event::Cancel { app, .. } => drop(self.hosts[node].awaited.remove(&app)),
             Event::Hook { .. } => unreachable!("these applications have no hooks"),
             Event::RecordStop { .. } => {}
-            Event::Halt { app, run } => {
-                cx.mark("halted");
-                let ends = now.after_us(ms(1 + cx.rng().below(40)));
-                for program in
-                    self.programs.iter_mut().filter(|it| it.node == node && it.app == app)
-                {
-                    program.ends = Some(program.ends.map_or(ends, |previous| previous.min(ends)));
-                }
-                cx.command_after(ends.0 - now.0, Command::Ended { app, run, result: Ok(()) });
-            }
+            Event::Halt { app, run } => self.halt(node, app, run, cx),
         }
+    }
+
+    fn halt(&mut self, node: usize, app: Name, run: u64, cx: &mut HostCx<'_, Self>) {
+        cx.mark("halted");
+        let now = cx.now();
+        let ends = now.after_us(ms(1 + cx.rng().below(40)));
+        for program in self.programs.iter_mut().filter(|it| it.node == node && it.app == app) {
+            program.ends = Some(program.ends.map_or(ends, |previous| previous.min(ends)));
+        }
+        cx.command_after(ends.0 - now.0, Command::Ended { app, run, result: Ok(()) });
     }
 
     /// Queues a node's report about an application for writing to the registry.

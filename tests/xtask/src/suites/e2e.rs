@@ -184,6 +184,16 @@ pub(crate) fn stacks(cx: &Context) -> Result {
     Ok(campaign().args(["--kills", "5", "--engine", "podman", "--stacks", "gallery"]).run()?)
 }
 
+/// `quorate setup` and remote commands, on hosts that boot systemd and `sshd`.
+pub(crate) fn servers(cx: &Context) -> Result {
+    const DEBIAN: &str = "busybox-static chromium docker.io iproute2 iptables openssh-server openssl pebble sudo systemd";
+    tools::require(tools::is_root(cx), "only root can boot the servers")?;
+    tools::debian(cx, DEBIAN)?;
+    add_compose(cx)?;
+    let tests = cmd!(cx.sh, "python3 -m unittest discover -v -s tests/e2e/servers");
+    Ok(tests.args(&cx.input.args).env("QUORATE", cx.binary()?).run()?)
+}
+
 /// A web application through the ingress, with Pebble as its ACME server.
 pub(crate) fn web(cx: &Context) -> Result {
     tools::programs(cx, &["pebble", "curl", "openssl"], "pebble curl openssl tzdata")?;

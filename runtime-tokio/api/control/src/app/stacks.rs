@@ -6,13 +6,12 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use quorate_app_host::Import;
 use quorate_app_host::secrets::{self, Secrets};
 use quorate_core::apps::definition::{ARTIFACT_TIMEOUT_MS, Definition};
 use quorate_core::apps::deploy::progress::Step;
-use quorate_core::apps::deploy::{Kind, retained};
-use quorate_core::apps::record::{App, View};
-use quorate_core::apps::stack::{Stack, VOLUME, is_secret_of, secret_name};
+use quorate_core::apps::deploy::retained;
+use quorate_core::apps::record::View;
+use quorate_core::apps::stack::{Stack, is_secret_of, secret_name};
 use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::cluster::WriteOptions;
@@ -20,7 +19,6 @@ use quorate_stack::{ExportedFile, OWN_DIRECTORY, Project, describe_place};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use super::restore::lock_timeout;
 use super::volumes::absolute;
 use super::{Apps, missing};
 use crate::date::now_ms;
@@ -49,7 +47,7 @@ pub(super) struct NewProject<'a> {
 }
 
 impl Apps<'_> {
-    async fn open_project(&self, stack: &Stack) -> Result<Project, Failure> {
+    pub(super) async fn open_project(&self, stack: &Stack) -> Result<Project, Failure> {
         let value = Secrets::new(&self.hosted.node).open(stack.project.as_str()).await;
         let value = value.map_err(|error| {
             Failure::refused(format!("its Compose project is missing: {error}"))
@@ -67,6 +65,22 @@ impl Apps<'_> {
     ) -> Result<NewProject<'a>, Failure> {
         let project = Project::decode(upload.project.expose());
         let project = project.map_err(|error| Failure::usage(error.to_string()))?;
+        let name = &definition.name;
+        let has_data = definition.volume_image().is_some_and(|it| view.synced(name, it).is_some());
+        if has_data && view.app(name).is_none() && !upload.is_named && upload.takes_over.is_none() {
+            return Err(Failure::refused(format!(
+                "a stack `{name}` was removed, and its data is still there. To continue with that, pass \
+                 `--name {name}`; for another project, or to begin afresh, choose another `--name`"
+            )));
+        }
+        let is_interrupted =
+            view.deploys(name).next().is_none() && self.has_failed_take_over(view, name).await;
+        if is_interrupted && upload.takes_over.is_none() {
+            return Err(Failure::refused(format!(
+                "the take-over of `{name}` was interrupted, so it lacks the data: pass `--take-over` again, or give \
+                 that up with `quorate app remove {name}`"
+            )));
+        }
         let known = self.load_secrets().await?;
         let identity = self.hosted.node.identity();
         let is_same = |name: &str| {
@@ -145,86 +159,13 @@ impl Apps<'_> {
             Some(directory) => {
                 self.take_over(definition, &new.project, &absolute(directory.clone())?).await
             }
-            None => Ok(()),
+            None => self.keep_near_paths(view, definition, &new.project).await,
         }
     }
 
     /// Reports a step that precedes the deploy's record.
     pub(super) async fn announce(&self, text: String) -> Result<(), Failure> {
         self.send(AppAnswer::Progress { number: 0, step: Step::Fetch, text }).await
-    }
-
-    /// Copies the data of the project that plain Compose runs on this node. Whatever can fail without its data
-    /// is checked while it still serves.
-    async fn take_over(
-        &self,
-        definition: &Definition,
-        project: &Project,
-        directory: &Path,
-    ) -> Result<(), Failure> {
-        let name = &definition.name;
-        let view = self.view().await?;
-        let has_served = view.app(name).is_some_and(|app| !app.stopped)
-            || view.app(name).is_some() && view.deploys(name).any(|it| it.was_ready);
-        if has_served {
-            return Err(Failure::refused(format!(
-                "`{name}` already has data of its own, which `--take-over` would replace: deploy without that \
-                 option, or choose another `--name`"
-            )));
-        }
-        let image = definition.volume_image().expect("a stack has a volume");
-        let app = App {
-            definition: definition.clone(),
-            build: 0,
-            stopped: true,
-            moved: None,
-            zone: None,
-        };
-        let replica = self.replica(&app, image)?;
-        let apps = self.hosted.apps.as_ref().expect("a node with a replica runs applications");
-        let original = apps.find_original(definition, project, directory).await;
-        let original = original.map_err(|error| Failure::refused(error.to_string()))?;
-        self.announce("the nodes are fetching and checking the images".to_owned()).await?;
-        self.stage(definition, Kind::Deploy).await?;
-        self.write(name, |_, build| Ok(App { build, ..app.clone() })).await?;
-        let view = self.view().await?;
-        self.may_take_over(&view, &super::node_names(self.hosted).await?, &app, image)?;
-        self.announce(format!("stopping the project `{}`, and copying its data", project.name()))
-            .await?;
-        let copy = async {
-            let restarting = original.stop().await.map_err(|error| error.to_string())?;
-            let mut import =
-                Import::new(definition.clone(), VOLUME.parse().expect("it is a valid name"), None);
-            // An earlier attempt may have copied data that the project has changed since.
-            import.overwrite = true;
-            import.parts = Some(original.data.clone());
-            replica.import_volume(import, lock_timeout(&view, &app)).await.map(|()| restarting)
-        };
-        let restarting = match copy.await {
-            Ok(restarting) => restarting,
-            Err(why) => {
-                let state = original.resume().await.map_or_else(
-                    |error| {
-                        format!("cannot be started again ({error}): run `docker compose up -d`")
-                    },
-                    |()| "runs under Compose again".to_owned(),
-                );
-                return Err(Failure::failed(format!(
-                    "its data was not copied: {why}. The project {state}"
-                )));
-            }
-        };
-        self.start_from_here(&view, &app, None).await?;
-        let advice = match restarting.is_empty() {
-            true => "`docker compose up -d --force-recreate` returns to them",
-            false => {
-                "the engine may start them after a reboot, so run `docker compose down` once the stack works"
-            }
-        };
-        self.announce(format!(
-            "the original containers are stopped, and their data is unchanged; {advice}"
-        ))
-        .await
     }
 
     /// Deletes the projects of the versions that an application no longer keeps.

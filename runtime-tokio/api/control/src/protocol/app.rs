@@ -217,6 +217,7 @@ pub enum AppAsk {
 
 impl AppAsk {
     #[deny(clippy::wildcard_enum_match_arm)]
+    #[expect(clippy::too_many_lines, reason = "one short match arm for each of many requests")]
     pub(super) fn properties(&self) -> Properties<'_> {
         match self {
             AppAsk::Status { .. }

@@ -16,6 +16,9 @@ pub struct StackUpload {
     pub project: quorate_secrets::Value,
     /// Whether the services with data get newer images too.
     pub pulls: bool,
+    /// Whether the user has chosen the stack's name, and so knows of any data under it.
+    #[serde(default)]
+    pub is_named: bool,
     /// The directory of the plain Compose project on this machine whose data it begins with.
     pub takes_over: Option<String>,
 }
@@ -24,7 +27,7 @@ impl StackUpload {
     /// Creates an upload without options.
     #[must_use]
     pub fn new(project: quorate_secrets::Value) -> StackUpload {
-        StackUpload { project, pulls: false, takes_over: None }
+        StackUpload { project, pulls: false, is_named: false, takes_over: None }
     }
 }
 

@@ -5,28 +5,27 @@ use std::io::{self, BufWriter, Seek};
 use std::path::Path;
 
 use quorate_app_host::artifact::{link_above, pack_selected};
-use quorate_control::long::pieces_of;
-use quorate_control::protocol::{Blob, Failure, Reply, Request, ValueDoc};
-use quorate_control::session::Session;
+use quorate_control::protocol::Failure;
 use quorate_core::apps::artifact::{DIGEST_PREFIX, key_prefix};
 use quorate_core::apps::definition::Definition;
 
 use super::file;
 use crate::cli::output::note;
+use crate::cli::remote::artifacts;
 use archive::Format;
-use confidential::Findings;
 
 mod archive;
 mod confidential;
 mod exclusions;
 
+pub(in crate::cli) use confidential::Findings;
 pub(in crate::cli) use exclusions::{Exclusions, IGNORE_FILE};
 
 /// A definition whose `artifact`, if it has one, is a digest.
 pub(in crate::cli) struct Packed {
     pub(in crate::cli) definition: Definition,
     /// The artifact's key in the store and its contents, unless the file itself names a digest.
-    upload: Option<(Blob, File)>,
+    upload: Option<(String, File)>,
 }
 
 /// What to do if the artifact has files of its own at a path that should be replicated.
@@ -76,18 +75,14 @@ impl Packed {
 
     fn of_archive(mut definition: Definition, archive: File, digest: &str) -> Packed {
         definition.artifact = Some(format!("{DIGEST_PREFIX}{digest}"));
-        let key = Blob(format!("{}{digest}", key_prefix(&definition.name)).into_bytes());
+        let key = format!("{}{digest}", key_prefix(&definition.name));
         Packed { definition, upload: Some((key, archive)) }
     }
 
     /// Stores the artifact, unless the store has it, and returns the definition.
     pub(in crate::cli) async fn upload(self, data: &Path) -> Result<Definition, Failure> {
         let Some((key, archive)) = self.upload else { return Ok(self.definition) };
-        let mut session = Session::open_soon(data, true).await?;
-        if !is_stored(&mut session, key.clone()).await {
-            session.put_long(key, &mut pieces_of(archive)).await?;
-        }
-        session.close().await?;
+        artifacts::store(data, &self.definition.name, &key, archive).await?;
         Ok(self.definition)
     }
 }
@@ -180,13 +175,4 @@ fn check_data_paths(
         ));
     }
     Ok(())
-}
-
-/// Reads the whole blob, since a deploy is how its only copy is repaired.
-async fn is_stored(session: &mut Session, key: Blob) -> bool {
-    let Ok(Some(Reply::Item(item))) = session.last_reply(Request::Get { key }).await else {
-        return false;
-    };
-    let ValueDoc::Register(reference) = item.value else { return false };
-    session.last_reply(Request::GetLong { reference, from: 0, to: None }).await.is_ok()
 }

@@ -10,19 +10,14 @@ pub(super) mod secret;
 pub(super) mod volume;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_core::apps::words::Name;
 
 use quorate_control::date;
-use quorate_control::protocol::Request;
-use quorate_control::protocol::app::AppAsk;
 
+pub(super) use super::app_requests::wrap_request;
 pub(in crate::cli) use file::read as definition;
-
-/// Timeout for each request to the cluster.
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The help of `app apply`. Its indented lines form a valid definition.
 pub(super) const APPLY_HELP: &str = r#"A minimal definition, shop.toml, keeps one instance running, with failover:
@@ -89,9 +84,4 @@ pub(super) enum SnapshotCommand {
 
 pub(super) fn parse_point_in_time(text: &str) -> Result<u64, date::TimeError> {
     date::parse(text, date::now_ms())
-}
-
-pub(super) fn wrap_request(request: AppAsk) -> Request {
-    let timeout_ms = u64::try_from(TIMEOUT.as_millis()).unwrap_or(u64::MAX);
-    Request::App { timeout_ms, ask: Box::new(request) }
 }

@@ -16,7 +16,9 @@ use super::progress::Progress;
 use super::{Source, ask, print};
 use crate::cli::consent::require_confirmation;
 use crate::cli::output::Output;
+use crate::cli::remote::link;
 use crate::cli::text::utc;
+use crate::cli::transfers::files;
 
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct Restore {
@@ -121,6 +123,10 @@ async fn confirm(
 
 /// Has the node hold a temporary file for as long as a session in `holds` is open.
 async fn hold(data: &Path, path: &Path, holds: &mut Vec<Session>) -> Result<(), Failure> {
+    // Then the file is on this machine.
+    if link::current().is_some() {
+        return Ok(());
+    }
     let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut session = ask(data, BackupAsk::Hold { file }).await?;
     match session.next().await {
@@ -208,6 +214,7 @@ pub(super) async fn run(
     drop(rolled);
     let staged =
         staged.map_err(|why| Failure { message: format!("{why}; nothing was changed"), ..why })?;
+    let _uploaded = link::current().map(|it| files::stage(it, staged.path())).transpose()?;
     let scope = options.scope.clone();
     let request = BackupAsk::Restore { file: stage::name_of(&staged), options };
     let (todo, left_out) = apply(&mut session, request, progress).await?;

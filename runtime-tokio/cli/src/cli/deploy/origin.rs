@@ -11,8 +11,6 @@ use crate::cli::app::file;
 
 /// The file that is used if there are several definitions.
 const DEFAULT_FILE: &str = "quorate.app.toml";
-/// Maximum length of the author's name and of the machine's, in characters.
-const MAX_NAME_CHARS: usize = 30;
 
 /// Returns whether `path` is a Compose file by its name, or a directory that has one.
 pub(super) fn is_project(path: &Path) -> bool {
@@ -66,13 +64,7 @@ pub(super) fn of(file: &Path) -> Origin {
     if cfg!(madsim) {
         return origin;
     }
-    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let account = || Some(nix::unistd::User::from_uid(nix::unistd::getuid()).ok()??.name);
-    let user = variable("SUDO_USER").or_else(|| variable("USER")).or_else(account);
-    let machine = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
-    let shorten = |name: String| name.chars().take(MAX_NAME_CHARS).collect::<String>();
-    origin.author =
-        [user, machine].into_iter().flatten().map(shorten).collect::<Vec<_>>().join("@");
+    origin.author = crate::cli::remote::link::person();
     let directory = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(".".as_ref());
     if let Some(commit) = git(directory, &["rev-parse", "--verify", "HEAD"]) {
         let changes = git(directory, &["status", "--porcelain", "--untracked-files=no"]);

@@ -1,25 +1,33 @@
 //! `quorate deploy` for a Compose project.
 
 mod files;
+mod identity;
+mod inputs;
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use clap::Args;
-use quorate_control::protocol::app::{AppAnswer, AppAsk};
+use quorate_control::protocol::app::AppAsk;
+use quorate_control::protocol::cluster::{Answer, Ask};
 use quorate_control::protocol::deploy::StackUpload;
-use quorate_control::protocol::{Code, Failure, Reply};
+use quorate_control::protocol::{Failure, Reply, Request};
 use quorate_control::session::Session;
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::stack::SINGLE_COPY;
 use quorate_core::apps::words::Name;
 use quorate_platform::sys::{self, IsTerminal};
 use quorate_stack::{Compose, Draft, Error, Files, Options, Reading, USUAL_NAMES};
 
 use super::origin;
 use crate::cli::app::volume::absolute;
-use crate::cli::app::wrap_request;
+use crate::cli::app_requests::definition_of;
 use crate::cli::consent::prompt;
 use crate::cli::output::note;
+use crate::cli::remote::{images, link};
+use inputs::Inputs;
+
+const STATUS_TIMEOUT_MS: u64 = 5_000;
 
 /// The options that are for a Compose project.
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
@@ -40,6 +48,9 @@ pub(super) struct StackOptions {
     /// Also replicate this absolute path, which a service mounts from its machine; may be repeated
     #[arg(long, value_name = "PATH")]
     replicate: Vec<String>,
+    /// Let the files of this writable mount, such as source code, replace a service's changes; may be repeated
+    #[arg(long, value_name = "PATH")]
+    overwrite: Vec<String>,
     /// Run this shell command in the web service before each new image starts, such as a migration
     #[arg(long, value_name = "COMMAND")]
     release: Option<String>,
@@ -57,7 +68,7 @@ pub(super) struct StackOptions {
     no_build: bool,
     /// Stop the project that plain Compose runs on this node, and begin with a copy of its data
     #[arg(long)]
-    take_over: bool,
+    pub(super) take_over: bool,
 }
 
 fn failure(error: Error) -> Failure {
@@ -78,36 +89,67 @@ pub(super) async fn prepare(
     dry_run: bool,
 ) -> Result<(Name, AppAsk), Failure> {
     let compose = Compose::find().map_err(failure)?;
-    let mut files = Files::new(paths).map_err(failure)?;
-    let env_files = options.env_file.iter().map(|it| absolute(it.clone()).map(PathBuf::from));
-    files.env_files = env_files.collect::<Result<_, _>>()?;
-    files.profiles.clone_from(&options.profile);
-    let mut reading = files.read(&compose).map_err(failure)?;
-    let name = options.name.clone().map_or_else(|| name_of(&reading), Ok)?;
+    let directory = Files::new(paths).map_err(failure)?.directory;
+    let mut inputs = Inputs::given(&directory, paths, &options.env_file, &options.profile)?;
+    let read = |inputs: &Inputs| {
+        let files = inputs.files(&directory)?;
+        files.read(&compose).map(|reading| (files, reading))
+    };
+    let first = options.name.is_none().then(|| read(&inputs)).transpose().map_err(failure)?;
+    let name = match (&options.name, &first) {
+        (_, Some((_, reading))) => name_of(reading)?,
+        (name, None) => name.clone().expect("the project is read unless it has a name"),
+    };
     // Building and uploading take time, in which a later command may deploy a later version.
     let expected = Some(super::latest_number(data, &name).await?);
     let earlier = definition_of(data, &name).await?;
-    let remembered = earlier.as_ref().and_then(|it| it.stack.as_ref()?.options.get("profile"));
-    if let Some(profiles) = remembered.filter(|_| options.profile.is_empty()) {
-        files.profiles.clone_from(profiles);
-        reading = files.read(&compose).map_err(failure)?;
-    }
-    let mut draft = draft(&reading, &name, &options, earlier.as_ref())?;
+    let running = earlier.as_ref().and_then(|it| it.stack.as_ref());
+    let has_changed = running.is_some_and(|it| inputs.recall(&it.options));
+    let (files, reading) =
+        first.filter(|_| !has_changed).map_or_else(|| read(&inputs), Ok).map_err(failure)?;
+    let has_copies = earlier.iter().flat_map(|it| it.volume.values()).any(|it| it.copies > 1);
+    let is_single = !has_copies && is_single_node(data).await?;
+    let mut draft = draft(&reading, &name, &options, earlier.as_ref(), is_single)?;
     if let Some(earlier) = earlier.as_ref().filter(|_| options.name.is_none()) {
-        check_same_project(earlier, &draft.definition)?;
+        identity::check(
+            earlier,
+            &draft.definition,
+            &directory,
+            !options.host.is_empty() || reading.names_host(),
+        )?;
+    }
+    if let Some(stack) = &mut draft.definition.stack {
+        inputs.remember(&mut stack.options);
+        identity::remember(&directory, &mut stack.options);
+    }
+    let excludes = draft
+        .definition
+        .stack
+        .iter()
+        .flat_map(|it| &it.local)
+        .any(|it| it.what.contains("excluded"));
+    if options.take_over && excludes {
+        draft.notes.push("what is excluded is not copied, and begins empty. To keep files on each machine, mount \
+                          them by an absolute path".to_owned());
     }
     draft.notes.extend(unused_override(paths, &files.directory));
     draft.notes.iter().for_each(|line| note(&format!("note: {line}")));
-    let known = earlier.as_ref().and_then(|it| it.stack.as_ref()).map(|it| &it.data);
+    let known = running.map(|it| &it.data);
+    draft.project.is_taken_over = options.take_over;
     let has_data = |place: &String| options.take_over || known.is_some_and(|it| it.contains(place));
     let (packed, project) = files::pack(draft, &files.directory, &has_data)?;
     let project = project.encode(quorate_secrets::MAX_VALUE_BYTES).map_err(failure)?;
-    if reading.has_builds() && !options.no_build {
+    let built = if options.no_build { Vec::new() } else { reading.built_images() };
+    if !built.is_empty() {
         build(&files, &compose)?;
+    }
+    if let Some(link) = link::current() {
+        images::send(link, &packed.definition, earlier.as_ref(), &built)?;
     }
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
     let mut upload = StackUpload::new(project.into());
     upload.pulls = options.pull;
+    upload.is_named = options.name.is_some();
     upload.takes_over = options.take_over.then(|| absolute(files.directory.clone())).transpose()?;
     let origin = origin::of(&files.directory.join(USUAL_NAMES[0]));
     let definition = Box::new(definition);
@@ -121,15 +163,11 @@ fn name_of(reading: &Reading) -> Result<Name, Failure> {
         .map_err(|why| Failure::usage(format!("{why}: choose one with `--name`")))
 }
 
-async fn definition_of(data: &Path, name: &Name) -> Result<Option<Definition>, Failure> {
-    let mut session = Session::open_soon(data, true).await?;
-    let definition =
-        match session.last_reply(wrap_request(AppAsk::Show { name: name.clone() })).await {
-            Ok(Some(Reply::App(AppAnswer::Defined { definition }))) => Some(*definition),
-            Err(failure) if failure.code != Code::NotFound => return Err(failure),
-            _ => None,
-        };
-    session.close().await.map(|()| definition)
+/// Returns whether the cluster has a single member, so that no write can wait for a second copy.
+async fn is_single_node(data: &Path) -> Result<bool, Failure> {
+    let request = Request::Cluster { timeout_ms: STATUS_TIMEOUT_MS, ask: Box::new(Ask::Status) };
+    let status = Session::open_soon(data, true).await?.last_reply(request).await?;
+    Ok(matches!(status, Some(Reply::Cluster(Answer::Standing(it))) if it.members.len() == 1))
 }
 
 fn draft(
@@ -137,15 +175,17 @@ fn draft(
     name: &Name,
     options: &StackOptions,
     earlier: Option<&Definition>,
+    is_single: bool,
 ) -> Result<Draft, Failure> {
-    let StackOptions { host, web, exclude, replicate, release, profile, .. } = options.clone();
+    let StackOptions { host, web, exclude, replicate, overwrite, release, .. } = options.clone();
     let given = [
         ("host", host),
         ("web", Vec::from_iter(web)),
         ("exclude", exclude),
         ("replicate", replicate),
+        ("overwrite", overwrite),
         ("release", Vec::from_iter(release)),
-        ("profile", profile),
+        (SINGLE_COPY, vec![if is_single { "true" } else { "" }.to_owned()]),
     ];
     let given = given.into_iter().filter(|(_, values)| !values.is_empty());
     let mut given: Options = given.map(|(key, values)| (key.to_owned(), values)).collect();
@@ -167,21 +207,6 @@ fn ask_for_web(candidates: &[String]) -> Result<String, Failure> {
     answer.ok_or_else(|| failure(Error::WhichWeb(candidates.to_vec())))
 }
 
-/// Compose names a project after its directory, and many are called `app` or `docker`. A second one would
-/// replace the first, and be served its data.
-fn check_same_project(earlier: &Definition, next: &Definition) -> Result<(), Failure> {
-    let name = &next.name;
-    let Some((old, new)) = earlier.http.as_ref().zip(next.http.as_ref()) else { return Ok(()) };
-    if earlier.stack.is_none() || old.host.iter().any(|host| new.host.contains(host)) {
-        return Ok(());
-    }
-    Err(Failure::refused(format!(
-        "`{name}` is the stack that serves {}. If this is another project, choose its name with `--name`; if it \
-         is the same one with a new host name, confirm that with `--name {name}`",
-        old.host[0]
-    )))
-}
-
 /// Compose adds that file only if none is named.
 fn unused_override(paths: &[PathBuf], directory: &Path) -> Option<String> {
     let [path] = paths else { return None };
@@ -195,9 +220,11 @@ fn unused_override(paths: &[PathBuf], directory: &Path) -> Option<String> {
         .map(|it| format!("{it} is not used: name it after {} if it should be", path.display()))
 }
 
+#[expect(clippy::disallowed_methods, reason = "a child process needs the real stream")]
 fn build(files: &Files, compose: &Compose) -> Result<(), Failure> {
     note("building the images; `--no-build` skips this");
     let mut command = files.command(compose);
+    command.envs(link::current().map(|it| ("DOCKER_DEFAULT_PLATFORM", it.platform())));
     // Standard output may be JSON.
     let status = command.arg("build").stdin(Stdio::null()).stdout(std::io::stderr()).status();
     match status.map_err(|error| Failure::failed(format!("cannot run Compose: {error}")))?.success()

@@ -84,7 +84,7 @@ impl Steps {
     }
 
     /// Waits until the stack may serve, and then keeps checking it.
-    pub(super) fn wait_for_services(
+    pub(crate) fn wait_for_services(
         &mut self,
         run: u64,
         definition: Arc<Definition>,
@@ -140,6 +140,7 @@ impl Start {
         let name: Name = VOLUME.parse().expect("it is a valid name");
         let plan = Plan {
             id: self.run,
+            is_on_trial: self.deploy.is_some(),
             project: provisions.open_project(&stack).await?,
             stack,
             compose: find_compose().await?,

@@ -26,7 +26,7 @@ const MIN_KEY_BYTES: usize = 40;
 
 /// The files found so far.
 #[derive(Default)]
-pub(super) struct Findings {
+pub(in crate::cli) struct Findings {
     /// Those nearest to the top, each with its kind. Libraries have test keys, which lie deeper.
     named: Vec<(PathBuf, &'static str)>,
     count: usize,
@@ -34,7 +34,12 @@ pub(super) struct Findings {
 
 impl Findings {
     /// Examines the regular file `path`, which is `inside` in the artifact.
-    pub(super) fn examine(&mut self, path: &Path, inside: &Path, size: u64) -> io::Result<()> {
+    pub(in crate::cli) fn examine(
+        &mut self,
+        path: &Path,
+        inside: &Path,
+        size: u64,
+    ) -> io::Result<()> {
         let mut start =
             Vec::with_capacity(usize::try_from(size.min(MAX_SEARCHED_BYTES)).unwrap_or(0));
         File::open(path)?.take(MAX_SEARCHED_BYTES).read_to_end(&mut start)?;
@@ -53,7 +58,7 @@ impl Findings {
     }
 
     /// Returns the lines of the warning, if there is one.
-    pub(super) fn warning(&self) -> Vec<String> {
+    pub(in crate::cli) fn warning(&self) -> Vec<String> {
         if self.count == 0 {
             return Vec::new();
         }

@@ -10,7 +10,7 @@ use quorate_core::apps::artifact::is_placeholder;
 use quorate_stack::{Draft, Permissions, Place, Project, Source};
 use quorate_units::format_size;
 
-use crate::cli::app::artifact::{Exclusions, IGNORE_FILE, Packed};
+use crate::cli::app::artifact::{Exclusions, Findings, IGNORE_FILE, Packed};
 use crate::cli::output::note;
 
 /// A writable directory with more than this is taken for a program's data, and not for its settings.
@@ -45,14 +45,24 @@ pub(super) fn pack(
         return Ok((Packed::without_artifact(definition), project));
     }
     // The packer's own paths have their links resolved, so an entry is identified by its place.
-    let mut select = |_: &Path, inside: &Path, metadata: &Metadata| {
+    let mut findings = Findings::default();
+    let mut select = |path: &Path, inside: &Path, metadata: &Metadata| {
         let above = sources
             .iter()
             .rev()
             .find_map(|it| Some(it.path.join(inside.strip_prefix(&it.place).ok()?)));
-        Ok(above.is_some_and(|path| selection.includes(&path, metadata.is_dir())))
+        let is_included = above.is_some_and(|path| selection.includes(&path, metadata.is_dir()));
+        let permissions = Permissions::of(metadata);
+        if is_included && metadata.is_file() {
+            findings.examine(path, inside, metadata.len())?;
+            if permissions.mode & 0o004 == 0 {
+                project.private.insert(inside.to_owned(), permissions);
+            }
+        }
+        Ok(is_included)
     };
     let packed = Packed::with(definition, |archive| pack_parts(&parts, archive, &mut select))?;
+    findings.warning().iter().for_each(|line| note(line));
     Ok((packed, project))
 }
 

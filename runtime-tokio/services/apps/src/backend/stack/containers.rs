@@ -14,6 +14,7 @@ use crate::backend::engine::{Engine, EngineResponse};
 /// The labels that Compose gives its containers and networks.
 pub(super) const PROJECT_LABEL: &str = "com.docker.compose.project";
 const SERVICE_LABEL: &str = "com.docker.compose.service";
+const DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
 /// What the engine knows of a container.
@@ -24,7 +25,7 @@ impl Inspected {
         self.0["Id"].as_str().unwrap_or_default()
     }
 
-    fn label(&self, name: &str) -> &str {
+    pub(super) fn label(&self, name: &str) -> &str {
         self.0["Config"]["Labels"][name].as_str().unwrap_or_default()
     }
 
@@ -129,6 +130,16 @@ pub(super) async fn of_project(engine: &Engine, project: &str) -> Result<Vec<Ins
     Ok(all)
 }
 
+/// Returns the name of a project whose containers Compose has created from `directory`.
+pub(super) async fn project_in(
+    engine: &Engine,
+    directory: &std::path::Path,
+) -> Result<Option<String>> {
+    let filter = with_label(DIRECTORY_LABEL, &directory.to_string_lossy());
+    let all = get(engine, &format!("/containers/json?all=true&{filter}")).await?;
+    Ok(all[0]["Labels"][PROJECT_LABEL].as_str().map(str::to_owned))
+}
+
 impl Stack {
     pub(super) async fn containers(&self) -> Result<Vec<Inspected>> {
         of_project(&self.engine, &self.name).await
@@ -144,9 +155,12 @@ impl Stack {
         call(&self.engine, Method::DELETE, &path, None).await.map(drop)
     }
 
-    /// Stops and removes the containers of these services, so that `up` creates them again.
-    pub(super) async fn remove_services(&self, is_chosen: impl Fn(&str) -> bool) -> Result<()> {
-        for container in self.containers().await?.iter().filter(|it| is_chosen(it.service())) {
+    /// Stops and removes the containers of these services in turn, so that `up` creates them again.
+    pub(super) async fn remove_services(&self, services: &[String]) -> Result<()> {
+        let all = self.containers().await?;
+        for container in
+            services.iter().flat_map(|name| all.iter().filter(move |it| it.service() == name))
+        {
             self.tell(container.id(), "stop").await?;
             self.remove(container.id()).await?;
         }

@@ -82,6 +82,12 @@ pub enum StackError {
          enable the engine's cgroups, and run the node outside a container"
     )]
     Hidden,
+    /// A deploy has new files for this path, in which a service has written that file.
+    #[error(
+        "{0} has changed here, but a service has written {1} there. If it is data, add the line `{2}` to \
+         `.quorateignore`. If your files are to replace the service's, deploy with `--overwrite {0}`"
+    )]
+    Conflict(String, String, String),
     /// An external network is missing.
     #[error("there is no network `{0}` on this machine: run `docker network create {0}`")]
     NoNetwork(String),
@@ -93,10 +99,20 @@ pub enum StackError {
     RunsOutside(String),
     /// The project to take over has no data on this machine.
     #[error(
-        "the project `{0}` has neither containers nor data on this node: run the command on the node \
+        "the project `{0}` has neither containers nor volumes on this node: run the command on the node \
          where Compose runs it, in its directory and with its COMPOSE_PROJECT_NAME"
     )]
     NotHere(String),
+    /// A take-over has not copied the data.
+    #[error(
+        "its take-over was interrupted: run `quorate app stop`, and `quorate deploy --take-over` again"
+    )]
+    NotTakenOver,
+    /// It runs under this other name.
+    #[error(
+        "Compose runs this project as `{0}`: run the command again with COMPOSE_PROJECT_NAME={0}"
+    )]
+    OtherName(String),
 }
 
 impl From<ImageError> for StackError {
@@ -118,6 +134,8 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StackE
 pub(crate) struct Plan {
     /// The agent's operation that starts them.
     pub(crate) id: u64,
+    /// Whether a deploy is trying it, so that a failure brings a working version back.
+    pub(crate) is_on_trial: bool,
     pub(crate) stack: quorate_core::apps::stack::Stack,
     pub(crate) project: Project,
     pub(crate) compose: Compose,

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use hyper::Method;
-use quorate_stack::delivery::{self, Outcome};
+use quorate_stack::delivery::{self, Delivery, Outcome};
 use quorate_stack::{Image, LEASE_DIRECTORY, Mount, OWN_DIRECTORY, Place, STACK_LABEL};
 use serde_json::json;
 
@@ -34,6 +34,11 @@ pub(super) struct Places<'a> {
 impl Places<'_> {
     pub(super) async fn provide(&self) -> Result<()> {
         let Plan { project, volume, artifact, .. } = self.plan;
+        let is_empty = || fs::read_dir(volume).is_ok_and(|mut it| it.next().is_none());
+        // Only the take-over's own deploy knows that it has ended, and that there was nothing to copy.
+        if project.is_taken_over && !self.plan.is_on_trial && is_empty() {
+            return Err(StackError::NotTakenOver);
+        }
         let lease = volume.join(LEASE_DIRECTORY);
         fs::create_dir_all(&lease).map_err(failed("create", &lease))?;
         // The other sources are the images' volumes, and subdirectories of volumes.
@@ -47,21 +52,42 @@ impl Places<'_> {
             }
         }
         let Some(artifact) = artifact else { return Ok(()) };
-        for delivery in delivery::due(project, artifact, volume)? {
+        let deliveries = delivery::due(project, artifact, volume)?;
+        // Before any service is stopped.
+        deliveries.iter().try_for_each(|it| self.check(it))?;
+        for delivery in deliveries {
             // A container keeps the file that it has mounted, and a program reads its settings only once.
             if delivery.outcome()? == Outcome::Update {
                 self.remove_users(&delivery.place).await?;
+                self.check(&delivery)?;
             }
             let shown = delivery.shown.clone();
+            if let Some(file) = delivery.leftover() {
+                note(&format!(
+                    "{} stays, since it may be data: `--overwrite {shown}` deletes such files",
+                    file.display()
+                ));
+            }
             if let Outcome::Conflict(file) = delivery.perform()? {
                 note(&format!(
-                    "{shown} is not updated, because a service has written {}. To change it all the same, \
-                     use `quorate app exec`",
+                    "{shown} stays as it is, because a service has written {}",
                     file.display()
                 ));
             }
         }
         Ok(())
+    }
+
+    /// Fails a deploy whose files would not arrive. Any other start must go on without them.
+    fn check(&self, delivery: &Delivery) -> Result<()> {
+        match delivery.outcome()? {
+            Outcome::Conflict(file) if self.plan.is_on_trial => {
+                let shown = delivery.shown.clone();
+                let pattern = shown.trim_start_matches('.').to_owned();
+                Err(StackError::Conflict(shown, file.display().to_string(), pattern))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Removes the containers that mount a place, or that can write to it through one above it.
@@ -71,7 +97,7 @@ impl Places<'_> {
         };
         let is_user =
             |service: &str| self.mounts.iter().any(|it| it.service == service && uses(it));
-        self.stack.remove_services(is_user).await
+        self.stack.remove_services(&self.plan.project.with_attached(is_user)).await
     }
 
     async fn create(&self, place: &str, kind: Option<&Place>) -> Result<()> {
@@ -89,8 +115,9 @@ impl Places<'_> {
                 note(&format!("copying this machine's {path} into the volume"));
                 copy(path.as_ref(), &draft).await?;
             }
-            Some(Place::Host(_)) => {
-                create_empty(&draft, false, self.writer(&mounts).await?, 0o755)?
+            Some(Place::Host(path)) => {
+                note(&format!("this machine has no {path}, so it begins empty"));
+                create_empty(&draft, false, self.writer(&mounts).await?, 0o755)?;
             }
             _ => self.fill(&draft, &mounts).await?,
         }

@@ -45,6 +45,11 @@ impl Stack {
         directory: &Path,
     ) -> Result<Original> {
         let containers = containers::of_project(&self.engine, &project.name()).await?;
+        if containers.is_empty()
+            && let Some(other) = containers::project_in(&self.engine, directory).await?
+        {
+            return Err(StackError::OtherName(other));
+        }
         let mounts = project.mounts();
         let mut data = BTreeMap::<PathBuf, PathBuf>::new();
         // What the containers have mounted counts most, since the file may have been edited since.
@@ -72,7 +77,12 @@ impl Stack {
                 data.entry(place.into()).or_insert(source);
             }
         }
-        if containers.is_empty() && data.is_empty() {
+        // After `docker compose down` it has no containers. Its directories alone prove nothing.
+        let mut volumes =
+            project.places.iter().filter(|(_, it)| matches!(it, Place::Volume(Some(_))));
+        let lacks_volumes =
+            volumes.clone().count() > 0 && volumes.all(|(it, _)| !data.contains_key(Path::new(it)));
+        if containers.is_empty() && (data.is_empty() || lacks_volumes) {
             return Err(StackError::NotHere(project.name()));
         }
         let places: Vec<PathBuf> = data.keys().cloned().collect();

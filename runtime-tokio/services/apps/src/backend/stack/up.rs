@@ -1,4 +1,4 @@
-//! Makes a stack's containers those of its plan. Compose replaces only those whose settings have changed.
+//! Makes a stack's containers those of its plan. Only those whose settings have changed are replaced.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_core::apps::stack::restart::{Decision, Restarts};
 use quorate_core::machine::Time;
-use quorate_stack::Site;
+use quorate_stack::{Site, VERSION_LABEL};
 use tokio::time::sleep;
 
 use super::containers::{Inspected, get};
@@ -60,8 +60,19 @@ impl Stack {
             write_secret(&self.folder, name, &contents, 0o444)?;
         }
         write_secret(&self.folder, COMPOSE_FILE, &rendered.file, 0o600)?;
-        if only.is_none_or(|it| !it.is_empty()) {
-            self.run_up(plan, only.unwrap_or_default()).await?;
+        // Compose would decide that too, but on Podman it takes every container for outdated.
+        let is_outdated = |service: &str| {
+            let version = rendered.versions.get(service).map(String::as_str);
+            only.is_none_or(|all| all.iter().any(|it| it == service))
+                && earlier
+                    .iter()
+                    .any(|it| it.service() == service && Some(it.label(VERSION_LABEL)) != version)
+        };
+        self.remove_services(&plan.project.with_attached(is_outdated)).await?;
+        match only {
+            None => self.start_all(plan).await?,
+            Some([]) => {}
+            Some(services) => self.run_up(plan, services).await?,
         }
         self.check_killable().await?;
         if only.is_some() {
@@ -69,6 +80,38 @@ impl Stack {
         }
         report(&earlier, &self.containers().await?);
         write!(lock, "{}", plan.id).map_err(failed("write", LOCK_FILE.as_ref()))
+    }
+
+    /// Compose gives up at its first failure. Outside a deploy, that must not keep a working site down.
+    async fn start_all(&self, plan: &Plan) -> Result<()> {
+        let Err(error) = self.run_up(plan, &[]).await else { return Ok(()) };
+        let Some(web) = plan.stack.web.as_ref().filter(|_| !plan.is_on_trial) else {
+            return Err(error);
+        };
+        self.run_up(plan, std::slice::from_ref(web)).await?;
+        for service in plan.stack.services.keys().filter(|it| *it != web) {
+            if let Err(error) = self.run(self.up_command(plan, std::slice::from_ref(service))).await
+            {
+                note(&format!("`{service}` has not started: {error}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn up_command(&self, plan: &Plan, services: &[String]) -> tokio::process::Command {
+        let mut command = self.compose_with_file(plan);
+        command
+            .args([
+                "up",
+                "--detach",
+                "--no-build",
+                "--no-recreate",
+                "--pull",
+                "never",
+                "--remove-orphans",
+            ])
+            .args(services);
+        command
     }
 
     /// Fails if the containers could not be killed without the engine, as when it creates no cgroups.
@@ -92,10 +135,7 @@ impl Stack {
     async fn run_up(&self, plan: &Plan, services: &[String]) -> Result<()> {
         let mut repeats = 0;
         loop {
-            let mut command = self.compose_with_file(plan);
-            command.args(["up", "--detach", "--no-build", "--pull", "never", "--remove-orphans"]);
-            command.args(services);
-            let Err(error) = self.run(command).await else { return Ok(()) };
+            let Err(error) = self.run(self.up_command(plan, services)).await else { return Ok(()) };
             // Under its own restart policy, the engine would have restarted it while Compose waited.
             let is_restarted = |it: &Inspected| {
                 let decide = |code| Restarts::default().on_exited(it.policy(), code, Time(0));

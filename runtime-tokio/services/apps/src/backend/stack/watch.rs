@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::containers::{Inspected, with_label};
+use super::containers::{Inspected, get, with_label};
 use super::output::Output;
 use super::{Result, Running, SNAPSHOT, Snapshot, Stack, processes};
 use crate::backend::container::exec;
@@ -27,6 +27,8 @@ use crate::redaction::Redactor;
 
 /// Maximum interval between two looks, in case an event is lost.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// Interval after a look that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum interval between two looks, since events come in bursts.
 const MIN_INTERVAL: Duration = Duration::from_millis(25);
 /// Interval between the health checks of a container that the engine still reports as starting. The engine's
@@ -49,6 +51,8 @@ struct Known {
     /// The early health checks of that run, and whether one has passed.
     checks: Option<AbortOnDropHandle<()>>,
     has_passed: bool,
+    /// Its last description, if it has exited and is not restarted.
+    ended: Option<Container>,
 }
 
 pub(super) struct Watcher {
@@ -88,6 +92,8 @@ impl Watcher {
             let pause = match self.look().await {
                 Ok(Ok(pause)) => pause,
                 Ok(Err(why)) => return why,
+                // Podman fails a request about a container that is being removed.
+                Err(_) if get(&self.stack.engine, "/version").await.is_ok() => RETRY_INTERVAL,
                 // Containers outlive an engine that has `live-restore`.
                 Err(why) if processes::find(&self.stack.name).is_empty() => return why.to_string(),
                 Err(_) => INTERVAL,
@@ -123,13 +129,17 @@ impl Watcher {
         let is_same_plan = snapshot.settled != 0
             && self.reported.as_ref().is_some_and(|it| it.settled == snapshot.settled);
         let exists = |id: &String| all.iter().any(|it| it.id() == id);
-        if let Some((_, lost)) = self.known.iter().find(|(id, _)| is_same_plan && !exists(id)) {
-            return Ok(Err(format!(
-                "the container of `{}` was removed from the engine",
-                lost.service
-            )));
+        self.known.retain(|id, _| is_same_plan || exists(id));
+        for (_, lost) in self.known.iter().filter(|(id, _)| !exists(id)) {
+            // `docker container prune` removes those that have ended for good.
+            let Some(last) = &lost.ended else {
+                return Ok(Err(format!(
+                    "the container of `{}` was removed from the engine",
+                    lost.service
+                )));
+            };
+            snapshot.containers.push(last.clone());
         }
-        self.known.retain(|id, _| exists(id));
         let mut pause = INTERVAL;
         for container in &all {
             self.follow(container);
@@ -137,10 +147,14 @@ impl Watcher {
                 Some(code) => self.on_exited(container, code, lock.is_some(), &mut pause).await,
                 None => self.state_of_live(container),
             };
-            let Known { service, restarts, code, .. } = &self.known[container.id()];
-            let status = Status::new(service.clone(), state, restarts.count(), *code);
+            let known = self.known.get_mut(container.id()).expect("it is being followed");
+            let service = &known.service;
+            let status = Status::new(service.clone(), state, known.restarts.count(), known.code);
             let image = short(container.0["Image"].as_str().unwrap_or_default());
-            snapshot.containers.push(Container::new(short(container.id()), image, status));
+            let described = Container::new(short(container.id()), image, status);
+            known.ended =
+                matches!(state, State::Completed | State::Failed).then(|| described.clone());
+            snapshot.containers.push(described);
             if container.is_running() {
                 let process =
                     container.0["State"]["Pid"].as_i64().and_then(|it| it.try_into().ok());

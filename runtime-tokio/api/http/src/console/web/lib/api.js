@@ -38,6 +38,13 @@ export function hasStatus(error, ...statuses) {
   return error instanceof ApiError && statuses.includes(error.status);
 }
 
+// `quorate console` passes a token in the address, where it must not stay.
+const passed = /^#token=(qrt_\w+)$/.exec(location.hash)?.[1];
+if (passed) {
+  saveToken(passed);
+  history.replaceState(null, '', '#/overview');
+}
+
 export function savedToken() {
   return sessionStorage.getItem(TOKEN_KEY);
 }

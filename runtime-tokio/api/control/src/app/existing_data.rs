@@ -1,0 +1,176 @@
+//! Brings data that is already on this node into a stack: a project's, by a take-over, or a replicated path's.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate_app_host::{Import, Original};
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::deploy::{Kind, awaits_first_version};
+use quorate_core::apps::record::{App, Moved, View};
+use quorate_core::apps::stack::VOLUME;
+use quorate_core::apps::words::{Id, Name};
+use quorate_runtime_tokio::task;
+use quorate_stack::{Place, Project, describe_place};
+use tracing::warn;
+
+use super::Apps;
+use super::restore::lock_timeout;
+use crate::protocol::Failure;
+
+/// Starts the original project again if the command goes away while its data is being copied.
+struct Interruption(Option<Arc<Original>>);
+
+impl Drop for Interruption {
+    fn drop(&mut self) {
+        let Some(original) = self.0.take() else { return };
+        task::spawn(async move {
+            // A container that is still stopping would ignore the start.
+            if let Err(error) = original.stop().await.map(drop).and(original.resume().await) {
+                warn!(%error, "cannot start the project of an interrupted take-over: run `docker compose up -d`");
+            }
+        });
+    }
+}
+
+/// Stops a project for `copy`, and starts it again unless that succeeds. Returns the services that the engine
+/// may still restart.
+async fn while_stopped(
+    original: Original,
+    copy: impl Future<Output = Result<(), String>>,
+) -> Result<Vec<String>, Failure> {
+    let original = Arc::new(original);
+    let mut interruption = Interruption(Some(Arc::clone(&original)));
+    let copied = match original.stop().await {
+        Ok(restarting) => copy.await.map(|()| restarting),
+        Err(error) => Err(error.to_string()),
+    };
+    interruption.0 = None;
+    let why = match copied {
+        Ok(restarting) => return Ok(restarting),
+        Err(why) => why,
+    };
+    let state = match original.resume().await {
+        Ok(()) => "runs under Compose again".to_owned(),
+        Err(error) => format!("cannot be started again ({error}): run `docker compose up -d`"),
+    };
+    Err(Failure::failed(format!("its data was not copied: {why}. The project {state}")))
+}
+
+impl Apps<'_> {
+    /// Copies the data of the project that plain Compose runs on this node. Whatever can fail without its data
+    /// is checked while it still serves.
+    pub(super) async fn take_over(
+        &self,
+        definition: &Definition,
+        project: &Project,
+        directory: &Path,
+    ) -> Result<(), Failure> {
+        let name = &definition.name;
+        let view = self.view().await?;
+        let image = definition.volume_image().expect("a stack has a volume");
+        // A stack that was removed or restored has data too.
+        let has_data =
+            view.synced(name, image).is_some() || view.app(name).is_some_and(|it| !it.stopped);
+        let is_retry = self.has_failed_take_over(&view, name).await;
+        if has_data && !is_retry {
+            return Err(Failure::refused(format!(
+                "`{name}` already has data of its own, which `--take-over` would replace: deploy without that \
+                 option, or choose another `--name`"
+            )));
+        }
+        let app = App {
+            definition: definition.clone(),
+            build: 0,
+            stopped: true,
+            moved: None,
+            zone: None,
+        };
+        let replica = self.replica(&app, image)?;
+        let apps = self.hosted.apps.as_ref().expect("a node with a replica runs applications");
+        let original = apps.find_original(definition, project, directory).await;
+        let original = original.map_err(|error| Failure::refused(error.to_string()))?;
+        self.announce("the nodes are fetching and checking the images".to_owned()).await?;
+        self.stage(definition, Kind::Deploy).await?;
+        self.write(name, |_, build| Ok(App { build, ..app.clone() })).await?;
+        let view = self.view().await?;
+        self.may_take_over(&view, &super::node_names(self.hosted).await?, &app, image)?;
+        let places = definition.stack.iter().flat_map(|it| &it.data);
+        let is_missing =
+            |place: &&String| original.data.keys().all(|it| !Path::new(place).starts_with(it));
+        for place in places.filter(is_missing) {
+            self.announce(format!(
+                "{} does not exist here, so it begins empty",
+                describe_place(place)
+            ))
+            .await?;
+        }
+        self.announce(format!("stopping the project `{}`, and copying its data", project.name()))
+            .await?;
+        let mut import =
+            Import::new(definition.clone(), VOLUME.parse().expect("it is a valid name"), None);
+        // An earlier attempt may have copied data that the project has changed since.
+        import.overwrite = is_retry;
+        import.parts = Some(original.data.clone());
+        let restarting =
+            while_stopped(original, replica.import_volume(import, lock_timeout(&view, &app)))
+                .await?;
+        self.start_from_here(&view, &app, None).await?;
+        let advice = match restarting.is_empty() {
+            true => "`docker compose up -d --force-recreate` returns to them",
+            false => {
+                "the engine may start them after a reboot, so run `docker compose down` once the stack works"
+            }
+        };
+        self.announce(format!(
+            "the original containers are stopped, and their data is unchanged; {advice}"
+        ))
+        .await
+    }
+
+    /// Returns whether a stack is from a take-over that was interrupted, or whose deploy has failed.
+    pub(super) async fn has_failed_take_over(&self, view: &View, name: &Name) -> bool {
+        let is_unproven = view.deploys(name).all(|it| it.kind == Kind::Deploy && !it.was_ready);
+        let app = view.app(name).filter(|it| it.stopped && is_unproven);
+        let Some(stack) = app.and_then(|it| it.definition.stack.as_ref()) else { return false };
+        self.open_project(stack).await.is_ok_and(|it| it.is_taken_over)
+    }
+
+    /// Makes a stack begin on this node, if a path that is newly replicated has files here. Only the node that
+    /// runs it can copy them.
+    pub(super) async fn keep_near_paths(
+        &self,
+        view: &View,
+        definition: &Definition,
+        project: &Project,
+    ) -> Result<(), Failure> {
+        let name = &definition.name;
+        let me = self.hosted.node.id();
+        let app = view.app(name).filter(|_| !awaits_first_version(view, name));
+        let is_known = |place| {
+            app.and_then(|it| it.definition.stack.as_ref())
+                .is_some_and(|it| it.data.contains(place))
+        };
+        let has_files = |path: &String| fs::read_dir(path).is_ok_and(|mut it| it.next().is_some());
+        let found = project.places.iter().find_map(|(place, kind)| match kind {
+            Place::Host(path) if !is_known(place) && has_files(path) => Some(path),
+            _ => None,
+        });
+        let Some(path) = found else { return Ok(()) };
+        if app.is_none() {
+            let definition = definition.clone();
+            let app = App { definition, build: 0, stopped: true, moved: None, zone: None };
+            let here =
+                |_, at| Ok(App { build: at, moved: Some(Moved { to: Id(me), at }), ..app.clone() });
+            return self.write(name, here).await.map(drop);
+        }
+        if view.reports(name).any(|(node, it)| node != me && it.is_at_work()) {
+            return Err(Failure::refused(format!(
+                "this node has files in {path}, but `{name}` runs on another, whose {path} it would get: run \
+                 `quorate app move {name} {}` first, or deploy on that node",
+                me.short()
+            )));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,56 @@
+//! Tells a new version of a stack from another project with the same name.
+//!
+//! Compose names a project after its directory, and many are called `app` or `docker`. A second one would
+//! replace the first, and be served its data. So a deploy must come from a directory that has deployed the
+//! stack before, or name the stack or its site.
+
+use std::path::Path;
+
+use quorate_control::protocol::Failure;
+use quorate_core::apps::definition::Definition;
+use quorate_stack::Options;
+
+const DIRECTORIES: &str = "directories";
+/// Number of directories that a stack remembers.
+const MAX_DIRECTORIES: usize = 16;
+
+/// A path may be long, and has a user's name.
+fn fingerprint(directory: &Path) -> String {
+    blake3::hash(directory.as_os_str().as_encoded_bytes()).to_hex()[..12].to_owned()
+}
+
+pub(super) fn remember(directory: &Path, options: &mut Options) {
+    let known = options.entry(DIRECTORIES.to_owned()).or_default();
+    let own = fingerprint(directory);
+    if !known.contains(&own) {
+        known.insert(0, own);
+        known.truncate(MAX_DIRECTORIES);
+    }
+}
+
+/// `names_host` is set if the host names of `next` are its own, and not remembered.
+pub(super) fn check(
+    earlier: &Definition,
+    next: &Definition,
+    directory: &Path,
+    names_host: bool,
+) -> Result<(), Failure> {
+    let name = &next.name;
+    let Some(stack) = &earlier.stack else { return Ok(()) };
+    let is_known =
+        stack.options.get(DIRECTORIES).is_some_and(|it| it.contains(&fingerprint(directory)));
+    let is_same = match earlier.http.as_ref().zip(next.http.as_ref()).filter(|_| names_host) {
+        Some((old, new)) => old.host.iter().any(|host| new.host.contains(host)),
+        None => is_known,
+    };
+    if is_same {
+        return Ok(());
+    }
+    let which = earlier.http.as_ref().map_or("a stack from another directory".to_owned(), |it| {
+        format!("the stack that serves {}", it.host[0])
+    });
+    Err(Failure::refused(format!(
+        "`{name}` is {which}. If this is another project, choose its name with `--name`; if it is the same one, \
+         confirm that with `--name {name}`"
+    )))
+}

@@ -1,0 +1,42 @@
+//! Sends a request about an application through a [link](super::remote), with its [`files`].
+
+pub(super) mod files;
+
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_control::protocol::app::AppAsk;
+use quorate_control::protocol::deploy::ServiceAsk;
+use quorate_control::protocol::{Code, Failure};
+use tokio::time::sleep;
+
+use self::files::ask_with_files;
+use super::remote::link::Link;
+use crate::cli::output::{Output, note};
+
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A log that is being followed continues on another server if this one fails.
+pub(in crate::cli) async fn ask_app(
+    link: &Link,
+    data: &Path,
+    mut request: AppAsk,
+    out: &mut Output,
+) -> Result<(), Failure> {
+    loop {
+        let result = ask_with_files(link, data, request.clone(), out).await;
+        let (AppAsk::Logs { follow: true, lines, .. }
+        | AppAsk::Service { ask: ServiceAsk::Logs { follow: true, lines, .. }, .. }) = &mut request
+        else {
+            return result;
+        };
+        match result {
+            Err(failure) if failure.code == Code::Unreachable => {
+                note(&format!("{failure}; reconnecting"));
+            }
+            result => return result,
+        }
+        *lines = 0;
+        sleep(RECONNECT_INTERVAL).await;
+    }
+}
