@@ -69,7 +69,8 @@ class Servers:
         settings = f"IdentityFile {home}/user\nUserKnownHostsFile {self.laptop}/known_hosts\n{hosts}"
         (self.laptop / "ssh_config").write_text(settings)
         # `ssh` does not look at HOME.
-        (self.laptop / "bin/ssh").write_text(f'#!/bin/sh\nexec /usr/bin/ssh -F {self.laptop}/ssh_config "$@"\n')
+        script = f'#!/bin/sh\necho >>{self.laptop}/logins\nexec /usr/bin/ssh -F {self.laptop}/ssh_config "$@"\n'
+        (self.laptop / "bin/ssh").write_text(script)
         (self.laptop / "bin/ssh").chmod(0o755)
         run("mount", "-t", "tmpfs", "none", "/run")
         self._cleanup.callback(run, "umount", "--lazy", "/run")

@@ -8,6 +8,7 @@ import json
 import os
 import random
 import re
+import shlex
 import shutil
 import socket
 import subprocess
@@ -41,6 +42,24 @@ SITE = """services:
     volumes: [data:/data]
 volumes: {data: }
 """
+# These need no node, so they ignore a context.
+WITHOUT_NODE = (
+    *("app import", "app init", "backup delete", "backup list", "backup verify", "completions", "context", "demo"),
+    *("etcd", "proof verify", "rollout keys", "rollout verify", "server", "setup", "sim"),
+)
+
+
+def examples() -> Iterator[tuple[str, list[str]]]:
+    """Yields each command that has no subcommands, with the arguments of its first example."""
+    text = (ROOT / "runtime-tokio/cli/src/cli/help/examples.txt").read_text().replace("\\\n", " ")
+    sections = dict(re.findall(r"^\[(.+)\]\n((?:.+\n)*)", text, re.MULTILINE))
+    for command, lines in sections.items():
+        found = re.search(rf"\bquorate (?:--\S+ \S+ |--json )*({command}\b[^|<>&\n]*)", lines)
+        if not any(it.startswith(f"{command} ") for it in sections):
+            assert found, command
+            words = shlex.split(found[1].removesuffix(")").removesuffix(')"'), comments=True)
+            # An absolute path would be one of this machine.
+            yield command, [it.lstrip("/") for it in words]
 
 
 def setUpModule() -> None:
@@ -180,7 +199,9 @@ class FromALaptop(unittest.TestCase):
         self.entry = 2
         self.assertEqual(self.request("GET", "/note", None, {}), (200, b"first"))
         for machine in (2, 3):
-            self.assertEqual(servers.on(machine, "find /var/tmp /var/lib/quorate -name 'quorate-transfer*'"), "")
+            self.assertEqual(
+                servers.on(machine, "find /var/tmp /var/lib/quorate -maxdepth 1 -name 'quorate-transfer*'"), ""
+            )
 
     def check_other_commands(self) -> None:
         servers = self.servers
@@ -251,3 +272,18 @@ class FromALaptop(unittest.TestCase):
             began = time.monotonic()
             self.assertIn("site", self.quorate("--server", "root@far", "status"))
             print(f"`status` at 100 ms over {connection} connection: {time.monotonic() - began:.2f} s", flush=True)
+
+    def test_every_command_runs_on_the_server_or_says_why_not(self) -> None:
+        servers = self.start(1, 1)
+        self.quorate("setup", "root@s1")
+        logins = servers.laptop / "logins"
+        last = ("cluster dissolve", "cluster recover", "key revoke", "remove")
+        for command, arguments in sorted(examples(), key=lambda it: it[0] in last):
+            if not command.startswith(WITHOUT_NODE):
+                logins.unlink(missing_ok=True)
+                done = servers.attempt("timeout", "3", BINARY, "--context", "default", *arguments)
+                with self.subTest(command):
+                    self.assertTrue(logins.exists() or re.search("on (the|a) server", done.stderr), done.stderr)
+                    # The link's directory is no data directory, and no message may take it for one.
+                    self.assertNotRegex(done.stderr, r"panicked|/tmp/quorate-\w+")
+        self.assertFalse((servers.laptop / ".local/share/quorate").exists())

@@ -315,7 +315,8 @@ impl Apps {
             Event::Do { run, step: Step::Services, token, definition, .. } => {
                 self.start_services(node, (run, token), &definition, cx);
             }
-            Event::Undo { app, run, step: Step::Replicate | Step::Services } => {
+            Event::Do { app, run, step: Step::Prepare, .. }
+            | Event::Undo { app, run, step: Step::Replicate | Step::Prepare | Step::Services } => {
                 cx.command_after(ms(5), Command::Ended { app, run, result: Ok(()) });
             }
             Event::Do { app, run, step: Step::Address, .. } => {

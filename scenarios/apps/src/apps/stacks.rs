@@ -31,7 +31,7 @@ const TRIAL_US: u64 = ms(4_000);
 /// Makes `definition` that of a stack. Its image names the version, and any flaw.
 pub(super) fn make_stack(definition: &mut Definition, version: u64, flaw: Option<Flaw>) {
     let mut service = Service::default();
-    service.image = format!("web:{version}-{flaw:?}");
+    service.image = format!("web:{version}{}", flaw.map_or(String::new(), |it| format!("-{it:?}")));
     let mut stack = Stack::new("PROJECT".parse().expect("a secret's name"));
     stack.services.insert("web".to_owned(), service);
     let volume = serde_json::from_str(r#"{"path":"/stack"}"#).expect("a volume");
@@ -39,6 +39,9 @@ pub(super) fn make_stack(definition: &mut Definition, version: u64, flaw: Option
     definition.run.clear();
     definition.stack = Some(stack);
     definition.update = Some(Policy::default());
+    // Reading it adds the volume's image to its databases.
+    *definition = serde_json::from_slice(&encode(definition)).expect("it has been encoded");
+    definition.check().expect("it is valid");
 }
 
 fn image_of(definition: &Definition) -> String {
@@ -59,7 +62,8 @@ impl Apps {
     pub(super) fn deploy(&mut self, app: u8, flaw: Option<Flaw>) {
         let records = self.records();
         let name = Apps::name(app);
-        let Some(app) = records.app(&name) else { return };
+        // `apply` gives a stopped application no trial.
+        let Some(app) = records.app(&name).filter(|it| it.runs()) else { return };
         let revision = self.registry.revision();
         let mut next = app.definition.clone();
         make_stack(&mut next, revision, flaw);

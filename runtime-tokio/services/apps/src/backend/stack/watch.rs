@@ -180,9 +180,8 @@ impl Watcher {
         if started_us.is_some()
             && std::mem::replace(&mut known.started_us, started_us) != started_us
         {
-            // An engine records a start only after the first lines may have been written.
-            let since_us =
-                if Some(finished_us) < started_us { finished_us } else { known.finished_us };
+            // An engine records a start only after the first lines, or even the exit, may have happened.
+            let since_us = if container.is_running() { finished_us } else { known.finished_us };
             self.output.follow(&self.stack, container, since_us);
             known.has_passed = false;
             let checks =
