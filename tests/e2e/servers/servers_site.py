@@ -80,7 +80,14 @@ class Servers:
     def start_laptop_engine(self) -> None:
         own = self.laptop / "engine"
         self.env["DOCKER_HOST"] = "unix:///run/laptop.sock"
-        options = ["--bridge=none", "--iptables=false", "--data-root", own, "--host", self.env["DOCKER_HOST"]]
+        options: list[str | Path] = [
+            "--bridge=none",
+            "--iptables=false",
+            "--data-root",
+            own,
+            "--host",
+            self.env["DOCKER_HOST"],
+        ]
         engine = self.lan.start(CLIENT, "engine", ["dockerd", *options])
         self._cleanup.callback(engine.wait)
         self._cleanup.callback(engine.terminate)
@@ -123,8 +130,8 @@ class Servers:
         self.on(machine, "useradd --create-home --password '*' ada; usermod --password '*' root")
 
     def boot(self, machine: int) -> None:
-        arguments = [self.lan.home / f"server{machine}", self.lan.new_cgroup(), BOOT]
-        words = ["unshare", "--mount", "sh", "-c", POWER_ON, "sh", *arguments]
+        arguments: list[str | Path] = [self.lan.home / f"server{machine}", self.lan.new_cgroup(), BOOT]
+        words: list[str | Path] = ["unshare", "--mount", "sh", "-c", POWER_ON, "sh", *arguments]
         self._boots[machine] = self.lan.start(machine, "boot", words)
         scan = ["ssh-keyscan", "-T", "1", ip_of(machine)]
         until(f"server {machine} has booted", lambda: run(*scan), 120, interval_s=0.5, tolerate=(CommandError,))

@@ -28,8 +28,8 @@ from machines import CLIENT, Lan, lan, prepare
 HOST = "notes.example.com"
 LOGIN = {"identity": "you@example.com", "password": "a long password"}
 RECORDS = "collections/notes/records"
-# crun refuses a machine with both versions of cgroups.
-CONTAINERS_CONF = '[containers]\ndefault_ulimits = []\n[engine]\nruntime = "runc"\n'
+# crun refuses a machine with both versions of cgroups, and the second may have no controllers.
+CONTAINERS_CONF = '[containers]\ndefault_ulimits = []\npids_limit = 0\n[engine]\nruntime = "runc"\n'
 
 
 def blocks(heading: str, *languages: str) -> list[str]:
@@ -155,7 +155,7 @@ def deploy_compose(hosts: list[Host]) -> None:
 def find_primary(hosts: list[Host]) -> Host:
     status = run(*hosts[0].shell("quorate app status notes"))
     print(status, flush=True)
-    ready = [host for host in hosts if re.search(rf"\b{host.name}\b.* ready\b", status)]
+    ready = [host for host in hosts if re.search(rf"\b{host.name}\b +ready since", status)]
     assert len(ready) == 1, "exactly one host must be ready"
     return ready[0]
 
