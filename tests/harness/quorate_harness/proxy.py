@@ -27,7 +27,9 @@ class Proxy:
         asyncio.run_coroutine_threadsafe(server, self.loop).result()
         return port
 
-    async def _accept(self, target: tuple[str, int], reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _accept(
+        self, target: tuple[str, int], reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         with closing(writer), suppress(OSError):
             far_reader, far_writer = await asyncio.open_connection(*target)
             await asyncio.gather(self._pipe(reader, far_writer), self._pipe(far_reader, writer))

@@ -86,7 +86,7 @@ fn imported_definitions_are_accepted_and_refused_settings_are_named() {
 
     fs::write(home.join("cron.toml"), "name = 'cron'\nimage = 'cron'\nmounts = ['data:/data']")
         .unwrap();
-    let warned = apply("cron.toml").ok();
+    let warned = apply("cron.toml").err;
     assert!(warned.contains("`db` also mounts the volume `data`"), "{warned}");
 }
 

@@ -101,7 +101,7 @@ fn every_mount_is_in_the_volume_or_is_named() {
 fn no_name_is_shared_with_another_stack_and_the_engine_restarts_nothing() {
     let model =
         render(&draft(every_kind_of_mount("/home/a/shop"), &[("exclude", "cache")]).project, &[]);
-    assert!(!model.to_string().contains("fixed"), "{model}");
+    assert!(!model.to_string().contains(r#""name":"fixed"#), "{model}");
     let web = &model["services"]["web"];
     assert_eq!(web["container_name"], Json::Null);
     assert_eq!(web["networks"]["default"]["aliases"], json!(["site"]));

@@ -247,8 +247,7 @@ impl Stack {
 
     /// Runs Compose, and returns its reason if it fails.
     async fn run(&self, mut command: tokio::process::Command) -> Result<()> {
-        let program = PathBuf::from(command.as_std().get_program());
-        let printed = command.output().await.map_err(failed("run", &program))?;
+        let printed = command.output().await.map_err(failed("run", "Compose".as_ref()))?;
         let why = || Compose::explain(&printed.stderr).replace(&format!("{}-", self.name), "");
         printed.status.success().then_some(()).ok_or_else(|| StackError::Compose(why()))
     }
