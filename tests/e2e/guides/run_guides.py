@@ -276,6 +276,7 @@ def usage(binary: Path, path: tuple[str, ...]) -> tuple[set[str], dict[str, bool
     """Returns a command's subcommands, and its long flags with whether each takes a value."""
     text = subprocess.run([binary, *path, "--help"], capture_output=True, text=True, check=False).stdout
     options = re.findall(r"^ {2,6}(?:-\w, )?(--[\w-]+)( <)?", text, re.MULTILINE)
+    options += [(alias, "") for alias in re.findall(r"\[alias:\s+(--[\w-]+)\]", text)]
     has_subcommands = (
         re.search(r"^(Usage:| {6}) quorate.*[<\[]COMMAND[>\]]$", text, re.MULTILINE) and "\nArguments:" not in text
     )
