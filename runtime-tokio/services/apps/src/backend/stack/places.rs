@@ -182,8 +182,26 @@ impl Places<'_> {
             "HostConfig": { "NetworkMode": "none" },
         });
         self.stack.remove(&container).await?;
-        call(engine, Method::POST, &format!("/containers/create?name={container}"), Some(&request))
+        // Podman would show an empty volume at a `VOLUME`, which it fills only at the start.
+        let for_podman = json!({
+            "name": container,
+            "image": image,
+            "entrypoint": ["none"],
+            "labels": { STACK_LABEL: name },
+            "netns": { "nsmode": "none" },
+            "image_volume_mode": "ignore",
+        });
+        let created =
+            call(engine, Method::POST, "/v4.0.0/libpod/containers/create", Some(&for_podman)).await;
+        if !matches!(created, Ok(Some(_))) {
+            call(
+                engine,
+                Method::POST,
+                &format!("/containers/create?name={container}"),
+                Some(&request),
+            )
             .await?;
+        }
         // With the slash, a link to a directory is followed.
         let address =
             format!("/containers/{container}/archive?path={}", escape(&format!("{path}/")));
