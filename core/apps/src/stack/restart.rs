@@ -25,7 +25,7 @@ pub enum Policy {
 
 impl Policy {
     /// Reads Compose's `restart`. Without one, a service is restarted after a failure, unless others
-    /// wait for its completion: a crash must not end a service for good on a cluster that nobody watches.
+    /// wait for its completion: otherwise one crash would stop it until an operator noticed.
     #[must_use]
     pub fn of(restart: Option<&str>, is_awaited: bool) -> Policy {
         match restart.map(|it| it.split_once(':').unwrap_or((it, ""))) {

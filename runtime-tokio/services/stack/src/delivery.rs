@@ -62,7 +62,7 @@ pub struct Delivery {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// The place has the artifact's files, or the artifact has no news for it.
+    /// The place has the artifact's files, or they are unchanged since the last deploy.
     Current,
     /// It changes files.
     Update,

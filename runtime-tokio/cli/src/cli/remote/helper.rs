@@ -91,7 +91,7 @@ fn connect(data: &Path, person: &str, out: &mut File) -> Result<(), Failure> {
         .map_err(|error| Failure::unreachable(format!("its node has gone: {error}")))
 }
 
-/// Tells the node whom to name in its audit log, and returns whether it has understood.
+/// Sends the user's name for the audit log. Returns `false` if the node is too old to accept it.
 fn introduce(mut stream: &UnixStream, person: &str) -> io::Result<bool> {
     stream.write_all(format!("{PERSON}{}\n", person.replace('\n', " ")).as_bytes())?;
     stream.set_read_timeout(Some(GREETING_TIMEOUT))?;

@@ -72,7 +72,7 @@ pub(in crate::cli) fn send(
             save.args(["save", "--", name]).stdout(Stdio::piped()).spawn().map_err(cannot)?;
         let sent =
             delta::upload(&mut channel, name, &mut save.stdout.take().expect("it is a pipe"));
-        // If it has failed, it has said why, and the server's engine has refused the archive.
+        // A failed `save` prints its own error, and the server rejects the truncated archive.
         save.wait().map_err(cannot)?;
         sent?;
     }

@@ -234,7 +234,7 @@ impl Channel {
         }
     }
 
-    /// Returns why the script has not done what was expected.
+    /// Waits for a script whose output has ended early, and returns its error.
     pub(in crate::cli) fn failure(&mut self) -> Failure {
         let early = format!("{}: the command has ended early", self.server);
         self.finish().err().unwrap_or(Failure::failed(early))
