@@ -85,9 +85,9 @@ on() {
 }
 
 # node N ARGUMENT...: runs a command of the packaged node.
-node() { on "$1" runuser -u quorate -- quorate --data /var/lib/quorate "${@:2}"; }
+node() { on "$1" runuser -u "${node_user:-quorate}" -- quorate --data /var/lib/quorate "${@:2}"; }
 
-main_pid() { on "$1" systemctl show --property MainPID --value "${2:-quorate}"; }
+main_pid() { on "$1" systemctl show --property MainPID --value "${2:-${node_unit:-quorate}}"; }
 
 # runs N BINARY: the host's service is a process of this binary, and of the installed file.
 runs() {

@@ -11,6 +11,7 @@ from urllib.parse import unquote
 
 from promise_case import Case, is_alive, paused, shell, status, words
 from quorate_harness import Node, form_cluster, retry, run, until
+from quorate_harness.terminal import Terminal
 from trace_nodes import ENVIRONMENT
 
 DATABASE = 'database.main = { path = "main.db", copies = 1 }'
@@ -156,6 +157,12 @@ class FailedRelease(Case):
 
 
 class Applications(Case):
+    def test_a_shell_on_another_node_has_a_terminal(self) -> None:
+        entry, host = self.cluster("ab", "--apps")
+        self.apply(entry, self.program(), f"place.nodes = {[host.id]}")
+        with Terminal([entry.binary, "--data", entry.data, "app", "exec", "shop"]) as terminal:
+            terminal.check_shell()
+
     def test_a_rollback_begins_no_trial(self) -> None:
         node = self.cluster("ab", "--apps")[0]
         pool = 'mode = "pool"\ncount = 2'

@@ -20,7 +20,7 @@ from installed import BOOT
 from machines import CLIENT, LIBC, Lan, ip_of, lan, prepare
 from web_site import Acme
 
-__all__ = ["CLIENT", "ip_of", "isolate", "lan"]
+__all__ = ["CLIENT", "UNITS", "ip_of", "isolate", "lan"]
 
 CLONE_NEWNS = 0x00020000
 COMMAND_TIMEOUT_S = 600

@@ -4,27 +4,23 @@ QUORATE=BINARY PYTHONPATH=tests/harness python3 -m unittest discover -s tests/e2
 """
 
 import itertools
-import json
 import os
 import random
 import re
 import shlex
 import shutil
-import socket
 import subprocess
 import sys
 import threading
 import time
-import unittest
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
-from http.client import HTTPException, HTTPSConnection
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
 
-from quorate_harness import ROOT, TARGET, Failure, until
+from quorate_harness import ROOT, TARGET, until
 from quorate_harness.proxy import Proxy
-from servers_site import CLIENT, Servers, ip_of, isolate, lan
+from servers_case import BINARY, ERRORS, ServersCase
+from servers_site import CLIENT, ip_of, isolate
 
 sys.path.append(str(ROOT / "tests/e2e/stacks"))
 
@@ -32,8 +28,6 @@ from stack_images import build
 from stack_programs import Gitea
 from stack_site import HOST, write_busybox_image
 
-BINARY = Path(os.environ["QUORATE"]).resolve()
-ERRORS = (Failure, OSError, HTTPException)
 SITE = """services:
   web:
     build: .
@@ -62,49 +56,16 @@ def examples() -> Iterator[tuple[str, list[str]]]:
             yield command, [it.lstrip("/") for it in words]
 
 
+def large_contents() -> bytes:
+    source = random.Random(1)
+    return b"".join(source.randbytes(10**6) for _ in range(int(os.environ.get("IMAGE_MB", "50"))))
+
+
 def setUpModule() -> None:
     isolate()
 
 
-class FromALaptop(unittest.TestCase):
-    def start(self, count: int, created: int) -> Servers:
-        machines = self.enterContext(lan(f"servers-{self._testMethodName[5:40]}", count))
-        self.servers = Servers(machines, BINARY, self.enterContext(ExitStack()))
-        for machine in range(1, created + 1):
-            self.servers.create(machine)
-        self.entry = 1
-        return self.servers
-
-    def quorate(self, *words: str | Path, cwd: Path | None = None) -> str:
-        said = self.servers.must("quorate", *words, cwd=cwd)
-        if os.environ.get("VERBOSE"):
-            print("$ quorate", *words, f"\n{said}", flush=True)
-        return said
-
-    def refusal(self, *words: str | Path) -> str:
-        done = self.servers.attempt("quorate", *words)
-        self.assertNotEqual(done.returncode, 0, done.stdout)
-        return done.stderr
-
-    def document(self, *words: str) -> Any:
-        return json.loads(self.servers.attempt("quorate", "--json", *words).stdout or "{}")
-
-    def request(self, method: str, path: str, body: bytes | None, headers: dict[str, str]) -> tuple[int, bytes]:
-        with closing(HTTPSConnection(HOST, context=self.servers.trust)) as connection:
-            plain = socket.create_connection((ip_of(self.entry), 443), 45)
-            connection.sock = self.servers.trust.wrap_socket(plain, server_hostname=HOST)
-            connection.request(method, path, body, headers)
-            response = connection.getresponse()
-            return response.status, response.read()
-
-    def settle(self, app: str, standbys: int) -> None:
-        def is_settled() -> bool:
-            status = self.document("app", "status", app)
-            copies = [copy["state"] for it in status.get("databases", []) for copy in it["copies"]]
-            return status.get("ready") == 1 and copies.count("in_sync") == standbys
-
-        until(f"{app} is ready, with {standbys} standbys", is_settled, 180, interval_s=1)
-
+class FromALaptop(ServersCase):
     @contextmanager
     def load(self, gitea: Gitea, acknowledged: set[int]) -> Iterator[None]:
         is_over = threading.Event()
@@ -167,7 +128,7 @@ class FromALaptop(unittest.TestCase):
         project.mkdir(parents=True)
         (project / "compose.yaml").write_text(SITE)
         (project / "Dockerfile").write_text("FROM base:1\nCOPY large /large\n")
-        large = random.Random(1).randbytes(int(os.environ.get("IMAGE_MB", "50")) * 10**6)
+        large = large_contents()
         (project / "large").write_bytes(large)
         self.assertIn("nothing survives its loss", self.quorate("setup", "ada@s1"))
         self.quorate("deploy", "--host", HOST, cwd=project)
@@ -233,7 +194,7 @@ class FromALaptop(unittest.TestCase):
         header = bytearray(BINARY.read_bytes()[:64])
         header[18] ^= 62 ^ 183
         (servers.laptop / "foreign").write_bytes(header)
-        self.assertIn("pass `--binary`", self.refusal("setup", "--context", "new", "root@s1", "--binary", "foreign"))
+        self.assertIn("or `--binary`", self.refusal("setup", "--context", "new", "root@s1", "--binary", "foreign"))
         self.assertIn("not an SSH destination", self.refusal("setup", "--", "-oProxyCommand=false"))
         servers.on(1, "useradd --password '*' bob")
         self.assertIn("`sudo` without a password", self.refusal("setup", "--context", "new", "bob@s1"))
@@ -247,7 +208,7 @@ class FromALaptop(unittest.TestCase):
         servers = self.start(1, 1)
         self.quorate("setup", "root@s1")
         (servers.laptop / "site").mkdir()
-        large = random.Random(1).randbytes(int(os.environ.get("IMAGE_MB", "50")) * 10**6)
+        large = large_contents()
         (servers.laptop / "site/large").write_bytes(large)
         (servers.laptop / "site.toml").write_text('name = "site"\nartifact = "site"\nrun = ["/bin/sleep", "9999"]')
         before = servers.lan.bytes_over_cable(CLIENT)

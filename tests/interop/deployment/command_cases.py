@@ -13,6 +13,8 @@ import unittest
 from collections.abc import Callable
 from pathlib import Path
 
+from terminal import Terminal
+
 BACKEND = sys.argv.pop(1)
 IS_CONTAINER = BACKEND in ("docker", "podman")
 BINARY = str(Path(__file__).with_name("quorate"))
@@ -234,6 +236,10 @@ class Exec(Case):
         self.assertTrue(shell("cat /dev/stdin", data).stdout == data)
         self.assertEqual(shell("head -c 3", data).stdout, data[:3])
 
+    def test_unread_input_does_not_block_the_node(self) -> None:
+        for _ in range(5):
+            self.assertEqual(shell("sleep 1; cat; sleep 0.1", bytes(5 << 20)).stdout.count(0), 5 << 20)
+
     def test_a_slow_reader_gets_all_of_the_output(self) -> None:
         command = [BINARY, "app", "exec", "shop", "--", "head", "-c", "2000000", "/dev/zero"]
         with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as client:
@@ -251,6 +257,11 @@ class Exec(Case):
             done = quorate("app", "exec", "shop", "--", name)
             self.assertEqual(done.returncode, 127)
             self.assertIn(why, done.stderr)
+
+    def test_a_shell_has_a_terminal(self) -> None:
+        with Terminal([BINARY, "app", "exec", "shop"]) as terminal:
+            terminal.check_shell()
+        wait("the shell's job is gone", lambda: not processes("sleep 600"))
 
     def test_an_interruption_is_no_end_of_input(self) -> None:
         client = self.start_command("trap '' TERM; sleep 7777 & cat; echo >complete")

@@ -104,7 +104,13 @@ pub(super) async fn answer(
             apps.job_logs(&name, job, lines, requested(hosted, node).await?).await
         }
         AppAsk::Exec { name, run, node } => {
-            apps.exec(&name, None, run, requested(hosted, node).await?).await
+            apps.exec(&name, None, run, requested(hosted, node).await?, false).await
+        }
+        AppAsk::ExecInTerminal { name, run, node, service } => {
+            if service.is_some() {
+                stacks::stack_of(&apps.view().await?, &name)?;
+            }
+            apps.exec(&name, service.as_deref(), run, requested(hosted, node).await?, true).await
         }
         AppAsk::Input { id, bytes } => apps.feed(id, &bytes.0).await,
         AppAsk::Secrets => apps.list_secrets().await,

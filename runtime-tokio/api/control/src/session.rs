@@ -38,6 +38,10 @@ const PING_AFTER: Duration = Duration::from_secs(2);
 /// Time that the node has to answer a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The key in a failure's detail that marks a request for which a node is too old.
+#[doc(hidden)]
+pub const OUTDATED: &str = "outdated";
+
 /// What this process says before its first change.
 static ANNOUNCEMENT: Mutex<Option<String>> = Mutex::new(None);
 
@@ -338,7 +342,7 @@ impl Session {
             Session::Remote(_) if failure.message.starts_with(UNKNOWN_REQUEST) => {
                 let message = "the running node has an older version, which lacks this command: \
                                restart it with this version";
-                Failure { message: message.to_owned(), ..failure }
+                Failure { message: message.to_owned(), ..failure }.with(OUTDATED, true)
             }
             _ => failure,
         }

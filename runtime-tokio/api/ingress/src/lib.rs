@@ -91,7 +91,8 @@ pub enum StartError {
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
-            ". A port below 1024 needs root or CAP_NET_BIND_SERVICE, and under systemd PrivateUsers=no"
+            ". A port below 1024 needs root or CAP_NET_BIND_SERVICE, which the sandbox of quorate.service \
+             withholds: use the unit quorate-apps"
         }
         io::ErrorKind::AddrInUse => ". Stop the other server, or choose another address",
         _ => "",

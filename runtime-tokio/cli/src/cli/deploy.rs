@@ -22,6 +22,7 @@ use super::app_requests::definition_of;
 use super::ask::{ask, load_aliases};
 use super::output::{Output, note};
 use super::remote::{images, link};
+use super::single_node::{has_copies, needs_one_copy, set_copies};
 use super::text::utc;
 
 /// How long to wait for the node or the cluster to answer again.
@@ -30,8 +31,9 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct Deploy {
-    /// A Compose file and those that override it, or a definition in TOML; `-` reads a definition from
-    /// standard input [default: quorate.app.toml, the only definition here, or the Compose project here]
+    /// A Compose file and those that override it, a Dockerfile, or a definition in TOML; `-` reads a definition
+    /// from standard input [default: quorate.app.toml, the only definition here, the Compose project here, or
+    /// the Dockerfile here]
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Only show what would change
@@ -50,13 +52,19 @@ impl Deploy {
 /// Gives a server the image of a definition, if only this machine has it.
 async fn send_image(data: &Path, definition: &Definition) -> Result<(), Failure> {
     let Some(link) = link::current().filter(|_| definition.image.is_some()) else { return Ok(()) };
-    images::send(link, definition, definition_of(data, &definition.name).await?.as_ref(), &[])
+    let earlier = definition_of(data, &definition.name).await?;
+    images::send(link, definition, earlier.as_ref(), &images::Built::default())
 }
 
 /// Uploads the artifact of the definition at `path`, and returns its name and the request.
 async fn prepare(data: &Path, path: &Path, dry_run: bool) -> Result<(Name, AppAsk), Failure> {
-    let definition = file::read(path)?;
+    let mut definition = file::read(path)?;
     let name = definition.name.clone();
+    let earlier = definition_of(data, &name).await?;
+    if has_copies(&definition) && needs_one_copy(data, earlier.as_ref()).await? {
+        note("note: the cluster has one node, so the data has one copy");
+        set_copies(&mut definition, 1);
+    }
     // Packing and uploading take time, in which a later command may deploy a later version.
     let expected = Some(latest_number(data, &name).await?);
     let origin = origin::of(path);
@@ -80,8 +88,8 @@ pub(super) async fn run(data: &Path, deploy: Deploy, out: &mut Output) -> Result
         [path] if !has_options => prepare(data, path, dry_run).await?,
         _ => {
             return Err(Failure::usage(
-                "several files, and options such as `--host`, are for a Compose file, whose name ends with \
-                 .yaml or .yml; a definition has its settings in the file",
+                "several files, and options such as `--host`, are for a Dockerfile, or a Compose file, whose name \
+                 ends with .yaml or .yml; a definition has its settings in the file",
             ));
         }
     };

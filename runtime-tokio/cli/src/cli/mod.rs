@@ -64,6 +64,7 @@ mod settings;
 mod shell;
 mod signals;
 mod sim;
+mod single_node;
 mod snapshot;
 mod stops;
 mod store;

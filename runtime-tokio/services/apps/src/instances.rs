@@ -65,6 +65,8 @@ enum Request {
     ConfirmImage(String),
     /// Like `Usage`, for each service of a stack.
     ServiceUsage(Name),
+    /// Like `Exec`, with a terminal. Only nodes that run commands with every backend are asked.
+    ExecInTerminal(Name, Vec<String>),
 }
 
 /// Why a request to a node failed. Nothing was sent to the program, so a retry is safe.
@@ -208,7 +210,8 @@ impl Instances {
                 let why = "only a member of the cluster can do that".to_owned();
                 send_verdict(&mut stream, Err(&Refusal::Failed(why))).await
             }
-            Request::Exec(app, run) => exec::serve(apps, &app, run, stream).await,
+            Request::Exec(app, run) => exec::serve(apps, &app, run, false, stream).await,
+            Request::ExecInTerminal(app, run) => exec::serve(apps, &app, run, true, stream).await,
             Request::Usage(app) => usage::serve(apps, &app, stream).await,
             Request::ServiceUsage(app) => usage::serve_services(apps, &app, stream).await,
             Request::HostNames => {

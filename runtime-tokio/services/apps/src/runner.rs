@@ -37,6 +37,7 @@ use crate::instances::{Instances, Refusal};
 use crate::local_state::LocalState;
 use crate::partitions::Partitions;
 use crate::presence::{EphemeralKeys, KeyRequest};
+use crate::sandbox;
 use crate::services::offers::Offers;
 use crate::services::prometheus::host_and_port;
 use crate::steps::Steps;
@@ -173,7 +174,7 @@ impl Runner {
                     Command::Response(response)
                 }
                 Ok(()) = membership.changed() => Command::Membership(membership.borrow().cluster),
-                Some(command) = self.receivers.programs.recv() => Command::Agent(command),
+                Some(command) = self.receivers.programs.recv() => Command::Agent(sandbox::explain(command)),
                 Some(request) = self.receivers.keys.recv() => match request {
                     KeyRequest::Set(key, value) => Command::Publish(key, value),
                     KeyRequest::Await(keys, reply) => {

@@ -31,6 +31,7 @@
 
 mod compose;
 pub mod delivery;
+mod dockerfile;
 mod draft;
 mod error;
 mod export;
@@ -45,6 +46,7 @@ mod settings;
 mod tests;
 
 pub use compose::Compose;
+pub use dockerfile::dockerfile_at;
 pub use draft::Draft;
 pub use error::Error;
 pub use export::ExportedFile;

@@ -45,8 +45,14 @@ fn candidates(service: &Json, key: &str) -> BTreeSet<u16> {
     if all.contains(&80) { BTreeSet::from([80]) } else { all }
 }
 
-/// Returns the service and port for the ingress. `requested` is `SERVICE` or `SERVICE:PORT`.
+/// Returns the service and port for the ingress. `requested` is `SERVICE`, `SERVICE:PORT`, or the only service's port.
 pub(crate) fn choose_web(model: &Json, requested: Option<&str>) -> Result<Target, Error> {
+    let mut names = services(model).map(|(name, _)| name);
+    if let (Some(Ok(port)), Some(only), None) =
+        (requested.map(str::parse), names.next(), names.next())
+    {
+        return Ok((only.clone(), port));
+    }
     let (name, port) = requested.map(|it| it.split_once(':').unwrap_or((it, ""))).unzip();
     if let Some(name) = name.filter(|it| model["services"].get(it).is_none()) {
         let all: Vec<&str> = services(model).map(|(name, _)| name.as_str()).collect();

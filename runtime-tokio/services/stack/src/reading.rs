@@ -73,11 +73,12 @@ impl Files {
         command
     }
 
-    /// Returns a command for this project, without its subcommand.
+    /// Returns a command for this project, without its subcommand. It must be given the [`input`](Self::input).
     #[must_use]
     pub fn command(&self, compose: &Compose) -> Command {
         let mut command = self.with_variables(compose);
-        for file in &self.files {
+        let input = [PathBuf::from("-")];
+        for file in if self.dockerfile().is_some() { &input } else { &self.files[..] } {
             command.arg("--file").arg(file);
         }
         command.args(self.profiles.iter().map(|it| format!("--profile={it}")));
@@ -90,7 +91,7 @@ impl Files {
     ///
     /// Fails with Compose's message if it is invalid.
     pub fn read(&self, compose: &Compose) -> Result<Reading, Error> {
-        let (model, warnings) = config(self.command(compose), &[], b"")?;
+        let (model, warnings) = config(self.command(compose), &[], &self.input()?)?;
         let unset = warnings.iter().filter_map(|it| {
             it.strip_prefix("The \"")?.split_once("\" variable is not set").map(|(name, _)| name)
         });

@@ -55,7 +55,7 @@ write() {
 
 step "the role installs the previous version, and its nodes are joined with commands that every version has"
 inventory 1 2 3
-quietly play --extra-vars quorate_version=1.0.0
+quietly play --extra-vars "quorate_version=1.0.0 quorate_apps=false"
 quietly node 1 cluster init
 for n in 2 3; do
     quietly node $n join "$(node 1 invite "$(node $n id)" 2>/dev/null)"
@@ -86,7 +86,14 @@ done | sort -t = -k 2n | grep -oE 'Exit|Enter' | same "Exit Enter Exit Enter Exi
 same 3 grep -c '^changed' <(grep -A 1 'Move applications away' log)
 same "false false false" xargs < <(node 1 --json node list | jq .cordoned)
 eventually node 1 app status sleeper
-for n in 1 2 3; do on $n systemctl stop quorate; done
+
+step "the hosts change to the unit for applications, which new hosts get by default"
+quietly play "${current[@]}" --extra-vars quorate_apps=true
+export node_user=root node_unit=quorate-apps
+for n in 1 2 3; do runs $n "$binary"; done
+same "" comm -23 <(sort acknowledged) <(node 1 --json reg list written/ | jq -r .key | sort)
+eventually node 1 app status sleeper
+for n in 1 2 3; do on $n systemctl stop quorate-apps; done
 
 step "on new hosts, the role forms a cluster unattended"
 inventory 4 5 6

@@ -186,7 +186,7 @@ pub(crate) fn stacks(cx: &Context) -> Result {
 
 /// `quorate setup` and remote commands, on hosts that boot systemd and `sshd`.
 pub(crate) fn servers(cx: &Context) -> Result {
-    const DEBIAN: &str = "busybox-static chromium docker.io iproute2 iptables openssh-server openssl pebble sudo systemd";
+    const DEBIAN: &str = "busybox-static chromium docker.io iproute2 iptables nodejs openssh-server openssl pebble sudo systemd";
     tools::require(tools::is_root(cx), "only root can boot the servers")?;
     tools::debian(cx, DEBIAN)?;
     add_compose(cx)?;

@@ -5,12 +5,14 @@ use std::io;
 use quorate_app_host::instances::Refusal;
 use quorate_app_host::instances::exec::{Execution, Output, PIECE_BYTES};
 use quorate_core::apps::record::{App, DEPLOYS, State, View};
+use quorate_core::apps::settings::COMMANDS;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 
 use super::{Apps, missing, node_names};
 use crate::protocol::app::AppAnswer;
 use crate::protocol::{Blob, Failure};
+use crate::session::OUTDATED;
 
 /// Returns why `node` has refused a request. An older version only closes the connection.
 pub(super) fn explain(view: &View, node: NodeId, refusal: &Refusal) -> String {
@@ -27,6 +29,7 @@ impl Apps<'_> {
         name: &Name,
         run: Vec<String>,
         requested: Option<NodeId>,
+        has_terminal: bool,
     ) -> Result<(NodeId, Execution), Failure> {
         let is_starting = |view: &View| {
             let has =
@@ -56,7 +59,12 @@ impl Apps<'_> {
             return Err(Failure::refused(message));
         };
         let node_name = node_names(self.hosted).await?.node(node);
-        let execution = self.instances()?.exec(node, name, run).await.map_err(|why| {
+        if has_terminal && view.lacking(COMMANDS).any(|it| it == node) {
+            let message = format!("{node_name} runs an older version, which has no terminals");
+            return Err(Failure::refused(message).with(OUTDATED, true));
+        }
+        let started = self.instances()?.exec_with(node, name, run, has_terminal).await;
+        let execution = started.map_err(|why| {
             let why = explain(&view, node, &why);
             Failure::refused(format!("cannot run a command beside `{name}` on {node_name}: {why}"))
         })?;
@@ -70,6 +78,7 @@ impl Apps<'_> {
         service: Option<&str>,
         mut run: Vec<String>,
         requested: Option<NodeId>,
+        has_terminal: bool,
     ) -> Result<(), Failure> {
         if run.is_empty() {
             run = ["sh", "-i"].map(String::from).into();
@@ -82,7 +91,7 @@ impl Apps<'_> {
                 .map_err(|why| Failure::usage(format!("{why} with `--service`")))?;
             run.insert(0, service.clone());
         }
-        let (node, mut execution) = self.start_beside(name, run, requested).await?;
+        let (node, mut execution) = self.start_beside(name, run, requested, has_terminal).await?;
         let node_name = node_names(self.hosted).await?.node(node);
         self.send(AppAnswer::Executing { id: execution.id, node: node.to_string() }).await?;
         loop {

@@ -56,7 +56,7 @@ impl Apps<'_> {
                 let lines = usize::try_from(lines).unwrap_or(usize::MAX);
                 self.logs(&log, lines, requested(self.hosted, node).await?, follow).await
             }
-            ServiceAsk::Exec { run } => self.exec(name, Some(service), run, None).await,
+            ServiceAsk::Exec { run } => self.exec(name, Some(service), run, None, false).await,
             ServiceAsk::Restart => self.restart_service(name, service).await,
             ServiceAsk::Usage => self.usage(name, Some(service)).await,
         }
@@ -64,7 +64,7 @@ impl Apps<'_> {
 
     async fn restart_service(&self, name: &Name, service: &str) -> Result<(), Failure> {
         let run = vec![RESTART_SERVICE.to_owned(), service.to_owned()];
-        let (_, mut execution) = self.start_beside(name, run, None).await?;
+        let (_, mut execution) = self.start_beside(name, run, None, false).await?;
         let mut reason = Vec::new();
         while let Some(output) = execution.output.recv().await {
             match output {

@@ -191,6 +191,14 @@ pub enum AppAsk {
         run: Vec<String>,
         node: Option<String>,
     },
+    /// Like [`AppAsk::Exec`], with a terminal, for which the input must be
+    /// [encoded](quorate_app_host::terminal). A stack runs it in `service`.
+    ExecInTerminal {
+        name: Name,
+        run: Vec<String>,
+        node: Option<String>,
+        service: Option<String>,
+    },
     /// Writes to the standard input of a command from [`AppAsk::Exec`]. No bytes close it.
     Input {
         id: u64,
@@ -235,6 +243,7 @@ impl AppAsk {
             | AppAsk::Nodes => read(),
             // Its arguments may contain a password, and so may a mistyped first word.
             AppAsk::Exec { name, run, .. }
+            | AppAsk::ExecInTerminal { name, run, .. }
             | AppAsk::Service { name, ask: ServiceAsk::Exec { run }, .. } => {
                 let is_path = |it: char| it.is_alphanumeric() || "/._-+".contains(it);
                 let program = run.first().map_or("sh", String::as_str);

@@ -1,20 +1,25 @@
 //! `quorate app exec`.
 
+mod terminal;
+
 use std::io::{Read, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Args;
 use quorate_app_host::instances::exec::PIECE_BYTES;
+use quorate_app_host::terminal::encode_keys;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::deploy::ServiceAsk;
 use quorate_control::protocol::{Blob, Code, Failure, Reply};
-use quorate_control::session::{Session, ended};
+use quorate_control::session::{OUTDATED, Session, ended};
 use quorate_core::apps::words::Name;
 use quorate_platform::sys;
 use tokio::task::spawn_blocking;
 
 use super::wrap_request;
+use crate::cli::output::note;
+use terminal::RawTerminal;
 
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct Exec {
@@ -26,27 +31,42 @@ pub(in crate::cli) struct Exec {
     /// Run it in this service of a Compose stack [default: the web service]
     #[arg(long, value_name = "NAME", conflicts_with = "on")]
     service: Option<String>,
+    /// Do not give it a terminal, even if this command has one
+    #[arg(long, short = 'T')]
+    no_terminal: bool,
     /// The command and its arguments, after `--` [default: a shell]
     #[arg(last = true)]
     command: Vec<String>,
 }
 
 /// Returns the command's own exit code.
-pub(in crate::cli) async fn run(
-    data: &Path,
-    Exec { name, on, service, command }: Exec,
-) -> Result<ExitCode, Failure> {
+pub(in crate::cli) async fn run(data: &Path, exec: Exec) -> Result<ExitCode, Failure> {
+    if !exec.no_terminal && terminal::is_present() {
+        match execute(data, exec.clone(), true).await {
+            Err(failure) if failure.detail.contains_key(OUTDATED) => {
+                note("note: the command has no terminal, because the node has an older version");
+            }
+            result => return result,
+        }
+    }
+    execute(data, exec, false).await
+}
+
+async fn execute(data: &Path, exec: Exec, has_terminal: bool) -> Result<ExitCode, Failure> {
+    let Exec { name, on: node, service, command: run, .. } = exec;
     let mut session = Session::open_soon(data, true).await?;
     let request = match service {
-        Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Exec { run: command } },
-        None => AppAsk::Exec { name, run: command, node: on },
+        _ if has_terminal => AppAsk::ExecInTerminal { name, run, node, service },
+        Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Exec { run } },
+        None => AppAsk::Exec { name, run, node },
     };
     session.ask(wrap_request(request)).await?;
     let Some(Reply::App(AppAnswer::Executing { id, .. })) = session.next().await? else {
         return Err(ended());
     };
+    let mut raw = has_terminal.then(RawTerminal::enter).transpose()?;
     let input = async {
-        match send_input(data, id).await {
+        match send_input(data, id, raw.as_mut()).await {
             // The command has exited, or has closed its input.
             Ok(()) | Err(Failure { code: Code::NotFound, .. }) => std::future::pending().await,
             Err(failure) => failure,
@@ -79,17 +99,33 @@ async fn print_output(session: &mut Session) -> Result<ExitCode, Failure> {
 }
 
 /// Uses a connection of its own, since the first is busy with the output.
-async fn send_input(data: &Path, id: u64) -> Result<(), Failure> {
+async fn send_input(
+    data: &Path,
+    id: u64,
+    mut raw: Option<&mut RawTerminal>,
+) -> Result<(), Failure> {
     let mut session = Session::open_soon(data, true).await?;
+    let mut send = async |bytes| {
+        session.last_reply(wrap_request(AppAsk::Input { id, bytes: Blob(bytes) })).await
+    };
     loop {
-        let read = spawn_blocking(|| {
+        let mut read = spawn_blocking(|| {
             let mut piece = vec![0; PIECE_BYTES];
             sys::stdin().read(&mut piece).map(|length| piece[..length].to_vec())
         });
-        let piece = read.await.map_err(std::io::Error::other).flatten();
+        let piece = loop {
+            let Some(raw) = raw.as_mut() else { break read.await };
+            // The size comes first, because the command starts once it has one.
+            tokio::select! {
+                biased;
+                size = raw.next_size() => send(size).await?,
+                piece = &mut read => break piece,
+            };
+        };
+        let piece = piece.map_err(std::io::Error::other).flatten();
         let piece = piece.map_err(|error| Failure::failed(format!("standard input: {error}")))?;
         let is_last = piece.is_empty();
-        session.last_reply(wrap_request(AppAsk::Input { id, bytes: Blob(piece) })).await?;
+        send(if raw.is_some() { encode_keys(&piece) } else { piece }).await?;
         if is_last {
             return Ok(());
         }

@@ -5,17 +5,18 @@ use std::process::{Command, Stdio};
 
 use quorate_control::protocol::Failure;
 use quorate_core::apps::deploy::Origin;
-use quorate_stack::USUAL_NAMES;
+use quorate_stack::{USUAL_NAMES, dockerfile_at};
 
 use crate::cli::app::file;
 
 /// The file that is used if there are several definitions.
 const DEFAULT_FILE: &str = "quorate.app.toml";
 
-/// Returns whether `path` is a Compose file by its name, or a directory that has one.
+/// Returns whether `path` is a Compose file or a Dockerfile by its name, or a directory that has one.
 pub(super) fn is_project(path: &Path) -> bool {
     path.extension().is_some_and(|it| it == "yaml" || it == "yml")
         || USUAL_NAMES.iter().any(|name| path.join(name).is_file())
+        || dockerfile_at(path).is_some()
 }
 
 /// Returns the definition in the working directory, or else that directory if it has a Compose project.
@@ -37,7 +38,7 @@ pub(super) fn default_file(prefers_project: bool) -> Result<PathBuf, Failure> {
         [path] => Ok(path.clone()),
         [] if has_project => Ok(".".into()),
         [] => Err(Failure::usage(
-            "this directory has no compose.yaml, and no application's definition: give its file, or write one with `quorate app init`",
+            "this directory has no compose.yaml, no Dockerfile, and no application's definition: give its file, or write one with `quorate app init`",
         )),
         _ => Err(Failure::usage(format!(
             "this directory has several definitions ({}): give the file to deploy",

@@ -1,18 +1,16 @@
 //! `quorate deploy` for a Compose project.
 
+mod build;
 mod files;
 mod identity;
 mod inputs;
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use clap::Args;
+use quorate_control::protocol::Failure;
 use quorate_control::protocol::app::AppAsk;
-use quorate_control::protocol::cluster::{Answer, Ask};
 use quorate_control::protocol::deploy::StackUpload;
-use quorate_control::protocol::{Failure, Reply, Request};
-use quorate_control::session::Session;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::stack::SINGLE_COPY;
 use quorate_core::apps::words::Name;
@@ -25,9 +23,11 @@ use crate::cli::app_requests::definition_of;
 use crate::cli::consent::prompt;
 use crate::cli::output::note;
 use crate::cli::remote::{images, link};
+use crate::cli::single_node;
 use inputs::Inputs;
 
-const STATUS_TIMEOUT_MS: u64 = 5_000;
+const DOCKERFILE_NOTE: &str = "the container keeps only the data in its image's `VOLUME` paths. Its variables come \
+                               from `--env-file`, and `--web PORT` corrects its port";
 
 /// The options that are for a Compose project.
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub(super) struct StackOptions {
     /// Also run the services of this profile; may be repeated
     #[arg(long, value_name = "NAME")]
     profile: Vec<String>,
-    /// Take the variables from this file instead of `.env`; may be repeated
+    /// Take the variables from this file instead of `.env`, or give them to a Dockerfile's container; may be repeated
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
     /// Also look for newer images of the services that have data, such as a database
@@ -66,6 +66,9 @@ pub(super) struct StackOptions {
     /// Do not build the services that have `build`, and use the images of their names
     #[arg(long)]
     no_build: bool,
+    /// Build them with the server's engine, as is done if this machine has none
+    #[arg(long, conflicts_with = "no_build")]
+    build_on_server: bool,
     /// Stop the project that plain Compose runs on this node, and begin with a copy of its data
     #[arg(long)]
     pub(super) take_over: bool,
@@ -107,8 +110,7 @@ pub(super) async fn prepare(
     let has_changed = running.is_some_and(|it| inputs.recall(&it.options));
     let (files, reading) =
         first.filter(|_| !has_changed).map_or_else(|| read(&inputs), Ok).map_err(failure)?;
-    let has_copies = earlier.iter().flat_map(|it| it.volume.values()).any(|it| it.copies > 1);
-    let is_single = !has_copies && is_single_node(data).await?;
+    let is_single = single_node::needs_one_copy(data, earlier.as_ref()).await?;
     let mut draft = draft(&reading, &name, &options, earlier.as_ref(), is_single)?;
     if let Some(earlier) = earlier.as_ref().filter(|_| options.name.is_none()) {
         identity::check(
@@ -133,6 +135,9 @@ pub(super) async fn prepare(
                           them by an absolute path".to_owned());
     }
     draft.notes.extend(unused_override(paths, &files.directory));
+    draft.notes.extend(
+        files.dockerfile().filter(|_| earlier.is_none()).map(|_| DOCKERFILE_NOTE.to_owned()),
+    );
     draft.notes.iter().for_each(|line| note(&format!("note: {line}")));
     let known = running.map(|it| &it.data);
     draft.project.is_taken_over = options.take_over;
@@ -140,9 +145,7 @@ pub(super) async fn prepare(
     let (packed, project) = files::pack(draft, &files.directory, &has_data)?;
     let project = project.encode(quorate_secrets::MAX_VALUE_BYTES).map_err(failure)?;
     let built = if options.no_build { Vec::new() } else { reading.built_images() };
-    if !built.is_empty() {
-        build(&files, &compose)?;
-    }
+    let built = build::run(&files, &compose, built, options.build_on_server)?;
     if let Some(link) = link::current() {
         images::send(link, &packed.definition, earlier.as_ref(), &built)?;
     }
@@ -161,13 +164,6 @@ fn name_of(reading: &Reading) -> Result<Name, Failure> {
     name.trim_matches('-')
         .parse()
         .map_err(|why| Failure::usage(format!("{why}: choose one with `--name`")))
-}
-
-/// Returns whether the cluster has a single member, so that no write can wait for a second copy.
-async fn is_single_node(data: &Path) -> Result<bool, Failure> {
-    let request = Request::Cluster { timeout_ms: STATUS_TIMEOUT_MS, ask: Box::new(Ask::Status) };
-    let status = Session::open_soon(data, true).await?.last_reply(request).await?;
-    Ok(matches!(status, Some(Reply::Cluster(Answer::Standing(it))) if it.members.len() == 1))
 }
 
 fn draft(
@@ -218,18 +214,4 @@ fn unused_override(paths: &[PathBuf], directory: &Path) -> Option<String> {
     found
         .filter(|_| path.is_file())
         .map(|it| format!("{it} is not used: name it after {} if it should be", path.display()))
-}
-
-#[expect(clippy::disallowed_methods, reason = "a child process needs the real stream")]
-fn build(files: &Files, compose: &Compose) -> Result<(), Failure> {
-    note("building the images; `--no-build` skips this");
-    let mut command = files.command(compose);
-    command.envs(link::current().map(|it| ("DOCKER_DEFAULT_PLATFORM", it.platform())));
-    // Standard output may be JSON.
-    let status = command.arg("build").stdin(Stdio::null()).stdout(std::io::stderr()).status();
-    match status.map_err(|error| Failure::failed(format!("cannot run Compose: {error}")))?.success()
-    {
-        true => Ok(()),
-        false => Err(Failure::failed("`docker compose build` has failed, and nothing was changed")),
-    }
 }

@@ -42,6 +42,13 @@ pub(in crate::cli) fn run(arguments: &[&str]) -> Result<(), Failure> {
             });
             forward(&mut &stream, &mut out).map_err(failed)
         }
+        ["engine"] => {
+            let (_, socket) = images::engine_of_node();
+            let stream = UnixStream::connect(socket).map_err(|error| {
+                failed(format!("no container engine is running there ({socket}: {error})"))
+            })?;
+            pass_on(stream, &mut out).map_err(failed)
+        }
         ["reach", address] => reach(address).map(drop),
         ["listen", ref addresses @ ..] => listen(addresses, &mut out),
         ["image", name, id, base] => images::receive(name, id, base, &mut out),
@@ -85,10 +92,15 @@ fn connect(data: &Path, person: &str, out: &mut File) -> Result<(), Failure> {
         stream = open()?;
     }
     writeln!(out, "{ARCH}").map_err(failed)?;
-    let requests = stream.try_clone().map_err(failed)?;
+    pass_on(stream, out)
+        .map_err(|error| Failure::unreachable(format!("its node has gone: {error}")))
+}
+
+/// Connects standard input and `out` to `stream`, until that ends.
+fn pass_on(mut stream: UnixStream, out: &mut File) -> io::Result<()> {
+    let requests = stream.try_clone()?;
     relay(move |input| forward(input, &mut &requests).and(requests.shutdown(Shutdown::Write)));
     forward(&mut stream, out)
-        .map_err(|error| Failure::unreachable(format!("its node has gone: {error}")))
 }
 
 /// Sends the user's name for the audit log. Returns `false` if the node is too old to accept it.

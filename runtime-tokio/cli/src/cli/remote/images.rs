@@ -19,6 +19,24 @@ use super::link::Link;
 const ENGINES: [&str; 2] = ["docker", "podman"];
 /// A node prefers Docker too.
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
+const PODMAN_SOCKET: &str = "/run/podman/podman.sock";
+
+/// The images that a deploy has built.
+#[derive(Default)]
+pub(in crate::cli) struct Built {
+    pub(in crate::cli) names: Vec<String>,
+    /// Whether the server's engine has built them, so that this machine's can only have older ones.
+    pub(in crate::cli) is_on_server: bool,
+}
+
+/// Returns the client and the socket of the engine that a node on this machine uses.
+pub(super) fn engine_of_node() -> (&'static str, &'static str) {
+    if Path::new(DOCKER_SOCKET).exists() {
+        (ENGINES[0], DOCKER_SOCKET)
+    } else {
+        (ENGINES[1], PODMAN_SOCKET)
+    }
+}
 
 /// Returns what `engine` knows of an image, if it is installed and has that.
 fn inspect(engine: &str, image: &str) -> Option<Json> {
@@ -37,11 +55,15 @@ pub(in crate::cli) fn send(
     link: &Link,
     next: &Definition,
     earlier: Option<&Definition>,
-    built: &[String],
+    built: &Built,
 ) -> Result<(), Failure> {
     let names: std::collections::BTreeSet<&String> =
         next.images().filter(|it| !is_pinned(it)).collect();
     for name in names {
+        let is_built = built.names.contains(name);
+        if is_built && built.is_on_server {
+            continue;
+        }
         let found = ENGINES.iter().find_map(|engine| Some((*engine, inspect(engine, name)?)));
         let Some((engine, image)) = found else { continue };
         let digests =
@@ -49,7 +71,7 @@ pub(in crate::cli) fn send(
         // With containerd's store every image has a digest, but one that was built here has no other source.
         let is_pulled = digests.filter(|it| !it.starts_with("localhost/")).count() > 0
             && image["Identity"].get("Build").is_none();
-        if is_pulled && !built.contains(name) {
+        if is_pulled && !is_built {
             continue;
         }
         let platform = format!("linux/{}", image["Architecture"].as_str().unwrap_or_default());
@@ -81,7 +103,7 @@ pub(in crate::cli) fn send(
 
 /// The server's part. `base` is the image from which it takes the unchanged parts.
 pub(super) fn receive(name: &str, id: &str, base: &str, out: &mut File) -> Result<(), Failure> {
-    let engine = ENGINES[usize::from(!Path::new(DOCKER_SOCKET).exists())];
+    let (engine, _) = engine_of_node();
     let receive = |out: &mut File| {
         if inspect(engine, id).is_some() {
             return run(engine, &["tag", id, name], Stdio::null()).and(writeln!(out, "{HAS_IT}"));

@@ -14,7 +14,8 @@ use quorate_control::session::announce_changes;
 use quorate_runtime_tokio::node::stores;
 
 use super::contexts::{Server, Target};
-use super::ssh::{Channel, Destination, HELPER, forward};
+use super::ssh::{Channel, Destination, forward};
+use super::stand_in::{self, helper_script};
 
 pub(super) const SOCKET_FILE: &str = "control.sock";
 /// Time that a server gets to answer before the next one is tried as well.
@@ -130,19 +131,21 @@ impl Link {
         Ok(directory)
     }
 
+    /// Returns a socket that leads to the container engine of the current server.
+    pub(in crate::cli) fn engine(&self) -> Result<PathBuf, Failure> {
+        let server = self.server().clone();
+        // Its failure is clearer than that of the socket's client.
+        server.start(&helper_script(), &["engine"])?.finish()?;
+        let serve = move |mut stream: &UnixStream| {
+            let requests = stream.try_clone().map_err(|it| Failure::failed(it.to_string()))?;
+            relay(&mut server.start(&helper_script(), &["engine"])?, requests, &mut stream)
+        };
+        // The client reports a connection that breaks.
+        accept(&self.directory, "engine.sock", move |stream| drop(serve(stream)))
+    }
+
     fn listen(&'static self, directory: &Path, data: String) -> Result<(), Failure> {
-        let path = directory.join(SOCKET_FILE);
-        let listener = fs::create_dir_all(directory).and_then(|()| UnixListener::bind(&path));
-        let listener = listener.map_err(|error| {
-            Failure::failed(format!("cannot listen at {}: {error}. Set TMPDIR", path.display()))
-        })?;
-        thread::spawn(move || {
-            for stream in listener.incoming().map_while(Result::ok) {
-                let data = data.clone();
-                thread::spawn(move || self.serve(&stream, &data));
-            }
-        });
-        Ok(())
+        accept(directory, SOCKET_FILE, move |stream| self.serve(stream, &data)).map(drop)
     }
 
     /// Passes one connection on. If that fails, the session gets the reason as its reply.
@@ -160,7 +163,6 @@ impl Link {
             // The session may have ended.
             let _ = writeln!(stream, "{}", line.expect("a reply can be encoded"));
         }
-        let _ = stream.shutdown(Shutdown::Both);
     }
 
     /// Connects to the node of whichever server answers first, and favours the current one.
@@ -185,7 +187,9 @@ impl Link {
             }
         }
         for (index, failure) in &mut failures {
-            if servers[*index].ssh.log_in(failure) {
+            if servers[*index].ssh.log_in(failure)
+                || stand_in::provide(&servers[*index].ssh, failure)
+            {
                 match greet(&servers[*index].ssh, data) {
                     Ok(greeted) => return Ok(self.adopt(*index, greeted)),
                     Err(again) => *failure = again,
@@ -206,8 +210,28 @@ impl Link {
     }
 }
 
-fn helper_script() -> String {
-    format!("exec quorate {HELPER} \"$@\"")
+/// Serves each connection to the socket `name` on a thread of its own. Returns the socket's path.
+fn accept(
+    directory: &Path,
+    name: &str,
+    serve: impl Fn(&UnixStream) + Clone + Send + 'static,
+) -> Result<PathBuf, Failure> {
+    let path = directory.join(name);
+    let listener = fs::create_dir_all(directory).and_then(|()| UnixListener::bind(&path));
+    let listener = listener.map_err(|error| {
+        Failure::failed(format!("cannot listen at {}: {error}. Set TMPDIR", path.display()))
+    })?;
+    thread::spawn(move || {
+        for stream in listener.incoming().map_while(Result::ok) {
+            let serve = serve.clone();
+            thread::spawn(move || {
+                serve(&stream);
+                // The client may have closed it.
+                let _ = stream.shutdown(Shutdown::Both);
+            });
+        }
+    });
+    Ok(path)
 }
 
 /// Returns a connection to a server's node, and its processor architecture.

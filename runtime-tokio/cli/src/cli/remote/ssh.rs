@@ -10,6 +10,7 @@ use std::str::FromStr;
 use std::{env, fmt};
 
 use quorate_control::protocol::{Code, Failure};
+use quorate_control::session::OUTDATED;
 use quorate_platform::sys::{self, IsTerminal};
 use serde::{Deserialize, Serialize};
 
@@ -273,9 +274,10 @@ impl Channel {
             _ if last.ends_with("quorate: not found") => {
                 unreachable(&format!("Quorate is not installed: run `quorate setup {server}`"))
             }
-            _ if has(&format!("'{HELPER}'")) => {
-                unreachable("its Quorate is too old for remote commands: upgrade it")
-            }
+            _ if has(&format!("'{HELPER}'")) => unreachable(
+                "its Quorate is too old for remote commands from this machine: upgrade it",
+            )
+            .with(OUTDATED, true),
             Some(code) => {
                 let quoted = lines[lines.len().saturating_sub(MAX_QUOTED_LINES)..].join(" ");
                 let code =

@@ -4,9 +4,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use clap::Args;
 use quorate_control::protocol::Failure;
 
 use super::machine::Machine;
+use super::release::Release;
 use crate::cli::input::unreadable;
 use crate::cli::remote::ssh::Channel;
 
@@ -19,10 +21,19 @@ cmp -s "$f" /usr/local/bin/quorate && echo same || echo; cat >/dev/null"#;
 /// The numbers of processor architectures in an ELF header.
 const MACHINES: [(u8, &str); 2] = [(62, "x86_64"), (183, "aarch64")];
 
-pub(super) struct Binary {
-    path: PathBuf,
-    /// The architecture for which it is a Linux program, if it is one.
-    machine: Option<&'static str>,
+#[derive(Args, Clone, Debug)]
+pub(in crate::cli) struct Source {
+    /// The `quorate` binary for the servers [default: this one]
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// Take each server's binary from the release in this directory, or at this HTTPS address
+    #[arg(long, value_name = "URL", conflicts_with = "binary")]
+    release: Option<String>,
+}
+
+pub(super) enum Binary {
+    File(PathBuf),
+    Release(Release),
 }
 
 /// The binary on a server, until this is dropped.
@@ -33,20 +44,27 @@ pub(super) struct Staged {
     _script: Channel,
 }
 
+/// Returns the architecture for which a file is a Linux program, if it is one.
+fn machine_of(path: &Path) -> Result<Option<&'static str>, Failure> {
+    let mut header = Vec::new();
+    File::open(path)
+        .and_then(|it| it.take(20).read_to_end(&mut header))
+        .map_err(|it| unreadable(path, &it))?;
+    let number = header.get(18).filter(|_| header.starts_with(b"\x7fELF"));
+    Ok(MACHINES.iter().find(|(it, _)| Some(it) == number).map(|(_, name)| *name))
+}
+
 impl Binary {
-    pub(super) fn open(path: Option<&Path>) -> Result<Binary, Failure> {
+    pub(super) fn open(source: &Source) -> Result<Binary, Failure> {
+        if let Some(location) = &source.release {
+            return Release::open(location).map(Binary::Release);
+        }
         let own = || {
             std::env::current_exe()
                 .map_err(|it| Failure::failed(format!("cannot find this program: {it}")))
         };
-        let path = path.map_or_else(own, |it| Ok(it.to_owned()))?;
-        let mut header = Vec::new();
-        File::open(&path)
-            .and_then(|it| it.take(20).read_to_end(&mut header))
-            .map_err(|it| unreadable(&path, &it))?;
-        let number = header.get(18).filter(|_| header.starts_with(b"\x7fELF"));
-        let machine = MACHINES.iter().find(|(it, _)| Some(it) == number).map(|(_, name)| *name);
-        Ok(Binary { path, machine })
+        let path = source.binary.clone().map_or_else(own, Ok)?;
+        machine_of(&path).map(|_| Binary::File(path))
     }
 
     /// Copies it to a server, and checks that it runs there.
@@ -54,18 +72,23 @@ impl Binary {
         let ssh = &machine.ssh;
         let wanted = machine.fact("machine");
         let remedy = format!(
-            "pass `--binary` with the `quorate` from the release's archive for Linux on {wanted}"
+            "pass `--release` with a release's address, or `--binary` with a `quorate` for Linux on {wanted}"
         );
-        if self.machine != Some(wanted) {
-            let kind =
-                self.machine.map_or("not a Linux program".to_owned(), |it| format!("for {it}"));
+        let on_server = |it: Failure| Failure { message: format!("{ssh}: {it}"), ..it };
+        let path = match self {
+            Binary::File(path) => path.clone(),
+            Binary::Release(release) => release.binary(wanted).map_err(on_server)?,
+        };
+        let found = machine_of(&path)?;
+        if found != Some(wanted) {
+            let kind = found.map_or("not a Linux program".to_owned(), |it| format!("for {it}"));
             return Err(Failure::refused(format!(
                 "{ssh}: it is {wanted}, and {} is {kind}: {remedy}",
-                self.path.display()
+                path.display()
             )));
         }
-        let unreadable = |error| unreadable(&self.path, &error);
-        let mut file = File::open(&self.path).map_err(unreadable)?;
+        let unreadable = |error| unreadable(&path, &error);
+        let mut file = File::open(&path).map_err(unreadable)?;
         let mut script =
             ssh.start(STAGE, &[&file.metadata().map_err(unreadable)?.len().to_string()])?;
         if io::copy(&mut file, script.writer()).is_err() {

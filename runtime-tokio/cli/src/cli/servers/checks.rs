@@ -3,6 +3,8 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use quorate_control::protocol::Failure;
+
 use super::machine::{Machine, in_parallel};
 use crate::cli::remote::contexts::SERVER_DATA;
 use crate::cli::remote::ssh::HELPER;
@@ -111,13 +113,13 @@ impl Peer<'_> {
         all
     }
 
-    fn reaches(&self, address: &str) -> Result<(), String> {
+    fn reaches(&self, address: &str) -> Result<(), Failure> {
         let reached = self.machine.ssh.run(
             RUN_HELPER,
             &[self.binary, HELPER, "reach", address],
             &mut io::empty(),
         );
-        reached.map(drop).map_err(|it| it.message)
+        reached.map(drop)
     }
 }
 

@@ -1,16 +1,15 @@
 //! `quorate setup` and `quorate server`, which install, remove and upgrade the nodes of a context over SSH.
 //!
-//! They keep no state of their own. Each looks at the servers and does what is left, so it can be run again
-//! after an interruption. They run each server's own `quorate`, which suits its node whatever the version.
+//! Each looks at the servers and does what is left, so it can be run again after an interruption.
+//! They run each server's own `quorate`, which suits its node whatever the version.
 
 mod binary;
 mod checks;
 mod machine;
+mod release;
 mod removal;
 mod setup;
 mod upgrade;
-
-use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use quorate_control::protocol::Failure;
@@ -18,7 +17,7 @@ use quorate_core::apps::words::Name;
 
 use super::remote::contexts::Contexts;
 use super::remote::ssh::Destination;
-use binary::Binary;
+use binary::{Binary, Source};
 use setup::Setup;
 
 /// The name of a context for which none is given.
@@ -35,9 +34,8 @@ pub(super) struct SetupArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct Options {
-    /// The `quorate` binary for the servers [default: this one]
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
+    #[command(flatten)]
+    source: Source,
     /// Do not require a container engine and Compose
     #[arg(long)]
     no_containers: bool,
@@ -68,15 +66,14 @@ pub(super) enum ServerCommand {
     },
     /// Install this version on each server in turn, and stop if one does not come back healthy
     Upgrade {
-        /// The `quorate` binary for the servers [default: this one]
-        #[arg(long, value_name = "FILE")]
-        binary: Option<PathBuf>,
+        #[command(flatten)]
+        source: Source,
     },
 }
 
 impl Options {
     fn for_context(&self, name: Name) -> Result<Setup, Failure> {
-        let binary = Binary::open(self.binary.as_deref())?;
+        let binary = Binary::open(&self.source)?;
         Ok(Setup { name, binary, needs_containers: !self.no_containers, yes: self.yes })
     }
 }
@@ -107,8 +104,8 @@ pub(super) async fn run(context: Option<&Name>, command: ServerCommand) -> Resul
             removal::remove(&name, context, &old, options.yes).await?;
             setup.perform(plan).await
         }
-        ServerCommand::Upgrade { binary } => {
-            upgrade::upgrade(context, &Binary::open(binary.as_deref())?).await
+        ServerCommand::Upgrade { source } => {
+            upgrade::upgrade(context, &Binary::open(&source)?).await
         }
     }
 }

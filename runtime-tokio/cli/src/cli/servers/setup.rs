@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::{Failure, Reply};
 use quorate_control::session::Session;
-use quorate_core::apps::stack::{SINGLE_COPY, VOLUME};
+use quorate_core::apps::stack::{SINGLE_COPY, Stack};
 use quorate_core::apps::words::Name;
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::host::secret;
@@ -21,6 +21,7 @@ use crate::cli::output::note;
 use crate::cli::remote::contexts::{Context, Contexts, SERVER_DATA, Server, Target};
 use crate::cli::remote::link;
 use crate::cli::remote::ssh::Destination;
+use crate::cli::single_node::{has_copies, set_copies};
 
 /// Time that a new node gets to become a voter, for which it copies the registry.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -184,6 +185,10 @@ impl Setup {
         Plan { mut members, newcomers }: Plan,
     ) -> Result<(), Failure> {
         members.iter().try_for_each(|it| self.save(it))?;
+        let seats = members.first().and_then(|it| it.cluster["members"].as_array());
+        if seats.is_some_and(|it| it.len() == 1) && !newcomers.is_empty() {
+            self.mark_growth(true)?;
+        }
         for newcomer in newcomers {
             let joined = add(&newcomer, &members).await.map_err(|it| Failure {
                 message: format!("{it}. Run `quorate setup` again to continue"),
@@ -198,6 +203,7 @@ impl Setup {
         let count = context.servers.len();
         if count > 1 {
             add_copies(Target { name: name.to_string(), context }).await?;
+            self.mark_growth(false)?;
         }
         note(&match count {
             1 => format!(
@@ -220,6 +226,12 @@ impl Setup {
             }
         });
         Ok(())
+    }
+
+    fn mark_growth(&self, is_growing: bool) -> Result<(), Failure> {
+        Contexts::update(|all| {
+            all.context.get_mut(&self.name).into_iter().for_each(|it| it.is_growing = is_growing);
+        })
     }
 
     fn save(&self, machine: &Machine) -> Result<(), Failure> {
@@ -286,8 +298,10 @@ async fn add(
     .await
 }
 
-/// Gives the stacks that were deployed on a single server their second copy.
+/// Gives the applications that were deployed on a single server their second copy. Only a stack records that,
+/// so any other with one copy gets it if the cluster had one server until now.
 async fn add_copies(target: Target) -> Result<(), Failure> {
+    let was_single = target.context.is_growing;
     let data = link::open(target, true)?;
     let mut session = Session::open(&data, true).await?;
     session.ask(wrap_request(AppAsk::Status { name: None })).await?;
@@ -299,20 +313,17 @@ async fn add_copies(target: Target) -> Result<(), Failure> {
     }
     for name in names {
         let Some(mut definition) = definition_of(&data, &name).await? else { continue };
-        if definition.stack.as_mut().and_then(|it| it.options.remove(SINGLE_COPY)).is_none() {
-            if definition.database.values().any(|it| it.copies == 1) {
-                note(&format!(
-                    "`{name}` has `copies = 1`, so a failover can lose its latest writes: raise that"
-                ));
-            }
+        if definition.database.is_empty() || has_copies(&definition) {
             continue;
         }
-        definition.database.clear();
-        definition
-            .volume
-            .iter_mut()
-            .filter(|(it, _)| it.as_str() == VOLUME)
-            .for_each(|(_, it)| it.copies = 2);
+        let is_marked = |stack: &mut Stack| stack.options.remove(SINGLE_COPY).is_some();
+        if !definition.stack.as_mut().map_or(was_single, is_marked) {
+            note(&format!(
+                "`{name}` has one copy, so a failover can lose its latest writes: deploy it again, without `copies = 1`"
+            ));
+            continue;
+        }
+        set_copies(&mut definition, 2);
         note(&format!(
             "`{name}` restarts with a second copy of its data; `quorate app status` shows the progress"
         ));

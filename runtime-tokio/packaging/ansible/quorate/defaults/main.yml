@@ -18,6 +18,10 @@ quorate_secret: ""
 quorate_settings: {}
 quorate_environment: {}
 
+# Whether to use the unit quorate-apps, which runs the node as root and without a sandbox, as applications need.
+# By default a new host does if its settings have `apps`, and an installed host keeps its unit.
+# quorate_apps:
+
 # Run `quorate cluster upgrade` at the end. This cannot be undone.
 quorate_raise_feature_level: false
 

@@ -47,8 +47,19 @@
     allow_downgrade: true
   when: ansible_facts.pkg_mgr != 'apt'
 
+- name: Choose among the installed units
+  ansible.builtin.import_tasks: unit.yml
+
+- name: Stop the other unit
+  ansible.builtin.systemd_service:
+    name: "{{ 'quorate' if quorate_unit == 'quorate-apps' else 'quorate-apps' }}"
+    enabled: false
+    state: stopped
+  when: quorate_apps_file.stat.exists
+
 - name: Start the node, or restart it if the package did not
   ansible.builtin.systemd_service:
-    name: quorate
+    name: "{{ quorate_unit }}"
+    enabled: true
     state: >-
       {{ 'restarted' if quorate_files is changed and quorate_installed.stdout == quorate_package_version else 'started' }}

@@ -25,11 +25,21 @@
   check_mode: false
 
 - name: Find out whether the node is running # noqa: command-instead-of-module
-  ansible.builtin.command: systemctl is-active quorate
+  ansible.builtin.command: systemctl is-active quorate quorate-apps
   register: quorate_active
   changed_when: false
   failed_when: false
   check_mode: false
+
+- name: Find out which unit is enabled # noqa: command-instead-of-module
+  ansible.builtin.command: systemctl is-enabled quorate-apps
+  register: quorate_apps_enabled
+  changed_when: false
+  failed_when: false
+  check_mode: false
+
+- name: Choose the unit
+  ansible.builtin.import_tasks: unit.yml
 
 - name: Ask the node for its cluster
   ansible.builtin.command: "{{ quorate_command }} --json cluster status"
@@ -50,7 +60,8 @@
 - name: Note whether the member needs a restart
   ansible.builtin.set_fact:
     quorate_is_due: >-
-      {{ quorate_is_member and (quorate_files is changed or quorate_installed.stdout != quorate_package_version) }}
+      {{ quorate_is_member and (quorate_files is changed or quorate_installed.stdout != quorate_package_version
+         or (quorate_unit == 'quorate-apps') != (quorate_apps_enabled.rc == 0)) }}
 
 # No quorum depends on these hosts, and a new cluster forms only when all have started.
 - name: Set up new and stopped nodes together
@@ -72,7 +83,7 @@
 
 - name: Enable the service
   ansible.builtin.systemd_service:
-    name: quorate
+    name: "{{ quorate_unit }}"
     enabled: true
   when: quorate_is_member or not ansible_check_mode
 

@@ -106,6 +106,8 @@ struct OneOff {
     id: String,
     /// A release command runs before the program's unit or container exists.
     program_has_begun: bool,
+    #[serde(default)]
+    has_terminal: bool,
 }
 
 /// A unit or container: a workload that is not a descendant of Quorate's processes.

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::Spec;
 use crate::backend::side::{self, Prepared};
 use crate::command::RUNNER;
-use crate::{environment, output};
+use crate::{environment, output, terminal};
 
 /// Maximum length of the reason for which a proxy could not start its command, in bytes.
 const MAX_REASON_BYTES: u64 = 4 << 10;
@@ -42,6 +42,8 @@ pub(crate) enum Streams {
     Recorded(String),
     /// The named pipes for input, output and errors, whose other ends the node has opened.
     Pipes([PathBuf; 3]),
+    /// Such pipes, which lead to the command's [terminal](crate::terminal).
+    Terminal([PathBuf; 3]),
 }
 
 /// The watchdog's ends of a command's streams.
@@ -65,7 +67,9 @@ pub(super) enum Input {
 }
 
 impl Input {
-    fn copy_from(&self, source: &mut File) -> io::Result<u64> {
+    /// `source` must not be a `File`, which `io::copy` would splice. The kernel then keeps the pipe locked
+    /// while the command does not read, and the node's next write to it blocks for as long.
+    fn copy_from(&self, source: &mut dyn Read) -> io::Result<u64> {
         match self {
             Input::Pipe(pipe) => io::copy(source, &mut &*pipe),
             Input::Socket(socket) => io::copy(source, &mut &*socket),
@@ -129,7 +133,7 @@ impl SideCommand {
         if let Streams::Recorded(job) = &self.streams {
             variables.insert("QUORATE_JOB".to_owned(), job.clone());
         }
-        let prepared = side::prepare(&spec.env, &self.run, &variables, program_has_begun)?;
+        let prepared = side::prepare(&spec.env, self, &variables, program_has_begun)?;
         let Prepared { process: mut command, cleanup } =
             prepared.unwrap_or_else(|| self.prepare_process(spec, &variables));
         let mut input = None;
@@ -148,7 +152,8 @@ impl SideCommand {
                 command.stdout(writer.try_clone()?);
                 Ends { input: None, errors: OwnedFd::from(writer).into(), proxy, is_recorded: true }
             }
-            Streams::Pipes([source, output, errors]) => {
+            Streams::Pipes(pipes) | Streams::Terminal(pipes) => {
+                let [source, output, errors] = pipes;
                 // Opening `/dev/stdin` would wait forever for a named pipe whose writer has closed it.
                 let mut source = open_pipe(File::options().read(true), source)?;
                 let input = Arc::new(if let Some(input) = input {
@@ -170,10 +175,21 @@ impl SideCommand {
         Ok((Pid::from_raw(spawn(command)?.id().cast_signed()), ends))
     }
 
+    pub(crate) fn has_terminal(&self) -> bool {
+        matches!(self.streams, Streams::Terminal(_))
+    }
+
+    /// Returns the words that precede the command on the host, to give it a terminal if it is to have one.
+    pub(crate) fn terminal(&self) -> Vec<String> {
+        let words = [own_executable().display().to_string(), terminal::ARGUMENT.to_owned()];
+        if self.has_terminal() { words.into() } else { Vec::new() }
+    }
+
     fn prepare_process(&self, spec: &Spec, variables: &BTreeMap<String, String>) -> Prepared {
         let mut process = Command::new(own_executable());
         process.arg0("quorate").arg(RUNNER).arg(spec.user.as_deref().unwrap_or_default());
-        process.arg(spec.dir.as_deref().unwrap_or("/")).args(&self.run).process_group(0);
+        process.arg(spec.dir.as_deref().unwrap_or("/")).process_group(0);
+        process.args(self.terminal()).args(&self.run);
         environment::pass(&mut process, spec.env.iter().chain(variables));
         Prepared { process, cleanup: None }
     }

@@ -231,6 +231,7 @@ pub fn run_if_asked() -> Option<ExitCode> {
         helper::ARGUMENT => Some(helper::run(args)),
         backend::PROXY_ARG => Some(backend::side::run_proxy(args)),
         backend::side::init::INIT => Some(backend::side::init::run()),
+        crate::terminal::ARGUMENT => Some(crate::terminal::run(args)),
         backend::END => Some(backend::end()),
         _ => None,
     }

@@ -60,13 +60,26 @@ impl Instances {
         app: &Name,
         run: Vec<String>,
     ) -> Result<Execution, Refusal> {
+        self.exec_with(node, app, run, false).await
+    }
+
+    /// Like [`exec`](Self::exec). With a terminal, the input must be [encoded](crate::terminal) for that.
+    pub async fn exec_with(
+        &self,
+        node: NodeId,
+        app: &Name,
+        run: Vec<String>,
+        has_terminal: bool,
+    ) -> Result<Execution, Refusal> {
         let (feeder, input) = mpsc::channel(QUEUE);
         let (sender, output) = mpsc::channel(QUEUE);
         let work = if node == self.node.id() {
-            let piped = start(self.apps.as_ref().ok_or(Refusal::NotReady)?, app, run).await?;
+            let apps = self.apps.as_ref().ok_or(Refusal::NotReady)?;
+            let piped = start(apps, app, run, has_terminal).await?;
             task::boxed(piped.forward(input, sender))
         } else {
-            let stream = self.request(node, Request::Exec(app.clone(), run), TIMEOUT).await?;
+            let request = if has_terminal { Request::ExecInTerminal } else { Request::Exec };
+            let stream = self.request(node, request(app.clone(), run), TIMEOUT).await?;
             task::boxed(relay(stream, input, sender))
         };
         // JSON numbers are exact up to 53 bits.
@@ -90,13 +103,18 @@ impl Instances {
     }
 }
 
-async fn start(apps: &Apps, app: &Name, run: Vec<String>) -> Result<pipes::Piped, Refusal> {
+async fn start(
+    apps: &Apps,
+    app: &Name,
+    run: Vec<String>,
+    has_terminal: bool,
+) -> Result<pipes::Piped, Refusal> {
     let (served, _) = apps.local.serving.get(app).ok_or(Refusal::NotReady)?;
     if quorate_platform::is_portable() {
         return Err(Refusal::Failed("that needs Linux".to_owned()));
     }
     let folder = apps.node_context.folder.join(app.as_str());
-    pipes::Piped::start(&served.program, &folder, run)
+    pipes::Piped::start(&served.program, &folder, run, has_terminal)
         .await
         .map_err(|error| Refusal::Failed(error.to_string()))
 }
@@ -134,9 +152,10 @@ pub(super) async fn serve(
     apps: &Apps,
     app: &Name,
     run: Vec<String>,
+    has_terminal: bool,
     mut stream: Stream,
 ) -> io::Result<()> {
-    let started = start(apps, app, run).await;
+    let started = start(apps, app, run, has_terminal).await;
     send_verdict(&mut stream, started.as_ref().map(drop)).await?;
     let Ok(piped) = started else { return Ok(()) };
     let (mut reader, mut writer) = tokio::io::split(stream);

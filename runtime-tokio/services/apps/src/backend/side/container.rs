@@ -94,6 +94,10 @@ impl Sandbox for OneOffContainer<'_> {
         Ok(Link { orders: Box::new(orders), reports: Box::new(reports) })
     }
 
+    fn binary(&self) -> Result<Vec<String>, String> {
+        container_gate::mount_binary(&mut Vec::new())
+    }
+
     async fn remove(&mut self) {
         self.container.kill().await;
     }

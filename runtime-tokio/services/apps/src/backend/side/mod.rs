@@ -37,6 +37,8 @@ use super::{
     OneOff, PROXY_ARG, ProxySignals, TASK, Task, block_on, end_command, rename_proxy, stack,
     wrapper,
 };
+use crate::guard::commands::SideCommand;
+use crate::terminal;
 
 /// The exit status of a command whose container or unit could not be started.
 pub(crate) const NOT_STARTED: u8 = 125;
@@ -47,6 +49,8 @@ trait Sandbox {
     async fn prepare(&mut self) -> Result<BTreeMap<String, String>, String>;
     /// Starts it with `init` as its process.
     async fn start(&mut self) -> Result<Link, String>;
+    /// Returns the words that run this binary in it.
+    fn binary(&self) -> Result<Vec<String>, String>;
     /// Kills it, and waits until nothing of it is left.
     async fn remove(&mut self);
 }
@@ -59,20 +63,21 @@ pub(crate) struct Prepared {
     pub(crate) cleanup: Option<Command>,
 }
 
-/// Prepares the command `run` for the program with the environment `env`, unless that is a plain process.
+/// Prepares a command for the program with the environment `env`, unless that is a plain process.
 /// It also gets `variables`.
 pub(crate) fn prepare(
     env: &BTreeMap<String, String>,
-    run: &[String],
+    command: &SideCommand,
     variables: &BTreeMap<String, String>,
     program_has_begun: bool,
 ) -> io::Result<Option<Prepared>> {
+    let run = &command.run;
     let Some(task) = env.get(TASK) else { return Ok(None) };
     let mut task: Task = serde_json::from_str(task)?;
     let definition = &mut task.definition;
     definition.env.extend(variables.clone());
     if definition.backend.is_some() {
-        let mut words = expand(run, &definition.env);
+        let mut words = [command.terminal(), expand(run, &definition.env)].concat();
         if definition.needs_commit_gate() {
             let binary = wrapper::binary().map_err(io::Error::other)?;
             words.splice(..0, [binary, wrapper::WRAPPER.to_owned()]);
@@ -81,7 +86,7 @@ pub(crate) fn prepare(
         return Ok(Some(Prepared { process, cleanup: None }));
     }
     let id = Hash(secret()).to_string()[..12].to_owned();
-    task.one_off = Some(OneOff { id, program_has_begun });
+    task.one_off = Some(OneOff { id, program_has_begun, has_terminal: command.has_terminal() });
     let task = serde_json::to_string(&task)?;
     let mut process = Command::new(own_executable());
     process.arg0("quorate").arg(PROXY_ARG).arg(std::process::id().to_string()).args(run);
@@ -137,10 +142,14 @@ async fn supervise(
         () = signals.any() => return Ok(TERMINATED),
         env = sandbox.prepare() => env?,
     };
+    let mut run = expand(run, &env);
+    if task.one_off.as_ref().is_some_and(|it| it.has_terminal) {
+        run.splice(..0, sandbox.binary()?.into_iter().chain([terminal::ARGUMENT.to_owned()]));
+    }
     task.write_marker().map_err(|error| format!("cannot record the command: {error}"))?;
     // A request that is abandoned could take effect after the removal, so the start is not interrupted.
     let started = sandbox.start().await;
-    let launch = Launch { run: expand(run, &env), env, is_unit: task.definition.unit.is_some() };
+    let launch = Launch { run, env, is_unit: task.definition.unit.is_some() };
     let status = tokio::select! {
         biased;
         () = signals.any() => Ok(TERMINATED),

@@ -143,6 +143,10 @@ impl Sandbox for OneOffUnit<'_> {
         Ok(Link { orders: Box::new(orders), reports: Box::new(reports) })
     }
 
+    fn binary(&self) -> Result<Vec<String>, String> {
+        Ok(vec![wrapper::binary()?])
+    }
+
     async fn remove(&mut self) {
         Unit::new(&self.name, self.definition).kill().await;
         // These fail if the unit has not failed, or was never written.

@@ -7,10 +7,11 @@ use std::process::Stdio;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use quorate_platform::process::with_variable;
+use quorate_platform::process::{own_executable, with_variable};
 
 use super::{Plan, Result, Stack, StackError, failed};
 use crate::backend::{KILLED, OneOff, ProxySignals, TERMINATED, Task};
+use crate::terminal;
 
 /// Starts the services of the plan.
 pub(crate) const UP: &str = "--up";
@@ -79,17 +80,30 @@ pub(in crate::backend) async fn run(
             &stack.container_of(one_off),
         ]);
     }
-    command.args(["-T", "--env", &marker(one_off)]);
+    command.args((!one_off.has_terminal).then_some("-T")).args(["--env", &marker(one_off)]);
     if let Some(job) = task.definition.env.get("QUORATE_JOB") {
         command.args(["--env", &format!("QUORATE_JOB={job}")]);
     }
+    command.arg(service).args(words);
+    if one_off.has_terminal {
+        command = in_terminal(command.as_std());
+    }
     // The watchdog signals this process's group, and Compose would then exit before the command has.
-    command.arg(service).args(words).stdin(Stdio::inherit()).process_group(0);
+    command.stdin(Stdio::inherit()).process_group(0);
     task.write_marker().map_err(failed("record the command in", &task.folder))?;
     let status = follow(command, one_off, &mut signals).await;
     stack.remove_command(one_off).await;
     task.remove_marker();
     status
+}
+
+/// Compose gives a command a terminal if it has one itself.
+fn in_terminal(compose: &std::process::Command) -> tokio::process::Command {
+    let mut command = tokio::process::Command::new(own_executable());
+    command.arg(terminal::ARGUMENT).arg(compose.get_program()).args(compose.get_args());
+    command.env_clear().envs(compose.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command.current_dir("/").kill_on_drop(true);
+    command
 }
 
 async fn follow(
@@ -105,7 +119,8 @@ async fn follow(
             _ = signals.watchdog_died.recv() => return Ok(KILLED),
             _ = signals.stop.recv() => {
                 is_stopping = true;
-                signal(one_off, Signal::SIGTERM);
+                // An interactive shell ignores SIGTERM.
+                signal(one_off, if one_off.has_terminal { Signal::SIGHUP } else { Signal::SIGTERM });
             }
             status = child.wait() => {
                 let code = status.map_err(failed("wait for", "Compose".as_ref()))?.code();

@@ -46,6 +46,7 @@ impl Piped {
         program: &Program,
         folder: &Path,
         run: Vec<String>,
+        has_terminal: bool,
     ) -> io::Result<Piped> {
         let id = Hash(secret()).to_string();
         let names =
@@ -54,7 +55,8 @@ impl Piped {
         let stdin = OpenOptions::new().read_write(true).open_sender(&names.0[0])?;
         let stdout = OpenOptions::new().open_receiver(&names.0[1])?;
         let stderr = OpenOptions::new().open_receiver(&names.0[2])?;
-        let command = SideCommand { run, streams: Streams::Pipes(names.0.clone()) };
+        let streams = if has_terminal { Streams::Terminal } else { Streams::Pipes };
+        let command = SideCommand { run, streams: streams(names.0.clone()) };
         let command = program.run(command).await.map_err(io::Error::other)?;
         Ok(Piped { command, stdin, stdout, stderr })
     }

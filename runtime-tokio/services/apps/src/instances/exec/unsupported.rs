@@ -11,7 +11,7 @@ use crate::program::Program;
 pub(super) enum Piped {}
 
 impl Piped {
-    pub(super) async fn start(_: &Program, _: &Path, _: Vec<String>) -> io::Result<Piped> {
+    pub(super) async fn start(_: &Program, _: &Path, _: Vec<String>, _: bool) -> io::Result<Piped> {
         Err(io::ErrorKind::Unsupported.into())
     }
 

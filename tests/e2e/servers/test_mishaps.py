@@ -1,0 +1,159 @@
+"""Servers and laptops that differ from the usual ones, and commands that are interrupted."""
+
+import hashlib
+import os
+import shutil
+import subprocess
+import tarfile
+from pathlib import Path
+
+from quorate_harness import ROOT, require, until
+from quorate_harness.terminal import Terminal
+from servers_case import BINARY, ERRORS, ServersCase
+from servers_site import UNITS, isolate
+from stack_site import HOST
+
+DOCKERFILE = """FROM scratch
+COPY busybox /bin/busybox
+RUN ["/bin/busybox", "--install", "/bin"]
+COPY page /www/page
+VOLUME /data
+EXPOSE 8080
+CMD trap exit TERM; echo "$GREETING" >/www/greeting; httpd -p 8080 -h /www; while sleep 1; do hostname; done
+"""
+NOTES = """name = "notes"
+run = ["/bin/sh", "-c", "while sleep 0.2; do hostname; done"]
+volume.data = { path = "/srv/notes" }
+"""
+
+
+def setUpModule() -> None:
+    isolate()
+
+
+class Mishaps(ServersCase):
+    def interrupt(self, after: bytes, *words: str | Path) -> None:
+        with Terminal([BINARY, *words], self.servers.env) as terminal:
+            terminal.expect(after)
+            terminal.type(b"\x03")
+            self.assertNotEqual(terminal.process.wait(), 0)
+
+    def write_release(self, binary: Path) -> Path:
+        release = self.servers.laptop / "release"
+        release.mkdir()
+        name = f"quorate-9.0.0-{'amd64' if os.uname().machine == 'x86_64' else 'arm64'}.tar.gz"
+        with tarfile.open(release / name, "w:gz", compresslevel=1) as archive:
+            archive.add(binary, "quorate-9.0.0/quorate")
+        digest = hashlib.sha256((release / name).read_bytes()).hexdigest()
+        (release / "SHA256SUMS").write_text(f"{digest}  {name}\n")
+        return release
+
+    def test_a_dockerfile_from_a_laptop_without_an_engine(self) -> None:
+        servers = self.start(1, 1)
+        release = self.write_release(BINARY)
+        sums = (release / "SHA256SUMS").read_text()
+        (release / "SHA256SUMS").write_text("0" * 64 + sums[64:])
+        self.assertIn("does not match its checksum", self.refusal("setup", "root@s1", "--release", release))
+        (release / "SHA256SUMS").write_text(sums)
+        self.quorate("setup", "root@s1", "--release", release)
+        project = servers.laptop / "a $ite" / "site"
+        project.mkdir(parents=True)
+        (project / "Dockerfile").write_text(DOCKERFILE)
+        (project / "production.env").write_text("GREETING=hello\n")
+        shutil.copy(require("busybox", "busybox-static"), project)
+        options = ["--host", HOST, "--env-file", "production.env"]
+        for version in ("first", "second"):
+            (project / "page").write_text(version)
+            self.assertIn("building the images on root@s1", self.quorate("deploy", *options, cwd=project))
+            until("it serves", lambda: self.request("GET", "/page", None, {})[0] == 200, tolerate=ERRORS)
+            self.assertEqual(self.request("GET", "/page", None, {}), (200, version.encode()))
+            self.assertEqual(self.request("GET", "/greeting", None, {}), (200, b"hello\n"))
+            self.quorate("app", "exec", "site", "--", "sh", "-c", "cat /www/page >>/data/all")
+            options = []
+        self.assertEqual(self.quorate("--json", "app", "exec", "site", "--", "cat", "/data/all"), "firstsecond")
+        with Terminal([BINARY, "app", "exec", "site"], servers.env) as terminal:
+            terminal.check_shell()
+
+    def test_interrupted_commands_continue_and_a_log_outlasts_its_server(self) -> None:
+        servers = self.start(3, 3)
+        self.interrupt(b"uploading", "setup", "root@s1")
+        self.quorate("setup", "root@s1")
+        (servers.laptop / "notes.toml").write_text(NOTES)
+        self.assertIn("one copy", self.quorate("deploy"))
+        self.quorate("app", "exec", "notes", "--", "sh", "-c", "echo kept >/srv/notes/a; sync /srv/notes/a")
+        self.interrupt(b"root@s2: it is a voter", "setup", "root@s2", "root@s3")
+        self.assertIn("has 3 servers", self.quorate("setup", "root@s2", "root@s3"))
+        self.settle("notes", 2)
+        self.assertIn("each fsync needs 2 replicas", self.quorate("app", "status", "notes"))
+
+        newer = Path(shutil.copy(BINARY, servers.laptop / "newer"))
+        with newer.open("ab") as file:
+            file.write(b"another build")
+        cordoned = self.document("--server", "s3", "id")["node"]
+        self.quorate("node", "cordon", cordoned)
+        self.interrupt(b"root@s2: moving its applications away", "server", "upgrade", "--binary", newer)
+        self.quorate("server", "upgrade", "--binary", newer)
+        for machine in (1, 2, 3):
+            self.assertEqual(servers.on(machine, "tail -c 13 /proc/$(pgrep -of 'quorate up')/exe"), "another build")
+        nodes = self.document("status")["health"]["nodes"]
+        self.assertEqual([it["node"] for it in nodes if it.get("restriction")], [cordoned])
+        self.quorate("node", "uncordon", cordoned)
+
+        primary = int(self.quorate("--json", "app", "exec", "notes", "--", "hostname").strip("s\n"))
+        others = [it for it in (1, 2, 3) if it != primary]
+        env = servers.env | {"QUORATE_SERVER": ",".join(f"root@s{it}" for it in (primary, *others))}
+        follow = subprocess.Popen([BINARY, "app", "logs", "notes", "--follow"], env=env, stdout=subprocess.PIPE)
+        self.addCleanup(follow.communicate)
+        self.addCleanup(follow.kill)
+        assert follow.stdout
+        lines = (it.decode().strip() for it in follow.stdout)
+        self.assertIn(f"s{primary}", lines)
+        servers.power_off(primary)
+        self.assertTrue(any(it in (f"s{other}" for other in others) for it in lines))
+        self.assertEqual(self.quorate("--json", "app", "exec", "notes", "--", "cat", "/srv/notes/a"), "kept\n")
+
+    def test_a_new_host_key_is_confirmed_and_packages_are_offered(self) -> None:
+        servers = self.start(1, 1)
+        (servers.laptop / "known_hosts").write_text("")
+        # The server cannot reach a repository, so its package manager only restores what is hidden here.
+        servers.on(1, "mv /usr/sbin/dockerd /root; rm -f /usr/bin/podman")
+        servers.on(1, "echo '[ $1 = update ] || mv /root/dockerd /usr/sbin' >/usr/bin/apt-get")
+        self.assertIn("host key is unknown", self.refusal("setup", "root@s1"))
+        with Terminal([BINARY, "setup", "root@s1"], servers.env) as terminal:
+            terminal.expect(b"fingerprint")
+            terminal.type(b"yes\n")
+            terminal.expect(b"lacks a container engine")
+            terminal.type(b"yes\n")
+            terminal.expect(b"has one server")
+
+    def test_the_strict_unit_and_the_last_release(self) -> None:
+        servers = self.start(1, 1)
+        unit = (ROOT / "runtime-tokio/packaging/quorate.service").read_text()
+        settings = "apps = true\n"
+        servers.on(1, f"useradd --system quorate; printf '{settings}' >/etc/quorate/quorate.toml")
+        staged = servers.laptop / "staged"
+
+        def install(contents: bytes) -> None:
+            staged.write_bytes(contents)
+            servers.must("sh", "-c", "ssh root@s1 'rm -f /usr/bin/quorate; cat >/usr/bin/quorate' <staged")
+            servers.must("ssh", "root@s1", f"cat >/{UNITS}/quorate.service", text=unit)
+            servers.on(1, "chmod 755 /usr/bin/quorate; systemctl daemon-reload; systemctl restart quorate")
+
+        previous = os.environ.get("QUORATE_PREVIOUS")
+        install(Path(previous or BINARY).read_bytes())
+        self.quorate("context", "add", "old", "root@s1")
+        self.quorate("context", "use", "old")
+        self.quorate("cluster", "init")
+        (servers.laptop / "site").mkdir()
+        (servers.laptop / "site/page").write_text("here")
+        (servers.laptop / "site.toml").write_text('name = "site"\nartifact = "site"\nrun = ["/bin/sleep", "9999"]')
+        self.quorate("app", "apply", "site.toml")
+        with Terminal([BINARY, "app", "exec", "site", "--", "cat", "page"], servers.env) as terminal:
+            terminal.expect(b"here")
+        install(BINARY.read_bytes())
+        self.settle("site", 0)
+        servers.on(1, "test ! -e /var/cache/quorate/helper")
+        (servers.laptop / "js.toml").write_text(f'name = "js"\nrun = ["{require("node", "nodejs")}", "-e", "1"]')
+        self.assertIn("the sandbox of quorate.service", self.refusal("deploy", "js.toml"))
+        if not previous:
+            self.skipTest("the last release was not tried, because QUORATE_PREVIOUS is not its binary")
