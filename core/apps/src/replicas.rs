@@ -256,6 +256,42 @@ impl<'a> Split<'a> {
     }
 }
 
+/// Where the databases of an application can be migrated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub enum MigrationSite {
+    /// On the node that has asked.
+    Here,
+    /// On another node.
+    On(NodeId),
+    /// Nowhere, until the application is stopped.
+    Running,
+    /// No node that is up has all of its databases in sync, or it has none.
+    Nowhere,
+}
+
+/// Chooses the last primary if it is up. It may have a commit that was never replicated, which would win over
+/// a migration on another node.
+#[doc(hidden)]
+#[must_use]
+pub fn migration_site(view: &View, app: &crate::record::App, me: NodeId) -> MigrationSite {
+    if !app.stopped {
+        return MigrationSite::Running;
+    }
+    let name = &app.definition.name;
+    let all = || app.definition.database.keys().map(|it| Replicas::of(view, name, it));
+    let first = app.definition.own_databases().next().map(|(it, _)| Replicas::of(view, name, it));
+    let is_owned = app.zone.as_ref().is_none_or(crate::zone::Zone::runs);
+    let Some(first) = first.filter(|_| is_owned) else { return MigrationSite::Nowhere };
+    let mut candidates = first.primary().into_iter().chain([me]).chain(first.in_sync());
+    match candidates.find(|node| view.is_up(*node) && all().all(|it| it.is_in_sync(*node))) {
+        Some(node) if node == me => MigrationSite::Here,
+        Some(node) => MigrationSite::On(node),
+        None => MigrationSite::Nowhere,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

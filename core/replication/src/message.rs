@@ -87,6 +87,19 @@ pub enum Record {
     Lost,
 }
 
+impl Record {
+    /// Returns the fencing token below which the record makes its replica reject all others, or zero.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn promise(&self) -> u64 {
+        match self {
+            Record::Promised(token) => *token,
+            Record::Kept(state) => state.promised,
+            Record::Change(_) | Record::Replaced { .. } | Record::Lost => 0,
+        }
+    }
+}
+
 /// A replica's persistent state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReplicaState {

@@ -154,6 +154,7 @@ const CASUAL: &[&str] = &[
     "app owner shop key",
     "app logs shop",
     "app exec shop -- true",
+    "app migrate shop -- true",
     "secret set TOKEN --file web.toml",
     "secret list",
     "secret remove TOKEN",

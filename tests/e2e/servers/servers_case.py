@@ -6,19 +6,28 @@ import socket
 import sys
 import unittest
 from contextlib import ExitStack, closing
+from functools import cache
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Any
 
-from quorate_harness import ROOT, Failure, until
-from servers_site import Servers, ip_of, lan
+from quorate_harness import ROOT, TARGET, Failure, until
+from servers_site import Servers, ip_of, isolate, lan
 
 sys.path.append(str(ROOT / "tests/e2e/stacks"))
 
+from stack_images import build
 from stack_site import HOST
 
 BINARY = Path(os.environ["QUORATE"]).resolve()
 ERRORS = (Failure, OSError, HTTPException)
+
+
+@cache
+def prepare() -> None:
+    """Builds the images while this process still reaches the package repositories, and then isolates it."""
+    build("gitea", TARGET / "stack-images")
+    isolate()
 
 
 class ServersCase(unittest.TestCase):

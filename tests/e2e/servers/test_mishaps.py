@@ -5,12 +5,13 @@ import os
 import shutil
 import subprocess
 import tarfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from quorate_harness import ROOT, require, until
 from quorate_harness.terminal import Terminal
-from servers_case import BINARY, ERRORS, ServersCase
-from servers_site import UNITS, isolate
+from servers_case import BINARY, ERRORS, ServersCase, prepare
+from servers_site import UNITS
 from stack_site import HOST
 
 DOCKERFILE = """FROM scratch
@@ -18,17 +19,19 @@ COPY busybox /bin/busybox
 RUN ["/bin/busybox", "--install", "/bin"]
 COPY page /www/page
 VOLUME /data
-EXPOSE 8080
+ENV PORT 8080
+EXPOSE $PORT
 CMD trap exit TERM; echo "$GREETING" >/www/greeting; httpd -p 8080 -h /www; while sleep 1; do hostname; done
 """
 NOTES = """name = "notes"
 run = ["/bin/sh", "-c", "while sleep 0.2; do hostname; done"]
 volume.data = { path = "/srv/notes" }
 """
+WRITE = "cd /srv/notes; echo >b; sync b; cat a"
 
 
 def setUpModule() -> None:
-    isolate()
+    prepare()
 
 
 class Mishaps(ServersCase):
@@ -59,7 +62,7 @@ class Mishaps(ServersCase):
         project = servers.laptop / "a $ite" / "site"
         project.mkdir(parents=True)
         (project / "Dockerfile").write_text(DOCKERFILE)
-        (project / "production.env").write_text("GREETING=hello\n")
+        (project / "production.env").write_text("GREETING=he$$llo #1\n")
         shutil.copy(require("busybox", "busybox-static"), project)
         options = ["--host", HOST, "--env-file", "production.env"]
         for version in ("first", "second"):
@@ -67,12 +70,68 @@ class Mishaps(ServersCase):
             self.assertIn("building the images on root@s1", self.quorate("deploy", *options, cwd=project))
             until("it serves", lambda: self.request("GET", "/page", None, {})[0] == 200, tolerate=ERRORS)
             self.assertEqual(self.request("GET", "/page", None, {}), (200, version.encode()))
-            self.assertEqual(self.request("GET", "/greeting", None, {}), (200, b"hello\n"))
+            self.assertEqual(self.request("GET", "/greeting", None, {}), (200, b"he$$llo #1\n"))
             self.quorate("app", "exec", "site", "--", "sh", "-c", "cat /www/page >>/data/all")
             options = []
         self.assertEqual(self.quorate("--json", "app", "exec", "site", "--", "cat", "/data/all"), "firstsecond")
         with Terminal([BINARY, "app", "exec", "site"], servers.env) as terminal:
             terminal.check_shell()
+
+        # Both projects' images have the name `site-web`.
+        other = Path(shutil.copytree(project, servers.laptop / "other/site"))
+        (other / "page").write_text("other")
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda it: self.quorate("deploy", "--name", it[0], cwd=it[1]), [("a", project), ("b", other)]))
+        pages = [self.quorate("--json", "app", "exec", it, "--", "cat", "/www/page") for it in "ab"]
+        self.assertEqual(pages, ["second", "other"])
+
+    def test_the_members_are_taken_from_the_cluster(self) -> None:
+        servers = self.start(4, 4)
+        self.assertIn("same machine", self.refusal("setup", "root@s1", "ada@s1"))
+        self.quorate("setup", "root@s4")
+        (servers.laptop / "notes.toml").write_text(NOTES)
+        self.quorate("deploy")
+        self.quorate("app", "exec", "notes", "--", "sh", "-c", "echo kept >/srv/notes/a; sync /srv/notes/a")
+        self.assertIn("has one server", self.quorate("server", "replace", "s4", "root@s1", "--yes"))
+        self.quorate("setup", "root@s2", "root@s3")
+        self.settle("notes", 2)
+        self.assertIn("--context", self.refusal("--server", "s1", "server", "upgrade"))
+        self.assertIn("has 3 servers", self.quorate("setup", "--context", "part", "root@s1"))
+        self.assertIn("no server of the context has", self.refusal("server", "upgrade", "--context", "part"))
+        self.assertIn("a member already", self.refusal("server", "replace", "s1", "root@s2", "--yes"))
+        self.assertIn("has 3 servers", self.quorate("server", "replace", "s1", "root@s1", "--yes"))
+        self.settle("notes", 2)
+
+        self.quorate("context", "add", "added", "root@s1", "root@s2", "root@s3")
+        servers.power_off(2)
+        until("it is missed", lambda: self.document("status")["health"]["quorum"]["up"] == 2)
+        self.assertIn("no quorum", self.refusal("server", "remove", "s3", "--yes"))
+        self.quorate("server", "remove", "--context", "added", "s2", "--yes")
+        servers.boot(2)
+        self.assertIn("has 3 servers", self.quorate("setup", "root@s2"))
+        self.settle("notes", 2)
+        self.quorate("server", "remove", "s1", "--yes")
+        self.assertIn("copies = 1", self.quorate("server", "remove", "s3", "--yes"))
+        self.settle("notes", 0)
+        self.assertEqual(self.quorate("--json", "app", "exec", "notes", "--", "sh", "-c", WRITE), "kept\n")
+
+    def test_a_founder_without_its_disk_founds_nothing(self) -> None:
+        servers = self.start(2, 2)
+        self.quorate("setup", "root@s1")
+        self.quorate("setup", "--context", "other", "root@s2")
+        self.quorate("reg", "put", "which", "first")
+        self.quorate("--context", "other", "reg", "put", "which", "second")
+        with (servers.laptop / "ssh_config").open("a") as settings:
+            for machine in (1, 2):
+                settings.write(f"Host inner{machine}\nHostName 127.0.0.1\nHostKeyAlias 10.77.0.1\nProxyJump root@s{machine}\n")
+        answers = [self.quorate("--server", f"root@inner{it}", "reg", "get", "which").strip() for it in (1, 2)]
+        self.assertEqual(answers, ["first", "second"])
+        servers.on(1, "systemctl stop quorate-apps; mv /var/lib/quorate /root/disk; systemctl start quorate-apps")
+        self.assertIn("another node than the context knows", self.refusal("reg", "put", "a", "b"))
+        self.assertIn('"cluster":null', servers.on(1, "sleep 5; quorate --data /var/lib/quorate --json cluster status"))
+        servers.on(1, "systemctl stop quorate-apps; rm -r /var/lib/quorate; mv /root/disk /var/lib/quorate")
+        servers.on(1, "systemctl start quorate-apps")
+        self.assertEqual(self.quorate("reg", "get", "which").strip(), "first")
 
     def test_interrupted_commands_continue_and_a_log_outlasts_its_server(self) -> None:
         servers = self.start(3, 3)
@@ -98,6 +157,8 @@ class Mishaps(ServersCase):
         nodes = self.document("status")["health"]["nodes"]
         self.assertEqual([it["node"] for it in nodes if it.get("restriction")], [cordoned])
         self.quorate("node", "uncordon", cordoned)
+        if previous := os.environ.get("QUORATE_PREVIOUS"):
+            self.assertIn("cannot be downgraded", self.refusal("server", "upgrade", "--binary", previous))
 
         primary = int(self.quorate("--json", "app", "exec", "notes", "--", "hostname").strip("s\n"))
         others = [it for it in (1, 2, 3) if it != primary]

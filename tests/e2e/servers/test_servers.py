@@ -19,8 +19,8 @@ from pathlib import Path
 
 from quorate_harness import ROOT, TARGET, until
 from quorate_harness.proxy import Proxy
-from servers_case import BINARY, ERRORS, ServersCase
-from servers_site import CLIENT, ip_of, isolate
+from servers_case import BINARY, ERRORS, ServersCase, prepare
+from servers_site import CLIENT, ip_of
 
 sys.path.append(str(ROOT / "tests/e2e/stacks"))
 
@@ -62,7 +62,7 @@ def large_contents() -> bytes:
 
 
 def setUpModule() -> None:
-    isolate()
+    prepare()
 
 
 class FromALaptop(ServersCase):

@@ -1,4 +1,4 @@
-//! The primitive operations on a database file and on the state files in its replica's directory.
+//! The primitive operations on a database file and on its replica's directory.
 
 use alloc::format;
 use alloc::string::String;
@@ -6,10 +6,12 @@ use alloc::string::String;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::record::{Phase, ReplicaRecord, Stored};
+use super::state_files::{read_state_files, write_state_files};
 use crate::{History, Position};
 
 /// The state of a replica's file after its last fsync.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AppliedMark {
     /// All records before this log position are applied. For a standby replica, the number of its
     /// last change.
@@ -57,7 +59,7 @@ pub enum OfflineChange {
     Replaced,
 }
 
-/// Names a state file. See [`State`] for the meaning of each.
+/// Names a state file, in which versions 0.1 and 0.2 kept a part of the [`ReplicaRecord`]. See [`State`] for the meaning of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "documented in `State`")]
 pub enum StateFile {
@@ -209,7 +211,7 @@ pub enum Reach {
     Written,
 }
 
-/// A database file, and the directory with its replica's log and state files.
+/// A database file, and the directory with its replica's log and record.
 ///
 /// The file is closed, open as a replica (after [`open`](Self::open) or [`take`](Self::take)), or
 /// followed (after [`follow`](Self::follow)). The caller keeps track of which.
@@ -224,26 +226,42 @@ pub trait Disk {
         Ok(probe.assume(self))
     }
 
+    /// Reads the replica's record. A disk that stores it in one piece falls back on [`read_state_files`].
+    fn read_record(&self) -> Result<Stored<ReplicaRecord>, String> {
+        read_state_files(self)
+    }
+    /// Replaces the record durably, and makes earlier removals durable. A disk that stores it in one piece
+    /// does so atomically, and then removes any state files.
+    fn write_record(&mut self, record: &ReplicaRecord) -> Result<(), String> {
+        write_state_files(self, record)
+    }
     /// Reads a state file. Returns `None` if it is missing. A damaged one counts as missing, or as
     /// the token zero.
     fn read(&self, file: StateFile) -> Result<Option<State>, String>;
     /// Returns whether a state file exists.
     fn has(&self, file: StateFile) -> bool;
-    /// Replaces a state file atomically and durably, and makes earlier removals durable.
-    fn write(&mut self, state: State) -> Result<(), String>;
+    /// Replaces a state file atomically and durably, and makes earlier removals durable. A disk that has its
+    /// own [`write_record`](Self::write_record) does not need this.
+    fn write(&mut self, state: State) -> Result<(), String> {
+        Err(format!("this disk cannot store the state file {:?}", state.file()))
+    }
     /// Removes a state file, if it exists. The removal is not durable yet.
     fn remove(&mut self, file: StateFile) -> Result<(), String>;
     /// Makes the removals of state files durable.
     fn sync_directory(&mut self) -> Result<(), String>;
     /// Returns whether the replica has a log.
     fn has_log(&self) -> bool;
-    /// Removes the log, the fetched pages, and the state files other than `keep`. Then durably
-    /// creates an empty log, and only after that renames [`StateFile::Reset`] to
-    /// [`StateFile::Promised`]: a directory with neither a log nor that request counts as wiped.
+    /// Removes the log and the fetched pages, and durably creates an empty log. A disk that keeps its record
+    /// in state files also removes those other than `keep`, and at the very end renames
+    /// [`StateFile::Reset`] to [`StateFile::Promised`].
     fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), String>;
 
     /// Returns the database's path, for messages.
     fn path(&self) -> String;
+    /// Returns the database's path in a form that stays the same if the data directory is moved.
+    fn location(&self) -> Option<String> {
+        None
+    }
     /// Returns whether a file exists at the database's path.
     fn exists(&self) -> bool;
     /// Returns the fingerprint of the file at the database's path.
@@ -251,6 +269,10 @@ pub trait Disk {
     /// Returns the checksum of the closed database, including its WAL, if it passed through one of
     /// these states.
     fn goes_on_from(&self, checksums: &[u64]) -> Result<Option<u64>, FileError>;
+    /// Reads the closed file without its WAL, and returns the checksum over all pages, if the disk can.
+    fn checksum_at_rest(&self) -> Result<Option<u64>, FileError> {
+        Ok(None)
+    }
     /// Returns whether a WAL exists and is not empty.
     fn has_wal(&self) -> bool;
     /// Moves the WAL out of the way, and removes its index.
@@ -371,21 +393,13 @@ pub(super) fn touched(disk: &impl Disk) -> String {
 }
 
 impl AppliedMark {
-    pub(super) fn read(disk: &impl Disk) -> Result<Option<AppliedMark>, String> {
-        let Some(State::Applied(mark)) = disk.read(StateFile::Applied)? else { return Ok(None) };
-        Ok(Some(mark))
+    /// Returns the open replica's current state.
+    pub(super) fn of(disk: &impl Disk, applied: u64) -> AppliedMark {
+        AppliedMark { applied, page_size: disk.page_size(), checksum: disk.checksum() }
     }
 
-    /// Durably records the open replica's current state.
-    pub(super) fn write(disk: &mut impl Disk, applied: u64) -> Result<(), String> {
-        let (page_size, checksum) = (disk.page_size(), disk.checksum());
-        disk.write(State::Applied(AppliedMark { applied, page_size, checksum }))
-    }
-
-    /// Removes the mark durably. From then on the database counts as last written by a program.
-    pub(super) fn remove(disk: &mut impl Disk) -> Result<(), String> {
-        disk.remove(StateFile::Unsynced)?;
-        disk.remove(StateFile::Applied)?;
-        disk.sync_directory()
+    /// Durably records that the file is a replica in this state.
+    pub(super) fn store(self, disk: &mut impl Disk) -> Result<(), String> {
+        ReplicaRecord::update(disk, |it| it.phase = Phase::Following(self))
     }
 }

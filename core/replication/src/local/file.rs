@@ -8,19 +8,24 @@ use alloc::vec::Vec;
 
 use quorate_machine::{NodeId, Time};
 
-use super::disk::{AppliedMark, Disk, Probe, State, StateFile, check_untouched, has, touched};
+use super::disk::{AppliedMark, Disk, Probe, check_untouched, has, touched};
 use super::log::ReplicaLog;
 use super::machine::{ReplicaCommand, ReplicaMachine};
 use super::offline;
 use super::operation::{FileJob, Step, Wait};
+use super::record::{Phase, ReplicaRecord};
 use super::status::FileStatus;
 use crate::{ChangeId, Position, Record};
+use loss::{fail_on, mark_lost};
 
+mod adoption;
+mod loss;
 mod origin;
 mod program;
 mod scrub;
 mod transfer;
 
+pub use loss::Recovery;
 pub use scrub::MAX_BLOCKING_VERIFY_BYTES;
 
 /// Interval at which a program's WAL is polled between its fsyncs, so that SQLite can restart the
@@ -170,18 +175,15 @@ pub(super) fn write_pages(disk: &mut impl Disk, record: &Record) -> FileResult<u
 }
 
 impl ReplicaFile {
-    /// Returns the state of a file that is not open yet. Call [`open`](Self::open) next.
+    /// Returns the state of a file that is not open yet. Call [`start`](Self::start) next.
     #[must_use]
     pub fn new(me: NodeId, copies: usize, disk: &impl Disk) -> ReplicaFile {
         ReplicaFile {
             me,
             copies,
             mode: FileMode::Nothing,
-            // `open` asks again, and fails if the answer is still unknown.
-            status: FileStatus {
-                edited: has(disk, StateFile::Offline) != Ok(false),
-                ..FileStatus::default()
-            },
+            // `start` asks again, and fails if the answer is still unknown.
+            status: FileStatus { edited: offline::is_edited(disk), ..FileStatus::default() },
             own: VecDeque::new(),
             applied: 0,
             durable: 0,
@@ -216,46 +218,72 @@ impl ReplicaFile {
     }
 
     fn set_exists(&mut self, host: &mut impl Host) {
-        self.update(host, |status| (status.exists, status.why) = (true, String::new()));
+        self.update(host, |status| {
+            status.exists = true;
+            status.why.clear();
+        });
     }
 
     /// Clears the record of a manual change that has been adopted or discarded, or that changed
     /// nothing.
     fn resolve_edit(&mut self, host: &mut impl Host) -> FileResult {
         if self.status.edited {
-            offline::resolve(host.disk())?;
+            ReplicaRecord::update(host.disk(), |it| it.change = None)?;
             self.update(host, |status| status.edited = false);
         }
         Ok(())
     }
 
     /// Opens the file and replays `redo`: the records that were queued while the log was replayed,
-    /// which may have been applied only partly.
+    /// which may have been applied only partly. After a recovery, the replica must be opened again.
     ///
     /// # Errors
     ///
     /// Fails if the file is in use or unreadable, or is not the one that the log describes.
+    pub fn start(
+        &mut self,
+        host: &mut impl Host,
+        mut mark: Option<AppliedMark>,
+        redo: impl Iterator<Item = (u64, Record)>,
+    ) -> FileResult<Option<Recovery>> {
+        let record = ReplicaRecord::read(host.disk())?;
+        self.update(host, |status| status.edited = record.change.is_some());
+        let mut redo = redo.peekable();
+        let is_absent = record.phase == Phase::Absent;
+        bug!(first_state_is_lost_in_a_crash => let is_absent = false);
+        if let Some(&(position, Record::Replaced { .. })) = redo.peek().filter(|_| is_absent) {
+            mark = Some(make_room(host, position)?);
+            host.command(ReplicaCommand::Back)?;
+        }
+        let recovery = match mark {
+            Some(mark) => match self.open_replica(host, mark, redo) {
+                Err(why) if host.disk().has_found_damage() => {
+                    return Err(format!("{} ({why})", mark_lost(host)?));
+                }
+                opened => opened?,
+            },
+            None => self.open_left_by_program(host, redo.last())?,
+        };
+        if recovery.is_none() {
+            self.update(host, |status| status.read = true);
+        }
+        Ok(recovery)
+    }
+
+    /// Like [`start`](Self::start), but a recovery is an error.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the replica must be opened again.
+    #[deprecated(note = "use `start`")]
     pub fn open(
         &mut self,
         host: &mut impl Host,
         mark: Option<AppliedMark>,
         redo: impl Iterator<Item = (u64, Record)>,
     ) -> FileResult {
-        let edited = has(host.disk(), StateFile::Offline)?;
-        self.update(host, |status| status.edited = edited);
-        if let Some(mark) = mark {
-            match self.open_replica(host, mark, redo) {
-                Err(why) if host.disk().has_found_damage() => {
-                    return Err(format!("{} ({why})", origin::mark_lost(host)?));
-                }
-                opened => opened?,
-            }
-            self.reject_stray_wal(host)?;
-        } else {
-            self.open_left_by_program(host, redo.last())?;
-        }
-        self.update(host, |status| status.read = true);
-        Ok(())
+        let recovery = self.start(host, mark, redo)?;
+        fail_on(recovery, host.disk())
     }
 
     fn open_replica(
@@ -263,10 +291,10 @@ impl ReplicaFile {
         host: &mut impl Host,
         mark: AppliedMark,
         redo: impl Iterator<Item = (u64, Record)>,
-    ) -> FileResult {
+    ) -> FileResult<Option<Recovery>> {
         // Opening a missing database would create an empty file.
         if mark.page_size > 0 && !has(host.disk(), Probe::Database)? {
-            return Err(origin::mark_lost(host)?);
+            return Err(mark_lost(host)?);
         }
         host.disk().open(mark.page_size)?;
         self.applied = mark.applied;
@@ -277,15 +305,19 @@ impl ReplicaFile {
             // restart.
             let intact = expected == host.disk().checksum();
             expected = apply(host, &record, intact)?;
-            (self.applied, self.dirty) = (position + 1, true);
+            self.applied = position + 1;
+            self.dirty = true;
             fetched.extend(matches!(record, Record::Replaced { .. }).then_some(expected));
         }
         if expected != 0 && expected != host.disk().checksum() {
-            return Err(origin::mark_lost(host)?);
+            return Err(mark_lost(host)?);
         }
         if expected != 0 {
-            origin::finish_interrupted_reset(host)?;
-            origin::check_log(host, self.applied)?;
+            // Earlier versions logged a loss before they recorded it, and could crash in between.
+            if host.query(|it, _| it.copy.stand() == ChangeId::default())? {
+                return loss::reset(host, None).map(|()| Some(Recovery::InterruptedReset));
+            }
+            loss::check_log(host, self.applied)?;
         }
         self.mode = FileMode::Copy;
         self.set_exists(host);
@@ -294,7 +326,8 @@ impl ReplicaFile {
             // A leftover file does no harm.
             let _ = host.disk().remove_fetched(checksum);
         }
-        self.resolve_if_unchanged(host)
+        self.resolve_if_unchanged(host)?;
+        self.reject_stray_wal(host).map(|()| None)
     }
 
     /// Executes a step of an operation, and returns the next one.
@@ -340,7 +373,7 @@ impl ReplicaFile {
                 bug!(own_write_hides_an_outside_one => let checked = Ok(()));
                 checked?;
             }
-            FileMode::Nothing => create_replica(host, position)?,
+            FileMode::Nothing => make_room(host, position).and_then(|_| host.disk().open(0))?,
             FileMode::Program => {
                 return Err("a change arrived while a program was using the file".into());
             }
@@ -351,7 +384,9 @@ impl ReplicaFile {
         if sum != host.disk().checksum() {
             return Err(differs(host.disk(), to.txid));
         }
-        (self.mode, self.applied, self.dirty) = (FileMode::Copy, position + 1, true);
+        self.mode = FileMode::Copy;
+        self.applied = position + 1;
+        self.dirty = true;
         if let Record::Replaced { .. } = record {
             self.fsync(host)?;
             // A leftover file does no harm.
@@ -389,19 +424,30 @@ impl ReplicaFile {
         offline::record_closed(host.disk(), checksum, (stopped, self.wrote_last))
     }
 
-    /// Returns the interval between calls of [`poll`](Self::poll), in microseconds.
+    /// Returns the interval between calls of [`tick`](Self::tick), in microseconds.
     #[must_use]
     pub fn poll_interval_us(&self) -> u64 {
         let is_busy = self.mode == FileMode::Program || self.unverified.is_some();
         if is_busy { WAL_POLL_INTERVAL_US } else { FSYNC_INTERVAL_US }
     }
 
-    /// Performs the periodic work.
+    /// Like [`tick`](Self::tick), but a recovery is an error.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the replica must be opened again.
+    #[deprecated(note = "use `tick`")]
+    pub fn poll(&mut self, host: &mut impl Host, now: Time) -> FileResult {
+        let recovery = self.tick(host, now)?;
+        fail_on(recovery, host.disk())
+    }
+
+    /// Performs the periodic work. After a recovery, the replica must be opened again.
     ///
     /// # Errors
     ///
     /// Fails if the file cannot be read or written, or another process has changed it.
-    pub fn poll(&mut self, host: &mut impl Host, now: Time) -> FileResult {
+    pub fn tick(&mut self, host: &mut impl Host, now: Time) -> FileResult<Option<Recovery>> {
         if let Some(index) = self.unverified {
             (_, self.unverified) = self.scrub(host, index)?;
         }
@@ -419,16 +465,16 @@ impl ReplicaFile {
                     // it.
                     host.notify(Notice::Applied(u64::MAX));
                 }
-                Ok(())
             }
-            FileMode::Copy if self.unverified.is_none() => self.fsync(host),
-            FileMode::Copy if now.since_us(self.trimmed_at) < FSYNC_INTERVAL_US => Ok(()),
+            FileMode::Copy if self.unverified.is_none() => self.fsync(host)?,
+            FileMode::Copy if now.since_us(self.trimmed_at) < FSYNC_INTERVAL_US => {}
             FileMode::Copy => {
                 self.trimmed_at = now;
-                self.fsync(host)
+                self.fsync(host)?;
             }
-            FileMode::Nothing => self.adopt_new_file(host),
+            FileMode::Nothing => return self.adopt_new_file(host),
         }
+        Ok(None)
     }
 
     /// Fsyncs the applied changes, so that their records can be deleted from the log.
@@ -447,22 +493,22 @@ impl ReplicaFile {
         check_untouched(disk)?;
         if core::mem::take(&mut self.dirty) {
             disk.fsync()?;
-            AppliedMark::write(disk, self.applied)?;
+            AppliedMark::of(disk, self.applied).store(disk)?;
             host.notify(Notice::Applied(self.applied));
         }
         Ok(())
     }
 }
 
-/// Creates an empty replica, to which the record at `position` will be applied.
-fn create_replica(host: &mut impl Host, position: u64) -> FileResult {
+/// Clears the database's path for an empty replica, to which the record at `position` will be applied.
+fn make_room(host: &mut impl Host, position: u64) -> FileResult<AppliedMark> {
     if let Some(name) = host.disk().quarantine_existing()? {
         report_quarantined(host, name);
     }
     let disk = host.disk();
-    bug!(partial_file_has_no_mark => return disk.open(0));
+    let mark = AppliedMark { applied: position, page_size: 0, checksum: 0 };
+    bug!(partial_file_has_no_mark => return ReplicaRecord::update(disk, |it| it.phase = Phase::IN_USE).map(|()| mark));
     // Write the mark first, so that after a crash the partial file is not mistaken for a program's.
-    disk.write(State::Applied(AppliedMark { applied: position, page_size: 0, checksum: 0 }))?;
-    disk.create_directories()?;
-    disk.open(0)
+    mark.store(disk)?;
+    disk.create_directories().map(|()| mark)
 }

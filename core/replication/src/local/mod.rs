@@ -8,35 +8,46 @@
 //! - [`ReplicaFile`] owns the file. It processes one queue of records and [`FileJob`]s, in order,
 //!   and blocks on a [`Disk`] and on its [`Host`]. Neither of these traits makes a decision.
 //!
-//! [`load`] opens a replica. Any error from [`ReplicaFile`] closes it, and the host opens it again.
+//! [`prepare`] opens a replica from its [`ReplicaRecord`]. Any error from [`ReplicaFile`] closes it, as does a
+//! [`Recovery`], and the host opens it again.
 //! The supervisor of the program requests [`Operation`]s and observes the [`Status`]. A
 //! [`StandbyFile`] replaces all of this while another zone has the primary.
 
+mod deprecated;
 mod disk;
 mod file;
 mod lag;
 mod log;
 mod machine;
+mod migration;
 mod offline;
+mod opening;
 mod operation;
 mod progress;
+mod record;
 mod standby;
-mod state;
+mod state_files;
 mod status;
 
+#[expect(deprecated, reason = "they were released")]
+pub use deprecated::{discard_damaged_log, discard_if_outdated, distrust_if_new, inspect, load};
 pub use disk::{
     AppliedMark, Closed, Disk, FileError, FileErrorKind, Fingerprint, OfflineChange, Probe, Reach,
     State, StateFile,
 };
-pub use file::{FileMode, Host, MAX_BLOCKING_VERIFY_BYTES, Notice, ReplicaFile};
+pub use file::{FileMode, Host, MAX_BLOCKING_VERIFY_BYTES, Notice, Recovery, ReplicaFile};
 pub use lag::Lag;
 pub use log::ReplicaLog;
 pub use machine::{MachineStatus, ReplicaCommand, ReplicaEvent, ReplicaMachine};
+pub use migration::{Migration, Unfit, begin_migration, finish_migration, undo_migration};
 pub use offline::{
-    expected_checksum, inspect, note_still_in_use, note_stop_after_failure, record_closed,
+    AtRest, at_rest, install, is_edited, note_still_in_use, note_stop_after_failure, record_closed,
+    seal_migration,
 };
+pub use opening::{Circumstances, Loaded, LogCondition, Loss, Prepared, prepare};
 pub use operation::{FileJob, Operation, Query, Step, Wait, may_restore};
 pub use progress::{LeadOutcome, ReplicaProgress};
+pub use record::{LogStart, Phase, ReplicaRecord, Seal, Stored, Uncaptured};
 pub use standby::{StandbyDisk, StandbyFile, replay_log};
-pub use state::{Loaded, discard_damaged_log, discard_if_outdated, distrust_if_new, install, load};
+pub use state_files::{read_state_files, write_state_files};
 pub use status::{FileStatus, ReportFlags, Status};

@@ -4,10 +4,9 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::disk::{
-    AppliedMark, Disk, FileErrorKind, Probe, State, StateFile, check_untouched, has,
-};
+use super::disk::{AppliedMark, Disk, FileErrorKind, Probe, check_untouched, has};
 use super::file::{quarantine_if_diverged, write_pages};
+use super::record::{Phase, ReplicaRecord};
 use crate::{Position, Record};
 
 /// A [`Disk`] whose state directory is that of a standby replica. While that directory exists, no
@@ -59,7 +58,7 @@ impl StandbyFile {
         // Its log will no longer describe the file.
         disk.discard_own_replica()?;
         let exists = has(disk, Probe::Database)?;
-        let mark = AppliedMark::read(disk)?.filter(|_| exists);
+        let mark = ReplicaRecord::read_or_lost(disk)?.phase.mark().filter(|_| exists);
         let is_open = mark.map_or(Ok(false), |mark| open_or_quarantine(disk, mark.page_size))?;
         let Some(mark) = mark.filter(|_| is_open) else {
             let is_own = take_or_quarantine(disk)?;
@@ -172,7 +171,7 @@ impl StandbyFile {
         }
         if self.changes().is_none() {
             // Mark the file as a replica first, so that the change is applied again after a crash.
-            AppliedMark::write(disk, 0)?;
+            disk.write_record(&ReplicaRecord::following(AppliedMark::of(disk, 0)))?;
         }
         self.put(disk, to.checksum)?;
         match disk.checksum() == to.checksum {
@@ -184,10 +183,11 @@ impl StandbyFile {
     fn put(&mut self, disk: &mut impl Disk, checksum: u64) -> Result<(), String> {
         let applied = disk.apply_fetched(checksum)?;
         disk.fsync()?;
-        (self.changes, self.is_own) = (applied, false);
+        self.changes = applied;
+        self.is_own = false;
         // Record the expected checksum, so that a file which differs never counts as a replica.
-        let page_size = disk.page_size();
-        disk.write(State::Applied(AppliedMark { applied, page_size, checksum }))?;
+        let mark = AppliedMark { checksum, ..AppliedMark::of(disk, applied) };
+        disk.write_record(&ReplicaRecord::following(mark))?;
         disk.remove_fetched(checksum)
     }
 }
@@ -203,15 +203,11 @@ pub fn replay_log(
     disk: &mut impl Disk,
     log: impl Iterator<Item = Result<(u64, Record), String>>,
 ) -> Result<(), String> {
-    // Without the mark, a program wrote last, and its file has every acknowledged commit.
-    let Some(mark) = AppliedMark::read(disk)? else { return Ok(()) };
+    // A file that a program wrote last has every acknowledged commit, and so has one that was closed.
+    let Phase::Following(mark) = ReplicaRecord::read_or_lost(disk)?.phase else { return Ok(()) };
     let is_missing = mark.page_size > 0 && !has(disk, Probe::Database)?;
     // The log does not describe a lost file, or one to which SQLite has written since.
-    if is_missing
-        || has(disk, StateFile::Reset)?
-        || has(disk, StateFile::Closed)?
-        || has(disk, Probe::Wal)?
-    {
+    if is_missing || has(disk, Probe::Wal)? {
         return Ok(());
     }
     let is_pending = |(position, record): &(u64, Record)| {

@@ -112,6 +112,7 @@ pub(super) async fn answer(
             }
             apps.exec(&name, service.as_deref(), run, requested(hosted, node).await?, true).await
         }
+        AppAsk::Migrate { name, run } => boxed(|| apps.migrate(&name, run)).await,
         AppAsk::Input { id, bytes } => apps.feed(id, &bytes.0).await,
         AppAsk::Secrets => apps.list_secrets().await,
         AppAsk::SetSecret { name, value } => apps.set_secret(&name, &value).await,

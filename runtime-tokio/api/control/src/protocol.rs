@@ -47,7 +47,7 @@ pub use batch::BatchChange;
 pub use blob::{Blob, unhex};
 use cluster::{Answer, Ask};
 use event::{EventAnswer, EventAsk};
-pub use failure::{Code, Failure};
+pub use failure::{Code, Failure, OUTDATED};
 pub use health::CheckDoc;
 pub use item::{ItemDoc, UpdateDoc, ValueDoc, VersionDoc};
 use joining::{JoinTokenAnswer, JoinTokenAsk};

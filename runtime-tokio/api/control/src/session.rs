@@ -24,7 +24,7 @@ use tracing::info;
 use super::execute::execute;
 use super::failures::{data_dir_failure, host_code, open_failure, store_failure};
 use super::hosted::{Hosted, REPLY_QUEUE};
-use super::protocol::{Blob, Failure, Reply, Request};
+use super::protocol::{Blob, Failure, OUTDATED, Reply, Request};
 use super::{dev, lines, long, socket, traces};
 
 /// Maximum time a command waits for another command that has the data directory open.
@@ -37,10 +37,6 @@ const LOCK_POLL: Duration = Duration::from_millis(20);
 const PING_AFTER: Duration = Duration::from_secs(2);
 /// Time that the node has to answer a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The key in a failure's detail that marks a request for which a node is too old.
-#[doc(hidden)]
-pub const OUTDATED: &str = "outdated";
 
 /// What this process says before its first change.
 static ANNOUNCEMENT: Mutex<Option<String>> = Mutex::new(None);

@@ -99,6 +99,8 @@ pub(super) enum AppCommand {
     },
     /// Run a command or a shell beside the program, with its user, environment and replication
     Exec(exec::Exec),
+    /// Verify a stopped application's databases, run a migration on them, and undo it if it fails
+    Migrate(exec::Migrate),
     /// Move an application to another node (a planned switchover), once all its data is replicated
     Move {
         /// The application's name
@@ -259,6 +261,7 @@ pub(super) async fn run(
             return deploy::apply(data, &file, wait, out).await.map(success);
         }
         AppCommand::History(AppName { name }) => AppAsk::History { name },
+        AppCommand::Migrate(it) => return exec::migrate(data, it).await,
         AppCommand::Exec(exec) => return exec::run(data, exec).await,
         AppCommand::Snapshot(it) => return backup::snapshot::run(data, it, out).await.map(success),
         AppCommand::Volume(command) => command.request()?,

@@ -500,10 +500,10 @@ pub(super) async fn run(
             return settings::Settings::of(data, &up)?.show(out).map(success);
         }
         Command::Setup(it) => {
-            return Box::pin(servers::setup(global.context.as_ref(), it)).await.map(success);
+            return Box::pin(servers::setup(&global, it)).await.map(success);
         }
         Command::Server(it) => {
-            return Box::pin(servers::run(global.context.as_ref(), it)).await.map(success);
+            return Box::pin(servers::run(&global, it)).await.map(success);
         }
         Command::Context(it) => return contexts::run(it, out).map(success),
         Command::Console(it) => return console::run(data, it, out).await.map(success),

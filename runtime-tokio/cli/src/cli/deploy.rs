@@ -51,9 +51,11 @@ impl Deploy {
 
 /// Gives a server the image of a definition, if only this machine has it.
 async fn send_image(data: &Path, definition: &Definition) -> Result<(), Failure> {
-    let Some(link) = link::current().filter(|_| definition.image.is_some()) else { return Ok(()) };
+    if link::current().is_none() || definition.image.is_none() {
+        return Ok(());
+    }
     let earlier = definition_of(data, &definition.name).await?;
-    images::send(link, definition, earlier.as_ref(), &images::Built::default())
+    images::provide(&mut definition.clone(), earlier.as_ref(), &images::Built::default())
 }
 
 /// Uploads the artifact of the definition at `path`, and returns its name and the request.

@@ -138,7 +138,7 @@ pub fn main() -> ExitCode {
         return exit(&failure, json);
     }
     let runs_another = matches!(cli.command, Command::Leader(_) | Command::Lock(_));
-    let result = run_and_restart(&cli);
+    let result = run_and_restart(&cli).map_err(remote::link::name_server);
     remote::link::close();
     log::flush();
     if runs_another {

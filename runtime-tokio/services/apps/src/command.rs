@@ -52,7 +52,7 @@ pub(crate) fn signal_tree(leader: Pid, signal: Signal) {
 }
 
 /// Kills a command's process group when it is dropped, and its descendants unless it has exited.
-struct Group(Option<u32>);
+pub(crate) struct Group(pub(crate) Option<u32>);
 
 impl Drop for Group {
     fn drop(&mut self) {

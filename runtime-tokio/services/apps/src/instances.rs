@@ -5,6 +5,7 @@
 
 pub mod exec;
 mod image;
+mod migrate;
 mod synced;
 pub mod traffic;
 pub mod tunnel;

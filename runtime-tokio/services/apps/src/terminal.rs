@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::io::{self, BufRead, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, Command, ExitCode};
+use std::process::{Child, ExitCode};
 use std::sync::Arc;
 use std::thread;
 
@@ -17,7 +17,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::getpid;
 use pty_process::Size;
 use pty_process::blocking::Pty;
-use quorate_platform::process::{adopt_orphans, descendants};
+use quorate_platform::process::{adopt_orphans, descendants, own_executable};
 
 /// The first argument of this process. The command follows.
 pub(crate) const ARGUMENT: &str = "--terminal";
@@ -32,6 +32,12 @@ const POLL_INTERVAL_MS: u8 = 100;
 const MAX_LAST_BYTES: usize = 256 << 10;
 /// The status of a command that cannot be executed.
 const NOT_EXECUTED: u8 = 127;
+
+/// Returns the words that precede a command on the host, to give it a terminal if it is to have one.
+pub(crate) fn prefix(has_terminal: bool) -> Vec<String> {
+    let words = [own_executable().display().to_string(), ARGUMENT.to_owned()];
+    if has_terminal { words.into() } else { Vec::new() }
+}
 
 /// Returns the input that passes `keys` to a command's terminal.
 #[must_use]
@@ -64,8 +70,9 @@ fn serve(mut words: impl Iterator<Item = OsString>) -> io::Result<ExitCode> {
     let mut child = match command.spawn(commands_end) {
         Ok(child) => child,
         Err(pty_process::Error::Io(error)) => {
-            let why = crate::backend::explain_failure(&Command::new(program), &error);
-            return writeln!(io::stderr(), "{why}\r").map(|()| NOT_EXECUTED.into());
+            let program = program.display();
+            return writeln!(io::stderr(), "cannot run `{program}`: {error}\r")
+                .map(|()| NOT_EXECUTED.into());
         }
         Err(error) => return Err(io::Error::other(error)),
     };

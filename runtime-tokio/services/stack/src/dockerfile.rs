@@ -1,14 +1,17 @@
 //! The project that a Dockerfile without a Compose file stands for: one service, which is built from it.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
 use crate::error::{Error, failed};
-use crate::reading::{Files, USUAL_NAMES};
+use crate::model::built_image;
+use crate::reading::{Files, Reading, USUAL_NAMES};
 
 const NAMES: [&str; 2] = ["Dockerfile", "Containerfile"];
-/// The port of an image whose Dockerfile names none, as is common after `FROM nginx`.
+const SERVICE: &str = "web";
+/// The port of an image that exposes none.
 const USUAL_PORT: u16 = 80;
 
 /// Returns the Dockerfile that `path` is by its name, or that it has if it is a directory without a Compose file.
@@ -37,45 +40,51 @@ impl Files {
         }
     }
 
-    /// Returns the standard input for [`command`](Self::command), which is the Compose file for a Dockerfile.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the Dockerfile cannot be read.
-    pub fn input(&self) -> Result<Vec<u8>, Error> {
+    /// Returns the standard input for Compose, which is the Compose file for a Dockerfile.
+    pub(crate) fn input(&self) -> Result<Vec<u8>, Error> {
         let Some(path) = self.dockerfile() else { return Ok(Vec::new()) };
-        let text = std::fs::read(&path).map_err(failed("read", &path))?;
-        let literal = |path: &PathBuf| path.to_string_lossy().replace('$', "$$");
+        let mut environment = BTreeMap::new();
+        for file in &self.env_files {
+            environment
+                .extend(variables(&std::fs::read_to_string(file).map_err(failed("read", file))?));
+        }
         let web = json!({
-            "build": { "context": ".", "dockerfile": literal(&path) },
-            "env_file": self.env_files.iter().map(literal).collect::<Vec<_>>(),
-            "expose": exposed(&String::from_utf8_lossy(&text)),
+            "build": { "context": ".", "dockerfile": literal(&path.to_string_lossy()) },
+            "environment": environment,
             "restart": "unless-stopped",
         });
-        Ok(json!({ "services": { "web": web } }).to_string().into_bytes())
+        Ok(json!({ "services": { SERVICE: web } }).to_string().into_bytes())
     }
 }
 
-/// Returns the TCP ports of the `EXPOSE` instructions. One that is given by a variable has that variable's
-/// default, as in `ENV PORT=3000`.
-fn exposed(dockerfile: &str) -> Vec<u16> {
-    let text = dockerfile.replace("\\\r\n", " ").replace("\\\n", " ");
-    let arguments = |wanted: &'static [&str]| {
-        let lines = text.lines().filter_map(|it| it.trim().split_once(char::is_whitespace));
-        let lines = lines.filter(move |(it, _)| wanted.contains(&it.to_uppercase().as_str()));
-        lines.flat_map(|(_, rest)| rest.split_whitespace())
-    };
-    let port = |word: &str| {
-        let word = word.trim_end_matches("/tcp");
-        let Some(name) = word.strip_prefix('$') else { return word.parse().ok() };
-        let assignment = format!("{}=", name.trim_matches(['{', '}']));
-        let values = arguments(&["ARG", "ENV"]).filter_map(|it| it.strip_prefix(&assignment));
-        values.filter_map(|it| it.trim_matches('"').parse().ok()).last()
-    };
-    let mut ports: Vec<u16> = arguments(&["EXPOSE"]).filter_map(port).collect();
-    ports.sort_unstable();
-    ports.dedup();
-    if ports.is_empty() { vec![USUAL_PORT] } else { ports }
+impl Reading {
+    /// Returns the name of a Dockerfile's image.
+    #[must_use]
+    pub fn only_image(&self) -> String {
+        built_image(&self.name(), SERVICE)
+    }
+
+    /// Gives a Dockerfile's service the ports of its image, which only the build reveals.
+    pub fn expose(&mut self, ports: &[u16]) {
+        let ports = if ports.is_empty() { &[USUAL_PORT] } else { ports };
+        self.model["services"][SERVICE]["expose"] = ports.iter().map(u16::to_string).collect();
+    }
+}
+
+fn literal(text: &str) -> String {
+    text.replace('$', "$$")
+}
+
+/// Reads variables as `docker run --env-file` does: a value is the rest of its line, and a name without one
+/// takes this process's. Compose would cut a password at its first `$` or `#`.
+fn variables(file: &str) -> impl Iterator<Item = (String, Option<String>)> {
+    let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim_start);
+    lines.filter(|it| !it.is_empty() && !it.starts_with('#')).map(|line| {
+        match line.split_once('=') {
+            Some((name, value)) => (name.to_owned(), Some(literal(value))),
+            None => (line.trim_end().to_owned(), None),
+        }
+    })
 }
 
 #[cfg(test)]
@@ -83,9 +92,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ports_are_found_as_people_write_them() {
-        assert_eq!(exposed("FROM nginx\n# EXPOSE 1\n"), [80]);
-        assert_eq!(exposed("FROM a\r\nexpose 8080/tcp \\\r\n  53/udp 9000\r\n"), [8080, 9000]);
-        assert_eq!(exposed("ARG PORT=3000\nENV A=b PORT=$PORT\nEXPOSE ${PORT}\n"), [3000]);
+    fn a_value_is_the_rest_of_its_line() {
+        let read: Vec<_> = variables("\u{feff}A=pa$word #1\r\n\n  # no\nB\n").collect();
+        assert_eq!(read, [("A".into(), Some("pa$$word #1".into())), ("B".into(), None)]);
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use crate::compose::{Compose, run};
 use crate::error::{Error, failed};
-use crate::model::{built_image, entries, items, services, text};
+use crate::model::{built_image, entries, entries_mut, items, services, text};
 
 /// The files that Compose looks for in a directory, in its order.
 pub const USUAL_NAMES: [&str; 4] =
@@ -67,15 +67,25 @@ impl Files {
         let mut command = compose.command();
         // Compose takes the directory from `PWD`, and files use that variable too.
         command.current_dir(&self.directory).env("PWD", &self.directory);
-        for file in &self.env_files {
+        // A Dockerfile's variables are for its container alone.
+        let none = [PathBuf::from("/dev/null")];
+        for file in if self.dockerfile().is_some() { &none } else { &self.env_files[..] } {
             command.arg("--env-file").arg(file);
         }
         command
     }
 
-    /// Returns a command for this project, without its subcommand. It must be given the [`input`](Self::input).
+    /// Returns a command that builds the images of the file on its standard input. See [`Reading::for_build`].
     #[must_use]
-    pub fn command(&self, compose: &Compose) -> Command {
+    pub fn build_command(&self, compose: &Compose) -> Command {
+        let mut command = self.with_variables(compose);
+        command.args(self.profiles.iter().map(|it| format!("--profile={it}")));
+        command.args(["--file", "-", "build"]);
+        command
+    }
+
+    /// Returns a command for this project, without its subcommand. It must be given the [`input`](Self::input).
+    fn command(&self, compose: &Compose) -> Command {
         let mut command = self.with_variables(compose);
         let input = [PathBuf::from("-")];
         for file in if self.dockerfile().is_some() { &input } else { &self.files[..] } {
@@ -185,14 +195,23 @@ impl Reading {
         !self.model["x-quorate"]["host"].is_null()
     }
 
-    /// Returns the names of the images that the project builds.
+    /// Returns a Compose file that builds the project's images, and the tag that each of them gets in addition to
+    /// its name. Another project or checkout may build under the same name at the same time, so the tags begin
+    /// with `unique`.
     #[must_use]
-    pub fn built_images(&self) -> Vec<String> {
-        let built = services(&self.model).filter(|(_, service)| service.get("build").is_some());
-        let name = |(name, service): (&String, &Json)| {
-            service.get("image").map_or_else(|| built_image(&self.name(), name), text)
-        };
-        built.map(name).collect()
+    pub fn for_build(&self, unique: &str) -> (Vec<u8>, BTreeMap<String, String>) {
+        let mut model = self.model.clone();
+        let mut tags = BTreeMap::new();
+        for (service, it) in
+            entries_mut(&mut model, "services").filter(|it| it.1.get("build").is_some())
+        {
+            let name = it.get("image").map_or_else(|| built_image(&self.name(), service), text);
+            let tag = format!("{unique}{}", tags.len());
+            let tag = tags.entry(name).or_insert(tag).clone();
+            it["build"]["tags"] =
+                items(&it["build"]["tags"]).cloned().chain([json!(tag)]).collect();
+        }
+        (model.to_string().into_bytes(), tags)
     }
 }
 

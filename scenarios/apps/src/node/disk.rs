@@ -6,8 +6,11 @@
 
 use std::ops::Range;
 
-use quorate_core::replication::Record;
-use quorate_core::replication::local::{FileError, FileErrorKind, Probe, State, StateFile};
+use quorate_core::machine::NodeId;
+use quorate_core::replication::local::{
+    Circumstances, FileError, FileErrorKind, LogCondition, Probe, State, StateFile, Stored,
+};
+use quorate_core::replication::{InSync, Record};
 use quorate_sim::Rng;
 
 pub(crate) mod pages;
@@ -23,18 +26,17 @@ const PATH: &str = "main.db";
 pub(crate) const LAST_PART: u64 = 8;
 
 /// The questions about files that an I/O error can leave unanswered. `None` asks for the standby's directory.
-const PROBES: [Option<Probe>; 10] = [
+const PROBES: [Option<Probe>; 7] = [
     None,
     Some(Probe::Log),
     Some(Probe::Database),
     Some(Probe::Wal),
     Some(Probe::Sentinel),
     Some(Probe::WriteAfterClose),
-    Some(Probe::State(StateFile::Reset)),
-    Some(Probe::State(StateFile::Closed)),
-    Some(Probe::State(StateFile::Offline)),
-    Some(Probe::State(StateFile::Lent)),
+    RECORD_PROBE,
 ];
+/// Stands for reading the replica's record, in either form.
+const RECORD_PROBE: Option<Probe> = Some(Probe::State(StateFile::Reset));
 /// Number of operations after the last error for which one of them still fails.
 const PROBE_OUTLASTS: u8 = 6;
 
@@ -49,12 +51,20 @@ pub(crate) enum FileFault {
     UndoCommit,
     /// Commits this row to a cleanly closed file, as `sqlite3` does.
     Migrate(u32),
+    /// The same with `quorate app migrate`, whose command may fail after the commit.
+    DeclareMigration {
+        row: u32,
+        fails: bool,
+    },
     /// Commits this row to a program's file, without passing the commit gate.
     WriteByHand(u32),
     DamageLog,
     /// Replaces the log with a copy from before the replica's last fsync.
     RevertLog,
-    /// Damages one of the state files, which then counts as missing or as the token zero.
+    /// Replaces the replica's directory and its database with those of an earlier snapshot of the machine. It
+    /// has the current in-sync set.
+    RevertDirectory(InSync),
+    /// Damages or deletes the record, or else one of the state files.
     DamageState(usize),
     Delete,
     /// Corrupts the page with this index, without changing the file's metadata.
@@ -80,6 +90,10 @@ pub(crate) struct Medium {
     pub(crate) is_large: bool,
     /// Reading a corrupt page fails, instead of returning wrong bytes.
     pub(crate) has_bad_sectors: bool,
+    /// Applying a change sometimes takes seconds, so that a file falls far behind its log.
+    pub(crate) lags: bool,
+    /// Each node begins with the state files of the last release, and is upgraded at some restart.
+    pub(crate) has_state_files: bool,
 }
 
 /// The node's handle to the database file.
@@ -114,7 +128,7 @@ pub(crate) struct SimulatedDisk {
     handle: Option<Handle>,
     /// The inode of the file that a program has open.
     program: Option<u64>,
-    medium: Medium,
+    pub(crate) medium: Medium,
     /// The numbers of the operations that fail, where the next one is 0.
     errors: Range<u8>,
     /// The index of the probe that fails, and for how many more operations.
@@ -172,6 +186,33 @@ impl SimulatedDisk {
 
     pub(crate) fn restore(&mut self, record: DiskRecord) {
         self.storage.apply(record);
+    }
+
+    /// Decides which version the node runs from now on. There is no downgrade.
+    pub(crate) fn boot(&mut self) {
+        let [own, standby] = &self.storage.directories;
+        let is_upgraded = own.record.is_some() || standby.record.is_some();
+        let is_new = own.states.is_empty() && standby.states.is_empty();
+        self.medium.has_state_files &= !is_upgraded && (is_new || self.rng.below(2) == 0);
+    }
+
+    /// Returns what the runtime finds out before it opens the replica.
+    pub(crate) fn circumstances(&self, me: NodeId) -> Result<Circumstances, FileError> {
+        self.check_probe(Some(Probe::Log))?;
+        let directory = self.directory();
+        let mut circumstances = Circumstances::new(match &directory.log {
+            None => LogCondition::Missing,
+            Some(_) if directory.is_log_damaged => LogCondition::Damaged,
+            Some(log) => LogCondition::Intact(log.values().map(Record::promise).max().unwrap_or(0)),
+        });
+        circumstances.copied = directory.copied.clone().map(|set| (me, set));
+        Ok(circumstances)
+    }
+
+    pub(crate) fn unmark_copy(&mut self) {
+        if self.directory().copied.is_some() {
+            self.remove_lazily(DiskRecord::UnmarkCopy);
+        }
     }
 
     pub(crate) fn take_journal(&mut self) -> Vec<DiskRecord> {
@@ -360,7 +401,20 @@ impl SimulatedDisk {
         }
     }
 
+    /// Commits a row to the closed file, as `sqlite3` does.
+    pub(crate) fn commit_offline(&mut self, row: u32) {
+        let Some(file) = &mut self.storage.file else { return };
+        file.wal = file.pages.insert(row).unwrap_or_default();
+        file.has_sentinel = false;
+        file.checkpoint();
+        self.sync_file();
+    }
+
     fn damage_state(&mut self, pick: usize) {
+        if self.directory().record.is_some() {
+            let left = pick.is_multiple_of(2).then_some(Stored::Damaged);
+            return self.sync(DiskRecord::Record(self.owner, left));
+        }
         let states = &self.directory().states;
         let Some(&file) = states.keys().nth(pick % states.len().max(1)) else { return };
         self.sync(match file {
@@ -380,6 +434,7 @@ impl SimulatedDisk {
             }
             (FileFault::DamageLog, _) => self.sync(DiskRecord::DamageLog),
             (FileFault::RevertLog, _) => self.sync(DiskRecord::RevertLog),
+            (FileFault::RevertDirectory(set), _) => self.sync(DiskRecord::RevertDirectory(set)),
             (FileFault::DamageState(pick), _) => self.damage_state(pick),
             (FileFault::Overwrite(pages), Some(file)) => {
                 (file.pages, file.wal, file.modified) = (pages, Delta::new(), file.modified + 1);
@@ -395,9 +450,7 @@ impl SimulatedDisk {
                 }
             }
             (FileFault::Migrate(row), Some(file)) if file.has_sentinel && self.handle.is_none() => {
-                (file.wal, file.has_sentinel) = (file.pages.insert(row).unwrap_or_default(), false);
-                file.checkpoint();
-                self.sync_file();
+                self.commit_offline(row);
             }
             (FileFault::Delete, _) => self.relink(None),
             (FileFault::Corrupt(index), Some(file)) => {

@@ -51,7 +51,7 @@ pub(crate) static SCENARIOS: [Named; 16] = scenarios! { "whole nodes", Deploymen
 const STORE_WRITES: usize = 48;
 
 fn node_cluster(seed: u64) -> (Deployment, Plan<Op>) {
-    draw(seed, &[&[3]], SimTime::secs(30))
+    draw_with(seed, &[&[3]], SimTime::secs(30), |it| it.medium = storage::medium(seed))
 }
 
 fn node_zones(seed: u64) -> (Deployment, Plan<Op>) {

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use quorate_core::machine::sorted::{SortedMap, SortedSet};
 use quorate_core::machine::{Cx, Effects, Input, Machine, NodeId, Time, WallTime, earliest};
 use quorate_core::replication::local::{
-    Disk, FileMode, ReplicaCommand, ReplicaFile, ReplicaLog, ReplicaMachine, ReplicaProgress,
-    ReportFlags, StandbyDisk, StandbyFile, StateFile, Status,
+    self, Disk, FileMode, Phase, ReplicaCommand, ReplicaFile, ReplicaLog, ReplicaMachine,
+    ReplicaProgress, ReportFlags, StandbyDisk, StandbyFile, Status, Stored,
 };
 use quorate_core::replication::{Command, Registered};
 use quorate_sim::Rng;
@@ -162,11 +162,13 @@ impl SimulatedDatabase {
     }
 
     pub(crate) fn is_closed_cleanly(&self) -> bool {
-        self.open.is_none() && self.disk.has_sentinel() && self.disk.has(StateFile::Closed)
+        let record = self.disk.read_record().ok().and_then(Stored::intact);
+        let is_closed = record.is_some_and(|it| matches!(it.phase, Phase::Closed(..)));
+        self.open.is_none() && self.disk.has_sentinel() && is_closed
     }
 
     pub(super) fn is_edited(&self) -> bool {
-        self.disk.has(StateFile::Offline)
+        local::is_edited(&self.disk)
     }
 
     /// Returns whether the power has failed. The parent must then halt the whole node.
@@ -283,8 +285,23 @@ impl SimulatedDatabase {
         let is_open = self.open.is_some() || self.standby.is_some();
         match fault {
             FileFault::RevertLog | FileFault::DamageState(_) if is_open => {}
+            FileFault::RevertDirectory(_) if is_open || self.openings > 0 => {}
             FileFault::WriteByHand(_) if self.program.is_in_gate => {}
+            FileFault::DeclareMigration { row, fails } if !is_open => {
+                // After an I/O error, the replica's record must leave the choice to the operator.
+                let _ = self.migrate(row, fails);
+            }
             _ => self.disk.inject(fault),
+        }
+    }
+
+    fn migrate(&mut self, row: u32, fails: bool) -> Result<(), String> {
+        let Ok(migration) = local::begin_migration(&mut self.disk)? else { return Ok(()) };
+        let copy = self.disk.contents().expect("it has been verified");
+        self.disk.commit_offline(row);
+        match fails {
+            true => local::undo_migration(&mut self.disk, migration, &copy),
+            false => local::finish_migration(&mut self.disk, migration),
         }
     }
 
@@ -333,7 +350,7 @@ impl Machine for SimulatedDatabase {
     fn handle(&mut self, cx: Cx, input: Input<Self>, fx: &mut dyn Effects<Self>) {
         (self.cx, self.disk.rng) = (cx, Rng::new(cx.entropy));
         match input {
-            Input::Start => {}
+            Input::Start => self.disk.boot(),
             Input::Command(command) => self.on_command(command),
             Input::Message { message: DatabaseMessage::Durable(held), .. } => self.on_durable(held),
             Input::Message { from, message } => self.on_message(from, message),

@@ -486,13 +486,10 @@ impl Deployment {
                 self.tampered.insert(node);
                 self.on_restored(index, &pages, self.restorable[&(node, index)]);
             }
-            // An error can keep a rebuilt replica from replacing its outdated file.
-            NodeEvent::ReplicaFailed(_, why)
-                if why.contains("changed from outside")
-                    && !self.tampered.contains(&node)
-                    && !self.flaky.contains(&node) =>
-            {
-                return Err("a file that nobody has changed must not be reported as damaged".into());
+            NodeEvent::ReplicaDamaged => self.check_damage_report(node)?,
+            NodeEvent::ReplicaRefused => {
+                self.check_damage_report(node)?;
+                self.void = Some("void: the only copy of a restore or a migration was damaged");
             }
             NodeEvent::ReplicaFailed(..) => cx.mark("replica failed"),
             NodeEvent::Notice(notice) => self.on_notice(node, &notice, &cx.view())?,

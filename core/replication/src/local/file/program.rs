@@ -3,12 +3,11 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::origin::{lose_if_damaged, mark_lost};
+use super::loss::{fail_on, lose_if_damaged, mark_lost};
 use super::{FileMode, FileResult, Host, Notice, ReplicaFile};
-use crate::local::disk::{
-    AppliedMark, Disk, FileError, FileErrorKind, Reach, State, StateFile, has,
-};
+use crate::local::disk::{Disk, FileError, FileErrorKind, Reach};
 use crate::local::machine::ReplicaCommand;
+use crate::local::record::{Phase, ReplicaRecord, Uncaptured};
 use crate::{ChangeId, Command};
 
 impl ReplicaFile {
@@ -29,14 +28,22 @@ impl ReplicaFile {
         let followed = host.disk().follow(change_id.position.txid);
         lose_if_damaged(host, followed)?;
         let disk = host.disk();
-        disk.write(State::Lent(disk.fingerprint()?))?;
-        // Remove the mark only now: a file that was changed externally must not be mistaken for a
-        // program's.
-        AppliedMark::remove(disk)?;
-        (self.mode, self.wrote_last) = (FileMode::Program, true);
+        let file = disk.fingerprint()?;
+        let location = disk.location();
+        // Only now that it is verified: a file that was changed from outside must not pass for a program's.
+        ReplicaRecord::update(disk, |it| {
+            it.phase = Phase::IN_USE;
+            it.lent = Some(file);
+            it.location = location;
+            it.change = None;
+        })?;
+        self.mode = FileMode::Program;
+        self.wrote_last = true;
         bug!(changes_reach_an_attached_file => host.command(ReplicaCommand::Back)?);
-        self.resolve_edit(host)?;
-        self.update(host, |status| status.unsynced_commits = false);
+        self.update(host, |status| {
+            status.edited = false;
+            status.unsynced_commits = false;
+        });
         Ok(())
     }
 
@@ -98,8 +105,8 @@ impl ReplicaFile {
         Ok(after)
     }
 
-    /// Keeps [`StateFile::Unsynced`] for exactly as long as commits bypass the commit gate and no
-    /// other replica keeps up with them. While it exists, damage in a crash is noticed only if it
+    /// Sets [`Uncaptured::is_unbounded`] for exactly as long as commits bypass the commit gate and no
+    /// other replica keeps up with them. While it is set, damage in a crash is noticed only if it
     /// breaks the file's structure.
     pub(super) fn track_unsynced(&mut self, host: &mut impl Host) -> FileResult {
         let earlier = core::mem::replace(&mut self.unsynced_txid, host.disk().captured().txid);
@@ -107,11 +114,12 @@ impl ReplicaFile {
             && host.query(move |it, _| it.copy.has_only_copy_of(earlier))?;
         bug!(manual_write_hides_later_damage => let is_needed = self.warned || self.status.unsynced_commits);
         let disk = host.disk();
-        match (is_needed, has(disk, StateFile::Unsynced)?) {
-            (true, false) => disk.write(State::Unsynced),
-            (false, true) => disk.remove(StateFile::Unsynced).and_then(|()| disk.sync_directory()),
-            _ => Ok(()),
+        let recorded = ReplicaRecord::read(disk)?.phase.uncaptured();
+        if recorded.is_unbounded == is_needed {
+            return Ok(());
         }
+        let phase = Phase::InUse(Uncaptured { is_unbounded: is_needed, ..recorded });
+        ReplicaRecord::update(disk, |it| it.phase = phase)
     }
 
     /// Takes the file back after the program has exited, and resigns as the primary.
@@ -133,7 +141,9 @@ impl ReplicaFile {
         let captured = host.disk().captured().checksum;
         self.mode = FileMode::Nothing;
         host.disk().release();
-        self.adopt_captured(host, captured)
+        let recovery = self.adopt_captured(host, captured)?;
+        // The operation that waits for the file cannot continue on a reopened replica.
+        fail_on(recovery, host.disk())
     }
 }
 

@@ -3,7 +3,7 @@
 
 use alloc::format;
 
-use super::origin::lose_if_damaged;
+use super::loss::lose_if_damaged;
 use super::{FileMode, FileResult, Host, ReplicaFile};
 use crate::local::disk::{Disk, Probe, check_untouched, has};
 

@@ -5,14 +5,15 @@ use std::io;
 use quorate_app_host::instances::Refusal;
 use quorate_app_host::instances::exec::{Execution, Output, PIECE_BYTES};
 use quorate_core::apps::record::{App, DEPLOYS, State, View};
+use quorate_core::apps::replicas::{MigrationSite, migration_site};
 use quorate_core::apps::settings::COMMANDS;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
 
+use super::restore::lock_timeout;
 use super::{Apps, missing, node_names};
 use crate::protocol::app::AppAnswer;
-use crate::protocol::{Blob, Failure};
-use crate::session::OUTDATED;
+use crate::protocol::{Blob, Failure, OUTDATED};
 
 /// Returns why `node` has refused a request. An older version only closes the connection.
 pub(super) fn explain(view: &View, node: NodeId, refusal: &Refusal) -> String {
@@ -91,7 +92,43 @@ impl Apps<'_> {
                 .map_err(|why| Failure::usage(format!("{why} with `--service`")))?;
             run.insert(0, service.clone());
         }
-        let (node, mut execution) = self.start_beside(name, run, requested, has_terminal).await?;
+        let (node, execution) = self.start_beside(name, run, requested, has_terminal).await?;
+        self.follow_execution(name, node, execution).await
+    }
+
+    /// Runs a command on the databases of a stopped application, and sends its output.
+    pub(super) async fn migrate(&self, name: &Name, run: Vec<String>) -> Result<(), Failure> {
+        let view = self.view().await?;
+        let app = view.app(name).ok_or_else(|| missing(name))?;
+        app.definition.check_command(&run).map_err(|why| Failure::usage(why.to_string()))?;
+        let me = self.hosted.node.id();
+        let names = node_names(self.hosted).await?;
+        let refusal = |why: &str| Failure::refused(format!("`{name}` was not migrated: {why}"));
+        match migration_site(&view, app, me) {
+            MigrationSite::Here => {}
+            MigrationSite::On(node) => {
+                let why = format!(
+                    "run the command on {}, which has its latest commits",
+                    names.node(node)
+                );
+                return Err(refusal(&why).with("node", node.to_string()));
+            }
+            MigrationSite::Running => {
+                return Err(refusal(&format!("run `quorate app stop {name}` first")));
+            }
+            _ => return Err(refusal("no node that is up has a `database` of it in sync")),
+        }
+        let started =
+            self.instances()?.migrate(app.definition.clone(), run, lock_timeout(&view, app)).await;
+        self.follow_execution(name, me, started.map_err(|why| refusal(&why.to_string()))?).await
+    }
+
+    async fn follow_execution(
+        &self,
+        name: &Name,
+        node: NodeId,
+        mut execution: Execution,
+    ) -> Result<(), Failure> {
         let node_name = node_names(self.hosted).await?.node(node);
         self.send(AppAnswer::Executing { id: execution.id, node: node.to_string() }).await?;
         loop {

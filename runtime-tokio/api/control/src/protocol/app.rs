@@ -199,6 +199,12 @@ pub enum AppAsk {
         node: Option<String>,
         service: Option<String>,
     },
+    /// Verifies a stopped application's databases, runs a command on them like [`AppAsk::Exec`], and records the
+    /// result.
+    Migrate {
+        name: Name,
+        run: Vec<String>,
+    },
     /// Writes to the standard input of a command from [`AppAsk::Exec`]. No bytes close it.
     Input {
         id: u64,
@@ -249,6 +255,9 @@ impl AppAsk {
                 let program = run.first().map_or("sh", String::as_str);
                 let program = if program.chars().all(is_path) { program } else { "[redacted]" };
                 change().online().audited("run command beside", &format!("{name} {program}"))
+            }
+            AppAsk::Migrate { name, .. } => {
+                change().online().audited("migrate databases", name.as_str())
             }
             AppAsk::Input { .. } => change().online(),
             AppAsk::SetSecret { name, .. } => change().audited("set secret", name.as_str()),

@@ -26,6 +26,14 @@ struct Exec {
     service: Option<String>,
 }
 
+/// A command that migrates an application's databases.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct Migrate {
+    /// The command and its arguments.
+    run: Vec<String>,
+}
+
 #[derive(Deserialize)]
 struct JobQuery {
     job: Name,
@@ -90,6 +98,15 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .accepts(of::<Exec>)
         .example(r#"{ "run": ["ls", "-l"] }"#)
         .cli(&["app exec"]),
+    post("/v1/apps/{name}/migrate", "migrateApp", Owner)
+        .summary("Run a command on a stopped application's databases, and stream its output")
+        .streams(|it| {
+            let Migrate { run } = it.body()?;
+            Ok(app(AppAsk::Migrate { name: it.segment()?, run }))
+        })
+        .accepts(of::<Migrate>)
+        .example(r#"{ "run": ["./migrate"] }"#)
+        .cli(&["app migrate"]),
     post("/v1/executions/{id}/input", "feedCommand", Owner)
         .summary("Write the body to a command's input; an empty one closes it")
         .sends(|it| Ok(app(AppAsk::Input { id: it.segment()?, bytes: Blob(it.body.to_vec()) })))

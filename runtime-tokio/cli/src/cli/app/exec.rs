@@ -1,4 +1,4 @@
-//! `quorate app exec`.
+//! `quorate app exec` and `app migrate`.
 
 mod terminal;
 
@@ -11,14 +11,15 @@ use quorate_app_host::instances::exec::PIECE_BYTES;
 use quorate_app_host::terminal::encode_keys;
 use quorate_control::protocol::app::{AppAnswer, AppAsk};
 use quorate_control::protocol::deploy::ServiceAsk;
-use quorate_control::protocol::{Blob, Code, Failure, Reply};
-use quorate_control::session::{OUTDATED, Session, ended};
+use quorate_control::protocol::{Blob, Code, Failure, OUTDATED, Reply};
+use quorate_control::session::{Session, ended};
 use quorate_core::apps::words::Name;
 use quorate_platform::sys;
 use tokio::task::spawn_blocking;
 
 use super::wrap_request;
 use crate::cli::output::note;
+use crate::cli::remote::link;
 use terminal::RawTerminal;
 
 #[derive(Args, Clone, Debug)]
@@ -39,27 +40,51 @@ pub(in crate::cli) struct Exec {
     command: Vec<String>,
 }
 
+#[derive(Args, Clone, Debug)]
+pub(in crate::cli) struct Migrate {
+    /// The application's name
+    name: Name,
+    /// The command and its arguments, after `--`
+    #[arg(last = true, required = true)]
+    command: Vec<String>,
+}
+
+/// Returns the command's own exit code.
+pub(in crate::cli) async fn migrate(
+    data: &Path,
+    Migrate { name, command }: Migrate,
+) -> Result<ExitCode, Failure> {
+    let request = AppAsk::Migrate { name, run: command };
+    let result = execute(data, request.clone()).await;
+    // A refusal may name the node that can do it.
+    let node = result.as_ref().err().and_then(|it| it.detail.get("node")?.as_str());
+    let Some((link, node)) = link::current().zip(node) else { return result };
+    link.prefer(node);
+    execute(data, request).await
+}
+
 /// Returns the command's own exit code.
 pub(in crate::cli) async fn run(data: &Path, exec: Exec) -> Result<ExitCode, Failure> {
     if !exec.no_terminal && terminal::is_present() {
-        match execute(data, exec.clone(), true).await {
+        let Exec { name, on: node, service, command: run, .. } = exec.clone();
+        match execute(data, AppAsk::ExecInTerminal { name, run, node, service }).await {
             Err(failure) if failure.detail.contains_key(OUTDATED) => {
                 note("note: the command has no terminal, because the node has an older version");
             }
             result => return result,
         }
     }
-    execute(data, exec, false).await
-}
-
-async fn execute(data: &Path, exec: Exec, has_terminal: bool) -> Result<ExitCode, Failure> {
     let Exec { name, on: node, service, command: run, .. } = exec;
-    let mut session = Session::open_soon(data, true).await?;
     let request = match service {
-        _ if has_terminal => AppAsk::ExecInTerminal { name, run, node, service },
         Some(service) => AppAsk::Service { name, service, ask: ServiceAsk::Exec { run } },
         None => AppAsk::Exec { name, run, node },
     };
+    execute(data, request).await
+}
+
+async fn execute(data: &Path, request: AppAsk) -> Result<ExitCode, Failure> {
+    let has_terminal = matches!(request, AppAsk::ExecInTerminal { .. });
+    let mut session = Session::open_soon(data, true).await?;
     session.ask(wrap_request(request)).await?;
     let Some(Reply::App(AppAnswer::Executing { id, .. })) = session.next().await? else {
         return Err(ended());

@@ -22,7 +22,7 @@ use crate::cli::app::volume::absolute;
 use crate::cli::app_requests::definition_of;
 use crate::cli::consent::prompt;
 use crate::cli::output::note;
-use crate::cli::remote::{images, link};
+use crate::cli::remote::images::{self, Built};
 use crate::cli::single_node;
 use inputs::Inputs;
 
@@ -108,8 +108,17 @@ pub(super) async fn prepare(
     let earlier = definition_of(data, &name).await?;
     let running = earlier.as_ref().and_then(|it| it.stack.as_ref());
     let has_changed = running.is_some_and(|it| inputs.recall(&it.options));
-    let (files, reading) =
+    let (files, mut reading) =
         first.filter(|_| !has_changed).map_or_else(|| read(&inputs), Ok).map_err(failure)?;
+    let build = |reading: &Reading| match options.no_build {
+        true => Ok(Built::default()),
+        false => build::run(&files, reading, &compose, options.build_on_server),
+    };
+    // A Compose file is checked before the build, which takes time. A Dockerfile has nothing to check.
+    let early = files.dockerfile().map(|_| build(&reading)).transpose()?;
+    if let Some(built) = &early {
+        reading.expose(&built.exposed_ports(&reading.only_image())?);
+    }
     let is_single = single_node::needs_one_copy(data, earlier.as_ref()).await?;
     let mut draft = draft(&reading, &name, &options, earlier.as_ref(), is_single)?;
     if let Some(earlier) = earlier.as_ref().filter(|_| options.name.is_none()) {
@@ -124,31 +133,14 @@ pub(super) async fn prepare(
         inputs.remember(&mut stack.options);
         identity::remember(&directory, &mut stack.options);
     }
-    let excludes = draft
-        .definition
-        .stack
-        .iter()
-        .flat_map(|it| &it.local)
-        .any(|it| it.what.contains("excluded"));
-    if options.take_over && excludes {
-        draft.notes.push("what is excluded is not copied, and begins empty. To keep files on each machine, mount \
-                          them by an absolute path".to_owned());
-    }
-    draft.notes.extend(unused_override(paths, &files.directory));
-    draft.notes.extend(
-        files.dockerfile().filter(|_| earlier.is_none()).map(|_| DOCKERFILE_NOTE.to_owned()),
-    );
-    draft.notes.iter().for_each(|line| note(&format!("note: {line}")));
+    print_notes(&draft, paths, &files, &options, earlier.is_none());
     let known = running.map(|it| &it.data);
     draft.project.is_taken_over = options.take_over;
     let has_data = |place: &String| options.take_over || known.is_some_and(|it| it.contains(place));
-    let (packed, project) = files::pack(draft, &files.directory, &has_data)?;
+    let (mut packed, project) = files::pack(draft, &files.directory, &has_data)?;
     let project = project.encode(quorate_secrets::MAX_VALUE_BYTES).map_err(failure)?;
-    let built = if options.no_build { Vec::new() } else { reading.built_images() };
-    let built = build::run(&files, &compose, built, options.build_on_server)?;
-    if let Some(link) = link::current() {
-        images::send(link, &packed.definition, earlier.as_ref(), &built)?;
-    }
+    let built = early.map_or_else(|| build(&reading), Ok)?;
+    images::provide(&mut packed.definition, earlier.as_ref(), &built)?;
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
     let mut upload = StackUpload::new(project.into());
     upload.pulls = options.pull;
@@ -157,6 +149,24 @@ pub(super) async fn prepare(
     let origin = origin::of(&files.directory.join(USUAL_NAMES[0]));
     let definition = Box::new(definition);
     Ok((name, AppAsk::DeployStack { definition, upload, origin, expected, dry_run }))
+}
+
+fn print_notes(
+    draft: &Draft,
+    paths: &[PathBuf],
+    files: &Files,
+    options: &StackOptions,
+    is_new: bool,
+) {
+    let mut notes = draft.notes.clone();
+    let mut local = draft.definition.stack.iter().flat_map(|it| &it.local);
+    if options.take_over && local.any(|it| it.what.contains("excluded")) {
+        notes.push("what is excluded is not copied, and begins empty. To keep files on each machine, mount \
+                    them by an absolute path".to_owned());
+    }
+    notes.extend(unused_override(paths, &files.directory));
+    notes.extend(files.dockerfile().filter(|_| is_new).map(|_| DOCKERFILE_NOTE.to_owned()));
+    notes.iter().for_each(|line| note(&format!("note: {line}")));
 }
 
 fn name_of(reading: &Reading) -> Result<Name, Failure> {

@@ -38,7 +38,7 @@ pub(in crate::cli) async fn store(
     if channel.line()? == HAS_IT {
         Ok(())
     } else {
-        delta::upload(&mut channel, "the files", &mut archive)
+        delta::upload(&mut channel, "the files", &mut archive).map(drop)
     }
 }
 

@@ -19,7 +19,7 @@ pub(in crate::cli) const SERVER_DATA: &str = "/var/lib/quorate";
 /// The file in a project, or above it, that names its context.
 const PROJECT_FILE: &str = ".quorate-context";
 const CONTEXT_VARIABLE: &str = "QUORATE_CONTEXT";
-const SERVERS_VARIABLE: &str = "QUORATE_SERVER";
+pub(in crate::cli) const SERVERS_VARIABLE: &str = "QUORATE_SERVER";
 
 #[derive(Clone, Debug, Subcommand)]
 pub(in crate::cli) enum ContextCommand {

@@ -114,12 +114,13 @@ pub(super) fn receive(
     }
 }
 
-/// Sends `source` to a helper that has asked for it, and waits until that has stored it.
+/// Sends `source` to a helper that has asked for it, and waits until that has stored it. Returns the rest of
+/// its output.
 pub(super) fn upload(
     channel: &mut Channel,
     what: &str,
     source: &mut dyn Read,
-) -> Result<(), Failure> {
+) -> Result<String, Failure> {
     let bar = bar(None).with_message(format!("sending {what}"));
     let input = channel.input.as_mut().expect("the input is open");
     let sent = send(source, &mut channel.output, input, &|done| bar.set_position(done));
@@ -129,10 +130,10 @@ pub(super) fn upload(
         message: format!("cannot send {what}, and nothing was changed: {it}"),
         ..it
     };
-    stored.map_err(unchanged)?;
+    let output = stored.map_err(unchanged)?;
     let (size, sent) = sent.map_err(|error| unchanged(Failure::failed(error.to_string())))?;
     note(&format!("sent {what}: {} of its {}", format_size(sent), format_size(size)));
-    Ok(())
+    Ok(output)
 }
 
 /// Returns a file that no reboot leaves behind. `/tmp` may be in memory.

@@ -19,6 +19,7 @@ use quorate_platform::sys;
 use super::link::SOCKET_FILE;
 use super::ssh::forward;
 use super::{artifacts, images};
+use crate::cli::key::ask_for_id;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time that a node gets to answer, so that the command can try another server.
@@ -33,7 +34,10 @@ pub(in crate::cli) fn run(arguments: &[&str]) -> Result<(), Failure> {
     #[expect(clippy::disallowed_methods, reason = "no simulation runs the helper")]
     let mut out = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(failed)?);
     match *arguments {
-        ["connect", data, person] => connect(data.as_ref(), person, &mut out),
+        ["connect", data, person, node] => connect(data.as_ref(), person, node, &mut out),
+        ["ports", image] => {
+            writeln!(out, "{}", images::ports_here(image).unwrap_or_default()).map_err(failed)
+        }
         ["forward", address] => {
             let stream = reach(address)?;
             let requests = stream.try_clone().map_err(failed)?;
@@ -51,18 +55,16 @@ pub(in crate::cli) fn run(arguments: &[&str]) -> Result<(), Failure> {
         }
         ["reach", address] => reach(address).map(drop),
         ["listen", ref addresses @ ..] => listen(addresses, &mut out),
-        ["image", name, id, base] => images::receive(name, id, base, &mut out),
+        ["image", name, tag, id, base] => images::receive([name, tag, id, base], &mut out),
         ["artifact", data, key, base] => {
-            let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-            runtime.map_err(failed)?.block_on(artifacts::receive(
-                data.as_ref(),
-                key,
-                base,
-                &mut out,
-            ))
+            runtime()?.block_on(artifacts::receive(data.as_ref(), key, base, &mut out))
         }
         _ => Err(Failure::usage("this version of Quorate lacks that command: upgrade the server")),
     }
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+    tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(failed)
 }
 
 /// Passes standard input on in the background. The other direction reports a broken connection.
@@ -70,8 +72,9 @@ fn relay(copy: impl FnOnce(&mut dyn Read) -> io::Result<()> + Send + 'static) {
     thread::spawn(move || drop(copy(&mut sys::stdin())));
 }
 
-/// Prints this machine's architecture, and then is a control connection.
-fn connect(data: &Path, person: &str, out: &mut File) -> Result<(), Failure> {
+/// Prints this machine's architecture, and then is a control connection. `node` is the ID that the node must have,
+/// or empty.
+fn connect(data: &Path, person: &str, node: &str, out: &mut File) -> Result<(), Failure> {
     let open = || {
         UnixStream::connect(data.join(SOCKET_FILE)).map_err(|error| {
             let what = if data.parent().is_some_and(|it| it.ends_with("stores")) {
@@ -90,6 +93,11 @@ fn connect(data: &Path, person: &str, out: &mut File) -> Result<(), Failure> {
     // A node that was not restarted after an upgrade closes the connection.
     if !introduce(&stream, person).map_err(silent)? {
         stream = open()?;
+    }
+    if !node.is_empty() && runtime()?.block_on(ask_for_id(data))?.to_string() != node {
+        return Err(Failure::unreachable(
+            "it has another node than the context knows: mount its data disk, or use `quorate server replace`",
+        ));
     }
     writeln!(out, "{ARCH}").map_err(failed)?;
     pass_on(stream, out)

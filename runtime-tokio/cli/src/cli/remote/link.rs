@@ -81,6 +81,16 @@ fn private() -> fs::Permissions {
     std::os::unix::fs::PermissionsExt::from_mode(0o700)
 }
 
+/// Names the server in a failure that names the link's directory, which the user has never heard of.
+pub(in crate::cli) fn name_server(failure: Failure) -> Failure {
+    let Some(link) = current() else { return failure };
+    let directory = format!("on {}", link.directory.display());
+    Failure {
+        message: failure.message.replace(&directory, &format!("on {}", link.server())),
+        ..failure
+    }
+}
+
 /// Deletes the link's directory, if there is one.
 pub(in crate::cli) fn close() {
     // The system cleans up its temporary directory too.
@@ -175,7 +185,7 @@ impl Link {
         while failures.len() < servers.len() {
             if let Some(index) = untried.next() {
                 let sender = sender.clone();
-                let server = servers[index].ssh.clone();
+                let server = servers[index].clone();
                 let data = data.to_owned();
                 // An answer that comes too late is dropped.
                 thread::spawn(move || drop(sender.send((index, greet(&server, &data)))));
@@ -190,7 +200,7 @@ impl Link {
             if servers[*index].ssh.log_in(failure)
                 || stand_in::provide(&servers[*index].ssh, failure)
             {
-                match greet(&servers[*index].ssh, data) {
+                match greet(&servers[*index], data) {
                     Ok(greeted) => return Ok(self.adopt(*index, greeted)),
                     Err(again) => *failure = again,
                 }
@@ -235,8 +245,9 @@ fn accept(
 }
 
 /// Returns a connection to a server's node, and its processor architecture.
-fn greet(server: &Destination, data: &str) -> Result<(Channel, String), Failure> {
-    let mut channel = server.start_silently(&helper_script(), &["connect", data, &person()])?;
+fn greet(server: &Server, data: &str) -> Result<(Channel, String), Failure> {
+    let arguments = ["connect", data, &person(), server.node.as_deref().unwrap_or_default()];
+    let mut channel = server.ssh.start_silently(&helper_script(), &arguments)?;
     let machine = channel.line()?;
     Ok((channel, machine))
 }

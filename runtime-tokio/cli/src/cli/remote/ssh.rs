@@ -9,8 +9,8 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::str::FromStr;
 use std::{env, fmt};
 
+use quorate_control::protocol::OUTDATED;
 use quorate_control::protocol::{Code, Failure};
-use quorate_control::session::OUTDATED;
 use quorate_platform::sys::{self, IsTerminal};
 use serde::{Deserialize, Serialize};
 
@@ -31,9 +31,9 @@ const OPTIONS: [&str; 6] = [
 ];
 /// The exit code of `ssh` itself.
 const SSH_FAILED: i32 = 255;
-/// Maximum length of the directory of the shared connections, in bytes. `ssh` adds 58 to it, and a socket's
+/// Maximum length of the directory of the shared connections, in bytes. `ssh` adds 34 to it, and a socket's
 /// path can have 103.
-const MAX_DIRECTORY_BYTES: usize = 45;
+const MAX_DIRECTORY_BYTES: usize = 69;
 /// Maximum size of what a login prints, and of a script's result, in bytes.
 const MAX_OUTPUT_BYTES: u64 = 16 << 20;
 /// Maximum number of a script's last lines that a failure quotes.
@@ -51,6 +51,11 @@ impl TryFrom<String> for Destination {
         let is_allowed = |it: char| it.is_alphanumeric() || "@.-_:/[]%+".contains(it);
         if text.is_empty() || text.starts_with('-') || !text.chars().all(is_allowed) {
             return Err(format!("{text:?} is not an SSH destination such as root@a.example.com"));
+        }
+        if let Some((_, port)) = text.split_once(':').filter(|_| !text.contains("://"))
+            && port.parse::<u16>().is_ok()
+        {
+            return Err(format!("`ssh` takes a port only in a URL: write ssh://{text}"));
         }
         Ok(Destination(text))
     }
@@ -112,19 +117,25 @@ impl Destination {
         }
     }
 
-    /// Returns the host name to which `ssh` would connect.
-    pub(in crate::cli) fn resolved_host(&self) -> Option<String> {
+    /// Returns all settings with which `ssh` would connect.
+    fn settings(&self) -> Option<String> {
         let printed = Command::new("ssh").args(["-G", "--", &self.0]).stdin(Stdio::null()).output();
-        let printed = String::from_utf8(printed.ok()?.stdout).ok()?;
-        printed.lines().find_map(|it| it.strip_prefix("hostname ")).map(str::to_owned)
+        String::from_utf8(printed.ok().filter(|it| it.status.success())?.stdout).ok()
     }
 
-    fn ssh() -> Command {
+    /// Returns the host name to which `ssh` would connect.
+    pub(in crate::cli) fn resolved_host(&self) -> Option<String> {
+        self.settings()?.lines().find_map(|it| it.strip_prefix("hostname ")).map(str::to_owned)
+    }
+
+    fn ssh(&self) -> Command {
         let mut command = Command::new("ssh");
         command.arg("-T").args(OPTIONS.iter().flat_map(|it| ["-o", it]));
         // A login takes about ten round trips, and a command needs several connections.
-        if let Some(directory) = shared_directory() {
-            let path = format!("ControlPath={}/%C", directory.display());
+        if let Some((directory, settings)) = shared_directory().zip(self.settings()) {
+            // `%C` would be the same for two machines with one private address behind different jump hosts.
+            let name = &blake3::hash(settings.as_bytes()).to_hex()[..16];
+            let path = format!("ControlPath={}/{name}", directory.display());
             command.args(["-o", "ControlMaster=auto", "-o", "ControlPersist=120", "-o", &path]);
         }
         command
@@ -136,7 +147,7 @@ impl Destination {
         if !failure.detail.contains_key("login") || !sys::stderr().is_terminal() {
             return false;
         }
-        let mut command = Destination::ssh();
+        let mut command = self.ssh();
         command.args(["--", &self.0, "true"]).stdin(Stdio::null()).stdout(Stdio::null());
         command.status().is_ok_and(|it| it.success())
     }
@@ -152,7 +163,7 @@ impl Destination {
         let words: Vec<String> = words.iter().chain(arguments).map(|it| quote(it)).collect();
         let no_file = |error| Failure::failed(format!("cannot create a temporary file: {error}"));
         let errors = tempfile::tempfile().map_err(no_file)?;
-        let mut command = Destination::ssh();
+        let mut command = self.ssh();
         command.args([
             "-o",
             "BatchMode=yes",

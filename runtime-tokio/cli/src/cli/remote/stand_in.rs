@@ -4,7 +4,7 @@ use std::env::consts::{ARCH, OS};
 use std::fs::File;
 
 use quorate_control::protocol::Failure;
-use quorate_control::session::OUTDATED;
+use quorate_control::protocol::OUTDATED;
 
 use super::ssh::{Destination, HELPER, forward};
 use crate::cli::output::note;

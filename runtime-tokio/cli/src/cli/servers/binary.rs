@@ -10,14 +10,14 @@ use quorate_control::protocol::Failure;
 use super::machine::Machine;
 use super::release::Release;
 use crate::cli::input::unreadable;
-use crate::cli::remote::ssh::Channel;
+use crate::cli::remote::ssh::{Channel, HELPER};
 
 const UNIT: &str = include_str!("../../../../packaging/quorate-apps.service");
-/// Writes `$1` bytes to a file that lasts until the input ends. Prints its path, its version, and whether the
-/// server has that binary already. `/tmp` may not allow programs.
+/// Writes `$1` bytes to a file that lasts until the input ends. Prints its path, its version, whether the
+/// server has that binary already, and whether it lacks the helper `$2`. `/tmp` may not allow programs.
 const STAGE: &str = r#"set -e; f=$(mktemp /usr/local/bin/.quorate.XXXXXX); trap 'rm -f "$f"' EXIT; trap exit HUP PIPE TERM
 head -c "$1" >"$f"; [ "$(wc -c <"$f")" = "$1" ]; chmod 700 "$f"; version=$("$f" --version); echo "$f"; echo "$version"
-cmp -s "$f" /usr/local/bin/quorate && echo same || echo; cat >/dev/null"#;
+cmp -s "$f" /usr/local/bin/quorate && echo same || echo; "$f" "$2" listen </dev/null 2>/dev/null || echo old; cat >/dev/null"#;
 /// The numbers of processor architectures in an ELF header.
 const MACHINES: [(u8, &str); 2] = [(62, "x86_64"), (183, "aarch64")];
 
@@ -52,6 +52,11 @@ fn machine_of(path: &Path) -> Result<Option<&'static str>, Failure> {
         .map_err(|it| unreadable(path, &it))?;
     let number = header.get(18).filter(|_| header.starts_with(b"\x7fELF"));
     Ok(MACHINES.iter().find(|(it, _)| Some(it) == number).map(|(_, name)| *name))
+}
+
+/// Returns the numbers in a version such as `quorate 0.3.1-rc.2`, up to the patch level.
+fn numbers(version: &str) -> Vec<u32> {
+    version.split([' ', '.', '-']).filter_map(|it| it.parse().ok()).take(3).collect()
 }
 
 impl Binary {
@@ -90,7 +95,7 @@ impl Binary {
         let unreadable = |error| unreadable(&path, &error);
         let mut file = File::open(&path).map_err(unreadable)?;
         let mut script =
-            ssh.start(STAGE, &[&file.metadata().map_err(unreadable)?.len().to_string()])?;
+            ssh.start(STAGE, &[&file.metadata().map_err(unreadable)?.len().to_string(), HELPER])?;
         if io::copy(&mut file, script.writer()).is_err() {
             return Err(script.failure());
         }
@@ -104,7 +109,16 @@ impl Binary {
         };
         let path = script.line().map_err(with_remedy)?;
         let version = script.line()?;
-        Ok(Staged { path, version, is_installed: script.line()? == "same", _script: script })
+        let is_installed = script.line()? == "same";
+        let installed = machine.fact("version");
+        if script.line()? == "old"
+            || numbers(&version) < numbers(installed) && machine.has("has_data")
+        {
+            return Err(Failure::refused(format!(
+                "{ssh}: {version} is older than the servers need, and data cannot be downgraded: use a later one"
+            )));
+        }
+        Ok(Staged { path, version, is_installed, _script: script })
     }
 }
 

@@ -84,6 +84,17 @@ pub(super) fn problems(machine: &Machine, mesh: Option<&str>) -> Vec<String> {
         .collect()
 }
 
+/// Finds machines that are given twice, whose two nodes would have the same ports.
+pub(super) fn duplicates(machines: &[Machine]) -> Vec<String> {
+    let is_same =
+        |a: &Machine, b: &Machine| ["name", "address"].iter().all(|it| a.fact(it) == b.fact(it));
+    let repeats = |(index, machine): (usize, &Machine)| {
+        let first = machines[..index].iter().find(|it| is_same(it, machine))?;
+        Some(format!("{}: it is the same machine as {}: name it once", machine.ssh, first.ssh))
+    };
+    machines.iter().enumerate().filter_map(repeats).collect()
+}
+
 /// A server that takes part in the check of the network.
 pub(super) struct Peer<'a> {
     pub(super) machine: &'a Machine,

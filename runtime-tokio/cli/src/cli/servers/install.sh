@@ -15,6 +15,9 @@ if [ -n "$3" ]; then
     printf %s "$3" | put 644 $settings
 fi
 printf %s "$2" | put 644 /usr/local/lib/systemd/system/quorate-apps.service
+if systemctl is-active --quiet quorate-apps.service && ! cmp -s "$1" /usr/local/bin/quorate; then
+    put 755 /usr/local/lib/quorate/previous </usr/local/bin/quorate
+fi
 put 755 /usr/local/bin/quorate <"$1"
 systemctl daemon-reload
 if command -v dockerd >/dev/null; then
@@ -24,6 +27,6 @@ elif command -v podman >/dev/null; then
 fi
 systemctl enable --quiet quorate-apps.service
 systemctl restart quorate-apps.service || {
-    journalctl --unit quorate-apps.service --identifier quorate --lines 5 --output cat >&2
+    journalctl --unit quorate-apps.service --identifier quorate --lines 20 --output cat | grep -v ' INFO ' | tail -n 2 >&2
     exit 1
 }

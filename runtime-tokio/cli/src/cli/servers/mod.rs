@@ -5,6 +5,8 @@
 
 mod binary;
 mod checks;
+mod cluster;
+mod copies;
 mod machine;
 mod release;
 mod removal;
@@ -15,9 +17,12 @@ use clap::{Args, Subcommand};
 use quorate_control::protocol::Failure;
 use quorate_core::apps::words::Name;
 
-use super::remote::contexts::Contexts;
+use super::args::Global;
+use super::output::note;
+use super::remote::contexts::{Contexts, SERVERS_VARIABLE};
 use super::remote::ssh::Destination;
 use binary::{Binary, Source};
+use removal::Removal;
 use setup::Setup;
 
 /// The name of a context for which none is given.
@@ -78,34 +83,68 @@ impl Options {
     }
 }
 
-pub(super) async fn setup(context: Option<&Name>, args: SetupArgs) -> Result<(), Failure> {
-    let name = Contexts::load()?.chosen(context)?;
-    let name = name.unwrap_or_else(|| DEFAULT_CONTEXT.parse().expect("it is a valid name"));
+/// Returns the chosen context. Anything else that selects where commands run would be ignored here, and the
+/// command would change another cluster than the user has in mind.
+fn chosen(global: &Global) -> Result<Option<Name>, Failure> {
+    let has_variable = std::env::var_os(SERVERS_VARIABLE).is_some_and(|it| !it.is_empty());
+    if global.server.is_some()
+        || global.context.is_none() && (has_variable || global.data.is_some())
+    {
+        return Err(Failure::usage(format!(
+            "this command is for all servers of a context, which `--server`, `--data` and {SERVERS_VARIABLE} do not \
+             select: name it with `--context`"
+        )));
+    }
+    Contexts::load()?.chosen(global.context.as_ref())
+}
+
+pub(super) async fn setup(global: &Global, args: SetupArgs) -> Result<(), Failure> {
+    let name =
+        chosen(global)?.unwrap_or_else(|| DEFAULT_CONTEXT.parse().expect("it is a valid name"));
+    note(&format!("cluster: {name}"));
     let setup = args.options.for_context(name)?;
     let plan = setup.check(&args.destinations, None)?;
     setup.perform(plan).await
 }
 
-pub(super) async fn run(context: Option<&Name>, command: ServerCommand) -> Result<(), Failure> {
-    let contexts = Contexts::load()?;
-    let name = contexts.chosen(context)?.ok_or_else(|| {
+pub(super) async fn run(global: &Global, command: ServerCommand) -> Result<(), Failure> {
+    let name = chosen(global)?.ok_or_else(|| {
         Failure::usage("no context is chosen: see `quorate context list`, and pass `--context`")
     })?;
-    let context = contexts.get(&name)?;
+    let context = Contexts::load()?.get(&name)?.clone();
+    note(&format!("cluster: {name}"));
     match command {
         ServerCommand::Remove { destination, yes } => {
-            removal::remove(&name, context, &destination, yes).await
+            note(&Removal::plan(&name, &destination, None, yes)?.perform().await?);
+            Ok(())
         }
         ServerCommand::Replace { old, new, options } => {
-            let setup = options.for_context(name.clone())?;
-            let leaving = removal::find(&name, context, &old)?;
-            // Nothing is removed unless its successor is fit.
-            let plan = setup.check(&[new], Some(&leaving.ssh))?;
-            removal::remove(&name, context, &old, options.yes).await?;
-            setup.perform(plan).await
+            let leaving = &removal::find(&name, &context, &old)?.ssh;
+            let new = context.server(&new).map_or(&new, |listed| &listed.ssh);
+            replace(&options.for_context(name)?, leaving, new).await
         }
         ServerCommand::Upgrade { source } => {
-            upgrade::upgrade(context, &Binary::open(&source)?).await
+            upgrade::upgrade(&name, &context, &Binary::open(&source)?).await
         }
     }
+}
+
+async fn replace(setup: &Setup, old: &Destination, new: &Destination) -> Result<(), Failure> {
+    // Nothing is removed unless its successor is fit.
+    let plan = setup.check(std::slice::from_ref(new), Some(old))?;
+    if !plan.adds_a_server() {
+        return Err(Failure::refused(format!(
+            "{new} is a member already: `quorate server remove {old}` removes a server without a successor"
+        )));
+    }
+    let removal = Removal::plan(&setup.name, old, Some(new), setup.yes)?;
+    let redundancy = if removal.follows(new) {
+        setup.join(plan).await?;
+        removal.perform().await?
+    } else {
+        removal.perform().await?;
+        setup.join(plan.without(old)).await?.redundancy(&setup.name)
+    };
+    note(&redundancy);
+    Ok(())
 }

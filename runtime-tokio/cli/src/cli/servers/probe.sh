@@ -1,6 +1,7 @@
 # Prints what `quorate setup` needs to know of a server, as KEY=VALUE. $1 is the data directory.
 has() { command -v "$1" >/dev/null; }
 echo "system=$(uname -s)"
+echo "name=$(uname -n)"
 echo "machine=$(uname -m)"
 echo "kernel=$(uname -r)"
 echo "clock=$(date +%s)"
@@ -22,6 +23,7 @@ case $(docker-compose version --short 2>/dev/null) in "" | 1.*) ;; *) echo compo
 ! has apt-get || echo packages=apt
 [ ! -e /usr/lib/systemd/system/quorate.service ] || echo packaged=
 [ ! -e /usr/local/lib/systemd/system/quorate-apps.service ] || echo installed=
+! has quorate || echo "version=$(quorate --version)"
 [ ! -e "$1/identity.key" ] || echo has_data=
 if [ -e "$1/identity.key" ] && has quorate; then
     echo "status=$(quorate --data "$1" --json status 2>/dev/null | head -n 1)"

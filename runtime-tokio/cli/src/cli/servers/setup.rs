@@ -3,10 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use quorate_control::protocol::app::{AppAnswer, AppAsk};
-use quorate_control::protocol::{Failure, Reply};
-use quorate_control::session::Session;
-use quorate_core::apps::stack::{SINGLE_COPY, Stack};
+use quorate_control::protocol::Failure;
 use quorate_core::apps::words::Name;
 use quorate_core::hash::Hash;
 use quorate_runtime_tokio::host::secret;
@@ -14,19 +11,18 @@ use serde_json::json;
 
 use super::binary::{Binary, Staged};
 use super::checks::{self, Peer, describe_package, missing_packages};
+use super::cluster::Cluster;
 use super::machine::{Machine, in_parallel, retry};
-use crate::cli::app_requests::{definition_of, wrap_request};
+use super::{copies, removal};
 use crate::cli::consent::require_confirmation;
 use crate::cli::output::note;
 use crate::cli::remote::contexts::{Context, Contexts, SERVER_DATA, Server, Target};
-use crate::cli::remote::link;
 use crate::cli::remote::ssh::Destination;
-use crate::cli::single_node::{has_copies, set_copies};
 
+/// With this setting, a founder whose disk is not mounted would found a second cluster.
+const END_BOOTSTRAP: &str = "f=/etc/quorate/quorate.toml; ! grep -qx 'bootstrap = 1' $f || { sed -i '/^bootstrap = 1$/d' $f && sync $f; }";
 /// Time that a new node gets to become a voter, for which it copies the registry.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time that the new nodes get to be ready for an application.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Setup {
     /// The context's name.
@@ -42,9 +38,23 @@ pub(super) struct Plan {
     newcomers: Vec<Newcomer>,
 }
 
+impl Plan {
+    pub(super) fn adds_a_server(&self) -> bool {
+        !self.newcomers.is_empty()
+    }
+
+    /// Takes into account that a member has been removed.
+    pub(super) fn without(mut self, removed: &Destination) -> Plan {
+        self.members.retain(|it| it.ssh != *removed);
+        self
+    }
+}
+
 struct Newcomer {
     machine: Machine,
     staged: Staged,
+    /// Whether it has a node that the cluster has removed, or is about to.
+    has_old_node: bool,
     /// The address at which the others reach it.
     address: Option<String>,
 }
@@ -57,46 +67,47 @@ impl Setup {
         leaving: Option<&Destination>,
     ) -> Result<Plan, Failure> {
         let contexts = Contexts::load()?;
-        let known = contexts.context.get(&self.name).map(|it| &it.servers[..]).unwrap_or_default();
+        let context = contexts.context.get(&self.name).filter(|it| !it.servers.is_empty());
+        let known = context.map(|it| Cluster::of_context(&self.name, it)).transpose()?;
         let mut problems = Vec::new();
-        let staying = known.iter().map(|it| &it.ssh).filter(|it| Some(*it) != leaving);
+        let probed = in_parallel(given, Machine::probe).into_iter();
+        let given: Vec<Machine> =
+            probed.filter_map(|it| it.map_err(|why| problems.push(why.message)).ok()).collect();
+        problems.extend(checks::duplicates(&given));
         // A member that is down does not keep others from joining.
-        let mut machines: Vec<Machine> = staying.filter_map(|it| Machine::probe(it).ok()).collect();
-        machines.retain(|it| it.cluster_id().is_some() && known.iter().any(|old| is_same(old, it)));
-        if machines.is_empty() && !known.is_empty() {
-            return Err(Failure::unreachable(format!(
-                "no server of the context `{}` has a running node: start one, or name a new cluster with `--context`",
-                self.name
-            )));
-        }
-        for ssh in given {
-            if machines.iter().all(|it| it.ssh != *ssh) {
-                machines.extend(Machine::probe(ssh).map_err(|it| problems.push(it.message)));
-            }
-        }
-        let first = machines.iter().find(|it| it.cluster_id().is_some()).cloned();
-        let cluster = first.as_ref().and_then(Machine::cluster_id);
-        let (members, mut others): (Vec<_>, Vec<_>) =
-            machines.into_iter().partition(|it| cluster.is_some() && it.cluster_id() == cluster);
+        let mut all = known.map(|(cluster, _)| cluster.members).unwrap_or_default();
+        let unseen = given.iter().filter(|new| all.iter().all(|it| it.ssh != new.ssh));
+        all.extend(unseen.cloned().collect::<Vec<_>>());
+        let cluster = Cluster::of(&all);
+        let members = cluster.as_ref().map(|it| it.members.clone()).unwrap_or_default();
+        let stays = |machine: &Machine| {
+            Some(&machine.ssh) != leaving && members.iter().any(|it| it.ssh == machine.ssh)
+        };
+        let mut others: Vec<Machine> = given.into_iter().filter(|it| !stays(it)).collect();
         if let Some(Machine { ssh, .. }) =
-            members.first().filter(|_| known.is_empty() && !others.is_empty())
+            members.first().filter(|_| context.is_none() && !others.is_empty())
         {
             problems.push(format!(
                 "{ssh}: it is a server of another cluster. To add the others to that, first run this command with \
                  only {ssh}"
             ));
         }
-        for machine in &others {
-            problems.extend(checks::problems(
-                machine,
-                first.as_ref().and_then(|it| it.status["store"].as_str()),
-            ));
-            let listed = known.iter().find(|it| it.ssh == machine.ssh && Some(&it.ssh) != leaving);
-            problems.extend(listed.filter(|it| !is_same(it, machine)).map(|Server { ssh, .. }| {
-                format!("{ssh}: it has lost its node, which is still a member: run `quorate server replace {ssh} {ssh}`")
-            }));
+        for machine @ Machine { ssh, .. } in &others {
+            let mesh = cluster.as_ref().and_then(|it| it.witness.status["store"].as_str());
+            problems.extend(checks::problems(machine, mesh));
+            let listed = context.and_then(|it| it.server(ssh)?.node.as_deref());
+            let has_seat = cluster.as_ref().zip(listed).is_some_and(|(it, node)| it.has_seat(node));
+            if has_seat && listed != machine.node() && Some(ssh) != leaving {
+                problems.push(format!(
+                    "{ssh}: it has lost its node, which is still a member: run `quorate server replace {ssh} {ssh}`"
+                ));
+            }
         }
-        let newcomers = self.check_with_binary(&members, &others, &mut problems);
+        let staying: Vec<Machine> = members.iter().filter(|it| stays(it)).cloned().collect();
+        let mut newcomers = self.check_with_binary(&staying, &others, &mut problems);
+        for it in &mut newcomers {
+            it.has_old_node = cluster.as_ref().is_some_and(|all| all.has_removed(&it.machine));
+        }
         self.provide_packages(&mut others, &mut problems);
         if problems.is_empty() {
             return Ok(Plan { members, newcomers });
@@ -124,6 +135,7 @@ impl Setup {
             newcomers.extend(staged.map(|staged| Newcomer {
                 machine: machine.clone(),
                 staged,
+                has_old_node: false,
                 address: None,
             }));
         }
@@ -180,16 +192,16 @@ impl Setup {
         }
     }
 
-    pub(super) async fn perform(
+    /// Makes the newcomers voters, and returns the cluster.
+    pub(super) async fn join(
         &self,
         Plan { mut members, newcomers }: Plan,
-    ) -> Result<(), Failure> {
+    ) -> Result<Cluster, Failure> {
         members.iter().try_for_each(|it| self.save(it))?;
-        let seats = members.first().and_then(|it| it.cluster["members"].as_array());
-        if seats.is_some_and(|it| it.len() == 1) && !newcomers.is_empty() {
-            self.mark_growth(true)?;
-        }
         for newcomer in newcomers {
+            if newcomer.has_old_node {
+                removal::retire(&newcomer.machine.ssh)?;
+            }
             let joined = add(&newcomer, &members).await.map_err(|it| Failure {
                 message: format!("{it}. Run `quorate setup` again to continue"),
                 ..it
@@ -198,25 +210,33 @@ impl Setup {
             note(&format!("{}: it is a voter of the cluster", joined.ssh));
             members.push(joined);
         }
+        // The last one has the latest view.
+        members.reverse();
+        Ok(Cluster::of(&members).expect("a plan has a member or a newcomer"))
+    }
+
+    pub(super) async fn perform(&self, plan: Plan) -> Result<(), Failure> {
         let name = &self.name;
+        if plan.adds_a_server()
+            && Cluster::of(&plan.members).is_some_and(|it| it.seats().len() == 1)
+        {
+            self.mark_growth(true)?;
+        }
+        let cluster = self.join(plan).await?;
         let context = Contexts::load()?.get(name)?.clone();
-        let count = context.servers.len();
-        if count > 1 {
-            add_copies(Target { name: name.to_string(), context }).await?;
+        let is_unlisted =
+            |node: &&str| context.servers.iter().all(|it| it.node.as_deref() != Some(node));
+        for node in cluster.unfound().into_iter().filter(is_unlisted) {
+            let node = cluster.describe(node);
+            note(&format!(
+                "the context lacks the member {node}: run `quorate setup` with its server too"
+            ));
+        }
+        if cluster.seats().len() > 1 {
+            copies::raise(Target { name: name.to_string(), context }).await?;
             self.mark_growth(false)?;
         }
-        note(&match count {
-            1 => format!(
-                "the cluster `{name}` has one server, so nothing survives its loss: `quorate setup` adds more"
-            ),
-            2 => format!(
-                "the cluster `{name}` has two servers, and stops if either fails: `quorate setup` adds a third"
-            ),
-            _ => format!(
-                "the cluster `{name}` has {count} servers, and survives the loss of {}",
-                (count - 1) / 2
-            ),
-        });
+        note(&cluster.redundancy(name));
         note(&match Contexts::load()?.chosen(None)?.as_ref() == Some(name) {
             true => {
                 "commands now use it. Next: `quorate deploy --host NAME` in your project".to_owned()
@@ -234,7 +254,11 @@ impl Setup {
         })
     }
 
+    /// Records that a machine is a member, there and in the context.
     fn save(&self, machine: &Machine) -> Result<(), Failure> {
+        if machine.has("installed") {
+            machine.ssh.run(END_BOOTSTRAP, &[], &mut io::empty())?;
+        }
         let server = Server { ssh: machine.ssh.clone(), node: machine.node().map(str::to_owned) };
         Contexts::update(|all| {
             if !all.context.contains_key(&self.name) {
@@ -256,14 +280,9 @@ impl Setup {
     }
 }
 
-/// Returns whether a machine has the node that the context lists for it.
-fn is_same(server: &Server, machine: &Machine) -> bool {
-    server.ssh == machine.ssh && (server.node.is_none() || server.node.as_deref() == machine.node())
-}
-
 /// Starts a node that joins `members`, or else founds the cluster. Returns its machine once it votes.
 async fn add(
-    Newcomer { machine, staged, address }: &Newcomer,
+    Newcomer { machine, staged, address, .. }: &Newcomer,
     members: &[Machine],
 ) -> Result<Machine, Failure> {
     let mut settings = json!({ "ingress": true, "secret_file": "/etc/quorate/secret" });
@@ -296,46 +315,4 @@ async fn add(
         if votes && !now.cluster["leader"].is_null() { Ok(now) } else { Err(Failure::failed(late)) }
     })
     .await
-}
-
-/// Gives the applications that were deployed on a single server their second copy. Only a stack records that,
-/// so any other with one copy gets it if the cluster had one server until now.
-async fn add_copies(target: Target) -> Result<(), Failure> {
-    let was_single = target.context.is_growing;
-    let data = link::open(target, true)?;
-    let mut session = Session::open(&data, true).await?;
-    session.ask(wrap_request(AppAsk::Status { name: None })).await?;
-    let mut names: Vec<Name> = Vec::new();
-    while let Some(reply) = session.next().await? {
-        if let Reply::App(AppAnswer::App(app)) = reply {
-            names.extend(app.name.parse());
-        }
-    }
-    for name in names {
-        let Some(mut definition) = definition_of(&data, &name).await? else { continue };
-        if definition.database.is_empty() || has_copies(&definition) {
-            continue;
-        }
-        let is_marked = |stack: &mut Stack| stack.options.remove(SINGLE_COPY).is_some();
-        if !definition.stack.as_mut().map_or(was_single, is_marked) {
-            note(&format!(
-                "`{name}` has one copy, so a failover can lose its latest writes: deploy it again, without `copies = 1`"
-            ));
-            continue;
-        }
-        set_copies(&mut definition, 2);
-        note(&format!(
-            "`{name}` restarts with a second copy of its data; `quorate app status` shows the progress"
-        ));
-        let deadline = tokio::time::Instant::now() + APPLY_TIMEOUT;
-        let apply = wrap_request(AppAsk::Apply { definition: Box::new(definition) });
-        // A node that has just joined gets the secrets a moment later.
-        while let Err(failure) = session.last_reply(apply.clone()).await {
-            if tokio::time::Instant::now() >= deadline {
-                return Err(failure);
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-    }
-    Ok(())
 }

@@ -5,19 +5,24 @@ use std::io;
 use std::time::Duration;
 
 use quorate_control::protocol::Failure;
+use quorate_core::apps::words::Name;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use super::binary::{Binary, Staged};
+use super::cluster::Cluster;
 use super::machine::{Machine, in_parallel, retry};
 use crate::cli::output::note;
-use crate::cli::remote::contexts::{Context, SERVER_DATA, Server};
+use crate::cli::remote::contexts::{Context, SERVER_DATA};
 
 /// Time that a node gets to be healthy again, which includes catching up its replicas.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(600);
 /// A file that exists while this command is upgrading a node. It has the node's [`Before`], so that a later run
 /// restores the same.
 const MARKER: &str = "/etc/quorate/upgrading";
+
+/// Where `install.sh` keeps the binary of a running node.
+const PREVIOUS: &str = "/usr/local/lib/quorate/previous";
 
 /// The state to which a node and its cluster must return.
 #[derive(Serialize, Deserialize)]
@@ -28,25 +33,39 @@ struct Before {
     ready: BTreeMap<String, usize>,
 }
 
-pub(super) async fn upgrade(context: &Context, binary: &Binary) -> Result<(), Failure> {
-    let stage = |server: &Server| {
-        let machine = Machine::probe(&server.ssh)?;
+pub(super) async fn upgrade(
+    name: &Name,
+    context: &Context,
+    binary: &Binary,
+) -> Result<(), Failure> {
+    let (cluster, mut machines) = Cluster::of_context(name, context)?;
+    // A node that an earlier run has left down is a member too.
+    machines.retain(|it| it.node().is_some_and(|node| cluster.has_seat(node)));
+    let is_missing = |node: &&str| machines.iter().all(|it| it.node() != Some(node));
+    if let Some(node) = cluster.unfound().into_iter().find(is_missing) {
+        return Err(Failure::refused(format!(
+            "no server of the context has the member {}: start or replace it, or add its server to the context \
+             with `quorate setup`. No server was changed",
+            cluster.describe(node)
+        )));
+    }
+    let stage = |machine: &Machine| {
         if !machine.has("installed") {
             let why = "`quorate setup` has not installed its node: upgrade it as it was installed";
             return Err(Failure::refused(format!("{}: {why}", machine.ssh)));
         }
         note(&format!("{}: uploading Quorate", machine.ssh));
-        binary.stage(&machine).map(|staged| (machine, staged))
+        binary.stage(machine).map(|staged| (machine.clone(), staged))
     };
     let unchanged = |it: Failure| Failure { message: format!("{it}. No server was changed"), ..it };
-    let all: Result<Vec<_>, Failure> = in_parallel(&context.servers, stage).into_iter().collect();
+    let all: Result<Vec<_>, Failure> = in_parallel(&machines, stage).into_iter().collect();
     let mut all = all.map_err(unchanged)?;
     // The others may only be stopped once the node of an interrupted upgrade is back.
     all.sort_by_cached_key(|(machine, _)| !read_marker(machine).is_ok_and(|it| it.is_some()));
     for (machine, staged) in &all {
         upgrade_one(machine, staged, all.len() == 1).await.map_err(|it| Failure {
             message: format!(
-                "{it}. The upgrade has stopped at {}: run it again to continue",
+                "{it}. The upgrade has stopped at {}: correct that, or choose another `--binary`, and run it again",
                 machine.ssh
             ),
             ..it
@@ -86,7 +105,13 @@ async fn upgrade_one(machine: &Machine, staged: &Staged, is_alone: bool) -> Resu
         note(&format!("{ssh}: moving its applications away"));
         machine.quorate(&["node", "drain", node])?;
     }
-    staged.install(machine, "", "")?;
+    staged.install(machine, "", "").map_err(|it| Failure {
+        message: format!(
+            "{it}. Its node is down, and the binary that last ran is {PREVIOUS} there"
+        ),
+        ..it
+    })?;
+    note(&format!("{ssh}: waiting for its node and the applications"));
     retry(RETURN_TIMEOUT, || {
         check_quorum(machine)?;
         if before.drains {

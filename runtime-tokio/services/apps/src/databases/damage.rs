@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_core::apps::words::Name;
+use quorate_core::replication::local::Seal;
 use quorate_platform::fs;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -52,6 +53,33 @@ impl DamageLog {
     /// Returns the reporter for the replica or history in `folder`.
     pub(crate) fn reporter(&self, app: &Name, folder: &Path) -> DamageReporter {
         DamageReporter { log: self.clone(), app: app.clone(), folder: folder.to_owned() }
+    }
+}
+
+const AFTER_RESTORE: &str = "it was damaged after it had been restored";
+const AFTER_MIGRATION: &str = "it was damaged after it had been migrated";
+
+/// Describes the damage to a file that does not match its seal.
+pub(super) fn broken_seal(seal: Seal) -> &'static str {
+    if seal.is_migration { AFTER_MIGRATION } else { AFTER_RESTORE }
+}
+
+impl Damage {
+    /// Returns what the operator must do, if no other replica has the file's contents yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn manual_remedy(&self) -> Option<String> {
+        remedy(&self.what, &self.app)
+    }
+}
+
+pub(super) fn remedy(what: &str, app: &Name) -> Option<String> {
+    match what {
+        AFTER_RESTORE => Some(format!("run `quorate app restore {app}` again")),
+        AFTER_MIGRATION => Some(format!(
+            "move it away, start `{app}` from another replica or a backup, and migrate it again"
+        )),
+        _ => None,
     }
 }
 

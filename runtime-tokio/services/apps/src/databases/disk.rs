@@ -1,4 +1,4 @@
-//! The primitive operations on a database file and its state files. The decisions are made in
+//! The primitive operations on a database file and its replica's directory. The decisions are made in
 //! [`quorate_core::replication::local`].
 
 use std::io::{self, BufReader};
@@ -9,16 +9,18 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::{
-    Disk, FileError, FileErrorKind, Fingerprint, Probe, Reach, State, StateFile,
+    Disk, FileError, FileErrorKind, Fingerprint, Probe, Reach, ReplicaRecord, State, StateFile,
+    Stored, read_state_files,
 };
 use quorate_database::{
-    Capture, Captured, Error, Gathered, Pages, Replica, checksum_after, evict_part, find_corruption,
+    Capture, Captured, Error, Gathered, Pages, PartialChecksum, Replica, checksum_after,
+    evict_part, find_corruption,
 };
 use quorate_platform::fs;
-use quorate_runtime_tokio::disk::storage::FILE_NAME;
+use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage};
 
 use super::damage::{DamageReporter, is_damage};
-use super::{error_text, last_path, mark, ownership, quarantine, staged};
+use super::{error_text, mark, ownership, quarantine, record, staged};
 
 /// Maximum size of a change that is sent in a message, in bytes. For a larger one, replicas compare
 /// pages instead.
@@ -39,8 +41,10 @@ pub(crate) struct DatabaseDisk {
     is_dirty: bool,
     /// The last captured state, from when a program's file is released until it is taken.
     released: Option<Captured>,
-    /// What the state files should contain, after [`check_state_files`](Self::check_state_files).
-    states: Option<Vec<State>>,
+    /// The record as this disk has last written or checked it. Later damage to its file changes nothing.
+    record: Option<ReplicaRecord>,
+    /// Whether this disk has removed the state files.
+    is_migrated: bool,
     has_found_damage: bool,
 }
 
@@ -108,25 +112,29 @@ impl DatabaseDisk {
             written: None,
             is_dirty: false,
             released: None,
-            states: None,
+            record: None,
+            is_migrated: false,
             has_found_damage: false,
         }
     }
 
-    /// Rewrites the state files that are damaged. From the second call on, that includes those that
-    /// differ from what this disk last wrote.
-    pub(crate) fn check_state_files(&mut self, damage: &DamageReporter) -> Result<(), String> {
-        if self.states.is_none() {
-            let read = mark::STATE_FILES.into_iter().filter_map(|file| self.read(file).transpose());
-            self.states = Some(read.collect::<Result<_, _>>()?);
+    /// Rewrites the record's file if it is damaged, or has yet to replace the state files. Returns `false` if
+    /// the record is lost.
+    pub(crate) fn check_record(&mut self, damage: &DamageReporter) -> Result<bool, String> {
+        let Stored::Intact(expected) = self.read_record()? else { return Ok(false) };
+        let path = self.folder.join(record::FILE);
+        let stored = mark::read_bytes(&path).map_err(error_text)?;
+        let is_migration = stored == Stored::Missing && self.record.is_none();
+        let is_intact =
+            stored == Stored::Intact(record::encode(&expected).map_err(error_text)?.into());
+        if !is_intact {
+            self.write_record(&expected)?;
         }
-        for file in mark::STATE_FILES {
-            let state = self.states.iter().flatten().find(|state| state.file() == file);
-            if mark::restore(&self.folder, file, state).map_err(error_text)? {
-                damage.rewritten(&mark::path(&self.folder, file));
-            }
+        if !is_intact && !is_migration {
+            damage.rewritten(&path);
         }
-        Ok(())
+        self.record = Some(expected);
+        Ok(true)
     }
 
     /// Drops the pages that a scrub reads next from the page cache, so that it reads the disk.
@@ -134,13 +142,6 @@ impl DatabaseDisk {
         let captured = || self.capture.as_ref().map(Capture::page_size);
         if let Some(page_size) = self.replica.as_ref().map(Replica::page_size).or_else(captured) {
             evict_part(&self.path, index * u64::from(page_size));
-        }
-    }
-
-    fn remember(&mut self, file: StateFile, state: Option<State>) {
-        if let Some(states) = &mut self.states {
-            states.retain(|state| state.file() != file);
-            states.extend(state);
         }
     }
 
@@ -196,7 +197,7 @@ impl DatabaseDisk {
     fn look_up(&self, probe: Probe) -> io::Result<bool> {
         let modified = |path: &Path| fs::lookup(path)?.map(|it| it.modified()).transpose();
         Ok(match probe {
-            Probe::State(file) => fs::lookup(mark::path(&self.folder, file))?.is_some(),
+            Probe::State(file) => fs::lookup(self.folder.join(record::name(file)))?.is_some(),
             Probe::Log => fs::has_contents(self.folder.join(FILE_NAME))?,
             Probe::Database => fs::lookup(&self.path)?.is_some(),
             Probe::Wal => fs::has_contents(self.beside("-wal"))?,
@@ -206,7 +207,8 @@ impl DatabaseDisk {
                 fs::lookup(self.beside("-wal"))?.is_none()
                     && modified(&self.path)? > modified(directory)?
             }
-            Probe::OtherPath => last_path::differs(&self.folder, &self.path)?,
+            // The record has the location.
+            Probe::OtherPath => false,
             other => return Err(io::Error::other(format!("{other:?} is not supported"))),
         })
     }
@@ -239,26 +241,38 @@ impl Disk for DatabaseDisk {
         self.look_up(probe).map_err(failed)
     }
 
+    fn read_record(&self) -> Result<Stored<ReplicaRecord>, String> {
+        let older = || read_state_files(self).map_err(io::Error::other);
+        match &self.record {
+            Some(record) => Ok(Stored::Intact(record.clone())),
+            None => record::read(&self.folder, older).map_err(error_text),
+        }
+    }
+
+    fn write_record(&mut self, record: &ReplicaRecord) -> Result<(), String> {
+        // After a failure, only the file tells which record counts.
+        self.record = None;
+        let contents = record::encode(record).map_err(error_text)?;
+        mark::replace(&self.folder, record::FILE, &contents).map_err(error_text)?;
+        if !self.is_migrated {
+            record::remove_state_files(&self.folder).map_err(error_text)?;
+            self.sync_directory()?;
+            self.is_migrated = true;
+        }
+        self.record = Some(record.clone());
+        Ok(())
+    }
+
     fn read(&self, file: StateFile) -> Result<Option<State>, String> {
-        mark::read(&self.folder, file).map_err(error_text)
+        record::read_state_file(&self.folder, file).map_err(error_text)
     }
 
     fn has(&self, file: StateFile) -> bool {
         self.probe(file.into()) == Ok(true)
     }
 
-    fn write(&mut self, state: State) -> Result<(), String> {
-        if state.file() == StateFile::Lent {
-            last_path::record(&self.folder, &self.path).map_err(error_text)?;
-        }
-        mark::write(&self.folder, &state).map_err(error_text)?;
-        self.remember(state.file(), Some(state));
-        Ok(())
-    }
-
     fn remove(&mut self, file: StateFile) -> Result<(), String> {
-        self.remember(file, None);
-        mark::remove(&mark::path(&self.folder, file)).map_err(error_text)
+        mark::remove(&self.folder.join(record::name(file))).map_err(error_text)
     }
 
     fn sync_directory(&mut self) -> Result<(), String> {
@@ -269,13 +283,28 @@ impl Disk for DatabaseDisk {
         self.probe(Probe::Log) == Ok(true)
     }
 
-    fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), String> {
-        self.states = None;
-        mark::discard_log(&self.folder, keep).map_err(error_text)
+    fn discard_log(&mut self, _: &[StateFile]) -> Result<(), String> {
+        for file in fs::read_dir(&self.folder).map_err(error_text)? {
+            let file = file.map_err(error_text)?;
+            if [record::FILE, mark::OWNERSHIP, mark::CREATED]
+                .iter()
+                .all(|it| file.file_name() != *it)
+            {
+                mark::remove(&file.path()).map_err(error_text)?;
+            }
+        }
+        Storage::open(&self.folder).map_err(error_text)?;
+        self.sync_directory()
     }
 
     fn path(&self) -> String {
         self.path.display().to_string()
+    }
+
+    fn location(&self) -> Option<String> {
+        let application = self.folder.ancestors().nth(2);
+        let relative = application.and_then(|it| self.path.strip_prefix(it).ok());
+        Some(relative.unwrap_or(&self.path).display().to_string())
     }
 
     fn exists(&self) -> bool {
@@ -288,6 +317,12 @@ impl Disk for DatabaseDisk {
 
     fn goes_on_from(&self, checksums: &[u64]) -> Result<Option<u64>, FileError> {
         checksum_after(&self.path, checksums).map_err(|error| classify(&error, &self.path))
+    }
+
+    fn checksum_at_rest(&self) -> Result<Option<u64>, FileError> {
+        let mut partial = PartialChecksum::default();
+        while partial.advance(&self.path).map_err(|error| classify(&error, &self.path))? > 0 {}
+        Ok(Some(partial.total()))
     }
 
     fn has_wal(&self) -> bool {
@@ -353,7 +388,10 @@ impl Disk for DatabaseDisk {
 
     fn release(&mut self) {
         self.released = self.capture.as_ref().map(Capture::captured);
-        (self.replica, self.capture, self.written, self.is_dirty) = (None, None, None, false);
+        self.replica = None;
+        self.capture = None;
+        self.written = None;
+        self.is_dirty = false;
     }
 
     fn checksum(&self) -> u64 {
@@ -484,131 +522,4 @@ impl Disk for DatabaseDisk {
 }
 
 #[cfg(all(test, target_os = "linux"))]
-mod tests {
-    use quorate_core::machine::NodeId;
-    use quorate_core::replication::local::{
-        OfflineChange as Change, distrust_if_new, expected_checksum, inspect,
-        note_stop_after_failure, record_closed,
-    };
-    use quorate_core::replication::{InSync, Registered};
-
-    use super::*;
-
-    /// Returns the verdict after `meddle` has modified the closed database.
-    fn verdict(flags: (bool, bool), meddle: impl Fn(&Path)) -> Option<Change> {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("main.db");
-        fs::write(&path, [5; 199]).unwrap();
-        let disk = &mut DatabaseDisk::new(folder.path(), &path);
-        record_closed(disk, 7, flags).unwrap();
-        meddle(&path);
-        let is_verified = expected_checksum(disk).is_some();
-        inspect(disk).unwrap();
-        let Some(State::Offline(change)) = disk.read(StateFile::Offline).unwrap() else {
-            return None;
-        };
-        assert!(!is_verified || change == Change::Replaced, "a migration is no damage");
-        Some(change)
-    }
-
-    #[test]
-    fn a_file_that_something_other_than_sqlite_has_written_is_verified() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("main.db");
-        fs::write(&path, [5; 199]).unwrap();
-        let disk = &mut DatabaseDisk::new(folder.path(), &path);
-        record_closed(disk, 7, (true, true)).unwrap();
-        fs::write(&path, [6; 200]).unwrap();
-        assert_eq!(expected_checksum(disk), Some(7));
-    }
-
-    /// A link to itself cannot be examined, even by root.
-    #[test]
-    fn a_log_that_cannot_be_examined_is_not_discarded() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = &mut DatabaseDisk::new(folder.path(), &folder.path().join("main.db"));
-        std::os::unix::fs::symlink(FILE_NAME, folder.path().join(FILE_NAME)).unwrap();
-        let refusal = distrust_if_new(disk).unwrap_err();
-        assert!(refusal.contains("cannot examine") && refusal.contains(FILE_NAME), "{refusal}");
-        assert!(!disk.has(StateFile::Reset));
-    }
-
-    #[test]
-    fn a_database_that_cannot_be_examined_is_not_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, new) = (folder.path().join("main.db"), folder.path().join("new.db"));
-        std::os::unix::fs::symlink("main.db", &path).unwrap();
-        fs::write(&new, [5; 199]).unwrap();
-        let disk = &mut DatabaseDisk::new(folder.path(), &path);
-        assert!(disk.quarantine_existing().unwrap_err().contains("cannot examine"));
-        assert!(disk.replace(&new).unwrap_err().contains("cannot examine"));
-        assert!(path.is_symlink());
-    }
-
-    #[test]
-    fn only_the_last_primary_counts_as_edited_after_a_failure() {
-        let (me, other) = (NodeId([1; 32]), NodeId([2; 32]));
-        for primary in [None, Some(other), Some(me)] {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("main.db");
-            fs::write(&path, [5; 199]).unwrap();
-            let disk = &mut DatabaseDisk::new(folder.path(), &path);
-            let set = |primary| InSync { token: 1, primary, members: [me, other].into() };
-            let registered = Registered { revision: 1, in_sync: primary.map(set) };
-            note_stop_after_failure(disk, me, Some(&registered)).unwrap();
-            assert_eq!(disk.has(StateFile::Offline), primary == Some(me), "{primary:?}");
-        }
-    }
-
-    #[test]
-    fn only_commits_by_sqlite_to_the_same_file_are_edits() {
-        let (stopped, edited) = ((true, false), Some(Change::Edited { base: Some(7) }));
-        let open = |path: &Path| fs::remove_file(quarantine::with_suffix(path, "-shm")).unwrap();
-        let write = |path: &Path, byte| fs::write(path, [byte; 200]).unwrap();
-        let commit = |path: &Path| {
-            write(path, 6);
-            open(path);
-        };
-        // `cp` after a migration, and `cp -p`.
-        for seconds in [u32::MAX, 1] {
-            let overwrite = |path: &Path| {
-                commit(path);
-                let time = UNIX_EPOCH + std::time::Duration::from_secs(seconds.into());
-                fs::open(path).unwrap().set_modified(time).unwrap();
-            };
-            assert_eq!(verdict(stopped, overwrite), Some(Change::Replaced));
-        }
-        assert_eq!(verdict(stopped, |_| {}), None);
-        assert_eq!(verdict(stopped, open), None);
-        assert_eq!(verdict(stopped, |path| fs::remove_file(path).unwrap()), None);
-        assert_eq!(verdict(stopped, commit), edited);
-        let emptied_and_migrated = |path: &Path| {
-            fs::write(path, [6; 44]).unwrap();
-            open(path);
-        };
-        assert_eq!(verdict(stopped, emptied_and_migrated), Some(Change::Replaced));
-        let crash = |path: &Path| {
-            write(&quarantine::with_suffix(path, "-shm"), 1);
-            write(&quarantine::with_suffix(path, "-wal"), 1);
-        };
-        assert_eq!(verdict(stopped, crash), edited);
-
-        assert_eq!(verdict(stopped, |path| write(path, 6)), Some(Change::Replaced));
-        let older = |path: &Path| {
-            open(path);
-            write(path, 4);
-        };
-        assert_eq!(verdict(stopped, older), Some(Change::Replaced));
-        let moved = |path: &Path| {
-            open(path);
-            write(&quarantine::with_suffix(path, ".new"), 6);
-            fs::rename(quarantine::with_suffix(path, ".new"), path).unwrap();
-        };
-        assert_eq!(verdict(stopped, moved), Some(Change::Replaced));
-
-        // Only the node was stopped, so the application may have failed over.
-        assert_eq!(verdict((false, true), commit), edited);
-        assert_eq!(verdict((false, false), commit), None);
-        assert_eq!(verdict((false, true), moved), None);
-    }
-}
+mod tests;

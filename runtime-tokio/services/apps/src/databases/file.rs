@@ -15,7 +15,7 @@ use quorate_platform::sys::{Receiver, RecvTimeoutError};
 use quorate_runtime_tokio::host::edge::Actions;
 use quorate_runtime_tokio::host::handle::Handle;
 use tokio::sync::watch;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::damage::DamageReporter;
 use super::disk::DatabaseDisk;
@@ -49,7 +49,7 @@ pub(super) struct FileReport {
 }
 
 impl FileThread {
-    /// Runs the file thread: processes jobs until one closes the file.
+    /// Runs the file thread: processes jobs until one closes the file, or a recovery needs it reopened.
     pub(super) fn run(
         mut self,
         mut file: ReplicaFile,
@@ -71,8 +71,12 @@ impl FileThread {
                 None
             }
         });
-        self.disk.check_state_files(&self.damage)?;
-        file.open(&mut self, mark, redo)?;
+        // If the record is lost, starting fails.
+        self.disk.check_record(&self.damage)?;
+        if let Some(recovery) = file.start(&mut self, mark, redo)? {
+            info!("{} {recovery}", self.disk.path.display());
+            return Ok(());
+        }
         loop {
             let wait = Duration::from_micros(file.poll_interval_us());
             let left = wait.saturating_sub(polled_at.elapsed());
@@ -89,7 +93,11 @@ impl FileThread {
                 Err(RecvTimeoutError::Timeout) => {}
             }
             if polled_at.elapsed() >= wait {
-                file.poll(&mut self, Time(started_at.elapsed().as_micros() as u64))?;
+                let now = Time(started_at.elapsed().as_micros() as u64);
+                if let Some(recovery) = file.tick(&mut self, now)? {
+                    info!("{} {recovery}", self.disk.path.display());
+                    return Ok(());
+                }
                 polled_at = Instant::now();
             }
         }
@@ -142,7 +150,7 @@ impl FileThread {
     }
 
     fn scrub_small_files(&mut self) -> Result<(), String> {
-        self.disk.check_state_files(&self.damage)?;
+        self.disk.check_record(&self.damage)?;
         staged::remove_if_abandoned(&self.disk.folder).map_err(error_text)
     }
 

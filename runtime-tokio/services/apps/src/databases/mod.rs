@@ -7,17 +7,18 @@
 //! - `all`: the set of replicas that are open on this node; `serve`: the task that keeps one open.
 //! - `host`: the machine's records and events. Each replica has its own host, record log, and
 //!   endpoint behind the node's listener.
-//! - `file`: the database file, accessed only by a dedicated thread; `disk`, `mark`: the primitive
-//!   operations on it and on its state files.
+//! - `file`: the database file, accessed only by a dedicated thread; `disk`, `record`, `mark`: the
+//!   primitive operations on it and on its replica's directory.
 //! - `background`: the machine's requests to the registry and to other nodes; `report`: the status that
 //!   the node publishes for its replica.
 //! - `create`: a new, empty database.
 //! - `pages`: comparing pages with another node; `staged`: what an unfinished transfer has received.
 //! - `scrub`, `log_check`: finding damage; `damage`: what was found; `probe`: finding a hung disk.
-//! - `old_copy`: replicas in a data directory that was copied or restored; `last_path`: changes of `path`.
+//! - `opening`: what is found out about a replica before it is opened.
 //! - `quarantine`: quarantined databases, which diverged from the other replicas.
 //! - `ownership`: the owner and mode of the files.
 //! - `history`: point-in-time history; `restore` restores one of its states.
+//! - `migration`: a declared change to a stopped application's databases.
 //! - `snapshot`: a consistent copy for backups.
 //! - `volume`: the replica of an application's volumes, which has the same handle.
 //!
@@ -36,18 +37,18 @@ mod file;
 pub(crate) mod history;
 mod host;
 mod job;
-mod last_path;
 pub(crate) mod log_check;
 mod mark;
-mod old_copy;
+pub(crate) mod migration;
+mod opening;
 pub(crate) mod ownership;
 pub(crate) mod pages;
 pub(crate) mod pending_restore;
 mod probe;
 mod quarantine;
+mod record;
 mod report;
 pub(crate) mod restore;
-mod restored;
 pub(crate) mod scrub;
 mod serve;
 pub(crate) mod snapshot;

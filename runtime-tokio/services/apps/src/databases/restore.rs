@@ -33,13 +33,12 @@ use super::job::Job;
 use super::pending_restore::{PreparedRestore, ReplaceError, Replacement, Source, Staged, remove};
 use super::volume::{Change, Import};
 use super::{
-    Database, DatabaseSpec, blocking, error_text, history, last_path, ownership, quarantine,
-    restored, run_job, serve,
+    Database, DatabaseSpec, blocking, error_text, history, ownership, quarantine, run_job, serve,
 };
 use crate::registry::Registry;
 
 /// Timeout for closing a replica, which may have to finish reading a large database first.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The suffixes of a new database. They differ because an interrupted online restore may still be
 /// writing its file when an offline one begins.
 const ONLINE_SUFFIX: &str = ".restoring";
@@ -251,10 +250,7 @@ impl Database {
         // Install the file first. Until the registry is updated, this replica counts as lost and
         // the others are untouched.
         let spec = Arc::clone(&self.spec);
-        let install = move || {
-            install(&spec, &prepared, &source, token).map_err(error_text)?;
-            restored::record(&spec)
-        };
+        let install = move || install(&spec, &prepared, &source, token).map_err(error_text);
         blocking(install).await.map_err(|why| self.unfinished(why))?;
         self.become_only_replica(guard).await
     }
@@ -306,17 +302,17 @@ impl Database {
 }
 
 /// Keeps a replica closed until this guard is dropped.
-struct Paused<'a>(&'a Database);
+pub(super) struct Paused(Database);
 
-impl Paused<'_> {
-    fn new(database: &Database) -> Paused<'_> {
+impl Paused {
+    pub(super) fn new(database: &Database) -> Paused {
         let folder = database.spec.folder.clone();
         database.node_context.paused.send_modify(|paused| paused.push(folder));
-        Paused(database)
+        Paused(database.clone())
     }
 }
 
-impl Drop for Paused<'_> {
+impl Drop for Paused {
     fn drop(&mut self) {
         self.0.node_context.paused.send_modify(|paused| {
             let index = paused.iter().position(|folder| *folder == self.0.spec.folder);
@@ -402,6 +398,5 @@ fn install(
         }
         Source::Time(_) => {}
     }
-    local::install(&mut spec.disk(), &prepared.to_owned(), token).map_err(std::io::Error::other)?;
-    last_path::record(&spec.folder, path)
+    local::install(&mut spec.disk(), &prepared.to_owned(), token).map_err(std::io::Error::other)
 }

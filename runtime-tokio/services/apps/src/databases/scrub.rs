@@ -7,7 +7,8 @@ use quorate_core::apps::record::{App, View};
 use quorate_core::apps::words::Id;
 use quorate_core::apps::zone::Zone;
 use quorate_core::replication::local::{
-    Disk, Fingerprint, MAX_BLOCKING_VERIFY_BYTES, Probe, expected_checksum,
+    AtRest, Disk, Fingerprint, LogCondition, MAX_BLOCKING_VERIFY_BYTES, Phase, Probe, at_rest,
+    seal_migration,
 };
 use quorate_database::{Error, Folder, FolderCheck, PartialChecksum};
 use quorate_files::{StandbyCheck, Verified};
@@ -17,11 +18,11 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
 use super::all::Context;
-use super::damage::{DamageReporter, is_damage};
+use super::damage::{DamageReporter, broken_seal, is_damage};
 use super::job::Job;
 use super::{
     Database, DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, history, log_check,
-    restored, run_job,
+    record, run_job,
 };
 
 /// Number of bytes of a log that one call verifies.
@@ -40,7 +41,7 @@ pub(crate) type ExtractedPass = Arc<Mutex<Option<(PathBuf, StandbyCheck)>>>;
 #[derive(Debug, Default)]
 pub(crate) struct ClosedPass {
     partial: PartialChecksum,
-    /// The file when the pass began, unless SQLite had it open.
+    /// The file when the pass began, if it was migrated and has no seal yet.
     file: Option<Fingerprint>,
     /// For volumes, the restore point and the offset at which their history continues.
     history: (u64, u64),
@@ -199,7 +200,7 @@ fn scrub_closed(
     // After a restart, the sum of the earlier pages is lost.
     if u64::from(partial.pages) != index || index == 0 {
         *partial = PartialChecksum::default();
-        *file = restored::at_rest(spec);
+        *file = if let AtRest::Migrated(it) = at_rest(&spec.disk())? { Some(it) } else { None };
     }
     let read = partial.advance(&spec.path);
     if let Err(Error::Io { error, path, .. }) = &read
@@ -209,9 +210,10 @@ fn scrub_closed(
         return Err(format!("cannot read {}: {error}", path.display()));
     }
     // Afterwards, so that a migration that has begun meanwhile is noticed.
-    let expected = match restored::is_pending(spec) {
-        true => restored::expected_checksum(spec)?,
-        false => expected_checksum(&spec.disk()).map(|checksum| (checksum, DAMAGED_AT_REST)),
+    let expected = match at_rest(&spec.disk())? {
+        AtRest::Unchanged(checksum) => Some((checksum, DAMAGED_AT_REST)),
+        AtRest::Sealed(seal) => Some((seal.checksum, broken_seal(seal))),
+        _ => None,
     };
     if let Ok(bytes @ 1..) = read
         && (expected.is_some() || file.is_some())
@@ -223,31 +225,36 @@ fn scrub_closed(
         (Some((checksum, what)), _) if read.is_err() || total != checksum => {
             damage.found(&spec.path, what);
         }
-        (None, Some(file)) if read.is_ok() => restored::record_migration(spec, file, total)?,
+        (None, Some(file)) if read.is_ok() => {
+            let lock = fs::open(&spec.folder).map_err(error_text)?;
+            // Otherwise the replica is being opened, which needs no seal.
+            if lock.try_lock().is_ok() {
+                seal_migration(&mut spec.disk(), file, total)?;
+            }
+        }
         _ => {}
     }
     Ok((0, None))
 }
 
 fn scrub_closed_log(spec: &DatabaseSpec, is_relied_on: bool, damage: &DamageReporter) -> Progress {
-    let disk = spec.disk();
-    if is_relied_on && log_check::is_absent(&disk)? {
-        damage.found(&spec.folder.join(FILE_NAME), log_check::MISSING);
-        return Ok((0, None));
-    }
-    let lock = fs::open(&spec.folder).map_err(error_text)?;
-    lock.try_lock().map_err(error_text)?;
+    let mut disk = spec.disk();
+    let lock =
+        fs::lookup(&spec.folder).and_then(|it| it.map(|_| fs::open(&spec.folder)).transpose());
+    let lock = lock.map_err(error_text)?;
+    lock.iter().try_for_each(fs::File::try_lock).map_err(error_text)?;
     // SQLite would have replaced the sentinel.
     if disk.probe(Probe::Wal)? && disk.probe(Probe::Sentinel)? {
         let what = "a `-wal` file was put beside it. Do not open it: start the application first";
         damage.found(&spec.path, what);
     }
-    // Opening a log would create it.
-    let found = match disk.probe(Probe::Log)? {
-        true => log_check::find_damage(&spec.folder).map_err(error_text)?,
-        false => log_check::is_missing(&disk)?.then(|| log_check::MISSING.to_owned()),
-    };
-    if let Some(what) = found {
+    let (log, found) = log_check::examine(&spec.folder).map_err(error_text)?;
+    if !disk.check_record(damage)? && log != LogCondition::Missing {
+        damage.found(&spec.folder.join(record::FILE), "it is missing or damaged");
+    }
+    let needs_log =
+        disk.read_record()?.intact().map_or(is_relied_on, |it| it.phase != Phase::Resetting);
+    if let Some(what) = found.filter(|_| needs_log) {
         damage.found(&spec.folder.join(FILE_NAME), &what);
     }
     Ok((0, None))

@@ -11,13 +11,13 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use quorate_core::apps::record::{CopyReport, encode};
 use quorate_core::hash::Hash;
+use quorate_core::replication::Registered;
 use quorate_core::replication::local::{
-    self, Disk, Loaded, ReplicaCommand, ReplicaFile, ReplicaProgress, StateFile, Status,
+    self, Loaded, ReplicaCommand, ReplicaFile, ReplicaProgress, Status,
 };
-use quorate_core::replication::{Config, Registered};
 use quorate_platform::fs::{self, File, TryLockError};
 use quorate_platform::sys::{channel, spawn_thread};
-use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage};
+use quorate_runtime_tokio::disk::storage::Storage;
 use quorate_runtime_tokio::host::{Settings, Setup};
 use quorate_runtime_tokio::net::TokioNet;
 use quorate_runtime_tokio::task;
@@ -33,10 +33,7 @@ use super::job::Job;
 use super::log_check::open_log;
 use super::probe::has_less_space;
 use super::scrub::verify_stopped;
-use super::{
-    DatabaseSpec, NodeContext, Open, OpenReplica, blocking, error_text, last_path, log_check,
-    old_copy, restored,
-};
+use super::{DatabaseSpec, NodeContext, Open, OpenReplica, error_text, log_check, opening};
 use crate::presence::EphemeralKeys;
 
 /// Delay before a failed replica is reopened.
@@ -85,7 +82,7 @@ pub(crate) async fn until_closed(folder: &Path) -> Result<(), String> {
         let _lock = lock(folder).await.map_err(error_text)?;
         // A damaged log is closed too. The lock covers all files of volumes.
         if !folder.join(quorate_volume::File::Checkpoint.to_string()).exists() {
-            open_log(folder, log_check::find_damage).await?;
+            open_log(folder, log_check::examine).await?;
         }
     }
     Ok(())
@@ -130,8 +127,7 @@ impl ReplicaTask {
                 warn!(%app, %database, why, "a database replica has failed");
                 last.clone_from(&why);
             }
-            let edited =
-                self.spec.disk().has(StateFile::Offline) || restored::is_pending(&self.spec);
+            let edited = local::is_edited(&self.spec.disk());
             let why = format!("{why}.{} The node retries every second", hint(&self.spec.path));
             self.report(Some(CopyReport { why, failed: true, edited, ..CopyReport::default() }));
             let _ = timeout(REOPEN_DELAY, self.until_unwanted()).await;
@@ -185,46 +181,13 @@ impl ReplicaTask {
         }
     }
 
-    async fn load(&self) -> Result<Loaded, String> {
-        let DatabaseSpec { folder, path, copies, .. } = &*self.spec;
-        super::check_path(&self.node_context.folder, path)?;
-        if path.is_symlink() {
-            // SQLite would put its WAL next to the link's target.
-            let path = path.display();
-            return Err(format!("{path} is a symbolic link: set `path` to the file itself"));
-        }
-        let (mut disk, damage) = (self.spec.disk(), self.spec.damage(&self.node_context));
-        let spec = Arc::clone(&self.spec);
-        let distrust = move || {
-            restored::verify(&spec)?;
-            let is_missing = log_check::is_missing(&disk)?;
-            local::distrust_if_new(&mut disk).map(|()| (disk, is_missing))
-        };
-        let (mut disk, is_missing) = blocking(distrust).await?;
-        let found = open_log(folder, log_check::find_damage).await?;
-        if let Some(what) = found.as_deref().or(is_missing.then_some(log_check::MISSING)) {
-            damage.found(&folder.join(FILE_NAME), what);
-        }
-        old_copy::resolve(&self.node_context, &self.spec, found.is_some()).await?;
-        last_path::forget_if_left_over(&self.node_context, &self.spec).await?;
-        let config = Config { copies: *copies, ..Config::default() };
-        let is_in_data_directory = path.starts_with(&self.node_context.folder);
-        blocking(move || {
-            disk.check_state_files(&damage)?;
-            if found.is_some() {
-                local::discard_damaged_log(&mut disk)?;
-            }
-            local::load(&mut disk, config, is_in_data_directory)
-        })
-        .await
-    }
-
     /// Keeps the replica open until it fails or is closed on request. `failed` is the previous
     /// failure, or empty.
     async fn serve(&self, lock: &Arc<File>, failed: &str) -> Result<(), String> {
         let ReplicaTask { node_context, spec, .. } = self;
-        let Loaded { machine, log, mark } = self.load().await?;
-        let ((jobs, todo), opening) = (channel(), OPENINGS.fetch_add(1, Ordering::Relaxed));
+        let Loaded { machine, log, mark } = opening::load(node_context, spec).await?;
+        let (jobs, todo) = channel();
+        let opening = OPENINGS.fetch_add(1, Ordering::Relaxed);
         let edge = ReplicaEdge::new(jobs.clone(), log, self.status.clone(), opening);
         let (progress, waiting) = (edge.progress.subscribe(), Arc::clone(&edge.waiting));
         let mut overrun = edge.overrun.subscribe();
@@ -277,7 +240,8 @@ impl ReplicaTask {
         let early = |_| "the replica's file thread exited unexpectedly".to_owned();
         let result = tokio::select! {
             () = self.until_unwanted() => None,
-            ended = &mut ended => Some(ended.map_err(early).flatten()),
+            // Without a request to close, it ends well only after a recovery. The loop then reopens it.
+            ended = &mut ended => return ended.map_err(early).flatten(),
             stopped = running.stopped() => Some(stopped.map_err(error_text)),
             Ok(_) = overrun.wait_for(|overrun| *overrun) => {
                 Some(Err("changes arrive faster than the disk can apply them".to_owned()))

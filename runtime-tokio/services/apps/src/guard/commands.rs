@@ -133,7 +133,13 @@ impl SideCommand {
         if let Streams::Recorded(job) = &self.streams {
             variables.insert("QUORATE_JOB".to_owned(), job.clone());
         }
-        let prepared = side::prepare(&spec.env, self, &variables, program_has_begun)?;
+        let prepared = side::prepare(
+            &spec.env,
+            &self.run,
+            self.has_terminal(),
+            &variables,
+            program_has_begun,
+        )?;
         let Prepared { process: mut command, cleanup } =
             prepared.unwrap_or_else(|| self.prepare_process(spec, &variables));
         let mut input = None;
@@ -175,21 +181,15 @@ impl SideCommand {
         Ok((Pid::from_raw(spawn(command)?.id().cast_signed()), ends))
     }
 
-    pub(crate) fn has_terminal(&self) -> bool {
+    fn has_terminal(&self) -> bool {
         matches!(self.streams, Streams::Terminal(_))
-    }
-
-    /// Returns the words that precede the command on the host, to give it a terminal if it is to have one.
-    pub(crate) fn terminal(&self) -> Vec<String> {
-        let words = [own_executable().display().to_string(), terminal::ARGUMENT.to_owned()];
-        if self.has_terminal() { words.into() } else { Vec::new() }
     }
 
     fn prepare_process(&self, spec: &Spec, variables: &BTreeMap<String, String>) -> Prepared {
         let mut process = Command::new(own_executable());
         process.arg0("quorate").arg(RUNNER).arg(spec.user.as_deref().unwrap_or_default());
         process.arg(spec.dir.as_deref().unwrap_or("/")).process_group(0);
-        process.args(self.terminal()).args(&self.run);
+        process.args(terminal::prefix(self.has_terminal())).args(&self.run);
         environment::pass(&mut process, spec.env.iter().chain(variables));
         Prepared { process, cleanup: None }
     }

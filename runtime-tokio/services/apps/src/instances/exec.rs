@@ -71,17 +71,24 @@ impl Instances {
         run: Vec<String>,
         has_terminal: bool,
     ) -> Result<Execution, Refusal> {
-        let (feeder, input) = mpsc::channel(QUEUE);
-        let (sender, output) = mpsc::channel(QUEUE);
-        let work = if node == self.node.id() {
+        if node == self.node.id() {
             let apps = self.apps.as_ref().ok_or(Refusal::NotReady)?;
             let piped = start(apps, app, run, has_terminal).await?;
-            task::boxed(piped.forward(input, sender))
-        } else {
-            let request = if has_terminal { Request::ExecInTerminal } else { Request::Exec };
-            let stream = self.request(node, request(app.clone(), run), TIMEOUT).await?;
-            task::boxed(relay(stream, input, sender))
-        };
+            return Ok(self.execute(|input, output| task::boxed(piped.forward(input, output))));
+        }
+        let request = if has_terminal { Request::ExecInTerminal } else { Request::Exec };
+        let stream = self.request(node, request(app.clone(), run), TIMEOUT).await?;
+        Ok(self.execute(|input, output| task::boxed(relay(stream, input, output))))
+    }
+
+    /// Runs `work` with the streams of a new execution.
+    pub(super) fn execute<F: Future<Output = io::Result<()>> + Send + 'static>(
+        &self,
+        work: impl FnOnce(mpsc::Receiver<Vec<u8>>, mpsc::Sender<Output>) -> F,
+    ) -> Execution {
+        let (feeder, input) = mpsc::channel(QUEUE);
+        let (sender, output) = mpsc::channel(QUEUE);
+        let work = work(input, sender);
         // JSON numbers are exact up to 53 bits.
         let id = secret().iter().take(6).fold(0, |id, byte| id << 8 | u64::from(*byte));
         let mut inputs = self.inputs.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -92,7 +99,7 @@ impl Instances {
                 tracing::debug!(%error, "a command has ended without an exit status");
             }
         });
-        Ok(Execution { id, output, _task: AbortOnDropHandle::new(task) })
+        Execution { id, output, _task: AbortOnDropHandle::new(task) }
     }
 
     /// Writes to a command's standard input. An empty piece closes it. Returns whether it is still read.

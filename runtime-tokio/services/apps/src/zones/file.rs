@@ -5,7 +5,7 @@
 //! program nor any other part of this node opens the file.
 //!
 //! ```text
-//! DATA/apps/NAME/zone/DB/applied          the file's state after the last fully applied change
+//! DATA/apps/NAME/zone/DB/replica          the file's state after the last fully applied change
 //! DATA/apps/NAME/zone/DB/fetched-SUM.ltx  a received change, until applied; redone after a crash
 //! ```
 
@@ -13,14 +13,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_core::apps::zone::standby::LocalFile;
-use quorate_core::replication::local::{Disk, Probe, StandbyDisk, StandbyFile, replay_log};
+use quorate_core::replication::local::{Disk, LogCondition, StandbyDisk, StandbyFile, replay_log};
 use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::Storage;
 use quorate_runtime_tokio::net::frame::decode;
 
 use crate::databases::disk::DatabaseDisk;
 use crate::databases::error_text;
-use crate::databases::log_check::find_damage;
+use crate::databases::log_check::examine;
 
 /// An open standby replica of one database. See the [module documentation](self).
 #[derive(Debug)]
@@ -79,7 +79,7 @@ impl StandbyDisk for DatabaseDisk {
 
     fn replay_own_replica(&mut self) -> Result<(), String> {
         let mut own = DatabaseDisk::new(&own_folder(self), &self.path);
-        if !own.probe(Probe::Log)? || find_damage(&own.folder).map_err(error_text)?.is_some() {
+        if !matches!(examine(&own.folder).map_err(error_text)?, (LogCondition::Intact(_), _)) {
             return Ok(());
         }
         let storage = Storage::open(&own.folder).map_err(error_text)?;
@@ -98,7 +98,7 @@ impl StandbyDisk for DatabaseDisk {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::replication::local::{AppliedMark, State};
+    use quorate_core::replication::local::{AppliedMark, ReplicaRecord};
     use quorate_core::replication::{Change, ChangeId, Record};
     use quorate_database::{Replica, create_empty, ltx};
     use quorate_runtime_tokio::net::frame::encode;
@@ -134,7 +134,7 @@ mod tests {
         let empty = fs::read(&path).unwrap();
         let mark = AppliedMark { applied: 0, page_size: empty.len() as u32, checksum };
         fs::create_dir_all(&own.folder).unwrap();
-        own.write(State::Applied(mark)).unwrap();
+        own.write_record(&ReplicaRecord::following(mark)).unwrap();
         Storage::open(&own.folder).unwrap().append(&[(0, record(&page(&empty, 7)))]).unwrap();
         meddle(&mut own);
         let file = StandbyFile::open(&mut standby).unwrap();
@@ -153,7 +153,7 @@ mod tests {
             let empty = fs::read(&path).unwrap();
             let mark = AppliedMark { applied: 3, page_size: empty.len() as u32, checksum };
             disk.mark_standby().unwrap();
-            disk.write(State::Applied(mark)).unwrap();
+            disk.write_record(&ReplicaRecord::following(mark)).unwrap();
             let file = StandbyFile::open(&mut disk).unwrap();
             assert_eq!(file.changes(), Some(3));
             if is_damaged {
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_standby_keeps_the_commits_that_only_its_own_replicas_log_had() {
         assert_eq!(version_after(|_| {}), 7);
-        assert_eq!(version_after(|own| own.write(State::Reset(0)).unwrap()), 0);
+        assert_eq!(version_after(|own| own.write_record(&ReplicaRecord::lost()).unwrap()), 0);
         let damage = |own: &mut DatabaseDisk| {
             Storage::open(&own.folder).unwrap().append(&[(1, vec![0xff].into())]).unwrap();
         };

@@ -206,7 +206,8 @@ impl Worker {
         let mut open = self.files.remove(&name).expect("the name is a key");
         let damage = self.damage.clone();
         let scrub = move || {
-            let checked = if page == 0 { open.disk.check_state_files(&damage) } else { Ok(()) };
+            let checked =
+                if page == 0 { open.disk.check_record(&damage).map(drop) } else { Ok(()) };
             open.disk.evict(page);
             let scrubbed = open.file.scrub(&mut open.disk, page);
             let scrubbed = scrubbed.inspect_err(|what| damage.found(&open.disk.path, what));
@@ -312,7 +313,7 @@ impl Worker {
             until_closed(&own_folder(&disk)).await?;
             let damage = self.damage.clone();
             let open = move || {
-                disk.check_state_files(&damage)?;
+                disk.check_record(&damage)?;
                 Ok(OpenStandby { file: StandbyFile::open(&mut disk)?, disk })
             };
             files.insert(name.clone(), blocking(open).await?);

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use quorate_core::replication::Position;
 use quorate_core::replication::local::{
     Disk, FileError, FileErrorKind, Fingerprint, MAX_BLOCKING_VERIFY_BYTES, Probe, Reach,
-    StandbyDisk, State, StateFile, replay_log,
+    ReplicaRecord, StandbyDisk, State, StateFile, Stored, read_state_files, replay_log,
+    write_state_files,
 };
 
 use super::pages::{PAGES, Pages, decode, encode, page_sum, total};
 use super::storage::{DiskRecord, File, Owner};
-use super::{Handle, LAST_PART, PATH, SimulatedDisk, error};
+use super::{Handle, LAST_PART, PATH, RECORD_PROBE, SimulatedDisk, error};
 
 /// Maximum number of quarantined files.
 const MAX_QUARANTINED: usize = 4;
@@ -66,6 +67,23 @@ impl Disk for SimulatedDisk {
         self.check_probe(Some(probe)).map(|()| probe.assume(self))
     }
 
+    fn read_record(&self) -> Result<Stored<ReplicaRecord>, String> {
+        self.check_probe(RECORD_PROBE)?;
+        self.directory().record.clone().map_or_else(|| read_state_files(self), Ok)
+    }
+
+    fn write_record(&mut self, record: &ReplicaRecord) -> Result<(), String> {
+        if self.medium.has_state_files {
+            return write_state_files(self, record);
+        }
+        self.io()?;
+        self.sync(DiskRecord::Record(self.owner, Some(Stored::Intact(record.clone()))));
+        let migrated: Vec<StateFile> = self.directory().states.keys().copied().collect();
+        migrated.into_iter().try_for_each(|file| self.remove(file))?;
+        // The fsync of the directory can fail after the rename.
+        self.sync_directory()
+    }
+
     fn read(&self, file: StateFile) -> Result<Option<State>, String> {
         self.check_probe(Some(file.into()))?;
         Ok(self.directory().states.get(&file).cloned())
@@ -102,9 +120,7 @@ impl Disk for SimulatedDisk {
 
     fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), String> {
         self.io()?;
-        let Some(State::Reset(token)) = self.read(StateFile::Reset)? else {
-            return Err("no reset was requested".to_owned());
-        };
+        let reset = self.read(StateFile::Reset)?;
         let (directory, owner) = (self.directory(), self.owner);
         let states = directory.states.keys().filter(|file| !keep.contains(file));
         let states = states.map(|file| DiskRecord::Remove(owner, *file));
@@ -112,7 +128,9 @@ impl Disk for SimulatedDisk {
         let removals: Vec<_> = states.chain(fetched).chain([DiskRecord::RemoveLog]).collect();
         removals.into_iter().for_each(|removal| self.remove_lazily(removal));
         self.sync(DiskRecord::CreateLog);
-        self.sync(DiskRecord::FinishReset(token));
+        if let Some(State::Reset(token)) = reset {
+            self.sync(DiskRecord::FinishReset(token));
+        }
         Ok(())
     }
 
@@ -135,6 +153,11 @@ impl Disk for SimulatedDisk {
         let file = self.unlocked_database()?;
         let (first, last) = (file.pages.checksum(), file.contents().checksum());
         Ok((checksums.contains(&first) || checksums.contains(&last)).then_some(last))
+    }
+
+    fn checksum_at_rest(&self) -> Result<Option<u64>, FileError> {
+        self.check_working()?;
+        Ok(Some(self.file()?.pages.checksum()))
     }
 
     fn has_wal(&self) -> bool {

@@ -1,10 +1,11 @@
 //! The files of one database on one node, and the records that change them.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use quorate_core::machine::sorted::SortedMap;
-use quorate_core::replication::Record;
-use quorate_core::replication::local::{State, StateFile};
+use quorate_core::replication::local::{Phase, ReplicaRecord, State, StateFile, Stored};
+use quorate_core::replication::{InSync, Record};
 
 use super::pages::{Delta, Page, Pages};
 
@@ -54,7 +55,12 @@ pub(crate) enum Owner {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Directory {
+    /// `None` if it is missing.
+    pub(super) record: Option<Stored<ReplicaRecord>>,
+    /// The state files of the last release.
     pub(super) states: SortedMap<StateFile, State>,
+    /// If the directory is marked as a copy, the in-sync set at that time.
+    pub(super) copied: Option<InSync>,
     /// The number of the last change and the pages, by resulting checksum.
     pub(super) fetched: SortedMap<u64, (u64, Delta)>,
     pub(super) log: Option<SortedMap<u64, Record>>,
@@ -70,10 +76,12 @@ impl Directory {
     /// Goes back to the backup of the log, if the database shows that it is outdated. Otherwise no
     /// replica could tell, as when its whole disk is rolled back.
     fn revert_log(&mut self) {
-        let reached = match self.states.get(&StateFile::Applied) {
-            Some(State::Applied(mark)) => mark.applied,
-            _ => self.next_position / 2,
+        let mark = match (&self.record, self.states.get(&StateFile::Applied)) {
+            (Some(Stored::Intact(record)), _) => record.phase.mark(),
+            (_, Some(State::Applied(mark))) => Some(*mark),
+            _ => None,
         };
+        let reached = mark.map_or(self.next_position / 2, |it| it.applied);
         if self.log.is_some() && self.backup.is_some() && reached > BACKUP_POSITION {
             (self.log, self.next_position) = (self.backup.clone(), BACKUP_POSITION);
         }
@@ -87,6 +95,10 @@ pub(crate) enum DiskRecord {
     Page(usize, Page),
     Quarantine(Pages),
     PruneOldest,
+    Record(Owner, Option<Stored<ReplicaRecord>>),
+    /// Puts the machine's last snapshot back, and marks the directory as a copy.
+    RevertDirectory(InSync),
+    UnmarkCopy,
     Write(Owner, State),
     Remove(Owner, StateFile),
     Fetched(Owner, u64, Option<(u64, Delta)>),
@@ -116,9 +128,32 @@ pub(super) struct Storage {
     pub(super) directories: [Directory; 2],
     /// Whether the standby replica's directory exists.
     pub(super) is_standby: bool,
+    /// The replica's files as a snapshot of the machine has them.
+    snapshot: Option<Arc<(Option<File>, Directory)>>,
+    /// How often the replica's record has been written.
+    record_writes: u32,
 }
 
 impl Storage {
+    /// Takes snapshots ever more rarely, so that some are old, and of each clean close.
+    fn snapshot_if_due(&mut self) {
+        let own = &self.directories[Owner::Replica as usize];
+        let is_closed = matches!(&own.record, Some(Stored::Intact(it)) if matches!(it.phase, Phase::Closed(..)));
+        self.record_writes += 1;
+        if is_closed || self.record_writes.is_power_of_two() {
+            self.snapshot = Some(Arc::new((self.file.clone(), own.clone())));
+        }
+    }
+
+    fn revert_directory(&mut self, set: InSync) {
+        if let Some(snapshot) = self.snapshot.as_deref().filter(|_| !self.is_standby) {
+            self.file.clone_from(&snapshot.0);
+            self.unmounted = None;
+            let copy = Directory { copied: Some(set), ..snapshot.1.clone() };
+            self.directories[Owner::Replica as usize] = copy;
+        }
+    }
+
     pub(super) fn apply(&mut self, record: DiskRecord) {
         let directories = &mut self.directories;
         let own = &mut directories[Owner::Replica as usize];
@@ -134,6 +169,14 @@ impl Storage {
             }
             DiskRecord::Quarantine(pages) => self.quarantined.push_back(pages),
             DiskRecord::PruneOldest => self.pruned.extend(self.quarantined.pop_front()),
+            DiskRecord::Record(owner, record) => {
+                directories[owner as usize].record = record;
+                if owner == Owner::Replica {
+                    self.snapshot_if_due();
+                }
+            }
+            DiskRecord::RevertDirectory(set) => self.revert_directory(set),
+            DiskRecord::UnmarkCopy => own.copied = None,
             DiskRecord::Write(owner, state) => {
                 directories[owner as usize].states.insert(state.file(), state);
             }
@@ -172,6 +215,7 @@ impl Storage {
             DiskRecord::RemoveDirectory(owner) => {
                 directories[owner as usize] = Directory::default();
                 self.is_standby &= owner != Owner::Standby;
+                self.snapshot = None;
             }
             DiskRecord::Wipe => *self = Storage::default(),
         }

@@ -97,6 +97,8 @@ pub(crate) enum NodeEvent {
     Installed(usize, Pages),
     /// The reason why a replica has failed.
     ReplicaFailed(usize, String),
+    ReplicaDamaged,
+    ReplicaRefused,
     /// For traces: the registry's changes as the supervisor learns of them.
     Changed(Vec<Change>),
     Stores(Box<server::Event>),

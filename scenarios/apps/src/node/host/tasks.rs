@@ -175,6 +175,8 @@ impl Node {
             DatabaseEvent::Committed { ticket, ok } => self.on_committed(ticket as u32, ok, fx),
             DatabaseEvent::Installed => self.on_installed(fx),
             DatabaseEvent::Restoring(pages) => fx.emit_now(NodeEvent::Restoring(index, pages)),
+            DatabaseEvent::Damaged => fx.emit_now(NodeEvent::ReplicaDamaged),
+            DatabaseEvent::Refused => fx.emit_now(NodeEvent::ReplicaRefused),
             DatabaseEvent::Failed(why) => fx.emit_now(NodeEvent::ReplicaFailed(index, why)),
         }
     }

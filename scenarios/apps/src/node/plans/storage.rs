@@ -2,7 +2,7 @@
 
 use quorate_sim::{Action, Fault, Plan, Rng, SimTime, System, ms, secs};
 
-use super::{SET_UP, draw, draw_with};
+use super::{SET_UP, draw_with};
 use crate::node::disk::Medium;
 use crate::node::disk::pages::PAGES;
 use crate::node::system::{Damage, Deployment, Op};
@@ -14,22 +14,35 @@ const REPAIRS_EVERY: u64 = 8;
 /// One seed in this many has a takeover by a damaged replica instead.
 const TAKEOVERS_EVERY: u64 = 16;
 
+/// Returns an ordinary disk, one that lags, or one that the last release has written.
+pub(super) fn medium(seed: u64) -> Medium {
+    let rng = &mut Rng::stream(seed, "medium", 0);
+    Medium { lags: rng.one_in(3), has_state_files: rng.one_in(4), ..Medium::default() }
+}
+
 pub(super) fn node_storage(seed: u64) -> (Deployment, Plan<Op>) {
     let layouts: &[&[usize]] = &[&[3], &[3], &[3], &[3], &[3], &[3, 1]];
-    with_damage(seed, draw_with(seed, layouts, SimTime::secs(30), |it| it.scrubs = true))
+    let drawn = draw_with(seed, layouts, SimTime::secs(30), |it| {
+        it.scrubs = true;
+        it.medium = medium(seed);
+    });
+    with_damage(seed, drawn)
 }
 
 pub(super) fn node_media(seed: u64) -> (Deployment, Plan<Op>) {
     let drawn = draw_with(seed, &[&[3], &[3], &[3, 1]], SimTime::secs(30), |it| {
         it.scrubs = true;
-        it.medium = Medium { is_large: seed % 3 != 2, has_bad_sectors: seed % 3 != 1 };
+        it.medium = Medium { is_large: seed % 3 != 2, has_bad_sectors: seed % 3 != 1, ..it.medium };
     });
     with_damage(seed, drawn)
 }
 
 /// An error destroys nothing, so every promise holds even if all nodes have errors at once.
 pub(super) fn node_io_errors(seed: u64) -> (Deployment, Plan<Op>) {
-    let (system, mut plan) = draw(seed, &[&[3], &[3], &[3, 1], &[1, 1]], SimTime::secs(30));
+    let (system, mut plan) =
+        draw_with(seed, &[&[3], &[3], &[3, 1], &[1, 1]], SimTime::secs(30), |it| {
+            it.medium = medium(seed)
+        });
     let rng = &mut Rng::stream(seed, "I/O errors", 0);
     let incidents: Vec<SimTime> = plan.script.iter().map(|(at, _)| *at).collect();
     for _ in 0..4 << rng.below(4) {
@@ -55,6 +68,9 @@ fn with_damage(seed: u64, (system, mut plan): (Deployment, Plan<Op>)) -> (Deploy
     if seed % TAKEOVERS_EVERY == TAKEOVERS_EVERY - 2 {
         return (system, damage_the_successor(plan, rng));
     }
+    if seed % TAKEOVERS_EVERY == TAKEOVERS_EVERY - 3 {
+        return (system, revert_the_successor(plan, rng));
+    }
     let span_us = plan.active.0 - SET_UP.0 - secs(5);
     for _ in 0..rng.below(MAX_INCIDENTS) {
         plan = plan.op(SET_UP.after_us(rng.below(span_us) / 2), victim, Op::WriteByHand);
@@ -68,12 +84,13 @@ fn with_damage(seed: u64, (system, mut plan): (Deployment, Plan<Op>)) -> (Deploy
             Damage::PreviousCopy,
             Damage::Log,
             Damage::OlderLog,
+            Damage::OlderDirectory,
             Damage::StateFile(rng.below(16) as usize),
             Damage::Hang(1 + rng.below(30_000)),
             Damage::Hang(u64::MAX),
         ];
         let damage = *rng.pick(&damage).expect("not empty");
-        if rng.below(2) == 0 {
+        if rng.below(2) == 0 || damage == Damage::OlderDirectory {
             let crash = Fault::crash(victim).lasting(ms(1) + rng.below(secs(3)));
             plan.script.push((at, Action::Fault(crash)));
         }
@@ -101,4 +118,14 @@ fn damage_the_successor(plan: Plan<Op>, rng: &mut Rng) -> Plan<Op> {
     plan.fault(SET_UP, Fault::crash(3 - successor).lasting(secs(4)))
         .fault(at, Fault::crash(0).lasting(secs(15)))
         .op(at.after_us(rng.below(secs(2))), successor, Op::Damage(0, Damage::Corrupt(PAGES - 1)))
+}
+
+/// The primary and its only in-sync standby fail together, and the standby returns from a snapshot.
+fn revert_the_successor(plan: Plan<Op>, rng: &mut Rng) -> Plan<Op> {
+    let successor = 1 + rng.below(2) as usize;
+    let at = SET_UP.after_us(secs(4) + rng.below(secs(6)));
+    plan.fault(SET_UP, Fault::crash(3 - successor).lasting(at.0 - SET_UP.0))
+        .fault(at, Fault::crash(0).lasting(secs(15)))
+        .fault(at, Fault::crash(successor).lasting(ms(100)))
+        .op(at.after_us(1), successor, Op::Damage(0, Damage::OlderDirectory))
 }

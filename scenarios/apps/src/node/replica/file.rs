@@ -4,12 +4,12 @@
 use quorate_core::machine::NodeId;
 use quorate_core::replication::Record;
 use quorate_core::replication::local::{
-    AppliedMark, FileJob, Host, Notice, ReplicaCommand, ReplicaFile, ReplicaLog, ReplicaMachine,
-    Step,
+    AppliedMark, FileJob, Host, Notice, Recovery, ReplicaCommand, ReplicaFile, ReplicaLog,
+    ReplicaMachine, Step,
 };
 
 use super::SimulatedDatabase;
-use super::interface::{Caller, Held};
+use super::interface::{Caller, DatabaseEvent, Held};
 use crate::node::disk::pages::{Pages, Sums};
 use crate::node::disk::{LAST_PART, SimulatedDisk};
 
@@ -20,6 +20,9 @@ const SLOW_EVERY: u64 = 100;
 /// The same for one in `SLOW_READ_EVERY` of the jobs that read the whole file.
 const SLOW_READ_DELAY_US: u64 = 2_000_000;
 const SLOW_READ_EVERY: u64 = 10;
+/// The same for one in `LAG_EVERY` of the changes to a file that lags.
+const LAG_US: u64 = 3_000_000;
+const LAG_EVERY: u64 = 4;
 /// Minimum interval between polls, in microseconds. More frequent ones would only cost steps.
 const MIN_POLL_INTERVAL_US: u64 = 250_000;
 
@@ -47,6 +50,21 @@ pub(super) enum Job {
     },
 }
 
+/// What a job has completed.
+enum Done {
+    Job,
+    /// A step of an operation, which continues with this one.
+    Step(Caller, Step),
+    /// The file is closed, or has to be opened again at once.
+    File,
+}
+
+impl Done {
+    fn unless(recovery: Option<Recovery>) -> Done {
+        if recovery.is_some() { Done::File } else { Done::Job }
+    }
+}
+
 impl Host for SimulatedDatabase {
     type Disk = SimulatedDisk;
 
@@ -68,6 +86,10 @@ impl Host for SimulatedDatabase {
         Ok(())
     }
 
+    fn on_damage(&mut self, _: &str) {
+        self.emit(DatabaseEvent::Damaged);
+    }
+
     fn notify(&mut self, notice: Notice<Pages>) {
         // The status is published when the job ends, and the other notices are only logged.
         if let Notice::Applied(applied) = notice {
@@ -84,10 +106,13 @@ impl SimulatedDatabase {
     }
 
     pub(super) fn schedule_job(&mut self) {
+        // A primary's commits wait in the same queue.
+        let lags = self.disk.medium.lags && !self.is_attached();
         let Some(open) = &mut self.open else { return };
         if open.job_at.is_none() && !open.is_blocked && !open.jobs.is_empty() {
             let rng = &mut self.disk.rng;
             let limit = match open.jobs[0] {
+                Job::Record(..) if lags && rng.below(LAG_EVERY) == 0 => LAG_US,
                 Job::Open(..) | Job::Step(_, FileJob::Verify(_) | FileJob::Detach)
                     if rng.below(SLOW_READ_EVERY) == 0 =>
                 {
@@ -115,10 +140,11 @@ impl SimulatedDatabase {
         let mut file = open.file.take().expect("jobs do not nest");
         let (session, polls) = (open.session, matches!(job, Job::Open(..) | Job::Poll));
         self.disk.has_synced = false;
-        let is_last = matches!(job, Job::Close { .. });
         let reply = match self.run_job(&mut file, job) {
-            Ok(reply) if !is_last => reply,
-            ended => return self.on_closed(ended.map(drop)),
+            Ok(Done::Job) => None,
+            Ok(Done::Step(caller, step)) => Some((caller, step)),
+            Ok(Done::File) => return self.on_closed(Ok(())),
+            Err(why) => return self.on_closed(Err(why)),
         };
         let (status, has_synced) = (file.status().clone(), self.disk.has_synced);
         let open = self.replica();
@@ -132,16 +158,13 @@ impl SimulatedDatabase {
         }
     }
 
-    /// Returns the next step of the operation that waits for the job, if there is one.
-    fn run_job(
-        &mut self,
-        file: &mut ReplicaFile,
-        job: Job,
-    ) -> Result<Option<(Caller, Step)>, String> {
+    fn run_job(&mut self, file: &mut ReplicaFile, job: Job) -> Result<Done, String> {
         match job {
-            Job::Open(mark, redo) => file.open(self, mark, redo.into_iter())?,
+            Job::Open(mark, redo) => {
+                return file.start(self, mark, redo.into_iter()).map(Done::unless);
+            }
             Job::Record(position, record) => file.record(self, position, &record)?,
-            Job::Step(caller, job) => return Ok(Some((caller, file.run(self, job)?))),
+            Job::Step(caller, job) => return Ok(Done::Step(caller, file.run(self, job)?)),
             Job::Fetch { ticket, from } if file.may_fetch().is_ok() => {
                 self.request_pages(ticket, from, false);
             }
@@ -152,16 +175,17 @@ impl SimulatedDatabase {
             }
             // The program starts even if the file could not be replaced.
             Job::Put(caller, new) => {
-                return file.put(self, &new).map(|_| Some((caller, Step::Done(Ok(())))));
+                return file.put(self, &new).map(|_| Done::Step(caller, Step::Done(Ok(()))));
             }
             Job::Poll => {
-                file.poll(self, self.cx.now)?;
-                if self.is_scrub_due() {
+                let recovery = file.tick(self, self.cx.now)?;
+                if recovery.is_none() && self.is_scrub_due() {
                     file.scrub(self, LAST_PART)?;
                 }
+                return Ok(Done::unless(recovery));
             }
-            Job::Close { stopped } => file.close(self, stopped)?,
+            Job::Close { stopped } => return file.close(self, stopped).map(|()| Done::File),
         }
-        Ok(None)
+        Ok(Done::Job)
     }
 }

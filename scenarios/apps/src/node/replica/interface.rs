@@ -127,6 +127,10 @@ pub(crate) enum DatabaseEvent {
     Installed,
     /// The replica has failed, and will be reopened. For traces and coverage.
     Failed(String),
+    /// The replica has reported damage, or has lost its log.
+    Damaged,
+    /// The replica does not open, because its file was damaged after a restore or a migration.
+    Refused,
     /// A probe could not write.
     Full {
         ticket: u64,

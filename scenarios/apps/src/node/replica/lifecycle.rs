@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate_core::machine::{Effects, Input, Machine, NodeId};
 use quorate_core::replication::local::{
-    self, Disk, Loaded, ReplicaCommand, ReplicaEvent, ReplicaFile, ReplicaLog, ReplicaMachine,
-    ReplicaProgress, ReportFlags, Status,
+    self, Disk, Loaded, Prepared, ReplicaCommand, ReplicaEvent, ReplicaFile, ReplicaLog,
+    ReplicaMachine, ReplicaProgress, ReportFlags, Status,
 };
 use quorate_core::replication::{Command, Config, Message, Record};
 
@@ -115,14 +115,18 @@ impl SimulatedDatabase {
 
     fn open_replica(&mut self, copies: usize) -> Result<(), String> {
         self.disk.io()?;
-        local::distrust_if_new(&mut self.disk)?;
-        // The runtime opens the log here too, to wait for its previous host.
-        self.disk.open_log();
-        if self.disk.is_log_damaged() {
-            local::discard_damaged_log(&mut self.disk)?;
-        }
         let config = Config { copies, ..Config::default() };
-        let Loaded { mut machine, mut log, mark } = local::load(&mut self.disk, config, true)?;
+        let circumstances = self.disk.circumstances(self.cx.me)?;
+        let Prepared::Ready(loaded, loss) = local::prepare(&mut self.disk, config, circumstances)?
+        else {
+            self.emit(DatabaseEvent::Refused);
+            return Err("the file does not match its seal".to_owned());
+        };
+        self.disk.unmark_copy();
+        if loss.is_some() {
+            self.emit(DatabaseEvent::Damaged);
+        }
+        let Loaded { mut machine, mut log, mark } = *loaded;
         let mut redo = Vec::new();
         for (position, record) in self.disk.open_log() {
             if log.record(position, &record) {

@@ -3,6 +3,7 @@
 use quorate_core::apps::replicas::Replicas;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::sorted::SortedSet;
+use quorate_core::supervisor::registry::in_sync;
 use quorate_sim::{HostCx, View};
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +30,9 @@ pub(crate) enum Damage {
     /// The replica's log becomes unreadable.
     Log,
     OlderLog,
-    /// One of the state files fails its checksum.
+    /// The node's directory is restored from a snapshot of its machine.
+    OlderDirectory,
+    /// The replica's record, or one of its state files, fails its checksum or is deleted.
     StateFile(usize),
     /// The disk completes nothing for this many milliseconds, or until the node restarts.
     Hang(u64),
@@ -43,6 +46,8 @@ pub(super) struct Migration {
     row: Option<u32>,
     /// Whether the program must find the row, unless a node goes down first.
     pub(super) is_promised: bool,
+    /// Whether its command has failed, so that the program must never find the row.
+    is_undone: bool,
 }
 
 impl Deployment {
@@ -148,10 +153,36 @@ impl Deployment {
             Damage::PreviousCopy => FileFault::UndoCommit,
             Damage::Log => FileFault::DamageLog,
             Damage::OlderLog => FileFault::RevertLog,
+            Damage::OlderDirectory => return self.reversions(),
             Damage::StateFile(pick) => FileFault::DamageState(pick),
             Damage::Hang(_) => return Vec::new(),
         };
         vec![(database, fault)]
+    }
+
+    /// Only the first zone is reverted.
+    fn reversions(&self) -> Vec<(usize, FileFault)> {
+        let revert = |(index, name)| {
+            let set = self.zones[0].records.synced(&self.sites.singleton, name)?;
+            Some((index, FileFault::RevertDirectory(in_sync(set.clone()))))
+        };
+        self.sites.databases.iter().enumerate().filter_map(revert).collect()
+    }
+
+    /// Crashes and power failures must cost a replica nothing. A repair from the others would hide a missing
+    /// fsync, until the day on which they crash too.
+    pub(super) fn check_damage_report(&self, node: usize) -> Result<(), String> {
+        let is_victim = self.zones[self.sites.zone_of(node)].victim == Some(node);
+        // An error can keep a rebuilt replica from replacing its outdated file.
+        let is_affected = is_victim || self.tampered.contains(&node) || self.flaky.contains(&node);
+        // State files cannot tell that a replica's first state was still waiting for its file.
+        let is_old = self.sites.medium.has_state_files;
+        match is_affected || is_old || self.has_unmounted || self.has_lost_all {
+            true => Ok(()),
+            false => {
+                Err("a replica that nobody has touched must not be lost or damaged".to_owned())
+            }
+        }
     }
 
     pub(super) fn backup(&self, database: usize) -> Pages {
@@ -215,10 +246,16 @@ impl Deployment {
                 && site.victim.is_none()
                 && !self.has_unmounted
                 && is_level;
-            (self.migration, self.last_row) =
-                (Some(Migration { node, row: Some(row), is_promised }), row);
+            let fault = match cx.rng().below(4) {
+                0 | 1 => FileFault::Migrate(row),
+                kind => FileFault::DeclareMigration { row, fails: kind == 2 },
+            };
+            let is_undone = matches!(fault, FileFault::DeclareMigration { fails: true, .. });
+            let is_promised = is_promised && !self.flaky.contains(&node);
+            self.migration = Some(Migration { node, row: Some(row), is_promised, is_undone });
+            self.last_row = row;
             self.tampered.insert(node);
-            cx.command(NodeCommand::Damage(index, FileFault::Migrate(row)));
+            cx.command(NodeCommand::Damage(index, fault));
         }
     }
 
@@ -243,6 +280,10 @@ impl Deployment {
             view.deaths(node) == 0 && view.machine(node).is_some_and(|it| !it.is_shut_down())
         };
         match migration.row.take() {
+            Some(row) if migration.is_undone && rows.contains(&row) && migration.is_promised => {
+                return Err(format!("a failed migration must be undone: row {row} is there"));
+            }
+            Some(_) if migration.is_undone => view.mark("started after a failed migration"),
             Some(row) if rows.contains(&row) => view.mark("started after a migration"),
             Some(row) if migration.is_promised && (0..view.nodes()).all(is_up) => {
                 return Err(format!(

@@ -4,24 +4,27 @@ use std::io::{self, Write};
 use std::process::Stdio;
 
 use quorate_control::protocol::Failure;
-use quorate_stack::{Compose, Files};
+use quorate_core::hash::Hash;
+use quorate_runtime_tokio::host::secret;
+use quorate_stack::{Compose, Files, Reading};
 
 use crate::cli::output::note;
 use crate::cli::remote::images::Built;
 use crate::cli::remote::link;
 
-/// Builds the images `names`, which are all that the project builds, or none.
+/// Builds the project's images.
 #[expect(clippy::disallowed_methods, reason = "a child process needs the real stream")]
 pub(super) fn run(
     files: &Files,
+    reading: &Reading,
     compose: &Compose,
-    names: Vec<String>,
     wants_server: bool,
 ) -> Result<Built, Failure> {
-    if names.is_empty() {
+    let (input, tags) = reading.for_build(&format!("localhost/quorate-build:{}-", Hash(secret())));
+    if tags.is_empty() {
         return Ok(Built::default());
     }
-    let mut command = files.command(compose);
+    let mut command = files.build_command(compose);
     command.envs(link::current().map(|it| ("DOCKER_DEFAULT_PLATFORM", it.platform())));
     let builder = link::current().filter(|_| wants_server || !reaches_engine(compose));
     if let Some(link) = builder {
@@ -35,15 +38,14 @@ pub(super) fn run(
     }
     let place = builder.map(|it| format!(" on {}", it.server())).unwrap_or_default();
     note(&format!("building the images{place}; `--no-build` skips this"));
-    let input = files.input().map_err(super::failure)?;
     let cannot = |error| Failure::failed(format!("cannot run Compose: {error}"));
     // Standard output may be JSON.
-    command.arg("build").stdin(Stdio::piped()).stdout(io::stderr());
+    command.stdin(Stdio::piped()).stdout(io::stderr());
     let mut child = command.spawn().map_err(cannot)?;
     // If it has exited early, it has said why.
     let _ = child.stdin.take().expect("it is a pipe").write_all(&input);
     match child.wait().map_err(cannot)?.success() {
-        true => Ok(Built { names, is_on_server: builder.is_some() }),
+        true => Ok(Built { tags, is_on_server: builder.is_some() }),
         false => Err(Failure::failed("`docker compose build` has failed, and nothing was changed")),
     }
 }

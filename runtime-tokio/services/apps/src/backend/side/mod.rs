@@ -37,7 +37,6 @@ use super::{
     OneOff, PROXY_ARG, ProxySignals, TASK, Task, block_on, end_command, rename_proxy, stack,
     wrapper,
 };
-use crate::guard::commands::SideCommand;
 use crate::terminal;
 
 /// The exit status of a command whose container or unit could not be started.
@@ -67,17 +66,17 @@ pub(crate) struct Prepared {
 /// It also gets `variables`.
 pub(crate) fn prepare(
     env: &BTreeMap<String, String>,
-    command: &SideCommand,
+    run: &[String],
+    has_terminal: bool,
     variables: &BTreeMap<String, String>,
     program_has_begun: bool,
 ) -> io::Result<Option<Prepared>> {
-    let run = &command.run;
     let Some(task) = env.get(TASK) else { return Ok(None) };
     let mut task: Task = serde_json::from_str(task)?;
     let definition = &mut task.definition;
     definition.env.extend(variables.clone());
     if definition.backend.is_some() {
-        let mut words = [command.terminal(), expand(run, &definition.env)].concat();
+        let mut words = [terminal::prefix(has_terminal), expand(run, &definition.env)].concat();
         if definition.needs_commit_gate() {
             let binary = wrapper::binary().map_err(io::Error::other)?;
             words.splice(..0, [binary, wrapper::WRAPPER.to_owned()]);
@@ -86,7 +85,7 @@ pub(crate) fn prepare(
         return Ok(Some(Prepared { process, cleanup: None }));
     }
     let id = Hash(secret()).to_string()[..12].to_owned();
-    task.one_off = Some(OneOff { id, program_has_begun, has_terminal: command.has_terminal() });
+    task.one_off = Some(OneOff { id, program_has_begun, has_terminal });
     let task = serde_json::to_string(&task)?;
     let mut process = Command::new(own_executable());
     process.arg0("quorate").arg(PROXY_ARG).arg(std::process::id().to_string()).args(run);

@@ -16,7 +16,7 @@ use tracing::warn;
 use super::scrub::Pass;
 use super::{Forwarder, Inner, OpenVolume, Outputs, Result, VolumeError, blocking, failed};
 use crate::databases::serve::ReplicaTask;
-use crate::databases::{Open, old_copy};
+use crate::databases::{Open, opening};
 
 /// How long a flush waits for a replica before the in-sync set shrinks, in microseconds. It is longer than
 /// for a database, because a replica's fsync may queue behind a checkpoint's.
@@ -79,7 +79,7 @@ impl ReplicaTask {
         let is_marked = fs::lookup(&marker).map_err(failed("examine", &marker))?.is_some();
         if is_marked {
             options.old_copy =
-                old_copy::current_set(node_context, spec).await.map_err(VolumeError::Registry)?;
+                opening::current_set(node_context, spec).await.map_err(VolumeError::Registry)?;
         }
         let outputs = Arc::new(Outputs {
             links: Mutex::default(),

@@ -1,0 +1,118 @@
+//! A migration that an operator declares, so that nothing about its result has to be guessed.
+//!
+//! The host keeps the replica closed from [`begin_migration`] until [`finish_migration`].
+
+use alloc::string::String;
+use core::fmt;
+
+use super::disk::{Disk, OfflineChange};
+use super::offline::{AtRest, FileFacts, at_rest, seal_of};
+use super::record::{Phase, ReplicaRecord};
+
+/// Why a database cannot be migrated. It has not been changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub enum Unfit {
+    /// The replica did not close cleanly when the application stopped.
+    NotClosed,
+    /// The file was changed by hand, so there is no checksum to verify it with.
+    Edited,
+    /// The file does not have the checksum with which it was closed or sealed.
+    Damaged,
+}
+
+impl fmt::Display for Unfit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Unfit::NotClosed => "was not closed when the application stopped",
+            Unfit::Edited => "has been changed by hand",
+            Unfit::Damaged => "is damaged",
+        })
+    }
+}
+
+/// A migration in progress. It has the record to return to if the file is put back.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct Migration(ReplicaRecord);
+
+/// Verifies a stopped application's database, and records that it is about to change. After a crash from
+/// here on, a file that differs counts as replaced, so the operator is asked and it is never replicated unseen.
+///
+/// # Errors
+///
+/// Fails if the replica's files cannot be read or written.
+#[doc(hidden)]
+pub fn begin_migration(disk: &mut impl Disk) -> Result<Result<Migration, Unfit>, String> {
+    let record = ReplicaRecord::read_or_lost(disk)?;
+    let is_stopped = matches!(record.phase, Phase::Closed(_, it) if it.stopped);
+    let expected = match at_rest(disk)? {
+        AtRest::Unchanged(checksum) if is_stopped => checksum,
+        AtRest::Sealed(seal) => seal.checksum,
+        AtRest::Migrated(_) => return Ok(Err(Unfit::Edited)),
+        AtRest::Unchanged(_) | AtRest::Unknown => return Ok(Err(Unfit::NotClosed)),
+    };
+    let found =
+        if FileFacts::of(disk)?.fingerprint.is_some() { disk.checksum_at_rest()? } else { None };
+    bug!(migration_skips_verification => let found = Some(expected));
+    if found != Some(expected) {
+        return Ok(Err(Unfit::Damaged));
+    }
+    let mut begun =
+        ReplicaRecord { change: Some(OfflineChange::Replaced), seal: None, ..record.clone() };
+    if let Phase::Closed(mark, _) = record.phase {
+        begun.phase = Phase::Following(mark);
+    }
+    disk.write_record(&begun)?;
+    Ok(Ok(Migration(record)))
+}
+
+/// Records that the file, whichever it now is, is the result of a successful migration.
+///
+/// # Errors
+///
+/// Fails if the replica's files cannot be read or written.
+#[doc(hidden)]
+pub fn finish_migration(
+    disk: &mut impl Disk,
+    Migration(mut record): Migration,
+) -> Result<(), String> {
+    // A restored database has no log to continue.
+    let is_migration = record.phase != Phase::Resetting;
+    if let Phase::Closed(_, closed) = record.phase {
+        record.change = Some(OfflineChange::Edited { base: Some(closed.checksum) });
+        record.phase = Phase::IN_USE;
+    }
+    if is_migration {
+        record.lent = Some(disk.fingerprint()?);
+    }
+    record.seal = seal_of(disk, is_migration)?;
+    disk.write_record(&record)
+}
+
+/// Puts back `copy`, which was made before a migration that has failed, and quarantines what that has left.
+///
+/// # Errors
+///
+/// Fails if the replica's files cannot be read or written.
+#[doc(hidden)]
+pub fn undo_migration<D: Disk>(
+    disk: &mut D,
+    Migration(mut record): Migration,
+    copy: &D::Name,
+) -> Result<(), String> {
+    disk.replace(copy)?;
+    disk.prune_quarantined();
+    // The copy has the old contents in a new file.
+    let file = disk.fingerprint()?;
+    record.lent = record.lent.and(Some(file));
+    if let Some(seal) = &mut record.seal {
+        seal.file = file;
+    }
+    if let Phase::Closed(_, closed) = &mut record.phase {
+        closed.file = file;
+        disk.create_sentinel()?;
+    }
+    disk.write_record(&record)
+}

@@ -1,0 +1,99 @@
+//! Finds out what [`local::prepare`] must know before a replica is opened, and reports what that decides.
+
+use std::sync::Arc;
+
+use quorate_core::apps::record::Key;
+use quorate_core::replication::local::{self, Circumstances, Disk, Loaded, Loss, Prepared};
+use quorate_core::replication::{Config, InSync};
+use quorate_core::supervisor::registry::{in_sync, is_left_over};
+use quorate_platform::fs;
+use quorate_runtime_tokio::disk::storage::FILE_NAME;
+use quorate_runtime_tokio::node::cluster::Read;
+use quorate_runtime_tokio::node::data_dir::OLD_REPLICA_FILE;
+use tracing::warn;
+
+use super::damage::{broken_seal, remedy};
+use super::log_check::{self, open_log};
+use super::{DatabaseSpec, NodeContext, blocking, check_path, error_text, mark, record};
+
+pub(super) async fn load(
+    context: &NodeContext,
+    spec: &Arc<DatabaseSpec>,
+) -> Result<Loaded, String> {
+    let DatabaseSpec { app, folder, path, copies, .. } = &**spec;
+    let shown = path.display();
+    check_path(&context.folder, path)?;
+    if path.is_symlink() {
+        // SQLite would put its WAL next to the link's target.
+        return Err(format!("{shown} is a symbolic link: set `path` to the file itself"));
+    }
+    let (log, log_damage) = open_log(folder, log_check::examine).await?;
+    let disk = spec.disk();
+    let look = move || {
+        let is_copy = fs::lookup(disk.folder.join(OLD_REPLICA_FILE)).map_err(error_text)?.is_some();
+        let recorded = disk.read_record()?.intact().and_then(|it| it.location);
+        let has_moved = recorded.is_some_and(|it| Some(it) != disk.location());
+        Ok((disk, is_copy, has_moved))
+    };
+    let (mut disk, is_copy, has_moved) = blocking(look).await?;
+    // Most replicas open without the registry.
+    let mut circumstances = Circumstances::new(log);
+    if is_copy {
+        circumstances.copied =
+            current_set(context, spec).await?.map(|set| (context.node.id(), set));
+    }
+    circumstances.is_new_application = has_moved && is_new_application(context, spec).await?;
+    circumstances.creates_directories = path.starts_with(&context.folder);
+    let config = Config { copies: *copies, ..Config::default() };
+    let prepare = move || {
+        let prepared = local::prepare(&mut disk, config, circumstances)?;
+        if is_copy && matches!(prepared, Prepared::Ready(..)) {
+            mark::remove(&disk.folder.join(OLD_REPLICA_FILE)).map_err(error_text)?;
+        }
+        Ok(prepared)
+    };
+    let (loaded, loss) = match blocking(prepare).await? {
+        Prepared::Ready(loaded, loss) => (loaded, loss),
+        Prepared::Refused(seal) => {
+            let what = broken_seal(seal);
+            let remedy = remedy(what, app).unwrap_or_default();
+            return Err(format!("{shown} is not used, because {what}: {remedy}"));
+        }
+        other => unreachable!("{other:?} is of a later version of `core`"),
+    };
+    let damage = spec.damage(context);
+    match loss {
+        Some(Loss::Record) => damage.found(&folder.join(record::FILE), "it is missing or damaged"),
+        Some(Loss::OldCopy) => {
+            warn!(database = %shown, "the replica may be an old copy, and is compared with the others");
+        }
+        _ => {}
+    }
+    if let Some(what) = log_damage.filter(|_| loss.is_some()) {
+        damage.found(&folder.join(FILE_NAME), &what);
+    }
+    Ok(*loaded)
+}
+
+/// Returns the in-sync set. This node's own replica of the registry may be as old as the database.
+pub(super) async fn current_set(
+    NodeContext { node, .. }: &NodeContext,
+    spec: &DatabaseSpec,
+) -> Result<Option<InSync>, String> {
+    let read = node.cluster().get(spec.key(), Read::Linearizable).await;
+    let (_, item) = read.map_err(|error| format!("it may be an old copy, and {error}"))?;
+    let synced = item.map(|item| serde_json::from_slice(&item.value)).transpose();
+    Ok(synced.map_err(error_text)?.map(in_sync))
+}
+
+/// See [`Circumstances::is_new_application`].
+async fn is_new_application(
+    NodeContext { node, .. }: &NodeContext,
+    spec: &DatabaseSpec,
+) -> Result<bool, String> {
+    let cluster = node.cluster();
+    let key = Key::App(spec.app.clone()).text();
+    let (_, app) = cluster.get(key, Read::Local).await.map_err(error_text)?;
+    let (_, set) = cluster.get(spec.key(), Read::Local).await.map_err(error_text)?;
+    Ok(app.is_some_and(|app| set.is_none_or(|set| is_left_over(&set, app.create_revision))))
+}
