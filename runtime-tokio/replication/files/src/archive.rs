@@ -12,6 +12,8 @@ use quorate_replication::files::startup::{next_generation, restored_generation};
 use quorate_replication::files::{self, Chunk, Entry, Tree};
 use rusqlite::{Connection, OpenFlags, Params, Row, params};
 
+use crate::error::{Error, failed};
+
 /// The size of every chunk but a file's last, in bytes.
 pub(crate) const CHUNK_BYTES: usize = 128 << 10;
 /// Size from which a transaction is committed if it need not be atomic, in bytes.
@@ -105,13 +107,11 @@ pub fn mark_restored(path: &Path) -> std::io::Result<()> {
 }
 
 impl Archive {
-    fn connect(path: &Path, is_replica: bool) -> Result<Archive, String> {
-        let failed =
-            |error: &dyn std::fmt::Display| format!("cannot open {}: {error}", path.display());
+    fn connect(path: &Path, is_replica: bool) -> Result<Archive, Error> {
         // The program may be able to write to the archive's directory.
         let real = match quorate_platform::fs::canonicalize(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => path.to_owned(),
-            real => real.map_err(|error| failed(&error))?,
+            real => real.map_err(failed("open", path))?,
         };
         let (name, flags) = match is_replica {
             true => {
@@ -120,8 +120,8 @@ impl Archive {
             false => (real, OpenFlags::default()),
         };
         let flags = flags | OpenFlags::SQLITE_OPEN_NOFOLLOW;
-        let connection =
-            Connection::open_with_flags(name, flags).map_err(|error| failed(&error))?;
+        let connection = Connection::open_with_flags(name, flags)
+            .map_err(|error| Error::Open(path.to_owned(), error))?;
         Ok(Archive {
             path: path.to_owned(),
             connection,
@@ -135,17 +135,17 @@ impl Archive {
 
     /// Opens a replica of the archive for reading, without its locks. Changes arrive meanwhile, so any
     /// read may fail, and the entries may be from different commits. Chunks are verified as always.
-    pub(crate) fn open_replica(path: &Path) -> Result<Archive, String> {
+    pub(crate) fn open_replica(path: &Path) -> Result<Archive, Error> {
         let archive = Archive::connect(path, true)?;
         let header = "SELECT * FROM pragma_application_id, pragma_user_version";
         match archive.row(header, [], |row| <(i32, i32)>::try_from(row))? {
             (APPLICATION_ID, FORMAT) => Ok(archive),
-            _ => Err(archive.error("it has another format")),
+            _ => Err(Error::OtherFormat(archive.path)),
         }
     }
 
     /// Opens the archive, and creates its tables if the database is empty.
-    pub(crate) fn open(path: &Path) -> Result<Archive, String> {
+    pub(crate) fn open(path: &Path) -> Result<Archive, Error> {
         let archive = Archive::connect(path, false)?;
         archive.connection.busy_timeout(Duration::from_secs(30)).map_err(|it| archive.error(it))?;
         // The commit gate fsyncs each commit. Spilling would write frames twice.
@@ -153,7 +153,7 @@ impl Archive {
         let header = "SELECT *, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id, pragma_user_version";
         match archive.row(header, [], |row| <(i32, i32, i64)>::try_from(row))? {
             (APPLICATION_ID, FORMAT, _) => {}
-            (APPLICATION_ID, ..) => return Err(archive.error("a newer version wrote it: upgrade this node")),
+            (APPLICATION_ID, ..) => return Err(Error::NewerFormat(archive.path)),
             (_, _, 0) => archive.batch(&format!(
                 "BEGIN; PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {FORMAT}; {SCHEMA} COMMIT"
             ))?,
@@ -163,21 +163,21 @@ impl Archive {
     }
 
     /// Opens a new archive without a journal. After an error or a crash it must be deleted.
-    pub(crate) fn open_draft(path: &Path) -> Result<Archive, String> {
+    pub(crate) fn open_draft(path: &Path) -> Result<Archive, Error> {
         let archive = Archive::open(path)?;
         archive.batch("PRAGMA journal_mode = OFF; PRAGMA cache_spill = ON")?;
         Ok(Archive { batch_bytes: DRAFT_BATCH_BYTES, ..archive })
     }
 
-    fn error(&self, why: impl std::fmt::Display) -> String {
-        format!("cannot use the file archive {}: {why}", self.path.display())
+    fn error(&self, error: rusqlite::Error) -> Error {
+        Error::Sqlite(self.path.clone(), error)
     }
 
-    fn damaged(&self, why: &str) -> String {
-        self.error(format!("{why}: go back to an earlier state with `quorate app restore`"))
+    fn damaged(&self, defect: &'static str) -> Error {
+        Error::Damaged(self.path.clone(), defect)
     }
 
-    fn batch(&self, sql: &str) -> Result<(), String> {
+    fn batch(&self, sql: &str) -> Result<(), Error> {
         self.connection.execute_batch(sql).map_err(|it| self.error(it))
     }
 
@@ -186,7 +186,7 @@ impl Archive {
         sql: &str,
         params: impl Params,
         read: impl FnOnce(&Row<'_>) -> rusqlite::Result<T>,
-    ) -> Result<T, String> {
+    ) -> Result<T, Error> {
         let row = self.connection.prepare_cached(sql).and_then(|mut it| it.query_row(params, read));
         row.map_err(|it| self.error(it))
     }
@@ -195,13 +195,13 @@ impl Archive {
         &self,
         sql: &str,
         read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
-    ) -> Result<Vec<T>, String> {
+    ) -> Result<Vec<T>, Error> {
         let rows =
             self.connection.prepare(sql).and_then(|mut it| it.query_map([], read)?.collect());
         rows.map_err(|it| self.error(it))
     }
 
-    fn write(&mut self, sql: &str, params: impl Params, bytes: usize) -> Result<(), String> {
+    fn write(&mut self, sql: &str, params: impl Params, bytes: usize) -> Result<(), Error> {
         if self.uncommitted_bytes == 0 {
             self.batch("BEGIN IMMEDIATE")?;
         }
@@ -211,7 +211,7 @@ impl Archive {
     }
 
     /// Commits the open transaction if it has at least this many bytes.
-    pub(crate) fn commit(&mut self, least_bytes: usize) -> Result<(), String> {
+    pub(crate) fn commit(&mut self, least_bytes: usize) -> Result<(), Error> {
         if self.uncommitted_bytes >= least_bytes.max(1) {
             let generation = match self.own_generation {
                 Some(last) => next_generation(last),
@@ -226,11 +226,11 @@ impl Archive {
     }
 
     /// Returns a number that changes with each commit, and the node that has files to import.
-    pub(crate) fn state(&self) -> Result<(i64, Option<String>), String> {
+    pub(crate) fn state(&self) -> Result<(i64, Option<String>), Error> {
         self.row("SELECT * FROM state", [], |row| row.try_into())
     }
 
-    pub(crate) fn set_importer(&mut self, node: Option<&str>) -> Result<(), String> {
+    pub(crate) fn set_importer(&mut self, node: Option<&str>) -> Result<(), Error> {
         if self.state()?.1.as_deref() != node {
             self.write("UPDATE state SET importer = ?", [node], 0)?;
         }
@@ -238,13 +238,13 @@ impl Archive {
     }
 
     /// Ends any import, and changes the generation, so that no other node takes its directories for current.
-    pub(crate) fn claim(&mut self) -> Result<(), String> {
+    pub(crate) fn claim(&mut self) -> Result<(), Error> {
         self.write("UPDATE state SET importer = NULL", [], 0)?;
         self.commit(0)
     }
 
     /// Reads all entries. Must be called before anything is stored.
-    pub(crate) fn load(&mut self) -> Result<Tree, String> {
+    pub(crate) fn load(&mut self) -> Result<Tree, Error> {
         let chunks =
             self.rows("SELECT hash, id FROM hashes", |row| Ok((row.get(0)?, (row.get(1)?, 0))))?;
         self.chunks = chunks.into_iter().collect();
@@ -263,7 +263,7 @@ impl Archive {
         Ok(tree)
     }
 
-    pub(crate) fn store(&mut self, chunk: Chunk, data: &[u8]) -> Result<(), String> {
+    pub(crate) fn store(&mut self, chunk: Chunk, data: &[u8]) -> Result<(), Error> {
         if self.chunks.contains_key(&chunk) {
             return Ok(());
         }
@@ -275,7 +275,7 @@ impl Archive {
         self.commit(self.batch_bytes)
     }
 
-    pub(crate) fn read(&self, chunk: &Chunk) -> Result<Vec<u8>, String> {
+    pub(crate) fn read(&self, chunk: &Chunk) -> Result<Vec<u8>, Error> {
         let data: Vec<u8> =
             self.row("SELECT data FROM chunks WHERE id = ?", [self.chunks[chunk].0], |row| {
                 row.get(0)
@@ -294,7 +294,7 @@ impl Archive {
         tree: &mut Tree,
         changes: BTreeMap<files::Path, Option<Entry>>,
         is_atomic: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         for (path, new) in changes.into_iter().rev() {
             let old = tree.remove(&path);
             match new.as_ref().map(encode) {
@@ -324,7 +324,7 @@ impl Archive {
     }
 
     /// Deletes some of the chunks that no entry refers to. Returns whether more may be left.
-    pub(crate) fn sweep(&mut self) -> Result<bool, String> {
+    pub(crate) fn sweep(&mut self) -> Result<bool, Error> {
         let mut deleted = 0;
         while deleted < SWEEP_CHUNKS
             && let Some(chunk) = self.garbage.pop()

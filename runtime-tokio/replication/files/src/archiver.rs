@@ -12,6 +12,7 @@ use quorate_replication::files::{Chunk, Entry, Path, Stamp, Tree, join};
 
 use crate::archive::Archive;
 use crate::config::{Config, Progress};
+use crate::error::Error;
 use crate::extract::Extraction;
 use crate::memo::Memo;
 use crate::quarantine::Quarantine;
@@ -235,14 +236,15 @@ impl Archiver {
         scope: Scope,
         is_atomic: bool,
         progress: Progress<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let mut source = Source {
             local: &mut self.local,
             archive: Some(&mut self.archive),
             tree: Some(&self.tree),
             progress,
         };
-        let capture = self.tracker.capture(&mut source, &self.tree, scope)?;
+        let capture =
+            self.tracker.capture(&mut source, &self.tree, scope).map_err(Error::Capture)?;
         self.local.flushed.clear();
         self.search.1 |= !capture.entries.is_empty();
         self.is_settled = capture.unsettled.is_none();
@@ -331,7 +333,7 @@ impl Archiver {
     ///
     /// Fails if the archive cannot be written.
     pub fn sweep(&mut self) -> Result<bool, String> {
-        self.archive.sweep().inspect_err(|_| self.local.was_interrupted = true)
+        Ok(self.archive.sweep().inspect_err(|_| self.local.was_interrupted = true)?)
     }
 
     /// Returns the [warnings](Self::warnings), one on each line.
@@ -385,7 +387,7 @@ impl Archiver {
     /// if the node's user may not read a file.
     pub fn stop(mut self, progress: Progress<'_>) -> Result<(), String> {
         if let Err(error) = self.settle(progress) {
-            return Err(self.abandon(error));
+            return Err(self.abandon(error.to_string()));
         }
         self.remember()?;
         self.local.warnings.first(Warning::Unreadable).map_or(Ok(()), |path| {
@@ -394,10 +396,11 @@ impl Archiver {
     }
 
     /// Captures until the result shows one instant. Any other may mix versions, and lacks deletions.
-    fn settle(&mut self, progress: Progress<'_>) -> Result<(), String> {
+    fn settle(&mut self, progress: Progress<'_>) -> Result<(), Error> {
         self.update(Scope::All, true, progress)?;
         while !self.is_settled {
             progress("waiting for another process to stop changing", 0)
+                .map_err(Error::Cancelled)
                 .inspect_err(|_| self.local.was_interrupted = true)?;
             std::thread::park_timeout(SETTLE_INTERVAL);
             self.update(Scope::All, true, progress)?;
@@ -437,7 +440,7 @@ impl Archiver {
     }
 
     /// Records that the directories continue the archive.
-    fn remember(&mut self) -> Result<(), String> {
+    fn remember(&mut self) -> Result<(), Error> {
         for (path, entry) in &mut self.tree {
             let is_unverified = self.unverified.as_ref().is_some_and(|first| path >= first);
             if self.local.damage.affects(entry) || is_unverified && !entry.chunks().is_empty() {
@@ -456,7 +459,7 @@ fn extract(
     memo: &mut Memo,
     actions: &[(&Path, Action)],
     progress: Progress<'_>,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let state = local.config.state.clone();
     let generation = archive.state()?.0;
     let quarantine = &Quarantine::next(&state);
@@ -489,16 +492,14 @@ fn decide(
     archive: &Archive,
     tree: &Tree,
     memo: &Memo,
-) -> Result<Vec<Action>, String> {
+) -> Result<Vec<Action>, Error> {
     let (generation, importer) = archive.state()?;
     let importer = importer.filter(|node| *node != local.config.node);
     let action = |root: &Root| {
         let situation = memo.situation(&local.config, root, tree, generation, importer.is_some());
-        Some(situation.decide()).filter(|it| *it != Action::Refuse).ok_or_else(|| format!(
-            "node {:.10} has not finished replicating {}: move the application there, or copy the files to this node",
-            importer.as_deref().unwrap_or_default(),
-            root.path.display(),
-        ))
+        Some(situation.decide()).filter(|it| *it != Action::Refuse).ok_or_else(|| {
+            Error::ImportUnfinished(importer.clone().unwrap_or_default(), root.path.clone())
+        })
     };
     local.roots.iter().map(action).collect()
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_platform::fs::{self, File};
 
+use crate::error::Error;
 use crate::root::stamp;
 
 /// The offset of a database's write version, and its value in WAL mode.
@@ -37,7 +38,7 @@ impl Watched {
         Some(watched)
     }
 
-    pub(crate) fn check(&mut self) -> Result<(), String> {
+    pub(crate) fn check(&mut self) -> Result<(), Error> {
         let is_replaced = match self.path.metadata() {
             Ok(file) => stamp(&file).file != self.id,
             Err(error) => error.kind() == io::ErrorKind::NotFound,
@@ -45,11 +46,7 @@ impl Watched {
         if !is_replaced && !self.is_overwritten() {
             return Ok(());
         }
-        Err(format!(
-            "{} was moved or replaced while it ran, so that database and the files return to their \
-             replicated state: restore a backup after `quorate app stop`",
-            self.path.display()
-        ))
+        Err(Error::DatabaseReplaced(self.path.clone()))
     }
 
     /// Only a checkpoint changes the header. The WAL may hide any other write from the program.

@@ -12,6 +12,7 @@ use quorate_replication::files::capture::{Scope, Tracker};
 
 use crate::archive::Archive;
 use crate::config::{Config, Progress};
+use crate::error::{Error, failed};
 use crate::source::{Local, Source};
 
 /// Creates an empty archive. If this node has files, no other starts the program without them.
@@ -20,7 +21,7 @@ use crate::source::{Local, Source};
 ///
 /// Fails if the archive cannot be written.
 pub fn create_archive(config: &Config) -> Result<(), String> {
-    Draft::empty(config)?.install(config)
+    Ok(Draft::empty(config)?.install(config)?)
 }
 
 /// An archive under a temporary name. Dropping it deletes the file.
@@ -39,15 +40,14 @@ impl Drop for Draft {
 }
 
 impl Draft {
-    fn empty(config: &Config) -> Result<Draft, String> {
+    fn empty(config: &Config) -> Result<Draft, Error> {
         let path = config.archive.with_added_extension("restoring-new");
         let create = || -> std::io::Result<fs::File> {
             let file = fs::open_with(fs::File::options().write(true).create(true), &path)?;
             file.try_lock()?;
             file.set_len(0).map(|()| file)
         };
-        let file =
-            create().map_err(|error| format!("cannot create {}: {error}", path.display()))?;
+        let file = create().map_err(failed("create", &path))?;
         Ok(Draft { path, file })
     }
 
@@ -56,7 +56,7 @@ impl Draft {
     /// # Errors
     ///
     /// Fails if `progress` does, if a file cannot be read, or if the archive cannot be written.
-    pub fn filled(config: &Config, progress: Progress<'_>) -> Result<Draft, String> {
+    pub fn filled(config: &Config, progress: Progress<'_>) -> Result<Draft, Error> {
         let draft = Draft::empty(config)?;
         let mut existing = config.clone();
         existing.directories.retain(|(_, path)| path.exists());
@@ -65,7 +65,7 @@ impl Draft {
         let mut archive = Archive::open_draft(&draft.path)?;
         let mut source =
             Source { local: &mut local, archive: Some(&mut archive), tree: None, progress };
-        tracker.capture(&mut source, &Tree::new(), Scope::All)?;
+        tracker.capture(&mut source, &Tree::new(), Scope::All).map_err(Error::Capture)?;
         archive.commit(0).map(|()| draft)
     }
 
@@ -74,9 +74,9 @@ impl Draft {
     /// # Errors
     ///
     /// Fails if the archive cannot be written.
-    pub fn install(self, config: &Config) -> Result<(), String> {
+    pub fn install(self, config: &Config) -> Result<(), Error> {
         let path = &config.archive;
-        let failed = |error| format!("cannot create {}: {error}", path.display());
+        let failed = failed("create", path);
         Archive::open(&self.path)?.set_importer(config.has_files().then_some(&config.node))?;
         self.file.sync_all().and_then(|()| fs::rename(&self.path, path)).map_err(failed)?;
         path.parent().map_or(Ok(()), |it| fs::open(it)?.sync_all()).map_err(failed)

@@ -10,12 +10,13 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, lc
 use std::time::{Duration, UNIX_EPOCH};
 
 use nix::unistd::geteuid;
-use quorate_replication::files::capture::{Directories, Scope, Tracker};
+use quorate_replication::files::capture::{Scope, Tracker};
 use quorate_replication::files::startup::{Disposal, dispose, is_damaged};
 use quorate_replication::files::{Contents, Entry, Path, Stamp, Tree, below, join, split};
 
 use crate::archive::{Archive, CHUNK_BYTES};
 use crate::config::Progress;
+use crate::error::Error;
 use crate::quarantine::Quarantine;
 use crate::root::{Location, path_of, stamp};
 use crate::source::{Local, Source};
@@ -32,7 +33,7 @@ pub(crate) struct Extraction<'a> {
 
 impl Extraction<'_> {
     /// Extracts the directory `key`, and records the stamps of its files in `tree`.
-    pub(crate) fn run(&mut self, key: &Path, tree: &mut Tree) -> Result<(), String> {
+    pub(crate) fn run(&mut self, key: &Path, tree: &mut Tree) -> Result<(), Error> {
         let existing = self.remove_outdated(key, tree)?;
         let (mut directories, mut links) = (BTreeSet::from([key.clone()]), BTreeMap::new());
         for (path, entry) in tree.range_mut(below(key)) {
@@ -73,14 +74,15 @@ impl Extraction<'_> {
     }
 
     /// Returns the damaged files of the directory `key`.
-    pub(crate) fn find_damaged(&mut self, key: &Path, tree: &Tree) -> Result<Vec<Path>, String> {
+    pub(crate) fn find_damaged(&mut self, key: &Path, tree: &Tree) -> Result<Vec<Path>, Error> {
         let mut damaged = Vec::new();
         let mut source =
             Source { local: self.local, archive: None, tree: None, progress: self.progress };
         // A file without a stamp has changed while the program ran.
         let is_known = |it: &Entry| !it.chunks().is_empty() && it.stamp != Stamp::default();
         for (path, entry) in tree.range(below(key)).filter(|(_, it)| is_known(it)) {
-            if source.read(path, Some(entry), false)?.is_some_and(|it| is_damaged(&it, entry)) {
+            if source.read_entry(path, Some(entry), false)?.is_some_and(|it| is_damaged(&it, entry))
+            {
                 damaged.push(path.clone());
             }
         }
@@ -89,7 +91,7 @@ impl Extraction<'_> {
 
     /// Quarantines damaged files and extracts them again, so that an import does not take the damage
     /// for a manual change.
-    pub(crate) fn repair(&mut self, damaged: &[Path], tree: &Tree) -> Result<(), String> {
+    pub(crate) fn repair(&mut self, damaged: &[Path], tree: &Tree) -> Result<(), Error> {
         let mut links = BTreeMap::new();
         for path in damaged {
             let entry = &tree[path];
@@ -110,18 +112,18 @@ impl Extraction<'_> {
         &mut self,
         path: &[u8],
         act: impl FnOnce(&mut Self, &Location) -> io::Result<()>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let done = self.local.root(path).locate(path).and_then(|at| act(self, &at));
-        done.map_err(|error| format!("cannot restore {}: {error}", self.local.real(path).display()))
+        done.map_err(|error| Error::Io("restore", self.local.real(path), error))
     }
 
     /// Removes the local entries whose contents differ from the archive's, and returns the others.
-    fn remove_outdated(&mut self, key: &Path, tree: &Tree) -> Result<Tree, String> {
+    fn remove_outdated(&mut self, key: &Path, tree: &Tree) -> Result<Tree, Error> {
         let remembered = self.remembered;
         let mut source =
             Source { local: self.local, archive: None, tree: None, progress: self.progress };
-        let mut found =
-            Tracker::new(vec![key.clone()]).capture(&mut source, remembered, Scope::All)?.entries;
+        let capture = Tracker::new(vec![key.clone()]).capture(&mut source, remembered, Scope::All);
+        let mut found = capture.map_err(Error::Capture)?.entries;
         for (path, entry) in remembered.range(below(key)) {
             found.entry(path.clone()).or_insert_with(|| Some(entry.clone()));
         }

@@ -13,6 +13,7 @@
 //! | `root`, `owners` | paths that cannot leave a directory; users and groups |
 //! | `warnings`, `attributes` | what cannot be protected; extended attributes and ACLs |
 //! | `memo` | what this node's directories had when the program last ran here |
+//! | `error` | why any of this fails |
 #![deny(missing_docs)]
 
 mod archive;
@@ -21,6 +22,7 @@ mod attributes;
 mod config;
 mod databases;
 mod draft;
+mod error;
 mod extract;
 mod history;
 mod logs;
@@ -50,6 +52,8 @@ pub use config::{Config, Progress};
 #[doc(hidden)]
 pub use draft::Draft;
 pub use draft::create_archive;
+#[doc(hidden)]
+pub use error::Error;
 pub use quarantine::latest_quarantine;
 pub use root::create_directory;
 #[doc(hidden)]

@@ -9,6 +9,7 @@ use quorate_replication::files::startup::{Situation, is_own_generation};
 use quorate_replication::files::{self, Contents, Entry, Stamp, Tree, below};
 
 use crate::config::Config;
+use crate::error::{Error, failed};
 use crate::root::{Root, stamp};
 
 const FILE: &str = "files.memo";
@@ -59,7 +60,7 @@ impl Memo {
         state: &Path,
         keys: &[files::Path],
         generation: i64,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         if self.generation.is_none() || keys.is_empty() && self.continues(generation) {
             return Ok(());
         }
@@ -108,7 +109,7 @@ impl Memo {
         self.tree.range(below(&root.key)).filter(has_entries).any(is_missing)
     }
 
-    pub(crate) fn write(state: &Path, generation: Option<i64>, tree: &Tree) -> Result<(), String> {
+    pub(crate) fn write(state: &Path, generation: Option<i64>, tree: &Tree) -> Result<(), Error> {
         let entries: Vec<_> =
             tree.iter().map(|(path, it)| (path, &it.contents, it.stamp)).collect();
         let mut bytes =
@@ -126,17 +127,17 @@ impl Memo {
             file.set_len(bytes.len() as u64)?;
             fs::rename(&draft, &path)
         };
-        write().map_err(|error| format!("cannot write {}: {error}", path.display()))
+        write().map_err(failed("write", &path))
     }
 
     /// Reserves the space for the next write. A full disk is the likeliest reason for a last capture
     /// to fail, and only the memo lets the next start import the rest.
-    pub(crate) fn reserve(state: &Path) -> Result<(), String> {
+    pub(crate) fn reserve(state: &Path) -> Result<(), Error> {
         let draft = state.join(DRAFT);
         let reserve = || {
             let length = fs::metadata(state.join(FILE))?.len() + RESERVED_GROWTH;
             io::copy(&mut io::repeat(0).take(length), &mut File::create(&draft)?)
         };
-        reserve().map(drop).map_err(|error| format!("cannot write {}: {error}", draft.display()))
+        reserve().map(drop).map_err(failed("write", &draft))
     }
 }

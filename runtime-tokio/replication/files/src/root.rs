@@ -14,6 +14,8 @@ use nix::libc::{O_DIRECTORY, O_NOFOLLOW, O_NONBLOCK};
 use nix::unistd::geteuid;
 use quorate_replication::files::{Stamp, split};
 
+use crate::error::{Error, failed};
+
 /// Opens a directory without the permission to list it.
 #[cfg(target_os = "linux")]
 const SEARCH: i32 = nix::libc::O_PATH | O_DIRECTORY;
@@ -50,6 +52,10 @@ pub(crate) fn stamp(of: &Metadata) -> Stamp {
 ///
 /// Fails with a message for the operator.
 pub fn create_directory(path: &Path) -> Result<File, String> {
+    Ok(open_or_create(path)?)
+}
+
+fn open_or_create(path: &Path) -> Result<File, Error> {
     let mut is_parent_new = false;
     let descend = |parent: File, name: &OsStr| {
         if std::mem::take(&mut is_parent_new) {
@@ -79,8 +85,7 @@ pub fn create_directory(path: &Path) -> Result<File, String> {
     };
     let opened =
         open(Path::new("/"), SEARCH).and_then(|top| path.iter().skip(1).try_fold(top, descend));
-    opened
-        .map_err(|error| format!("`files`: cannot use {} as a directory: {error}", path.display()))
+    opened.map_err(|error| Error::Directory(path.to_owned(), error))
 }
 
 /// An open replicated directory.
@@ -123,16 +128,16 @@ impl Location {
 }
 
 impl Root {
-    pub(crate) fn open(name: &str, path: &Path) -> Result<Root, String> {
+    pub(crate) fn open(name: &str, path: &Path) -> Result<Root, Error> {
         Root::with_key(
             blake3::hash(name.as_bytes()).to_hex().as_bytes()[..KEY_BYTES].to_vec(),
             path,
         )
     }
 
-    fn with_key(key: Vec<u8>, path: &Path) -> Result<Root, String> {
-        let directory = create_directory(path)?;
-        let failed = |error| format!("cannot inspect {}: {error}", path.display());
+    fn with_key(key: Vec<u8>, path: &Path) -> Result<Root, Error> {
+        let directory = open_or_create(path)?;
+        let failed = failed("inspect", path);
         let id = stamp(&directory.metadata().map_err(failed)?).file;
         Ok(Root {
             key,
@@ -144,20 +149,16 @@ impl Root {
     }
 
     /// Opens the directory again if another one has replaced it. Returns whether it did.
-    pub(crate) fn follow_replacement(&mut self) -> Result<bool, String> {
+    pub(crate) fn follow_replacement(&mut self) -> Result<bool, Error> {
         match self.path.symlink_metadata().map(|it| stamp(&it).file) {
-            Ok((device, _)) if device != self.id.0 => Err(format!(
-                "{} was mounted or unmounted while the program ran",
-                self.path.display()
-            )),
+            Ok((device, _)) if device != self.id.0 => Err(Error::Remounted(self.path.clone())),
             Ok(id) if id != self.id => {
                 *self = Root::with_key(self.key.clone(), &self.declared)?;
                 Ok(true)
             }
-            _ if self.declared.canonicalize().is_ok_and(|it| it != self.path) => Err(format!(
-                "{} was linked to another directory while the program ran",
-                self.declared.display()
-            )),
+            _ if self.declared.canonicalize().is_ok_and(|it| it != self.path) => {
+                Err(Error::Relinked(self.declared.clone()))
+            }
             _ => Ok(false),
         }
     }

@@ -17,6 +17,7 @@ use quorate_replication::files::{Chunk, Contents, Entry, Path, Tree, join};
 use crate::archive::{Archive, CHUNK_BYTES};
 use crate::config::{Config, Progress};
 use crate::databases::Watched;
+use crate::error::Error;
 use crate::history::History;
 use crate::owners::Owners;
 use crate::root::{LastParent, Location, Root, nanoseconds, path_of, stamp};
@@ -65,7 +66,7 @@ pub(crate) struct Local {
 }
 
 impl Local {
-    pub(crate) fn open(config: &Config) -> Result<Local, String> {
+    pub(crate) fn open(config: &Config) -> Result<Local, Error> {
         let roots = config.directories.iter().map(|(name, path)| Root::open(name, path));
         let roots: Vec<Root> = roots.collect::<Result<_, _>>()?;
         let mut config = config.resolved();
@@ -396,7 +397,7 @@ impl Source<'_> {
                 None => ("checking", Ok(())),
             };
             stored
-                .and_then(|()| (self.progress)(activity, data.len()))
+                .and_then(|()| (self.progress)(activity, data.len()).map_err(Error::Cancelled))
                 .inspect_err(|_| self.local.was_interrupted = true)
                 .map_err(io::Error::other)?;
             chunks.push(chunk);
@@ -405,14 +406,41 @@ impl Source<'_> {
         Ok(chunks)
     }
 
+    pub(crate) fn read_entry(
+        &mut self,
+        path: &[u8],
+        known: Option<&Entry>,
+        has_changed: bool,
+    ) -> Result<Option<Entry>, Error> {
+        self.local.warnings.before_read(path);
+        if self.local.config.excludes(&self.local.real(path)) {
+            return Ok(None);
+        }
+        let mut last_parent = self.local.last_parent.take().filter(|_| !self.local.is_live);
+        let location = self.local.root(path).locate_beside(path, &mut last_parent);
+        self.local.last_parent = last_parent;
+        let read = location.and_then(|at| {
+            let entry = self.entry(&at, path, known, has_changed);
+            let has_changed = entry.as_ref().ok().map(Option::as_ref) != Some(known);
+            if has_changed && self.local.watcher.is_some() {
+                await_notifications(&at.parent);
+            }
+            entry
+        });
+        if matches!(read, Ok(None)) {
+            self.local.warnings.forget(path);
+        }
+        read.or_else(|error| self.tolerate(path, error, None, known.cloned()))
+    }
+
     /// Returns `missing` or `unreadable` for the errors that are no failure of the capture.
     fn tolerate<T>(
         &mut self,
         path: &[u8],
-        error: &io::Error,
+        error: io::Error,
         missing: T,
         unreadable: T,
-    ) -> Result<T, String> {
+    ) -> Result<T, Error> {
         match error.raw_os_error() {
             // The entry was removed or replaced by another kind, and a notification follows.
             Some(ENOENT | ENOTDIR | ELOOP | ENXIO | EINVAL) => {
@@ -423,7 +451,7 @@ impl Source<'_> {
                 self.local.warnings.add(path, Warning::Unreadable);
                 Ok(unreadable)
             }
-            _ => Err(format!("cannot replicate {}: {error}", self.local.real(path).display())),
+            _ => Err(Error::Io("replicate", self.local.real(path), error)),
         }
     }
 }
@@ -472,25 +500,7 @@ impl Directories for Source<'_> {
         known: Option<&Entry>,
         has_changed: bool,
     ) -> Result<Option<Entry>, String> {
-        self.local.warnings.before_read(path);
-        if self.local.config.excludes(&self.local.real(path)) {
-            return Ok(None);
-        }
-        let mut last_parent = self.local.last_parent.take().filter(|_| !self.local.is_live);
-        let location = self.local.root(path).locate_beside(path, &mut last_parent);
-        self.local.last_parent = last_parent;
-        let read = location.and_then(|at| {
-            let entry = self.entry(&at, path, known, has_changed);
-            let has_changed = entry.as_ref().ok().map(Option::as_ref) != Some(known);
-            if has_changed && self.local.watcher.is_some() {
-                await_notifications(&at.parent);
-            }
-            entry
-        });
-        if matches!(read, Ok(None)) {
-            self.local.warnings.forget(path);
-        }
-        read.or_else(|error| self.tolerate(path, &error, None, known.cloned()))
+        Ok(self.read_entry(path, known, has_changed)?)
     }
 
     fn list(&mut self, path: &[u8]) -> Result<Option<Vec<Vec<u8>>>, String> {
@@ -502,6 +512,6 @@ impl Directories for Source<'_> {
             self.local.watcher.iter_mut().try_for_each(|it| it.add(&directory, path))?;
             fs::read_dir(path_of(&directory))?.map(|it| Ok(it?.file_name().into_vec())).collect()
         });
-        listed.map(Some).or_else(|error| self.tolerate(path, &error, Some(Vec::new()), None))
+        Ok(listed.map(Some).or_else(|error| self.tolerate(path, error, Some(Vec::new()), None))?)
     }
 }

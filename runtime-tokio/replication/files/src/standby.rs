@@ -10,6 +10,7 @@ use quorate_replication::files::{Entry, Path, Stamp, Tree};
 
 use crate::archive::{Archive, used_bytes};
 use crate::config::{Config, Progress};
+use crate::error::{Error, failed};
 use crate::extract::Extraction;
 use crate::memo::Memo;
 use crate::quarantine::Quarantine;
@@ -30,8 +31,8 @@ impl Drop for Lock {
 }
 
 /// Takes the lock, unless someone has it.
-pub(crate) fn try_lock(config: &Config) -> Result<Option<Lock>, String> {
-    let failed = |error| format!("cannot lock {}: {error}", config.state.display());
+pub(crate) fn try_lock(config: &Config) -> Result<Option<Lock>, Error> {
+    let failed = failed("lock", &config.state);
     let directory = File::open(&config.state).map_err(failed)?;
     match directory.try_lock() {
         Ok(()) => Ok(Some(Lock(directory))),
@@ -51,7 +52,7 @@ pub fn extract_on_standby(
     config: &Config,
     last: Option<i64>,
     progress: Progress<'_>,
-) -> Result<Option<i64>, String> {
+) -> Result<Option<i64>, Error> {
     // A WAL belongs to a program that has run here, and has commits that the file itself lacks.
     let has_wal = std::fs::exists(format!("{}-wal", config.archive.display())).unwrap_or(true);
     let bytes = used_bytes(&config.archive);
@@ -113,7 +114,7 @@ impl StandbyCheck {
     /// # Errors
     ///
     /// Fails if a directory cannot be opened.
-    pub fn new(config: &Config) -> Result<Option<StandbyCheck>, String> {
+    pub fn new(config: &Config) -> Result<Option<StandbyCheck>, Error> {
         let mut tree = Memo::read(&config.state).unwrap_or_default().tree;
         let bytes = tree.values().map(|it| it.stamp.length).sum();
         if !is_slow_to_extract(tree.len() as u64, bytes) {
@@ -131,7 +132,7 @@ impl StandbyCheck {
     /// # Errors
     ///
     /// Fails if a directory cannot be opened.
-    pub fn of_stopped(config: &Config) -> Result<Option<StandbyCheck>, String> {
+    pub fn of_stopped(config: &Config) -> Result<Option<StandbyCheck>, Error> {
         let memo = Memo::read(&config.state).filter(|it| it.generation.is_some());
         let Some(Memo { mut tree, .. }) = memo else { return Ok(None) };
         let mut existing = config.clone();
@@ -142,7 +143,7 @@ impl StandbyCheck {
     }
 
     /// Restores a file as the next start would, unless it was changed by hand. Returns whether it has.
-    fn repair(&mut self, path: &Path, mut memo: Memo) -> Result<bool, String> {
+    fn repair(&mut self, path: &Path, mut memo: Memo) -> Result<bool, Error> {
         let mut archive = Archive::open_replica(&self.local.config.archive)?;
         if memo.generation != Some(archive.state()?.0) {
             return Ok(false);
@@ -176,14 +177,14 @@ impl StandbyCheck {
     /// # Errors
     ///
     /// Fails if a damaged file cannot be quarantined.
-    pub fn step(&mut self, index: u64) -> Result<Verified, String> {
+    pub fn step(&mut self, index: u64) -> Result<Verified, Error> {
         let is_damaged = |file: &File, _: &Path, entry: &Entry, chunk| {
             Ok(stamp(&file.metadata()?).file == entry.stamp.file && differs(file, entry, chunk))
         };
         let (mut verified, damaged) =
             self.cursor.step(&self.tree, index, &self.local.roots, is_damaged);
         if let Some(file) = &verified.unreadable {
-            return Err(format!("cannot read {}: check its disk", file.display()));
+            return Err(Error::Unreadable(file.clone()));
         }
         let Some(path) = damaged else { return Ok(verified) };
         let Some(_lock) = try_lock(&self.local.config)? else { return Ok(verified) };
@@ -199,7 +200,7 @@ impl StandbyCheck {
         }
         let at = self.local.root(&path).locate(&path);
         at.and_then(|at| Quarantine::next(state).add(&at, &real, false))
-            .map_err(|error| format!("cannot quarantine {}: {error}", real.display()))?;
+            .map_err(failed("quarantine", &real))?;
         verified.damaged = Some(real);
         Ok(verified)
     }

@@ -1,5 +1,6 @@
 //! Keeps a standby's replicated directories close to their archive, and intact.
 
+use std::io;
 use std::path::Path;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
@@ -38,10 +39,10 @@ pub(crate) async fn keep_extracted(config: Config) {
         let cancelled = cancelled.clone();
         let extract = move || {
             let mut progress = |_, _| check(&own.state, &cancelled);
-            extract_on_standby(&own, generation, &mut progress)
+            extract_on_standby(&own, generation, &mut progress).map_err(io::Error::other)
         };
         let directory = config.state.display();
-        match spawn_blocking(extract).await.unwrap_or_else(|error| Err(error.to_string())) {
+        match spawn_blocking(extract).await.unwrap_or_else(|error| Err(error.into())) {
             Ok(extracted) => {
                 generation = extracted;
                 failures = 0;

@@ -93,7 +93,7 @@ impl BackgroundTasks<'_> {
             }
             if wanted.is_closed() { Err("the replica is closing".to_owned()) } else { Ok(()) }
         };
-        let filled = blocking(move || Draft::filled(&files, &mut progress)).await;
+        let filled = blocking(move || Ok(Draft::filled(&files, &mut progress)?)).await;
         self.found.send_modify(|found| found.copying.clear());
         filled.inspect_err(|why| warn!(why, "cannot archive the files before the first start")).ok()
     }
@@ -108,7 +108,9 @@ impl BackgroundTasks<'_> {
             return Ok(());
         }
         blocking(move || match files {
-            Some(files) => draft.map_or_else(|| create_archive(&files), |it| it.install(&files)),
+            Some(files) => {
+                draft.map_or_else(|| create_archive(&files), |it| Ok(it.install(&files)?))
+            }
             None => create_empty(&path).map_err(error_text),
         })
         .await?;
