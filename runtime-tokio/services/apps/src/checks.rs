@@ -8,16 +8,30 @@ use quorate_core::apps::agent::Command;
 use quorate_core::apps::checks::dependencies;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::service::health::ServiceChecks;
-use quorate_core::apps::words::Name;
+use quorate_core::apps::words::{Name, Span};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::probe::Probe;
+use crate::backend::errors::ContainerError;
+use crate::probe::{Probe, ProbeError};
 use crate::redaction::Redactor;
 use crate::{backend, command};
 
 /// Maximum interval between attempts while the program is starting, in milliseconds.
 const STARTUP_INTERVAL_MS: u64 = 500;
+
+/// Why a check has failed.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error(transparent)]
+    Probe(#[from] ProbeError),
+    #[error(transparent)]
+    Container(#[from] ContainerError),
+    #[error(transparent)]
+    Command(#[from] command::Failure),
+    #[error("it did not finish within {0}")]
+    Timeout(Span),
+}
 
 pub(crate) struct Checker {
     name: Name,
@@ -50,20 +64,19 @@ impl Checker {
         all
     }
 
-    async fn check(&mut self) -> Result<(), String> {
+    async fn check(&mut self) -> Result<(), CheckError> {
         let check = &self.definition.health[&self.name];
         let within = Duration::from_millis(check.within.0);
         if let Some(probe) = &mut self.probe {
-            return probe.check(within).await;
+            return Ok(probe.check(within).await?);
         }
         if self.definition.image.is_some() {
             let exec = backend::exec_in_container(&self.definition, &check.run, &self.secrets);
             let result = timeout(within, exec).await;
-            return result
-                .unwrap_or_else(|_| Err(format!("it did not finish within {}", check.within)));
+            return Ok(result.map_err(|_| CheckError::Timeout(check.within))??);
         }
         let command = command::prepare(&self.binary, &self.definition, &check.run);
-        command::run(command, check.within, &self.secrets).await.map_err(|failure| failure.message)
+        Ok(command::run(command, check.within, &self.secrets).await?)
     }
 
     /// Waits until the check passes, unless the program is ready without it.
@@ -89,7 +102,7 @@ impl Checker {
         loop {
             let app = self.definition.name.clone();
             let check = self.name.clone();
-            let result = self.check().await;
+            let result = self.check().await.map_err(|error| error.to_string());
             // This comes first, because the runner publishes the services after each command.
             if let Some(services) = &services {
                 services.send_modify(|all| all.record(&check, result.as_ref().err()));

@@ -64,7 +64,8 @@ impl Drop for Group {
 }
 
 /// Why a command did not succeed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 pub(crate) struct Failure {
     /// The exit code, unless the command was killed or could not be started.
     pub(crate) code: Option<i32>,

@@ -73,7 +73,7 @@ impl Images {
             }
             Ok(())
         });
-        work.await.map_err(|error| ImageError::Engine(error.to_string()))?
+        work.await?
     }
 
     /// Pulls a tag. Unless the user had that tag here, it is removed with the image.

@@ -21,6 +21,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
+use crate::backend::errors::UserError;
 use crate::backend::{self, find_user};
 use crate::databases::{directories, path_of};
 use crate::executable::{self, Defect};
@@ -42,6 +43,36 @@ const PULL_INTERVAL: Duration = Duration::from_secs(60);
 const MIN_ENTRY_BYTES: u64 = 16;
 /// A command's first argument with one of these extensions is taken for a script that it runs.
 const SCRIPT_EXTENSIONS: [&str; 9] = ["cjs", "jar", "js", "mjs", "php", "pl", "py", "rb", "sh"];
+
+/// Why the program could not start on this node.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Obstacle {
+    #[error(transparent)]
+    User(#[from] UserError),
+    #[error("only a node that runs as root can start it as the user `{0}`")]
+    NeedsRoot(String),
+    #[error("the user `{0}` has no access to {1}: `chmod o+rx` it")]
+    NoAccess(String, PathBuf),
+    #[error("`{0}` is missing: install it")]
+    NoScript(String),
+    #[error("`{0}` is missing or not executable: install it")]
+    NoProgram(String),
+    #[error("`{0}` needs `{1}`, which is not in its `PATH`: install it, or set `env.PATH`")]
+    NoInterpreter(String, String),
+    #[error("`{0}` {1}")]
+    Defective(String, Defect),
+    /// The program, and the loader's message.
+    #[error("`{0}` cannot be loaded ({1}): install the library")]
+    NoLibrary(String, String),
+    #[error("its files need about {}, which is more than their disk has free", format_size(*.0))]
+    NoSpace(u64),
+    #[error("it has more files than their disk has free inodes")]
+    NoInodes,
+    #[error("{0} belongs to another user: `chown -R` it to the node's")]
+    ForeignDirectory(PathBuf),
+    #[error("{0} does not have the primary's snapshots: mount the same directory on all nodes")]
+    SnapshotsNotShared(PathBuf),
+}
 
 /// One application on this node.
 #[derive(Clone, Debug)]
@@ -75,7 +106,7 @@ impl Inspector {
                     .inspect_stack(&self.definition)
                     .await
                     .map_err(|it| it.to_string())?;
-                backend::inspect(&with_node).await
+                backend::inspect(&with_node).await.map_err(|it| it.to_string())
             };
             let external = timeout(INTERVAL, external).await;
             obstacles.extend(external.unwrap_or_else(late).err());
@@ -109,7 +140,7 @@ impl Inspector {
             Err(error) => return vec![error.to_string()],
         };
         if let Some(program) = program {
-            obstacles.extend(self.check_libraries(program).await.err());
+            obstacles.extend(self.check_libraries(program).await.err().map(|it| it.to_string()));
         }
         obstacles
     }
@@ -123,7 +154,7 @@ impl Inspector {
     }
 
     /// Checks that the programs and scripts of `run`, `release` and jobs exist.
-    pub(crate) fn check_own_commands(&self) -> Result<(), String> {
+    pub(crate) fn check_own_commands(&self) -> Result<(), Obstacle> {
         self.own_commands().try_for_each(|words| self.check_command(words))
     }
 
@@ -135,7 +166,6 @@ impl Inspector {
         let checks = checks.filter(|_| definition.image.is_none());
         let commands = self.own_commands().chain(hooks).chain(backend).chain(checks);
         let results = [
-            check_platform(definition),
             self.check_user(),
             self.check_space(),
             self.check_inodes(),
@@ -144,7 +174,8 @@ impl Inspector {
             snapshots.map_or(Ok(()), check_shared),
         ];
         let results = results.into_iter().chain(commands.map(|it| self.check_command(it)));
-        let mut obstacles: Vec<String> = results.filter_map(Result::err).collect();
+        let mut obstacles = Vec::from_iter(check_platform(definition).err());
+        obstacles.extend(results.filter_map(Result::err).map(|it| it.to_string()));
         let zones = definition.job.values().map(crate::jobs::check_zone);
         obstacles.extend(zones.filter_map(Result::err).map(|error| error.to_string()));
         obstacles.extend(self.missing_paths());
@@ -161,12 +192,12 @@ impl Inspector {
         self.definition.files.iter().chain(volumes).any(|it| path.starts_with(resolve(it)))
     }
 
-    fn check_user(&self) -> Result<(), String> {
+    fn check_user(&self) -> Result<(), Obstacle> {
         // A container has its own users.
         let user = self.definition.user.as_ref().filter(|_| self.definition.image.is_none());
         let Some(name) = user else { return Ok(()) };
         if find_user(name)?.uid != geteuid().as_raw() && !geteuid().is_root() {
-            return Err(format!("only a node that runs as root can start it as the user `{name}`"));
+            return Err(Obstacle::NeedsRoot(name.clone()));
         }
         Ok(())
     }
@@ -176,7 +207,7 @@ impl Inspector {
         Path::new(self.definition.dir.as_deref().unwrap_or("/")).join(path)
     }
 
-    fn check_command(&self, words: &[String]) -> Result<(), String> {
+    fn check_command(&self, words: &[String]) -> Result<(), Obstacle> {
         let Some((program, arguments)) = words.split_first() else { return Ok(()) };
         // Its path is known only at the start.
         if !program.contains("${") {
@@ -195,7 +226,7 @@ impl Inspector {
         };
         let first = arguments.iter().find(|it| !it.starts_with('-'));
         match first.filter(is_script).filter(is_missing) {
-            Some(script) => Err(format!("`{script}` is missing: install it")),
+            Some(script) => Err(Obstacle::NoScript(script.clone())),
             None => Ok(()),
         }
     }
@@ -212,7 +243,7 @@ impl Inspector {
     }
 
     /// Checks that the program's user may run or enter `path`.
-    fn check_access(&self, path: &Path) -> Result<(), String> {
+    fn check_access(&self, path: &Path) -> Result<(), Obstacle> {
         let name = self.definition.user.as_ref().filter(|_| self.definition.image.is_none());
         // The application's own directory admits the user only at the start.
         let name = name.filter(|_| !path.starts_with(&self.folder));
@@ -226,13 +257,10 @@ impl Inspector {
             let bits = if may_be_in_group { 0o011 } else { 0o001 };
             found.uid() != user.uid && found.mode() & bits == 0
         };
-        path.ancestors().filter(is_closed).last().map_or(Ok(()), |closed| {
-            Err(format!(
-                "the user `{}` has no access to {}: `chmod o+rx` it",
-                user.name,
-                closed.display()
-            ))
-        })
+        path.ancestors()
+            .filter(is_closed)
+            .last()
+            .map_or(Ok(()), |closed| Err(Obstacle::NoAccess(user.name, closed.to_owned())))
     }
 
     fn lacks_interpreter(&self, name: &str) -> bool {
@@ -248,7 +276,7 @@ impl Inspector {
         !is_unknown && !candidates.any(|it| is_usable(&it))
     }
 
-    fn check_program(&self, program: &str) -> Result<(), String> {
+    fn check_program(&self, program: &str) -> Result<(), Obstacle> {
         let candidates = self.candidates(program);
         if candidates.iter().any(|it| self.is_replicated(it)) {
             return Ok(());
@@ -260,17 +288,17 @@ impl Inspector {
         if let Some(name) = found.and_then(|it| executable::searched_interpreter(it))
             && self.lacks_interpreter(&name)
         {
-            return Err(format!(
-                "`{program}` needs `{}`, which is not in its `PATH`: install it, or set `env.PATH`",
-                name.escape_debug()
+            return Err(Obstacle::NoInterpreter(
+                program.to_owned(),
+                name.escape_debug().to_string(),
             ));
         }
         match found.map(|it| executable::check(it)) {
-            None => Err(format!("`{program}` is missing or not executable: install it")),
+            None => Err(Obstacle::NoProgram(program.to_owned())),
             // A shell runs a script without `#!`, and the kernel may emulate another processor.
             Some(Ok(()) | Err(Defect::NotAProgram | Defect::Unreadable(_))) => Ok(()),
             Some(Err(Defect::OtherPlatform(_))) if executable::has_emulator() => Ok(()),
-            Some(Err(defect)) => Err(format!("`{program}` {defect}")),
+            Some(Err(defect)) => Err(Obstacle::Defective(program.to_owned(), defect)),
         }
     }
 
@@ -290,14 +318,12 @@ impl Inspector {
         is_known.then(|| Loadable { path, directory: self.locate("."), search, user })
     }
 
-    async fn check_libraries(&self, program: Loadable) -> Result<(), String> {
+    async fn check_libraries(&self, program: Loadable) -> Result<(), Obstacle> {
         let name = self.definition.run.first().map_or("", String::as_str);
         let missing = self.provisions.libraries.missing(program);
         let missing =
             missing.await.inspect_err(|error| debug!(%error, name, "cannot list the libraries"));
-        missing.ok().flatten().map_or(Ok(()), |why| {
-            Err(format!("`{name}` cannot be loaded ({why}): install the library"))
-        })
+        missing.ok().flatten().map_or(Ok(()), |why| Err(Obstacle::NoLibrary(name.to_owned(), why)))
     }
 
     fn missing_paths(&self) -> impl Iterator<Item = String> {
@@ -333,39 +359,34 @@ impl Inspector {
     }
 
     /// A node that has never run the program must extract the whole archive.
-    fn check_space(&self) -> Result<(), String> {
+    fn check_space(&self) -> Result<(), Obstacle> {
         let config = directories(&self.folder, self.me, &self.definition);
         let Some(config) = config.filter(|it| !it.has_files()) else { return Ok(()) };
         let needed = quorate_files::used_bytes(&config.archive);
         // The archive does not say cheaply which directory needs the space.
         match config.directories.iter().filter_map(|(_, path)| free_bytes(path)).max() {
-            Some(free) if free < needed => Err(format!(
-                "its files need about {}, which is more than their disk has free",
-                format_size(needed.next_multiple_of(1 << 20))
-            )),
+            Some(free) if free < needed => Err(Obstacle::NoSpace(needed.next_multiple_of(1 << 20))),
             _ => Ok(()),
         }
     }
 
-    fn check_inodes(&self) -> Result<(), String> {
+    fn check_inodes(&self) -> Result<(), Obstacle> {
         let config = directories(&self.folder, self.me, &self.definition);
         let Some(config) = config.filter(|it| !it.has_files()) else { return Ok(()) };
         let free = config.directories.iter().map(|(_, path)| free_inodes(path)).max();
         let at_most = quorate_files::used_bytes(&config.archive) / MIN_ENTRY_BYTES;
         let Some(free) = free.filter(|it| *it < at_most) else { return Ok(()) };
         match quorate_files::count_entries(&config.archive) {
-            Some(needed) if free < needed => {
-                Err("it has more files than their disk has free inodes".to_owned())
-            }
+            Some(needed) if free < needed => Err(Obstacle::NoInodes),
             _ => Ok(()),
         }
     }
 
-    fn check_owners(&self) -> Result<(), String> {
+    fn check_owners(&self) -> Result<(), Obstacle> {
         let config = directories(&self.folder, self.me, &self.definition);
-        config.and_then(|it| it.find_foreign_directory()).map_or(Ok(()), |path| {
-            Err(format!("{} belongs to another user: `chown -R` it to the node's", path.display()))
-        })
+        config
+            .and_then(|it| it.find_foreign_directory())
+            .map_or(Ok(()), |path| Err(Obstacle::ForeignDirectory(path)))
     }
 
     /// Reports another process on the program's HTTP port, unless that may be the primary's.
@@ -400,12 +421,11 @@ impl Inspector {
     }
 }
 
-fn check_shared(snapshots: &Path) -> Result<(), String> {
+fn check_shared(snapshots: &Path) -> Result<(), Obstacle> {
     match fs::metadata(snapshots) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Err(format!(
-            "{} does not have the primary's snapshots: mount the same directory on all nodes",
-            snapshots.display()
-        )),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            Err(Obstacle::SnapshotsNotShared(snapshots.to_owned()))
+        }
         _ => Ok(()),
     }
 }

@@ -256,7 +256,8 @@ async fn stage(apps: &Apps, definition: &Definition) -> Result<(), Refusal> {
         me: provisions.node.id(),
         provisions: provisions.clone(),
     };
-    let checked = spawn_blocking(move || inspector.check_own_commands()).await;
+    let checked =
+        spawn_blocking(move || inspector.check_own_commands().map_err(|it| it.to_string())).await;
     checked.unwrap_or_else(|error| Err(error.to_string())).map_err(Refusal::Failed)
 }
 

@@ -26,6 +26,55 @@ const MAX_REDIRECTS: usize = 4;
 const FORWARDING: Duration = Duration::from_millis(500);
 const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
+/// Why a check has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProbeError {
+    #[error("http://{address}{path} {cause}")]
+    Http { address: String, path: String, cause: HttpError },
+    #[error("tcp:{0} did not answer in time")]
+    Timeout(u16),
+    #[error("nothing is listening on port {0}: {1}")]
+    Refused(u16, io::Error),
+    #[error("nothing is listening on port {0} of `{1}`: {2}")]
+    RefusedByService(u16, String, io::Error),
+    #[error(
+        "port {0} is open on loopback only, but clients are sent to {1}: make the program listen \
+         there"
+    )]
+    LoopbackOnly(u16, SocketAddr),
+    #[error(
+        "port {0} is forwarded to a container, and the connection was closed at once: nothing \
+         listens in the container"
+    )]
+    ClosedByForwarder(u16),
+    #[error("the port {0} in `http` or `tcp`: {1}")]
+    IngressPort(u16, Box<ProbeError>),
+    #[error("the port {0} in `http` or `tcp`: it did not answer in time")]
+    IngressPortTimeout(u16),
+}
+
+/// What is wrong with a page. Each message follows its URL.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HttpError {
+    #[error("cannot be reached: {0}")]
+    Unreachable(io::Error),
+    #[error("did not answer in time")]
+    Timeout,
+    #[error("answers with something other than HTTP")]
+    NotHttp,
+    #[error("answers with status {0}")]
+    Status(u16),
+    #[error("did not finish its answer in time")]
+    Unfinished,
+    #[error("{0}, as {1}")]
+    AsOrigin(Box<HttpError>, Origin),
+    #[error(
+        "redirects to itself, as {0}, so no client would get the page: {remedy}",
+        remedy = loop_remedy(.0)
+    )]
+    RedirectLoop(Origin),
+}
+
 /// The health check of one program.
 #[derive(Clone, Debug)]
 pub(crate) struct Probe {
@@ -113,9 +162,8 @@ impl Probe {
         Probe { inside: Some((service.to_owned(), addresses)), has_proxy: Some(false), ..self }
     }
 
-    /// Runs the check once. The error is a human-readable cause. A program without a network check
-    /// always passes.
-    pub(crate) async fn check(&mut self, within: Duration) -> Result<(), String> {
+    /// Runs the check once. A program without a network check always passes.
+    pub(crate) async fn check(&mut self, within: Duration) -> Result<(), ProbeError> {
         let deadline = Instant::now() + within;
         let result = match self.readiness.clone() {
             Ready::Started | Ready::Notify => Ok(()),
@@ -126,8 +174,8 @@ impl Probe {
                 let path = path.split_once('?').map_or(path.as_str(), |(path, _)| path);
                 let inside =
                     self.inside.as_ref().map(|(it, _)| format!("{it}:{}", port_of(&address)));
-                result
-                    .map_err(|cause| format!("http://{}{path} {cause}", inside.unwrap_or(address)))
+                let address = inside.unwrap_or(address);
+                result.map_err(|cause| ProbeError::Http { address, path: path.to_owned(), cause })
             }
         };
         if result.is_err() {
@@ -141,20 +189,24 @@ impl Probe {
         &mut self,
         ports: impl IntoIterator<Item = u16>,
         within: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProbeError> {
         self.check(within).await?;
         for port in ports.into_iter().filter(|port| self.readiness != Ready::Tcp(*port)) {
             let connected = timeout(within, self.connect_tcp(port)).await;
-            let connected =
-                connected.unwrap_or_else(|_| Err("it did not answer in time".to_owned()));
-            connected.map_err(|why| format!("the port {port} in `http` or `tcp`: {why}"))?;
+            let connected = connected.map_err(|_| ProbeError::IngressPortTimeout(port))?;
+            connected.map_err(|why| ProbeError::IngressPort(port, Box::new(why)))?;
         }
         Ok(())
     }
 
-    async fn tcp(&mut self, port: u16, deadline: Instant, grace: Duration) -> Result<(), String> {
+    async fn tcp(
+        &mut self,
+        port: u16,
+        deadline: Instant,
+        grace: Duration,
+    ) -> Result<(), ProbeError> {
         let connected = timeout_at(deadline, self.connect_tcp(port)).await;
-        let mut stream = connected.map_err(|_| format!("tcp:{port} did not answer in time"))??;
+        let mut stream = connected.map_err(|_| ProbeError::Timeout(port))??;
         if self.has_proxy.is_none() && !self.is_container_port {
             self.has_proxy = spawn_blocking(move || has_docker_proxy(port)).await.ok();
         }
@@ -163,17 +215,16 @@ impl Probe {
         if (self.is_container_port || self.has_proxy == Some(true))
             && let Ok(Ok(0) | Err(_)) = timeout(grace, stream.read(&mut [0])).await
         {
-            return Err(format!(
-                "port {port} is forwarded to a container, and the connection was closed at once: nothing listens in the container"
-            ));
+            return Err(ProbeError::ClosedByForwarder(port));
         }
         Ok(())
     }
 
-    pub(crate) async fn connect_tcp(&self, port: u16) -> Result<TcpStream, String> {
-        let of = self.inside.as_ref().map(|(service, _)| format!(" of `{service}`"));
-        let of = of.unwrap_or_default();
-        let refused = |error| format!("nothing is listening on port {port}{of}: {error}");
+    pub(crate) async fn connect_tcp(&self, port: u16) -> Result<TcpStream, ProbeError> {
+        let refused = |error| match &self.inside {
+            Some((service, _)) => ProbeError::RefusedByService(port, service.clone(), error),
+            None => ProbeError::Refused(port, error),
+        };
         let own = if self.needs_published { self.own_addresses().await } else { Vec::new() };
         let Some(first) = own.first() else {
             return self.connect(&LOOPBACK, port).await.map_err(refused);
@@ -184,9 +235,7 @@ impl Probe {
         };
         let address = SocketAddr::new(*first, port);
         Err(match connect_any(&LOOPBACK, port).await {
-            Ok(_) => format!(
-                "port {port} is open on loopback only, but clients are sent to {address}: make the program listen there"
-            ),
+            Ok(_) => ProbeError::LoopbackOnly(port, address),
             Err(_) => refused(error),
         })
     }
@@ -221,7 +270,7 @@ impl Probe {
         all
     }
 
-    async fn http(&self, address: &str, path: &str, deadline: Instant) -> Result<(), String> {
+    async fn http(&self, address: &str, path: &str, deadline: Instant) -> Result<(), HttpError> {
         let ingress = self.ingress.as_ref().filter(|it| it.port == port_of(address));
         let Some((ingress, mut origin)) = ingress.zip(ingress.and_then(Http::checked_origin))
         else {
@@ -234,26 +283,24 @@ impl Probe {
             let location = response.location.as_ref().filter(|_| response.has_status(300..400));
             let Some(next) = location.and_then(|it| ingress.redirected_origin(&origin, path, it))
             else {
-                return self.judge(&response).map_err(|why| format!("{why}, as {origin}"));
+                return self
+                    .judge(&response)
+                    .map_err(|why| HttpError::AsOrigin(Box::new(why), origin));
             };
             visited.push(origin);
             if visited.contains(&next) || visited.len() > MAX_REDIRECTS {
-                return if self.is_lenient { Ok(()) } else { Err(explain_loop(&next)) };
+                return if self.is_lenient { Ok(()) } else { Err(HttpError::RedirectLoop(next)) };
             }
             origin = next;
         }
     }
 
-    fn judge(&self, response: &Response) -> Result<(), String> {
+    fn judge(&self, response: &Response) -> Result<(), HttpError> {
         let passing = if self.is_lenient { 200..500 } else { 200..400 };
         match response.status {
-            None => Err("answers with something other than HTTP".to_owned()),
-            Some(status) if !passing.contains(&status) => {
-                Err(format!("answers with status {status}"))
-            }
-            Some(_) if response.is_unfinished && !self.is_lenient => {
-                Err("did not finish its answer in time".to_owned())
-            }
+            None => Err(HttpError::NotHttp),
+            Some(status) if !passing.contains(&status) => Err(HttpError::Status(status)),
+            Some(_) if response.is_unfinished && !self.is_lenient => Err(HttpError::Unfinished),
             Some(_) => Ok(()),
         }
     }
@@ -264,7 +311,7 @@ impl Probe {
         path: &str,
         headers: &str,
         deadline: Instant,
-    ) -> Result<Response, String> {
+    ) -> Result<Response, HttpError> {
         let named = host_of(address).parse::<IpAddr>().ok();
         let loopback = named.as_ref().map_or(&LOOPBACK[..], std::slice::from_ref);
         let request = format!(
@@ -279,8 +326,8 @@ impl Probe {
         let ended = timeout_at(deadline, exchange).await;
         response.is_unfinished &= ended.is_err();
         match (response.status, ended) {
-            (None, Ok(Err(error))) => Err(format!("cannot be reached: {error}")),
-            (None, Err(_)) => Err("did not answer in time".to_owned()),
+            (None, Ok(Err(error))) => Err(HttpError::Unreachable(error)),
+            (None, Err(_)) => Err(HttpError::Timeout),
             _ => Ok(response),
         }
     }
@@ -298,12 +345,11 @@ fn forwarding_headers(Origin { scheme, host, .. }: &Origin) -> String {
     )
 }
 
-fn explain_loop(origin: &Origin) -> String {
-    let remedy = match origin.scheme {
+fn loop_remedy(origin: &Origin) -> &'static str {
+    match origin.scheme {
         "https" => "if it insists on HTTPS, make it trust the header `X-Forwarded-Proto`",
         _ => "check a page that answers without a redirect",
-    };
-    format!("redirects to itself, as {origin}, so no client would get the page: {remedy}")
+    }
 }
 
 /// Reads a response to its end, so that the server does not see a broken connection. Records each fact
@@ -446,8 +492,10 @@ mod tests {
             };
             let mut probe = http(port);
             match (tokio::join!(probe.check(LONG), serve).0, cause) {
-                (Err(error), Some(cause)) => assert!(error.contains(cause), "{error}"),
-                (result, cause) => assert_eq!((result, cause), (Ok(()), None)),
+                (Err(error), Some(cause)) => assert!(error.to_string().contains(cause), "{error}"),
+                (result, cause) => {
+                    assert!(result.is_ok() && cause.is_none(), "{result:?} {cause:?}");
+                }
             }
         }
     }
@@ -463,7 +511,7 @@ mod tests {
         mut probe: Probe,
         listener: &TcpListener,
         answer: impl Fn(&str) -> &'static str,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProbeError> {
         let mut check = std::pin::pin!(probe.check(LONG));
         loop {
             let mut stream = tokio::select! {
@@ -505,8 +553,10 @@ mod tests {
             };
             let probe = Probe::of_app(&web_application(port, is_https, &url), None);
             match (check_against(probe, &listener, answer).await, cause) {
-                (Err(error), Some(cause)) => assert!(error.contains(cause), "{error}"),
-                (result, cause) => assert_eq!((result, cause), (Ok(()), None)),
+                (Err(error), Some(cause)) => assert!(error.to_string().contains(cause), "{error}"),
+                (result, cause) => {
+                    assert!(result.is_ok() && cause.is_none(), "{result:?} {cause:?}");
+                }
             }
         }
     }
@@ -535,7 +585,7 @@ mod tests {
         };
         let mut probe = http(port);
         let both = timeout(LONG, async { tokio::join!(probe.check(2 * LONG), serve) });
-        assert_eq!(both.await.unwrap().0, Ok(()));
+        both.await.unwrap().0.unwrap();
     }
 
     /// The clock is paused once the response is sent, and then advances to the check's deadline.
@@ -569,13 +619,13 @@ mod tests {
     async fn a_port_is_checked_at_the_published_address() {
         let (listener, port) = listen("127.0.0.7").await;
         let published = || vec!["127.0.0.7".to_owned()];
-        assert_eq!(Probe::new(Ready::Tcp(port), published()).check(LONG).await, Ok(()));
+        Probe::new(Ready::Tcp(port), published()).check(LONG).await.unwrap();
         let mut probe = Probe::of_address("127.0.0.7".into(), port);
-        assert_eq!(probe.check(LONG).await, Ok(()));
+        probe.check(LONG).await.unwrap();
         drop(listener);
         let (_listener, port) = listen("127.0.0.1").await;
         let error = Probe::of_address("127.0.0.7".into(), port).check(LONG).await.unwrap_err();
-        assert!(error.contains("loopback only"), "{error}");
+        assert!(error.to_string().contains("loopback only"), "{error}");
         let foreign = Probe::of_address("192.0.2.77".into(), port);
         assert!(foreign.own_addresses().await.is_empty());
     }
@@ -593,6 +643,6 @@ mod tests {
         }
         drop(listener);
         let error = Probe::new(Ready::Tcp(port), Vec::new()).check(LONG).await.unwrap_err();
-        assert!(error.contains("nothing is listening"), "{error}");
+        assert!(error.to_string().contains("nothing is listening"), "{error}");
     }
 }

@@ -47,6 +47,16 @@ const PRESTART_PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of commit confirmations queued for the watchdog.
 const MAX_QUEUED_ANSWERS: usize = 64;
 
+/// Why a program will never reach the state that was waited for.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProgramEnded {
+    /// How it has ended, as its watchdog reports it.
+    #[error("{0}")]
+    Exited(String),
+    #[error("the task that supervises the program has stopped")]
+    Unsupervised,
+}
+
 /// The status of a program.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProgramStatus {
@@ -167,7 +177,7 @@ impl Program {
     }
 
     /// Waits until the program is [held](Spec::hold).
-    pub(crate) async fn held(&self) -> Result<(), String> {
+    pub(crate) async fn held(&self) -> Result<(), ProgramEnded> {
         self.until(|status| status.is_held).await
     }
 
@@ -200,7 +210,7 @@ impl Program {
     }
 
     /// Waits until the program is running.
-    pub(crate) async fn started(&self) -> Result<(), String> {
+    pub(crate) async fn started(&self) -> Result<(), ProgramEnded> {
         self.until(|status| status.started.is_some()).await
     }
 
@@ -210,7 +220,7 @@ impl Program {
     }
 
     /// Waits until the program reports readiness.
-    pub(crate) async fn ready(&self) -> Result<(), String> {
+    pub(crate) async fn ready(&self) -> Result<(), ProgramEnded> {
         self.until(|status| status.ready).await
     }
 
@@ -220,7 +230,10 @@ impl Program {
     }
 
     /// Waits until they differ from `seen`.
-    pub(crate) async fn containers_after(&self, seen: &Snapshot) -> Result<Arc<Snapshot>, String> {
+    pub(crate) async fn containers_after(
+        &self,
+        seen: &Snapshot,
+    ) -> Result<Arc<Snapshot>, ProgramEnded> {
         self.until(|status| *status.containers != *seen).await.map(|()| self.containers())
     }
 
@@ -240,16 +253,16 @@ impl Program {
 
     /// Waits until all of the program's processes are gone, and returns how it ended.
     pub(crate) async fn ended(&self) -> String {
-        self.until(|_| false).await.expect_err("only the program's exit ends this wait")
+        self.until(|_| false).await.expect_err("only the program's exit ends this wait").to_string()
     }
 
-    async fn until(&self, reached: impl Fn(&ProgramStatus) -> bool) -> Result<(), String> {
+    async fn until(&self, reached: impl Fn(&ProgramStatus) -> bool) -> Result<(), ProgramEnded> {
         let mut status = self.status.clone();
         let at = status.wait_for(|status| status.ended.is_some() || reached(status)).await;
         match at.map(|status| status.ended.clone()) {
             Ok(None) => Ok(()),
-            Ok(Some(reason)) => Err(reason),
-            Err(_) => Err("the task that supervises the program has stopped".to_owned()),
+            Ok(Some(reason)) => Err(ProgramEnded::Exited(reason)),
+            Err(_) => Err(ProgramEnded::Unsupervised),
         }
     }
 }

@@ -362,13 +362,13 @@ impl Steps {
                 // These handles must not keep the replicas open afterwards.
                 let databases = migrated;
                 if !release.is_empty() {
-                    program.held().await?;
+                    program.held().await.map_err(|error| error.to_string())?;
                     let released =
                         jobs::release(&node, &program, &name, &version, release, &databases);
                     released.await.map_err(|error| error.to_string())?;
                     program.begin().await;
                 }
-                program.started().await
+                program.started().await.map_err(|error| error.to_string())
             };
             let result = start.await;
             let runs = result.is_ok();
@@ -529,7 +529,7 @@ impl Steps {
             {
                 if reported.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
                     reported = Some(Instant::now());
-                    let _ = checked(Err(cause)).await;
+                    let _ = checked(Err(cause.to_string())).await;
                 }
                 sleep(READINESS_INTERVAL).await;
             }
@@ -557,7 +557,7 @@ impl Steps {
                 let is_on_trial = is_failing || Instant::now() < trial_end;
                 let answer = if is_on_trial { &mut first } else { &mut probe }.check(within).await;
                 is_failing = is_on_trial && answer.is_err();
-                if checked(answer).await.is_err() {
+                if checked(answer.map_err(|error| error.to_string())).await.is_err() {
                     return;
                 }
             }

@@ -32,7 +32,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use self::frames::MacAddress;
-use self::system::{Interface, describe_error};
+use self::system::{AddressError, Interface};
 use self::wire::LinkSockets;
 use crate::guard::boot_ns;
 
@@ -119,9 +119,9 @@ pub(crate) fn remove_stale_addresses(folder: &Path) {
         let text = fs::read(note.path()).unwrap_or_default();
         if let Ok(address) = serde_json::from_slice::<Address>(&text) {
             let interface = Interface::query(&address);
-            let done = interface.and_then(|it| it.remove(address.ip).map_err(describe_error));
+            let done = interface.and_then(|it| Ok(it.remove(address.ip)?));
             if let Err(why) = done {
-                info!(%address, why, "cannot remove a virtual IP left by a previous run: it will expire with its lease");
+                info!(%address, why = why.to_string(), "cannot remove a virtual IP left by a previous run: it will expire with its lease");
             }
         }
         let _ = fs::remove_file(note.path());
@@ -161,6 +161,7 @@ async fn hold(
                     asked => {
                         let lease_end = Time(until.borrow().unwrap_or(0) / 1_000);
                         let done = here.perform(asked, lease_end).await;
+                        let done = done.map_err(|error| error.to_string());
                         inputs.push_back(Input::Command(Command::Done(done)));
                     }
                 }
@@ -208,7 +209,7 @@ struct LocalAddress {
 impl LocalAddress {
     /// Performs an action that the state machine requested, and returns the interface's resulting
     /// state.
-    async fn perform(&mut self, event: Event, lease_end: Time) -> Result<Seen, String> {
+    async fn perform(&mut self, event: Event, lease_end: Time) -> Result<Seen, AddressError> {
         if let Event::Ask = event {
             self.probe().await?;
         }
@@ -228,36 +229,33 @@ impl LocalAddress {
                     }
                     // The process may have been paused, or the disk slow, since the decision.
                     if now().after_ms(u64::from(for_s) * 1_000) > lease_end {
-                        return Err(
-                            "the lease ran out before the address could be assigned".to_owned()
-                        );
+                        return Err(AddressError::LeaseExpired);
                     }
-                    interface.assign(ip, for_s).map_err(describe_error)?;
+                    interface.assign(ip, for_s)?;
                 }
-                Event::Remove => interface.remove(ip).map_err(describe_error)?,
+                Event::Remove => interface.remove(ip)?,
                 _ => return Ok(interface),
             }
             interface.seen.there = matches!(event, Event::Hold { .. });
             Ok(interface)
         });
-        let interface = done.await.unwrap_or_else(|error| Err(error.to_string()))?;
+        let interface = done.await??;
         self.interface = Some(interface);
         Ok(interface.seen)
     }
 
     /// Probes the link for another machine that has the address, and starts listening for claims.
-    async fn probe(&mut self) -> Result<(), String> {
+    async fn probe(&mut self) -> Result<(), AddressError> {
         let address = Arc::clone(&self.address);
-        let interface = spawn_blocking(move || Interface::query(&address)).await;
-        let interface = interface.unwrap_or_else(|error| Err(error.to_string()))?;
+        let interface = spawn_blocking(move || Interface::query(&address)).await??;
         self.interface = Some(interface);
         let Some(hardware) = interface.hardware() else { return Ok(()) };
         if self.wire.is_none() {
             let wire = LinkSockets::open(self.address.ip.address);
-            self.wire = Some(wire.map_err(|error| describe_error(errno(&error)))?);
+            self.wire = Some(wire.map_err(|error| errno(&error))?);
         }
         let result = self.wire.as_ref().map(|wire| wire.send_probe(&interface.link, hardware));
-        result.unwrap_or(Ok(())).map_err(describe_error)
+        Ok(result.unwrap_or(Ok(()))?)
     }
 
     fn announce(&self) {

@@ -51,9 +51,8 @@ pub(super) struct Interface {
 
 impl Interface {
     /// Reads the state of the interface that is configured for `address`.
-    pub(super) fn query(address: &Address) -> Result<Interface, String> {
-        let all =
-            getifaddrs().map_err(|error| format!("cannot list the network interfaces: {error}"))?;
+    pub(super) fn query(address: &Address) -> Result<Interface, AddressError> {
+        let all = getifaddrs().map_err(AddressError::List)?;
         let (mut link, mut is_assigned) = (None, false);
         for one in all {
             let Some(at) = one.address else { continue };
@@ -63,12 +62,7 @@ impl Interface {
                 link = Some((*at, one.flags.contains(InterfaceFlags::IFF_RUNNING)));
             }
         }
-        let Some((link, is_linked)) = link else {
-            return Err(
-                "there is no such interface on this machine: `ip link` lists the interfaces"
-                    .to_owned(),
-            );
-        };
+        let (link, is_linked) = link.ok_or(AddressError::NoInterface)?;
         Ok(Interface { link, seen: Seen { link: is_linked, there: is_assigned } })
     }
 
@@ -171,15 +165,32 @@ fn netlink_request(message: &[u8]) -> Result<(), Errno> {
     }
 }
 
-/// Returns the error message, with a suggested fix, for a failed address operation.
-pub(super) fn describe_error(error: Errno) -> String {
-    match error {
-        // A service's sandbox can also forbid the socket's address family.
-        Errno::EPERM | Errno::EACCES | Errno::EAFNOSUPPORT => {
-            "this node is not permitted to change addresses (CAP_NET_ADMIN, CAP_NET_RAW): grant \
-             them with `systemctl edit quorate`, as the applications guide shows"
-                .to_owned()
+/// Why an address cannot be assigned or removed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AddressError {
+    #[error("cannot list the network interfaces: {0}")]
+    List(Errno),
+    #[error("there is no such interface on this machine: `ip link` lists the interfaces")]
+    NoInterface,
+    #[error(
+        "this node is not permitted to change addresses (CAP_NET_ADMIN, CAP_NET_RAW): grant them \
+         with `systemctl edit quorate`, as the applications guide shows"
+    )]
+    Denied,
+    #[error("cannot change the address: {0}")]
+    Change(io::Error),
+    #[error("the lease ran out before the address could be assigned")]
+    LeaseExpired,
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+impl From<Errno> for AddressError {
+    fn from(error: Errno) -> AddressError {
+        match error {
+            // A service's sandbox can also forbid the socket's address family.
+            Errno::EPERM | Errno::EACCES | Errno::EAFNOSUPPORT => AddressError::Denied,
+            error => AddressError::Change(error.into()),
         }
-        error => format!("cannot change the address: {}", io::Error::from(error)),
     }
 }

@@ -16,8 +16,9 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::engine::{Engine, EngineResponse};
+use super::errors::ContainerError;
 use super::limits::CPU_PERIOD_US;
-use super::{ExternalWorkload, container_gate, images};
+use super::{BackendError, ExternalWorkload, container_gate, images};
 use crate::command::Failure;
 use crate::redaction::{Redactor, Tail};
 
@@ -44,7 +45,7 @@ pub(super) struct Container<'a> {
 }
 
 impl<'a> Container<'a> {
-    pub(super) fn new(definition: &'a Definition) -> Result<Container<'a>, String> {
+    pub(super) fn new(definition: &'a Definition) -> Result<Container<'a>, ContainerError> {
         // The node ID keeps the containers of several nodes on one machine apart.
         let node = definition.env.get("QUORATE_NODE").and_then(|id| id.get(..10)).unwrap_or("");
         let name = format!("quorate-{}-{node}", definition.name);
@@ -57,9 +58,9 @@ impl<'a> Container<'a> {
     }
 
     /// Returns the name under which the engine knows the image.
-    pub(super) async fn engine_name(&self) -> Result<String, String> {
+    pub(super) async fn engine_name(&self) -> Result<String, ContainerError> {
         let node = self.definition.env.get("QUORATE_NODE").map_or("", String::as_str);
-        images::engine_name(self.image, node).await.map_err(|error| error.to_string())
+        Ok(images::engine_name(self.image, node).await?)
     }
 
     /// Builds the JSON body of the request that creates the container.
@@ -132,22 +133,17 @@ impl<'a> Container<'a> {
 
     /// Fails if a device or the network is missing, or if the engine would ignore a limit, as a
     /// rootless one may.
-    async fn check_settings(&self) -> Result<(), String> {
+    async fn check_settings(&self) -> Result<(), ContainerError> {
         let Definition { network, limits, devices, .. } = self.definition;
         let mut devices = devices.iter().filter_map(|it| Device::read(it));
         if let Some(Device { host, .. }) = devices.find(|it| !Path::new(it.host).exists()) {
-            return Err(format!(
-                "there is no device {host} on this machine: attach it, or use `place` to choose \
-                 the nodes that have it"
-            ));
+            return Err(ContainerError::NoDevice(host.to_owned()));
         }
         if let Some(name) = network.as_deref().filter(|it| !BUILT_IN_NETWORKS.contains(it)) {
             let found =
                 self.engine.request(Method::GET, &format!("/networks/{name}"), None).await?;
             if found.status == StatusCode::NOT_FOUND {
-                return Err(format!(
-                    "there is no network `{name}` on this machine: run `docker network create {name}`"
-                ));
+                return Err(ContainerError::NoNetwork(name.to_owned()));
             }
         }
         if limits.is_empty() {
@@ -156,17 +152,14 @@ impl<'a> Container<'a> {
         let info = self.engine.request(Method::GET, "/info", None).await?.json().await?;
         let lacks_cgroups = info["CgroupDriver"] == "none";
         if lacks_cgroups || limits.memory.is_some() && info["MemoryLimit"] == false {
-            return Err(
-                "`limits` cannot be enforced by this container engine: `docker info` shows why"
-                    .to_owned(),
-            );
+            return Err(ContainerError::Limits);
         }
         Ok(())
     }
 
     /// Fails if another container with the same image has a restart policy, because the engine
     /// would start it without a lease.
-    async fn check_no_other_starter(&self) -> Result<(), String> {
+    async fn check_no_other_starter(&self) -> Result<(), ContainerError> {
         let all = self
             .engine
             .request(Method::GET, "/containers/json?all=true", None)
@@ -184,19 +177,14 @@ impl<'a> Container<'a> {
             let is_same = is_named(other) || is_named(&more["Config"]);
             if is_same && !["", "no"].contains(&policy) {
                 let name = more["Name"].as_str().unwrap_or(id).trim_start_matches('/');
-                return Err(format!(
-                    "the container `{name}` has the same image and starts automatically \
-                     (`--restart={policy}`), so the application could run twice: remove it with \
-                     `docker rm -f {name}`, or, if it is unrelated, give this application its own \
-                     image with `docker tag`"
-                ));
+                return Err(ContainerError::OtherStarter(name.to_owned(), policy.to_owned()));
             }
         }
         Ok(())
     }
 
     /// Fails if the engine could not create the container.
-    pub(super) async fn inspect(&self) -> Result<(), String> {
+    pub(super) async fn inspect(&self) -> Result<(), ContainerError> {
         let path = format!("/images/{}/json", self.engine_name().await?);
         let image = self.engine.request(Method::GET, &path, None).await?;
         if image.status == StatusCode::NOT_FOUND {
@@ -205,15 +193,13 @@ impl<'a> Container<'a> {
         self.check_settings().await
     }
 
-    async fn creation_error(&self, response: EngineResponse) -> String {
+    async fn creation_error(&self, response: EngineResponse) -> ContainerError {
         let missing = response.status == StatusCode::NOT_FOUND;
-        let why = response.error_message().await;
-        let image = self.image;
-        match missing || why.to_lowercase().contains("no such image") {
-            true => format!(
-                "there is no image `{image}` on this machine: run `docker pull {image}`, or build it there"
-            ),
-            false => format!("cannot create a container from `{image}`: {why}"),
+        let why = response.error().await;
+        let image = self.image.to_owned();
+        match missing || why.to_string().to_lowercase().contains("no such image") {
+            true => ContainerError::NoImage(image),
+            false => ContainerError::Create(image, why),
         }
     }
 
@@ -234,24 +220,23 @@ impl<'a> Container<'a> {
     }
 
     /// Fails if the container could not or must not be started. Returns the engine's name for its image.
-    pub(super) async fn prepare(&self) -> Result<String, String> {
+    pub(super) async fn prepare(&self) -> Result<String, ContainerError> {
         let image = self.engine_name().await?;
         self.check_no_other_starter().await?;
         self.check_settings().await?;
         Ok(image)
     }
 
-    pub(super) async fn create(&self, request: &Json) -> Result<(), String> {
+    pub(super) async fn create(&self, request: &Json) -> Result<(), ContainerError> {
         let path = format!("/containers/create?name={}", self.name);
         let made = self.engine.request(Method::POST, &path, Some(request)).await?;
         if made.status.is_success() { Ok(()) } else { Err(self.creation_error(made).await) }
     }
 
-    pub(super) async fn start_created(&self) -> Result<(), String> {
+    pub(super) async fn start_created(&self) -> Result<(), ContainerError> {
         let started = self.engine.request(Method::POST, &self.path("/start"), None).await?;
         if !started.status.is_success() {
-            let why = started.error_message().await;
-            return Err(format!("cannot start the container of `{}`: {why}", self.image));
+            return Err(ContainerError::Start(self.image.to_owned(), started.error().await));
         }
         Ok(())
     }
@@ -264,7 +249,7 @@ impl<'a> Container<'a> {
 
     /// Removes the containers of the program's commands. Podman keeps a container while another shares
     /// its network.
-    async fn remove_commands(&self) -> Result<(), String> {
+    async fn remove_commands(&self) -> Result<(), ContainerError> {
         let all = self.engine.request(Method::GET, "/containers/json?all=true", None).await?;
         let all = all.json().await?;
         let is_own = |it: &&Json| it["Labels"][COMMAND_LABEL] == self.name.as_str();
@@ -287,7 +272,7 @@ impl<'a> Container<'a> {
                 Ok(status) if status.is_success() || status == StatusCode::NOT_FOUND => return,
                 Ok(_) => {
                     if let Err(why) = self.remove_commands().await {
-                        tracing::warn!(container = %self.name, why, "cannot remove the containers of its commands; trying again");
+                        tracing::warn!(container = %self.name, why = why.to_string(), "cannot remove the containers of its commands; trying again");
                     }
                     sleep(REMOVE_RETRY_DELAY).await;
                 }
@@ -298,16 +283,16 @@ impl<'a> Container<'a> {
 }
 
 impl ExternalWorkload for Container<'_> {
-    async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), String> {
+    async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), BackendError> {
         let image = self.prepare().await?;
-        begins().map_err(|error| error.to_string())?;
+        begins()?;
         self.remove().await;
         let mut request = self.create_request(&image);
         if self.definition.needs_commit_gate() {
             let path = format!("/images/{image}/json");
             let found = self.engine.request(Method::GET, &path, None).await?;
             if !found.status.is_success() {
-                return Err(self.creation_error(found).await);
+                return Err(self.creation_error(found).await.into());
             }
             container_gate::add(&mut request, self.definition, &found.json().await?["Config"])?;
         }
@@ -338,14 +323,14 @@ impl ExternalWorkload for Container<'_> {
         code
     }
 
-    async fn stop(&mut self) -> Result<(), String> {
+    async fn stop(&mut self) -> Result<(), BackendError> {
         let limit_s = super::stop_limit(self.definition).0.div_ceil(1_000);
         let path = self.path(&format!("/stop?t={limit_s}"));
         let stopped = self.engine.request(Method::POST, &path, None).await?;
         // The container may already have exited or been removed.
         let is_over = stopped.status.is_redirection() || stopped.status == StatusCode::NOT_FOUND;
         if !stopped.status.is_success() && !is_over {
-            return Err(stopped.error_message().await);
+            return Err(stopped.error().await.into());
         }
         self.drain_output().await;
         Ok(())
@@ -368,14 +353,10 @@ pub(super) async fn exec(
     name: &str,
     command: &[String],
     secrets: &Redactor,
-) -> Result<(), String> {
+) -> Result<(), ContainerError> {
     let call = async |method, path: String, body: Option<Json>| {
         let response = engine.request(method, &path, body.as_ref()).await?;
-        if response.status.is_success() {
-            Ok(response)
-        } else {
-            Err(response.error_message().await)
-        }
+        if response.status.is_success() { Ok(response) } else { Err(response.error().await) }
     };
     let command = match command {
         [] => health_command(
@@ -401,7 +382,11 @@ pub(super) async fn exec(
         match state["ExitCode"].as_i64().filter(|_| state["Running"] != true) {
             Some(0) => return Ok(()),
             Some(code) => {
-                return Err(Failure::exited(Some(code as i32), &tail, secrets).message);
+                return Err(ContainerError::Unhealthy(Failure::exited(
+                    Some(code as i32),
+                    &tail,
+                    secrets,
+                )));
             }
             None => sleep(REMOVE_RETRY_DELAY).await,
         }
@@ -438,11 +423,11 @@ fn device_mapping(device: Device<'_>) -> Json {
 }
 
 /// Returns the command of a container's `HEALTHCHECK`.
-fn health_command(container: &Json) -> Result<Json, String> {
+fn health_command(container: &Json) -> Result<Json, ContainerError> {
     match container["Config"]["Healthcheck"]["Test"].as_array().map(Vec::as_slice) {
         Some([kind, command @ ..]) if kind == "CMD" => Ok(json!(command)),
         Some([kind, script]) if kind == "CMD-SHELL" => Ok(json!(["/bin/sh", "-c", script])),
-        _ => Err("the image has no `HEALTHCHECK`: use `run` or `probe` instead".to_owned()),
+        _ => Err(ContainerError::NoHealthCheck),
     }
 }
 

@@ -9,6 +9,7 @@ use quorate_core::apps::backend::Mount;
 use quorate_core::apps::definition::Definition;
 use serde_json::{Value as Json, json};
 
+use super::errors::ContainerError;
 use super::wrapper::{self, SOCKET, WRAPPER};
 
 /// The directory in the container that has the wrapper and the watchdog's socket.
@@ -19,11 +20,15 @@ const DATABASE: &str = "QUORATE_DATABASE_";
 const DIRECTORY: &str = "QUORATE_FILES_";
 
 /// Adds the wrapper and the databases to `request`. `image` is the image's configuration.
-pub(super) fn add(request: &mut Json, definition: &Definition, image: &Json) -> Result<(), String> {
+pub(super) fn add(
+    request: &mut Json,
+    definition: &Definition,
+    image: &Json,
+) -> Result<(), ContainerError> {
     let (mut mounts, env) = share_data(definition)?;
     let command = command(definition, image);
     if command.is_empty() {
-        return Err("the image has no command: set `args`".to_owned());
+        return Err(ContainerError::NoCommand);
     }
     let mut entrypoint = mount_binary(&mut mounts)?;
     entrypoint.push(WRAPPER.to_owned());
@@ -38,7 +43,7 @@ pub(super) fn add(request: &mut Json, definition: &Definition, image: &Json) -> 
 /// environment with the paths inside.
 pub(super) fn share_data(
     definition: &Definition,
-) -> Result<(Vec<String>, BTreeMap<String, String>), String> {
+) -> Result<(Vec<String>, BTreeMap<String, String>), ContainerError> {
     let mut mounts: Vec<String> =
         definition.mounts.iter().map(|mount| resolve_volume(mount, definition)).collect();
     let mut env = BTreeMap::new();
@@ -85,14 +90,13 @@ fn resolve_volume(text: &str, definition: &Definition) -> String {
 
 /// Returns a database's path in the container. Its directory is mounted at the same path, unless a
 /// mount has it already. The WAL and its index must be shared with the node too.
-fn mount_database(mounts: &mut Vec<String>, database: &Path) -> Result<PathBuf, String> {
+fn mount_database(mounts: &mut Vec<String>, database: &Path) -> Result<PathBuf, ContainerError> {
     let inside = |mount: &String| {
         let mount = Mount::read(mount).filter(|mount| !mount.is_read_only())?;
         Some(Path::new(mount.target).join(database.strip_prefix(mount.source).ok()?))
     };
     if mounts.iter().any(|mount| mount.split(':').next().is_some_and(|it| database == it)) {
-        let database = database.display();
-        return Err(format!("`mounts` has the file {database}: mount its directory instead"));
+        return Err(ContainerError::DatabaseMounted(database.to_owned()));
     }
     if let Some(inside) = mounts.iter().find_map(inside) {
         return Ok(inside);
@@ -104,10 +108,10 @@ fn mount_database(mounts: &mut Vec<String>, database: &Path) -> Result<PathBuf, 
 
 /// Mounts this binary, and returns the command that runs it. The image may have
 /// another C library or none, so a dynamically linked binary brings the host's.
-pub(super) fn mount_binary(mounts: &mut Vec<String>) -> Result<Vec<String>, String> {
+pub(super) fn mount_binary(mounts: &mut Vec<String>) -> Result<Vec<String>, ContainerError> {
     let binary = wrapper::binary()?;
     mounts.push(format!("{binary}:{INSIDE}/quorate:ro"));
-    let maps = fs::read_to_string("/proc/self/maps").map_err(|error| error.to_string())?;
+    let maps = fs::read_to_string("/proc/self/maps").map_err(ContainerError::Libraries)?;
     let files = maps.lines().filter_map(|line| Some(&line[line.find('/')?..]));
     let files = files.map(|file| file.trim_end_matches(" (deleted)"));
     let (mut directories, mut loader) = (Vec::new(), None);
@@ -164,7 +168,8 @@ mod tests {
     #[test]
     fn a_database_is_found_through_a_writable_mount_or_gets_one() {
         let mut mounts = vec!["/srv:/backup:ro,z".to_owned(), "/srv/shop:/data:z".to_owned()];
-        let mut inside = |path: &str| mount_database(&mut mounts, Path::new(path));
+        let mut inside =
+            |path: &str| mount_database(&mut mounts, Path::new(path)).map_err(|it| it.to_string());
         assert_eq!(inside("/srv/shop/db/main.db"), Ok("/data/db/main.db".into()));
         assert_eq!(inside("/srv/shop2/a.db"), Ok("/srv/shop2/a.db".into()));
         assert_eq!(inside("/srv/shop2/b.db"), Ok("/srv/shop2/b.db".into()));

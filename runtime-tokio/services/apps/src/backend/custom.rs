@@ -10,7 +10,7 @@ use quorate_core::apps::words::Span;
 use quorate_platform::process::own_executable;
 use tokio::time::sleep;
 
-use super::{ExternalWorkload, TASK, wrapper};
+use super::{BackendError, ExternalWorkload, TASK, wrapper};
 use crate::command::{self, Failure};
 use crate::redaction::{Redactor, Tail};
 
@@ -18,6 +18,22 @@ use crate::redaction::{Redactor, Tail};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before a failed attempt to kill the workload is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Why the user's commands have not started or stopped the workload.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CustomError {
+    #[error("`backend.{0}`: {1} is missing or not executable")]
+    NotExecutable(&'static str, String),
+    #[error(
+        "`backend.status` reports that it is already running, so it could run twice: stop it, and \
+         disable whatever has started it"
+    )]
+    AlreadyRunning,
+    #[error("cannot run `backend.start`: {0}")]
+    Spawn(io::Error),
+    #[error("`backend.{0}` has failed: {1}")]
+    Failed(&'static str, Failure),
+}
 
 pub(super) struct Custom<'a>(pub(super) &'a Definition, pub(super) &'a Commands);
 
@@ -46,23 +62,23 @@ impl Custom<'_> {
     }
 
     /// A query that hangs or cannot be executed proves nothing.
-    async fn is_running(&self) -> Result<bool, String> {
+    async fn is_running(&self) -> Result<bool, CustomError> {
         match self.run(&self.1.status, self.0.check.within).await {
             Ok(()) => Ok(true),
             Err(Failure { code: Some(..126), .. }) => Ok(false),
-            Err(failure) => Err(format!("`backend.status` has failed: {}", failure.message)),
+            Err(failure) => Err(CustomError::Failed("status", failure)),
         }
     }
 
     async fn until_running_is(&self, wanted: bool, interval: Duration) {
-        while self.is_running().await != Ok(wanted) {
+        while self.is_running().await.ok() != Some(wanted) {
             sleep(interval).await;
         }
     }
 }
 
 impl ExternalWorkload for Custom<'_> {
-    async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), String> {
+    async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), BackendError> {
         for (key, words) in
             [("start", &self.1.start), ("stop", &self.1.stop), ("kill", &self.1.kill)]
         {
@@ -70,17 +86,13 @@ impl ExternalWorkload for Custom<'_> {
                 it.starts_with('/') && access(it.as_str(), AccessFlags::X_OK).is_err()
             };
             if let Some(program) = words.first().filter(is_unusable) {
-                return Err(format!("`backend.{key}`: {program} is missing or not executable"));
+                return Err(CustomError::NotExecutable(key, program.clone()).into());
             }
         }
         if self.is_running().await? {
-            return Err(
-                "`backend.status` reports that it is already running, so it could run twice: \
-                 stop it, and disable whatever has started it"
-                    .to_owned(),
-            );
+            return Err(CustomError::AlreadyRunning.into());
         }
-        begins().map_err(|error| error.to_string())?;
+        begins()?;
         let mut words = self.1.start.clone();
         if self.0.needs_commit_gate() {
             words.splice(..0, [wrapper::binary()?, wrapper::WRAPPER.to_owned()]);
@@ -88,12 +100,10 @@ impl ExternalWorkload for Custom<'_> {
         // Its descendants stay alive, and share the program's output.
         let status =
             tokio::process::Command::from(self.command(&words)).kill_on_drop(true).status().await;
-        let status = status.map_err(|error| format!("cannot run `backend.start`: {error}"))?;
+        let status = status.map_err(CustomError::Spawn)?;
         if !status.success() {
-            return Err(format!(
-                "`backend.start` has failed: {}",
-                Failure::exited(status.code(), &Tail::default(), &Redactor::default()).message
-            ));
+            let failure = Failure::exited(status.code(), &Tail::default(), &Redactor::default());
+            return Err(CustomError::Failed("start", failure).into());
         }
         self.until_running_is(true, POLL_INTERVAL).await;
         Ok(())
@@ -107,11 +117,11 @@ impl ExternalWorkload for Custom<'_> {
         super::REFUSED as u8
     }
 
-    async fn stop(&mut self) -> Result<(), String> {
+    async fn stop(&mut self) -> Result<(), BackendError> {
         self.run(&self.1.stop, super::stop_limit(self.0))
             .await
-            .map_err(|failure| failure.message)
-            .inspect_err(|why| log(&format!("`backend.stop` has failed: {why}")))?;
+            .map_err(|failure| CustomError::Failed("stop", failure))
+            .inspect_err(|error| log(&error.to_string()))?;
         self.until_running_is(false, POLL_INTERVAL).await;
         Ok(())
     }
@@ -122,7 +132,7 @@ impl ExternalWorkload for Custom<'_> {
         loop {
             // Only the status counts: many scripts fail if there is nothing to stop.
             let _ = self.run(if kill.is_empty() { stop } else { kill }, self.0.stop_within).await;
-            if self.is_running().await == Ok(false) {
+            if matches!(self.is_running().await, Ok(false)) {
                 return;
             }
             sleep(std::mem::replace(&mut delay, RETRY_DELAY)).await;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming};
 use hyper::client::conn::http1::handshake;
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
+use hyper::http::uri::InvalidUri;
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use quorate_runtime_tokio::task;
@@ -27,6 +28,46 @@ const DEFAULT_SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/podman/podman.
 const MAX_ANSWER_BYTES: usize = 16 << 20;
 /// Maximum number of pieces of an [`Upload`] that wait for the engine.
 const MAX_QUEUED_PIECES: usize = 4;
+
+/// Why a request to the engine has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EngineError {
+    #[error(
+        "`{NAMED}={0}` is not supported: containers must run on the node's own machine, so use a \
+         `unix:///…` socket"
+    )]
+    RemoteHost(String),
+    #[error(
+        "this node is not permitted to use the container engine at {0}: add its user to the group \
+         that owns the socket, for example with `usermod -aG docker USER`, and restart the node"
+    )]
+    Denied(PathBuf),
+    #[error(
+        "cannot connect to a container engine at {0} ({1}): start Docker, or enable podman's \
+         socket with `systemctl enable --now podman.socket`; to use another socket, set {NAMED} \
+         for the node"
+    )]
+    Connect(PathBuf, io::Error),
+    #[error("{0}: {1}")]
+    Http(PathBuf, hyper::Error),
+    #[error("{0}: {1}")]
+    Uri(PathBuf, InvalidUri),
+    #[error(transparent)]
+    Body(#[from] hyper::Error),
+    #[error("the container engine's response is too large")]
+    TooLarge,
+    #[error("the engine's response is not JSON")]
+    NotJson,
+    /// The engine's own message.
+    #[error("{0}")]
+    Refused(String),
+    #[error("the engine responded with {0}")]
+    Status(StatusCode),
+    #[error("the image's {0} is too large: give `user` as a number")]
+    UserFileTooLarge(&'static str),
+    #[error("cannot read the image's {0}: {1}")]
+    UserFile(&'static str, io::Error),
+}
 
 /// A container engine.
 #[derive(Clone, Debug)]
@@ -85,7 +126,7 @@ impl Body for Upload {
 impl Engine {
     /// Returns the engine that `DOCKER_HOST` names in the node's environment, or else this
     /// machine's default engine.
-    pub(super) fn find() -> Result<Engine, String> {
+    pub(super) fn find() -> Result<Engine, EngineError> {
         let socket = match env::var(NAMED).ok().filter(|named| !named.is_empty()) {
             None => {
                 let existing = DEFAULT_SOCKETS.iter().find(|socket| Path::new(socket).exists());
@@ -93,12 +134,7 @@ impl Engine {
             }
             Some(named) => match named.strip_prefix("unix://") {
                 Some(path) => path.into(),
-                None => {
-                    return Err(format!(
-                        "`{NAMED}={named}` is not supported: containers must run on the node's \
-                         own machine, so use a `unix:///…` socket"
-                    ));
-                }
+                None => return Err(EngineError::RemoteHost(named)),
             },
         };
         Ok(Engine { socket })
@@ -110,7 +146,7 @@ impl Engine {
         method: Method,
         path: &str,
         body: Option<&Json>,
-    ) -> Result<EngineResponse, String> {
+    ) -> Result<EngineResponse, EngineError> {
         self.request_as(None, method, path, body).await
     }
 
@@ -121,7 +157,7 @@ impl Engine {
         method: Method,
         path: &str,
         body: Option<&Json>,
-    ) -> Result<EngineResponse, String> {
+    ) -> Result<EngineResponse, EngineError> {
         let mut request = Request::new(body.map_or_else(String::new, Json::to_string));
         *request.method_mut() = method;
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -136,58 +172,53 @@ impl Engine {
         &self,
         path: &str,
         archive: Upload,
-    ) -> Result<EngineResponse, String> {
+    ) -> Result<EngineResponse, EngineError> {
         let mut request = Request::new(archive);
         *request.method_mut() = Method::POST;
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-tar"));
         self.send(path, request).await
     }
 
-    async fn send<B>(&self, path: &str, mut request: Request<B>) -> Result<EngineResponse, String>
+    async fn send<B>(
+        &self,
+        path: &str,
+        mut request: Request<B>,
+    ) -> Result<EngineResponse, EngineError>
     where
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: std::error::Error + Send + Sync,
     {
         let stream =
-            UnixStream::connect(&self.socket).await.map_err(|error| self.connect_error(&error))?;
-        let broken = |error: &dyn std::fmt::Display| format!("{}: {error}", self.socket.display());
+            UnixStream::connect(&self.socket).await.map_err(|error| self.connect_error(error))?;
+        let broken = |error| EngineError::Http(self.socket.clone(), error);
         let (mut sender, connection) =
-            handshake::<_, B>(TokioIo::new(stream)).await.map_err(|error| broken(&error))?;
+            handshake::<_, B>(TokioIo::new(stream)).await.map_err(broken)?;
         let connection = AbortOnDropHandle::new(task::spawn(async {
             // A connection error also reaches the caller that waits for the response.
             let _ = connection.await;
         }));
-        *request.uri_mut() = path.parse::<Uri>().map_err(|error| broken(&error))?;
+        *request.uri_mut() =
+            path.parse::<Uri>().map_err(|error| EngineError::Uri(self.socket.clone(), error))?;
         request.headers_mut().insert(HOST, HeaderValue::from_static("engine"));
-        let response = sender.send_request(request).await.map_err(|error| broken(&error))?;
+        let response = sender.send_request(request).await.map_err(broken)?;
         let (status, body) = (response.status(), response.into_body());
         Ok(EngineResponse { status, body, _connection: connection })
     }
 
-    /// Returns the error message, with a suggested fix, for a failed connection to the engine.
-    fn connect_error(&self, error: &io::Error) -> String {
-        let socket = self.socket.display();
+    fn connect_error(&self, error: io::Error) -> EngineError {
         match error.kind() {
-            io::ErrorKind::PermissionDenied => format!(
-                "this node is not permitted to use the container engine at {socket}: add its user \
-                 to the group that owns the socket, for example with `usermod -aG docker USER`, \
-                 and restart the node"
-            ),
-            _ => format!(
-                "cannot connect to a container engine at {socket} ({error}): start Docker, or \
-                 enable podman's socket with `systemctl enable --now podman.socket`; to use \
-                 another socket, set {NAMED} for the node"
-            ),
+            io::ErrorKind::PermissionDenied => EngineError::Denied(self.socket.clone()),
+            _ => EngineError::Connect(self.socket.clone(), error),
         }
     }
 }
 
 impl EngineResponse {
     /// Returns the next chunk of the response body, or `None` at its end.
-    pub(crate) async fn next_chunk(&mut self) -> Result<Option<Bytes>, String> {
+    pub(crate) async fn next_chunk(&mut self) -> Result<Option<Bytes>, EngineError> {
         loop {
             let frame = poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await;
-            let Some(frame) = frame.transpose().map_err(|error| error.to_string())? else {
+            let Some(frame) = frame.transpose()? else {
                 return Ok(None);
             };
             if let Ok(piece) = frame.into_data() {
@@ -197,23 +228,23 @@ impl EngineResponse {
     }
 
     /// Reads the whole response body as JSON. Returns `null` if it is not valid JSON.
-    pub(super) async fn json(mut self) -> Result<Json, String> {
+    pub(super) async fn json(mut self) -> Result<Json, EngineError> {
         let mut whole = Vec::new();
         while let Some(piece) = self.next_chunk().await? {
             whole.extend_from_slice(&piece);
             if whole.len() > MAX_ANSWER_BYTES {
-                return Err("the container engine's response is too large".to_owned());
+                return Err(EngineError::TooLarge);
             }
         }
         Ok(serde_json::from_slice(&whole).unwrap_or_default())
     }
 
-    /// Returns the error message in the response.
-    pub(super) async fn error_message(self) -> String {
+    /// Returns the error that the response reports.
+    pub(super) async fn error(self) -> EngineError {
         let status = self.status;
         let body = self.json().await.unwrap_or_default();
         body["message"]
             .as_str()
-            .map_or_else(|| format!("the engine responded with {status}"), ToOwned::to_owned)
+            .map_or(EngineError::Status(status), |it| EngineError::Refused(it.to_owned()))
     }
 }

@@ -16,7 +16,7 @@ use serde_json::{Value as Json, json};
 use tokio::time::timeout;
 use tz::UtcDateTime;
 
-use super::engine::{Engine, EngineResponse};
+use super::engine::{Engine, EngineError, EngineResponse};
 pub(crate) use super::engine::{Upload, Uploader};
 
 /// Time without a report of progress after which a pull is given up.
@@ -33,14 +33,16 @@ const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 /// Why an image cannot be provided.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImageError {
-    #[error("{0}")]
-    Engine(String),
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
     #[error("the container engine does not answer")]
     Timeout(#[from] tokio::time::error::Elapsed),
     #[error("cannot pull `{0}`: {1}. Check the name, or run `docker login` as the node's user")]
-    Pull(String, String),
-    #[error("{0}")]
-    NoEngine(String),
+    Pull(String, EngineError),
+    #[error(transparent)]
+    NoEngine(EngineError),
     #[error("this node has not fetched the image `{0}` yet")]
     Missing(String),
     #[error(
@@ -156,7 +158,7 @@ async fn look_up(name: String) -> Result<Option<Image>, ImageError> {
         if response.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
-        let document = succeeded(response).await?.json().await.map_err(ImageError::Engine)?;
+        let document = succeeded(response).await?.json().await?;
         Ok(Some(Image { name, document }))
     };
     timeout(LOOKUP_TIMEOUT, look_up).await?
@@ -170,7 +172,7 @@ async fn request(method: Method, path: &str) -> Result<EngineResponse, ImageErro
 async fn succeeded(response: EngineResponse) -> Result<EngineResponse, ImageError> {
     match response.status.is_success() {
         true => Ok(response),
-        false => Err(ImageError::Engine(response.error_message().await)),
+        false => Err(response.error().await.into()),
     }
 }
 
@@ -202,9 +204,9 @@ pub(crate) async fn save(id: &str) -> Result<EngineResponse, ImageError> {
 pub(crate) async fn load(archive: Upload) -> Result<Option<String>, ImageError> {
     let engine = Engine::find().map_err(ImageError::NoEngine)?;
     let response = engine.upload("/images/load?quiet=true", archive).await;
-    let mut reports = Reports::of(succeeded(response.map_err(ImageError::Engine)?).await?);
+    let mut reports = Reports::of(succeeded(response?).await?);
     let mut id = None;
-    while let Some(report) = reports.next().await.map_err(ImageError::Engine)? {
+    while let Some(report) = reports.next().await? {
         let line = report["stream"].as_str().unwrap_or_default();
         id = line.split_once("sha256:").map(|(_, id)| id.trim().to_owned()).or(id);
     }
@@ -213,14 +215,14 @@ pub(crate) async fn load(archive: Upload) -> Result<Option<String>, ImageError> 
 
 /// Pulls `image` from its registry.
 pub(crate) async fn pull(image: &str) -> Result<(), ImageError> {
-    let failed = |why: String| ImageError::Pull(image.to_owned(), why);
+    let failed = |why| ImageError::Pull(image.to_owned(), why);
     let engine = Engine::find().map_err(ImageError::NoEngine)?;
     let escaped: String = reference(image).bytes().map(|byte| format!("%{byte:02X}")).collect();
     let path = format!("/images/create?fromImage={escaped}");
     let request = engine.request_as(credentials(image), Method::POST, &path, None);
-    let response = timeout(PULL_TIMEOUT, request).await?.map_err(ImageError::Engine)?;
+    let response = timeout(PULL_TIMEOUT, request).await??;
     if !response.status.is_success() {
-        return Err(failed(response.error_message().await));
+        return Err(failed(response.error().await));
     }
     let mut reports = Reports::of(response);
     while timeout(PULL_TIMEOUT, reports.next()).await?.map_err(failed)?.is_some() {}
@@ -238,18 +240,18 @@ impl Reports {
         Reports { response, unread: Vec::new() }
     }
 
-    async fn next(&mut self) -> Result<Option<Json>, String> {
+    async fn next(&mut self) -> Result<Option<Json>, EngineError> {
         loop {
             let mut reports =
                 serde_json::Deserializer::from_slice(&self.unread).into_iter::<Json>();
             if let Some(Ok(report)) = reports.next() {
                 let length = reports.byte_offset();
                 self.unread.drain(..length);
-                let error = report["error"].as_str().map(str::to_owned);
+                let error = report["error"].as_str().map(|it| EngineError::Refused(it.to_owned()));
                 return error.map_or(Ok(Some(report)), Err);
             }
             if self.unread.len() > MAX_REPORT_BYTES {
-                return Err("the engine's response is not JSON".to_owned());
+                return Err(EngineError::NotJson);
             }
             let Some(piece) = self.response.next_chunk().await? else { return Ok(None) };
             self.unread.extend_from_slice(&piece);

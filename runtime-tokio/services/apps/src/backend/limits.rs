@@ -14,6 +14,31 @@ const MAX_ATTEMPTS: usize = 10;
 /// The period over which CPU time is limited, in microseconds.
 pub(crate) const CPU_PERIOD_US: u64 = 100_000;
 
+const DELEGATE: &str = "under systemd, add `Delegate=yes` and `ProtectControlGroups=no` to the \
+    node's unit; or remove the limits";
+
+/// Why the limits cannot be enforced.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LimitsError {
+    #[error(
+        "`limits.{0}` cannot be enforced, because this machine has no {0} controller of cgroup \
+         v2: enable that (`systemd.unified_cgroup_hierarchy=1`), or remove the limit"
+    )]
+    NoController(&'static str),
+    #[error("`limits` cannot be enforced, because the node's cgroup is unknown: {DELEGATE}")]
+    UnknownGroup,
+    #[error(
+        "`limits` cannot be enforced, because the node's cgroup has no {0} controller: {DELEGATE}"
+    )]
+    NotDelegated(&'static str),
+    #[error("`limits` cannot be enforced, because {0} cannot be changed ({1}): {DELEGATE}")]
+    Enable(PathBuf, io::Error),
+    #[error("`limits` cannot be enforced in {0}: cannot create a cgroup")]
+    Create(PathBuf),
+    #[error("`limits` cannot be enforced in {0}: {1}")]
+    Apply(PathBuf, io::Error),
+}
+
 fn controllers(limits: Limits) -> impl Iterator<Item = &'static str> {
     [limits.memory.map(|_| "memory"), limits.cpu.map(|_| "cpu")].into_iter().flatten()
 }
@@ -25,33 +50,22 @@ fn missing(group: &Path, limits: Limits) -> Option<&'static str> {
 }
 
 /// Fails if this machine cannot enforce `limits`. systemd and container engines would ignore them.
-pub(crate) fn check_machine(limits: Limits) -> Result<(), String> {
-    missing(Path::new("/sys/fs/cgroup"), limits).map_or(Ok(()), |name| {
-        Err(format!(
-            "`limits.{name}` cannot be enforced, because this machine has no {name} controller of \
-             cgroup v2: enable that (`systemd.unified_cgroup_hierarchy=1`), or remove the limit"
-        ))
-    })
+pub(crate) fn check_machine(limits: Limits) -> Result<(), LimitsError> {
+    missing(Path::new("/sys/fs/cgroup"), limits)
+        .map_or(Ok(()), |name| Err(LimitsError::NoController(name)))
 }
 
 /// Returns a cgroup whose children can have `limits`. `own` is the cgroup of this process.
-pub(crate) fn parent_for(own: Option<PathBuf>, limits: Limits) -> Result<PathBuf, String> {
+pub(crate) fn parent_for(own: Option<PathBuf>, limits: Limits) -> Result<PathBuf, LimitsError> {
     check_machine(limits)?;
-    let refuse = |why: String| {
-        format!(
-            "`limits` cannot be enforced, because {why}: under systemd, add `Delegate=yes` and \
-             `ProtectControlGroups=no` to the node's unit; or remove the limits"
-        )
-    };
-    let mut parent = own.ok_or_else(|| refuse("the node's cgroup is unknown".to_owned()))?;
+    let mut parent = own.ok_or(LimitsError::UnknownGroup)?;
     if parent.ends_with(NODE_GROUP) {
         parent.pop();
     }
     if let Some(name) = missing(&parent, limits) {
-        return Err(refuse(format!("the node's cgroup has no {name} controller")));
+        return Err(LimitsError::NotDelegated(name));
     }
-    enable(&parent, limits)
-        .map_err(|error| refuse(format!("{} cannot be changed ({error})", parent.display())))?;
+    enable(&parent, limits).map_err(|error| LimitsError::Enable(parent.clone(), error))?;
     Ok(parent)
 }
 

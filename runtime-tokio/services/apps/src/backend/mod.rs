@@ -31,6 +31,7 @@ mod container;
 mod container_gate;
 mod custom;
 mod engine;
+pub(crate) mod errors;
 pub(crate) mod images;
 mod journal;
 pub(crate) mod limits;
@@ -63,6 +64,7 @@ use quorate_platform::users::{self, Account};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 
+use self::errors::{ContainerError, UnitError, UserError};
 use crate::host_name;
 use crate::redaction::Redactor;
 
@@ -89,6 +91,29 @@ const COMMAND_MARKER_PREFIX: &str = "outside-";
 /// output is the complete error message.
 pub(crate) const REFUSED: i32 = 78;
 
+/// Why a unit, a container, a stack or a custom backend cannot run.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackendError {
+    #[error(transparent)]
+    Container(#[from] ContainerError),
+    #[error(transparent)]
+    Engine(#[from] engine::EngineError),
+    #[error(transparent)]
+    Unit(#[from] UnitError),
+    #[error(transparent)]
+    Custom(#[from] custom::CustomError),
+    #[error(transparent)]
+    Stack(#[from] stack::StackError),
+    #[error(transparent)]
+    Limits(#[from] limits::LimitsError),
+    #[error(transparent)]
+    Wrapper(#[from] wrapper::WrapperError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the watchdog has exited")]
+    WatchdogExited,
+}
+
 /// The unit or container that a proxy process manages.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Task {
@@ -114,11 +139,11 @@ struct OneOff {
 trait ExternalWorkload {
     /// Starts the workload and returns once its manager reports it as running. Calls `begins`
     /// before changing anything.
-    async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), String>;
+    async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), BackendError>;
     /// Waits for the workload to exit and returns its exit code. Cancel-safe.
     async fn ended(&mut self) -> u8;
     /// Stops the workload gracefully and waits until it has stopped.
-    async fn stop(&mut self) -> Result<(), String>;
+    async fn stop(&mut self) -> Result<(), BackendError>;
     /// Removes what is left of a workload that has exited or was stopped.
     async fn discard(&mut self) {}
     /// Kills the workload and waits until it is completely gone.
@@ -194,30 +219,24 @@ pub(crate) async fn exec_in_container(
     definition: &Definition,
     command: &[String],
     secrets: &Redactor,
-) -> Result<(), String> {
+) -> Result<(), ContainerError> {
     let container = container::Container::new(definition)?;
     container::exec(&container.engine, &container.name, command, secrets).await
 }
 
 /// Checks, without starting it, that this machine has a program's unit or image.
-pub(crate) async fn inspect(definition: &Definition) -> Result<(), String> {
+pub(crate) async fn inspect(definition: &Definition) -> Result<(), BackendError> {
     match definition.backend() {
-        Backend::Unit(name) => unit::Unit::new(name, definition).inspect().await,
-        Backend::Container(_) => container::Container::new(definition)?.inspect().await,
+        Backend::Unit(name) => Ok(unit::Unit::new(name, definition).inspect().await?),
+        Backend::Container(_) => Ok(container::Container::new(definition)?.inspect().await?),
         Backend::Process(_) => Ok(()),
     }
 }
 
 /// Looks up a user of this machine by name or ID.
-pub(crate) fn find_user(name: &str) -> Result<Account, String> {
-    let user = users::find(name);
-    user.map_err(|error| format!("cannot look up the user `{name}`: {error}"))?.ok_or_else(|| {
-        let account = name.parse::<u32>().map_or(name.to_owned(), |id| format!("--uid {id} NAME"));
-        format!(
-            "there is no user `{name}` on this machine: create it with `useradd --system {account}`, \
-             or change `user`"
-        )
-    })
+pub(crate) fn find_user(name: &str) -> Result<Account, UserError> {
+    let user = users::find(name).map_err(|error| UserError::Lookup(name.to_owned(), error))?;
+    user.ok_or_else(|| UserError::Missing(name.to_owned()))
 }
 
 fn task() -> Option<Task> {
@@ -272,8 +291,8 @@ pub(crate) fn orphan_kill_command(binary: &Path, folder: &Path) -> Option<Comman
 }
 
 impl Task {
-    fn stack(&self) -> Result<stack::Stack, String> {
-        stack::Stack::of(&self.definition, &self.folder).map_err(|error| error.to_string())
+    fn stack(&self) -> Result<stack::Stack, stack::StackError> {
+        stack::Stack::of(&self.definition, &self.folder)
     }
 
     fn marker_path(&self) -> PathBuf {
@@ -354,15 +373,14 @@ struct ProxySignals {
 }
 
 impl ProxySignals {
-    fn listen(guard: i32) -> Result<ProxySignals, String> {
-        let register = |kind| signal(kind).map_err(|error| error.to_string());
+    fn listen(guard: i32) -> Result<ProxySignals, BackendError> {
         let signals = ProxySignals {
-            stop: register(SignalKind::terminate())?,
-            watchdog_died: register(SignalKind::user_defined1())?,
+            stop: signal(SignalKind::terminate())?,
+            watchdog_died: signal(SignalKind::user_defined1())?,
         };
         let bound = signal_on_parent_death(Signal::SIGUSR1);
         if bound.is_err() || getppid().as_raw() != guard {
-            return Err("the watchdog has exited".to_owned());
+            return Err(BackendError::WatchdogExited);
         }
         Ok(signals)
     }
@@ -380,7 +398,7 @@ async fn supervise(
     task: &Task,
     guard: i32,
     mut outside: impl ExternalWorkload,
-) -> Result<u8, String> {
+) -> Result<u8, BackendError> {
     let mut signals = ProxySignals::listen(guard)?;
     let started = tokio::select! {
         biased;
@@ -459,7 +477,7 @@ pub(crate) fn end() -> ExitCode {
     }
 }
 
-async fn end_task(task: &Task) -> Result<(), String> {
+async fn end_task(task: &Task) -> Result<(), BackendError> {
     match task.definition.backend() {
         _ if !task.marker_path().exists() => {}
         _ if let Some(one_off) = &task.one_off => side::remove(task, one_off).await?,

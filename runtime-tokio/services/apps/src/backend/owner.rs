@@ -10,7 +10,8 @@ use quorate_core::machine::NodeId;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::engine::Engine;
+use super::engine::{Engine, EngineError};
+use super::errors::UnitError;
 use super::images::{ImageError, engine_name};
 use super::unit::systemctl;
 
@@ -20,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_FILE_BYTES: usize = 1 << 20;
 
 /// Returns the user in a unit's file, unless that is root, or exists only while the unit runs.
-pub(crate) async fn of_unit(unit: &str) -> Result<Option<String>, String> {
+pub(crate) async fn of_unit(unit: &str) -> Result<Option<String>, UnitError> {
     let shown = systemctl(&["show", "--property=User,DynamicUser", "--", unit]).await?;
     let is_dynamic = shown.lines().any(|line| line == "DynamicUser=yes");
     let user = shown.lines().find_map(|line| line.strip_prefix("User="));
@@ -40,7 +41,7 @@ pub(crate) async fn of_container(
         name => name?,
     };
     let found = ask_engine(definition.user.as_deref(), &image, &container);
-    timeout(TIMEOUT, found).await?.map_err(ImageError::Engine)
+    Ok(timeout(TIMEOUT, found).await??)
 }
 
 /// Looks up `user`, or else that of `image`, through a container of this name.
@@ -48,12 +49,12 @@ pub(super) async fn ask_engine(
     user: Option<&str>,
     image: &str,
     container: &str,
-) -> Result<Option<(u32, u32)>, String> {
+) -> Result<Option<(u32, u32)>, EngineError> {
     let engine = Engine::find()?;
     let found = engine.request(Method::GET, &format!("/images/{image}/json"), None).await?;
     match found.status {
         StatusCode::NOT_FOUND => return Ok(None),
-        status if !status.is_success() => return Err(found.error_message().await),
+        status if !status.is_success() => return Err(found.error().await),
         _ => {}
     }
     let found = found.json().await?;
@@ -69,7 +70,7 @@ pub(super) async fn ask_engine(
     let creation = format!("/containers/create?name={container}");
     let created = engine.request(Method::POST, &creation, Some(&request)).await?;
     if !created.status.is_success() {
-        return Err(created.error_message().await);
+        return Err(created.error().await);
     }
     let passwd = read_file(&engine, container, "/etc/passwd").await;
     let group = read_file(&engine, container, "/etc/group").await;
@@ -78,19 +79,23 @@ pub(super) async fn ask_engine(
 }
 
 /// Returns the text of a container's file, which is empty if there is no such file.
-async fn read_file(engine: &Engine, container: &str, path: &str) -> Result<String, String> {
+async fn read_file(
+    engine: &Engine,
+    container: &str,
+    path: &'static str,
+) -> Result<String, EngineError> {
     let address = format!("/containers/{container}/archive?path={path}");
     let mut response = engine.request(Method::GET, &address, None).await?;
     match response.status {
         StatusCode::NOT_FOUND => return Ok(String::new()),
-        status if !status.is_success() => return Err(response.error_message().await),
+        status if !status.is_success() => return Err(response.error().await),
         _ => {}
     }
     let mut archive = Vec::new();
     while let Some(piece) = response.next_chunk().await? {
         archive.extend_from_slice(&piece);
         if archive.len() > MAX_FILE_BYTES {
-            return Err(format!("the image's {path} is too large: give `user` as a number"));
+            return Err(EngineError::UserFileTooLarge(path));
         }
     }
     let mut text = Vec::new();
@@ -100,6 +105,6 @@ async fn read_file(engine: &Engine, container: &str, path: &str) -> Result<Strin
         }
         Ok(())
     };
-    unpack().map_err(|error| format!("cannot read the image's {path}: {error}"))?;
+    unpack().map_err(|error| EngineError::UserFile(path, error))?;
     Ok(String::from_utf8_lossy(&text).into_owned())
 }

@@ -17,8 +17,9 @@ use quorate_platform::users;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
+use super::errors::UnitError;
 use super::journal::Journal;
-use super::{ExternalWorkload, find_user, unit_gate, wrapper};
+use super::{BackendError, ExternalWorkload, find_user, unit_gate, wrapper};
 use crate::private;
 
 /// Directory of the environment files.
@@ -45,7 +46,7 @@ impl<'a> Unit<'a> {
         Unit { name, definition, output: None }
     }
 
-    async fn properties(&self) -> Result<BTreeMap<String, String>, String> {
+    async fn properties(&self) -> Result<BTreeMap<String, String>, UnitError> {
         let output = systemctl(&["show", PROPERTIES, "--", self.name]).await?;
         let pair =
             |line: &str| line.split_once('=').map(|(name, of)| (name.to_owned(), of.to_owned()));
@@ -53,23 +54,21 @@ impl<'a> Unit<'a> {
     }
 
     /// Fails if the unit is missing, or if something else would start it.
-    pub(super) async fn inspect(&self) -> Result<(), String> {
+    pub(super) async fn inspect(&self) -> Result<(), UnitError> {
         let found = self.properties().await?;
         let is = |name: &str| found.get(name).map_or("", String::as_str);
         let name = self.name;
         if is("LoadState") == "not-found" {
-            return Err(format!(
-                "there is no unit `{name}` on this machine: check with `systemctl cat {name}`"
-            ));
+            return Err(UnitError::Missing(name.to_owned()));
         }
         check_no_other_starter(name, &found)
     }
 
     /// Fails if the unit must not be started, or its `user` is missing.
-    pub(super) async fn check(&self) -> Result<(), String> {
+    pub(super) async fn check(&self) -> Result<(), UnitError> {
         self.inspect().await?;
         // systemd would only report the exit code 217.
-        self.definition.user.iter().try_for_each(|user| find_user(user).map(drop))
+        Ok(self.definition.user.iter().try_for_each(|user| find_user(user).map(drop))?)
     }
 
     pub(super) fn drop_in(&self) -> PathBuf {
@@ -87,13 +86,13 @@ impl<'a> Unit<'a> {
         self.definition.env.get(&name.file_variable()).map(Path::new)
     }
 
-    pub(super) async fn property(&self, name: &str) -> Result<String, String> {
+    pub(super) async fn property(&self, name: &str) -> Result<String, UnitError> {
         let value = systemctl(&["show", "--value", "--property", name, "--", self.name]).await?;
         Ok(value.trim().to_owned())
     }
 
     /// Lets the user in the unit's file reach its secrets, as the node does for a `user`.
-    async fn admit_user(&self) -> Result<(), String> {
+    async fn admit_user(&self) -> Result<(), UnitError> {
         let Some(own) = self.secret_file().and_then(|it| it.ancestors().nth(2)) else {
             return Ok(());
         };
@@ -102,28 +101,26 @@ impl<'a> Unit<'a> {
             return Ok(());
         }
         let user = find_user(&name)?;
-        private::check_passable(own.parent().unwrap_or(own), &user).map_err(|it| it.to_string())?;
+        private::check_passable(own.parent().unwrap_or(own), &user)?;
         let admitted = fs::File::open(own).and_then(|it| users::admit(&it, user.uid, user.gid));
-        admitted.map_err(|error| format!("cannot admit the user `{name}` to its secrets: {error}"))
+        admitted.map_err(|error| UnitError::Admit(name, error))
     }
 
     /// Returns whether systemd must copy the secrets' files, for a user that does not exist yet.
-    pub(super) async fn needs_credentials(&self) -> Result<bool, String> {
+    pub(super) async fn needs_credentials(&self) -> Result<bool, UnitError> {
         if self.secret_file().is_none() || self.property("DynamicUser").await? != "yes" {
             return Ok(false);
         }
         let version = systemctl(&["show", "--property=Version", "--value"]).await?;
         let major = version.split(|it: char| !it.is_ascii_digit()).find_map(|it| it.parse().ok());
         if major.is_some_and(|major: u32| major < CREDENTIALS_SINCE) {
-            return Err(format!(
-                "before systemd {CREDENTIALS_SINCE}, `secret_files` does not work with `DynamicUser=`: set `user`"
-            ));
+            return Err(UnitError::NoCredentials(CREDENTIALS_SINCE));
         }
         Ok(true)
     }
 
     /// Installs the drop-in, and returns the variables for the environment file that it loads.
-    pub(super) async fn configure(&self) -> Result<BTreeMap<String, String>, String> {
+    pub(super) async fn configure(&self) -> Result<BTreeMap<String, String>, UnitError> {
         let mut drop_in = format!(
             "[Service]\nEnvironmentFile=-{}\n{}",
             self.variables().display(),
@@ -144,7 +141,7 @@ impl<'a> Unit<'a> {
         if !fs::read_to_string(&path).is_ok_and(|known| known == drop_in) {
             let folder = path.parent().unwrap_or(&path);
             let written = fs::create_dir_all(folder).and_then(|()| fs::write(&path, &drop_in));
-            written.map_err(|error| needs_root(folder, &error))?;
+            written.map_err(|error| UnitError::NeedsRoot(folder.to_owned(), error))?;
             systemctl(&["daemon-reload"]).await?;
         }
         // An earlier drop-in may have set another user until now.
@@ -174,12 +171,13 @@ impl<'a> Unit<'a> {
 }
 
 impl ExternalWorkload for Unit<'_> {
-    async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), String> {
+    async fn start(&mut self, begins: impl Fn() -> io::Result<()>) -> Result<(), BackendError> {
         self.check().await?;
         let name = self.name;
-        begins().map_err(|error| error.to_string())?;
+        begins()?;
         let env = self.configure().await?;
-        self.write_variables(&env).map_err(|error| needs_root(Path::new(VARIABLES), &error))?;
+        self.write_variables(&env)
+            .map_err(|error| UnitError::NeedsRoot(VARIABLES.into(), error))?;
         self.output = Some(Journal::follow(name));
         // Quorate limits restarts itself, so reset systemd's start limit. This may fail before the
         // first start.
@@ -189,7 +187,7 @@ impl ExternalWorkload for Unit<'_> {
         if started.is_err() {
             self.finish().await;
         }
-        started
+        Ok(started?)
     }
 
     async fn ended(&mut self) -> u8 {
@@ -218,7 +216,7 @@ impl ExternalWorkload for Unit<'_> {
         }
     }
 
-    async fn stop(&mut self) -> Result<(), String> {
+    async fn stop(&mut self) -> Result<(), BackendError> {
         systemctl(&["stop", "--", self.name]).await?;
         self.finish().await;
         Ok(())
@@ -237,10 +235,6 @@ impl ExternalWorkload for Unit<'_> {
             sleep(PROCESS_POLL_INTERVAL / 5).await;
         }
     }
-}
-
-fn needs_root(folder: &Path, error: &io::Error) -> String {
-    format!("the node must run as root to manage systemd units: {}: {error}", folder.display())
 }
 
 /// Returns the lines of the drop-in that override the unit's own settings.
@@ -277,26 +271,18 @@ pub(super) fn load_credentials(
 
 /// Refuses a unit with these properties if systemd would start it without a lease. Static and generated units are never
 /// `enabled`: only their reverse dependencies show that they start at boot.
-fn check_no_other_starter(name: &str, found: &BTreeMap<String, String>) -> Result<(), String> {
+fn check_no_other_starter(name: &str, found: &BTreeMap<String, String>) -> Result<(), UnitError> {
     let is = |property: &str| found.get(property).map_or("", String::as_str);
     if ["enabled", "enabled-runtime"].contains(&is("UnitFileState")) {
-        return Err(format!(
-            "`{name}` starts automatically at boot, so it could run twice: run `systemctl disable \
-             {name}` to let Quorate start it"
-        ));
+        return Err(UnitError::Enabled(name.to_owned()));
     }
     if let Some(other) = is("TriggeredBy").split_whitespace().next() {
-        return Err(format!(
-            "`{other}` also starts `{name}`, so it could run twice: run `systemctl disable --now \
-             {other}` to let Quorate start it"
-        ));
+        return Err(UnitError::Triggered { other: other.to_owned(), name: name.to_owned() });
     }
     for property in ["WantedBy", "RequiredBy", "UpheldBy", "BoundBy"] {
         if let Some(other) = is(property).split_whitespace().next() {
-            return Err(format!(
-                "`{other}` starts `{name}` too ({property}={other}), and it could run twice: remove that dependency (for \
-                 Quadlet, the [Install] section), then run `systemctl daemon-reload`"
-            ));
+            let name = name.to_owned();
+            return Err(UnitError::Dependency { other: other.to_owned(), name, property });
         }
     }
     Ok(())
@@ -304,7 +290,7 @@ fn check_no_other_starter(name: &str, found: &BTreeMap<String, String>) -> Resul
 
 /// Runs `systemctl` and returns its stdout. On failure, the error contains the first line of its
 /// stderr.
-pub(super) async fn systemctl(args: &[&str]) -> Result<String, String> {
+pub(super) async fn systemctl(args: &[&str]) -> Result<String, UnitError> {
     let mut command = Command::new("systemctl");
     command
         .arg("--no-ask-password")
@@ -312,14 +298,13 @@ pub(super) async fn systemctl(args: &[&str]) -> Result<String, String> {
         .stdin(Stdio::null())
         .process_group(0)
         .kill_on_drop(true);
-    let done = command.output().await.map_err(|error| {
-        format!("units require systemd, but `systemctl` cannot be run on this machine: {error}")
-    })?;
+    let done = command.output().await.map_err(UnitError::NoSystemd)?;
     if done.status.success() {
         return Ok(String::from_utf8_lossy(&done.stdout).into_owned());
     }
     let stderr = String::from_utf8_lossy(&done.stderr);
-    Err(format!("`systemctl {}`: {}", args.join(" "), stderr.lines().next().unwrap_or("it failed")))
+    let line = stderr.lines().next().unwrap_or("it failed");
+    Err(UnitError::Systemctl(args.join(" "), line.to_owned()))
 }
 
 /// Formats variables as a systemd environment file (`EnvironmentFile=` in `systemd.exec(5)`).
@@ -349,7 +334,7 @@ mod tests {
         let check = |state: &str, property: &str, value: &str| {
             let found = [("UnitFileState", state), (property, value)];
             let found = found.map(|(name, value)| (name.to_owned(), value.to_owned()));
-            check_no_other_starter("shop.service", &found.into())
+            check_no_other_starter("shop.service", &found.into()).map_err(|it| it.to_string())
         };
         assert_eq!(check("disabled", "WantedBy", ""), Ok(()));
         assert_eq!(check("static", "WantedBy", ""), Ok(()));

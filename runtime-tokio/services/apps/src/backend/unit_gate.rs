@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use super::errors::UnitError;
 use super::wrapper::WRAPPER;
 
 /// The directives whose commands may write to the database.
@@ -11,7 +12,7 @@ pub(super) const DIRECTIVES: [&str; 5] =
 /// Returns the lines of a drop-in that replace each command in `unit` by a wrapped one. `unit` is the
 /// output of `systemctl cat`, in which an earlier version of the drop-in `own` is ignored. It is used
 /// because `systemctl show` loses the commands' quoting.
-pub(super) fn wrap(unit: &str, own: &str, binary: &str) -> Result<String, String> {
+pub(super) fn wrap(unit: &str, own: &str, binary: &str) -> Result<String, UnitError> {
     check_binary(binary)?;
     let settings = settings_in("[Service]", unit, own);
     let mut text = String::new();
@@ -24,9 +25,7 @@ pub(super) fn wrap(unit: &str, own: &str, binary: &str) -> Result<String, String
         for line in commands {
             let command = line.trim_start_matches(['-', ':', '+', '!']);
             if command.starts_with(['@', '|']) {
-                return Err(format!(
-                    "`{directive}={line}` cannot get the commit gate or a `hostname`: remove its `@` or `|`"
-                ));
+                return Err(UnitError::Prefix(directive, (*line).to_owned()));
             }
             let prefixes = &line[..line.len() - command.len()];
             let _ = writeln!(text, "{directive}=\"{prefixes}{binary}\" {WRAPPER} {command}");
@@ -36,9 +35,9 @@ pub(super) fn wrap(unit: &str, own: &str, binary: &str) -> Result<String, String
 }
 
 /// Fails if the path of this binary would need escaping in a unit's file.
-pub(super) fn check_binary(binary: &str) -> Result<(), String> {
+pub(super) fn check_binary(binary: &str) -> Result<(), UnitError> {
     if binary.contains(|char: char| "\"\\%$".contains(char) || char.is_control()) {
-        return Err(format!("a unit cannot run `{binary}`: move Quorate to a plainer path"));
+        return Err(UnitError::BinaryPath(binary.to_owned()));
     }
     Ok(())
 }
@@ -72,15 +71,13 @@ pub(super) fn settings_in(section: &str, unit: &str, own: &str) -> Vec<(String, 
 
 /// Fails unless every command in `shown`, the output of `systemctl show` for [`DIRECTIVES`], is
 /// wrapped.
-pub(super) fn check(shown: &str, binary: &str) -> Result<(), String> {
+pub(super) fn check(shown: &str, binary: &str) -> Result<(), UnitError> {
     let wrapped = format!("={{ path={binary} ;");
     match shown.lines().find(|line| line.contains("={") && !line.contains(&wrapped)) {
         None => Ok(()),
-        Some(line) => Err(format!(
-            "a command of the unit's `{}=` would bypass the commit gate or `hostname`: give each command a line of \
-             its own, and do not set it in a drop-in whose name sorts after `quorate.conf`",
-            line.split('=').next().unwrap_or_default()
-        )),
+        Some(line) => {
+            Err(UnitError::NotWrapped(line.split('=').next().unwrap_or_default().to_owned()))
+        }
     }
 }
 
@@ -99,14 +96,19 @@ mod tests {
             ExecStart=\nExecStart=\"/q\" --gated shop  --port %i\n\
             ExecStartPost=\nExecReload=\nExecStop=\n";
         assert_eq!(wrap(unit, "/run/own.conf", "/q").unwrap(), expected);
-        assert!(wrap("[Service]\nExecStart=-@/bin/a b", "", "/q").unwrap_err().contains("`@`"));
+        assert!(
+            wrap("[Service]\nExecStart=-@/bin/a b", "", "/q")
+                .unwrap_err()
+                .to_string()
+                .contains("`@`")
+        );
     }
 
     #[test]
     fn a_command_that_is_not_wrapped_is_refused() {
         let shown = "ExecStart={ path=/q ; argv[]=/q --gated a ; ignore_errors=no }\nExecStop=\n";
-        assert_eq!(check(shown, "/q"), Ok(()));
+        check(shown, "/q").unwrap();
         let shown = format!("{shown}ExecStartPre={{ path=/b ; argv[]=/b ; ignore_errors=no }}");
-        assert!(check(&shown, "/q").unwrap_err().contains("`ExecStartPre=`"));
+        assert!(check(&shown, "/q").unwrap_err().to_string().contains("`ExecStartPre=`"));
     }
 }

@@ -19,7 +19,7 @@ use std::process::{Command, ExitCode};
 use nix::unistd::execvp;
 
 use super::process::explain_failure;
-use crate::host_name;
+use crate::host_name::{self, HostNameError};
 
 /// First argument of the wrapper. The command follows it.
 pub(crate) const WRAPPER: &str = "--gated";
@@ -27,11 +27,23 @@ pub(crate) const WRAPPER: &str = "--gated";
 pub(crate) const SOCKET: &str = "QUORATE_GATE";
 pub(crate) const SECRET: &str = "QUORATE_GATE_SECRET";
 
+/// Why a command cannot be wrapped.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WrapperError {
+    #[error("cannot find Quorate's binary: {0}")]
+    NoBinary(io::Error),
+    #[error("the path of Quorate's binary is not valid UTF-8")]
+    BinaryNotUtf8,
+    #[error(transparent)]
+    HostName(#[from] HostNameError),
+    #[error("its commits cannot wait for replication: {0}")]
+    Gate(io::Error),
+}
+
 /// Returns the path under which other services can execute this binary, or its successor.
-pub(super) fn binary() -> Result<String, String> {
-    let path =
-        env::current_exe().map_err(|error| format!("cannot find Quorate's binary: {error}"))?;
-    let path = path.to_str().ok_or("the path of Quorate's binary is not valid UTF-8")?;
+pub(super) fn binary() -> Result<String, WrapperError> {
+    let path = env::current_exe().map_err(WrapperError::NoBinary)?;
+    let path = path.to_str().ok_or(WrapperError::BinaryNotUtf8)?;
     Ok(path.trim_end_matches(" (deleted)").to_owned())
 }
 
@@ -52,14 +64,13 @@ pub(crate) fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
 pub(super) fn enter(
     variable: impl Fn(&str) -> Option<String>,
     is_unit: bool,
-) -> Result<(), String> {
+) -> Result<(), WrapperError> {
     // Other backends have their name already.
     if let Some(name) = variable(host_name::VARIABLE).filter(|_| is_unit) {
-        host_name::enter(&name).map_err(|error| error.to_string())?;
+        host_name::enter(&name)?;
     }
     let Some(socket) = variable(SOCKET) else { return Ok(()) };
-    enter_gate(&socket, &variable(SECRET).unwrap_or_default())
-        .map_err(|error| format!("its commits cannot wait for replication: {error}"))
+    enter_gate(&socket, &variable(SECRET).unwrap_or_default()).map_err(WrapperError::Gate)
 }
 
 fn is_unit() -> bool {

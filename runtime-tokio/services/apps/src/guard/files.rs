@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Exit;
 use super::commands::Ends;
+use super::user::AccountError;
 use crate::host_name::HostNameCheck;
 
 /// Minimum interval between captures that no commit waits for, and between reports.
@@ -33,6 +34,20 @@ const NOT_REPLICATED: &str = "quorate: the command has ended, but the replicas d
 /// Capacity of the event queue, and of the queue of opened files.
 const QUEUE: usize = 64;
 
+/// Why the thread has ended without replicating everything.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FilesError {
+    /// The message of the [`Archiver`].
+    #[error("{0}")]
+    Archiver(String),
+    #[error(transparent)]
+    Account(#[from] AccountError),
+    #[error("cannot create its artifact's directories in `files`: {0}")]
+    Placeholders(io::Error),
+    #[error("the replication of its files has crashed")]
+    Crashed,
+}
+
 /// A message from the thread.
 pub(super) enum FileEvent {
     /// The directories are current, so the program may start.
@@ -46,7 +61,7 @@ pub(super) enum FileEvent {
     /// The replicas have the files of the command with this number, which has ended so.
     Ran(u64, Exit),
     /// The thread has closed the archive. `Ok` means that the replicas have all that the program wrote.
-    Ended(Result<(), String>),
+    Ended(Result<(), FilesError>),
 }
 
 enum Request {
@@ -87,7 +102,7 @@ impl FileThread {
     pub(super) fn start(
         config: Config,
         names: Option<HostNameCheck>,
-        prepare: impl FnOnce() -> Result<(), String> + Send + 'static,
+        prepare: impl FnOnce() -> Result<(), FilesError> + Send + 'static,
     ) -> io::Result<(FileThread, CommitGate)> {
         let archive = Databases::open(std::slice::from_ref(&config.archive))?;
         let ((requests, inbox), (sender, events)) = (channel(), mpsc::channel(QUEUE));
@@ -181,9 +196,7 @@ impl FileThread {
 
     /// Cancel-safe.
     pub(super) async fn next(&mut self) -> FileEvent {
-        let panicked =
-            || FileEvent::Ended(Err("the replication of its files has crashed".to_owned()));
-        self.events.recv().await.unwrap_or_else(panicked)
+        self.events.recv().await.unwrap_or(FileEvent::Ended(Err(FilesError::Crashed)))
     }
 }
 
@@ -245,21 +258,23 @@ impl Reporter {
 fn run(
     config: &Config,
     names: Option<HostNameCheck>,
-    prepare: impl FnOnce() -> Result<(), String>,
+    prepare: impl FnOnce() -> Result<(), FilesError>,
     inbox: Inbox,
     reporter: &mut Reporter,
-) -> Result<(), String> {
-    let mut archiver = Archiver::start(config, &mut reporter.progress())?;
+) -> Result<(), FilesError> {
+    let mut archiver =
+        Archiver::start(config, &mut reporter.progress()).map_err(FilesError::Archiver)?;
     prepare()?;
     reporter.report_idle(&archiver);
     reporter.send(FileEvent::Ready);
     if let Some(names) = names {
         archiver.check_names(move |path| names.warning(path));
     }
-    match follow(&mut archiver, inbox, reporter) {
+    let stopped = match follow(&mut archiver, inbox, reporter) {
         Ok(()) => archiver.stop(&mut reporter.progress()),
         Err(error) => Err(archiver.abandon(error)),
-    }
+    };
+    stopped.map_err(FilesError::Archiver)
 }
 
 /// Replicates changes until it is asked to stop. Takes the inbox by value, so that waiting commits fail

@@ -80,19 +80,19 @@ fn accept(mut stream: &UnixStream, secret: &str, spec: &Spec) -> io::Result<Comm
         return Err(io::ErrorKind::PermissionDenied.into());
     }
     let prepared = prepare(stream, spec);
-    writeln!(stream, "{}", prepared.as_ref().err().map_or("", String::as_str))?;
-    CommitGate::receive(stream, prepared.map_err(io::Error::other)?)
+    writeln!(stream, "{}", prepared.as_ref().err().map_or_else(String::new, io::Error::to_string))?;
+    CommitGate::receive(stream, prepared?)
 }
 
 /// Gives the databases to the wrapper's user, whom only the unit or the image may know.
-fn prepare(stream: &UnixStream, spec: &Spec) -> Result<Databases, String> {
+fn prepare(stream: &UnixStream, spec: &Spec) -> io::Result<Databases> {
     let owner = inspect_peer(stream).map_err(|error| {
-        format!(
+        io::Error::other(format!(
             "the node needs `CAP_SYS_PTRACE` and the host's PID namespace to inspect it: {error}"
-        )
+        ))
     })?;
     if owner.0 != 0 {
-        give(spec, owner)?;
+        give(spec, owner).map_err(io::Error::other)?;
     }
-    Databases::open(&spec.databases).map_err(|error| error.to_string())
+    Databases::open(&spec.databases)
 }

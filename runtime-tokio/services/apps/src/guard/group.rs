@@ -19,7 +19,7 @@ use nix::unistd::Pid;
 use quorate_core::apps::process::Limits;
 use tokio::time::sleep;
 
-use crate::backend::limits;
+use crate::backend::limits::{self, LimitsError};
 
 /// The file in an application's directory that contains the path of its cgroup.
 const PATH_FILE: &str = "group";
@@ -45,16 +45,14 @@ fn own() -> Option<PathBuf> {
 }
 
 /// Creates a cgroup for the application in `folder`, if permitted. Fails if `limits` need one.
-pub(super) fn create(folder: &Path, limits: Limits) -> Result<Option<PathBuf>, String> {
+pub(super) fn create(folder: &Path, limits: Limits) -> Result<Option<PathBuf>, LimitsError> {
     if limits.is_empty() {
         return Ok(own().and_then(|own| create_in(&own, folder)));
     }
     let parent = limits::parent_for(own(), limits)?;
-    let refuse =
-        |why: String| format!("`limits` cannot be enforced in {}: {why}", parent.display());
-    let group = create_in(&parent, folder);
-    let group = group.ok_or_else(|| refuse("cannot create a cgroup".to_owned()))?;
-    limits::apply(&group, limits).map_err(|error| refuse(error.to_string()))?;
+
+    let group = create_in(&parent, folder).ok_or_else(|| LimitsError::Create(parent.clone()))?;
+    limits::apply(&group, limits).map_err(|error| LimitsError::Apply(parent, error))?;
     Ok(Some(group))
 }
 

@@ -63,7 +63,9 @@ pub(super) async fn replicate(
             (Some(SyncEvent::Files(FileEvent::Ended(Err(_)))), Permit::Withdrawn(why)) => {
                 return Some(why.to_owned());
             }
-            (Some(SyncEvent::Files(FileEvent::Ended(result))), _) => return result.err(),
+            (Some(SyncEvent::Files(FileEvent::Ended(result))), _) => {
+                return result.err().map(|error| error.to_string());
+            }
             _ => continue,
         };
         // If the node is gone, the next read shows that.

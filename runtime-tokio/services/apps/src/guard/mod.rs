@@ -254,7 +254,7 @@ fn exec_program(mut args: impl Iterator<Item = OsString>) -> ExitCode {
         return ExitCode::FAILURE;
     }
     if let Err(why) = switched {
-        return backend::refuse(&why);
+        return backend::refuse(&why.to_string());
     }
     backend::run(command, getppid().as_raw())
 }
@@ -269,7 +269,10 @@ fn exec_command(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let entered = Entry::inside(&directory).and_then(|it| env::set_current_dir(it.path()));
     let switched = entered
         .map_err(|error| format!("cannot enter {}: {error}", directory.display()))
-        .and_then(|()| user::assume(name.to_str().filter(|it| !it.is_empty()), &mut command));
+        .and_then(|()| {
+            user::assume(name.to_str().filter(|it| !it.is_empty()), &mut command)
+                .map_err(|error| error.to_string())
+        });
     let _ = signal_on_parent_death(Signal::SIGKILL);
     // Its orphans can then be found after a timeout.
     let _ = quorate_platform::process::adopt_orphans();

@@ -17,7 +17,7 @@ use quorate_gate::{Commit, CommitGate, Databases, Flush, Restarter, Unusable, Wa
 use tokio::sync::mpsc;
 
 use super::Spec;
-use super::files::{FileEvent, FileThread};
+use super::files::{FileEvent, FileThread, FilesError};
 use super::gate_socket::GateSocket;
 use super::usage::Usage;
 use super::user::Account;
@@ -79,13 +79,12 @@ pub(super) struct Syncs {
 }
 
 /// Runs after the extraction, which restores the directories' earlier owner and contents.
-fn prepare_directories(spec: &Spec) -> Result<(), String> {
+fn prepare_directories(spec: &Spec) -> Result<(), FilesError> {
     Account::prepare(spec)?;
     let Some((kept, files)) = spec.placeholders.as_ref().zip(spec.files.as_ref()) else {
         return Ok(());
     };
-    placeholders::create(kept, files)
-        .map_err(|error| format!("cannot create its artifact's directories in `files`: {error}"))
+    placeholders::create(kept, files).map_err(FilesError::Placeholders)
 }
 
 impl Syncs {
@@ -95,21 +94,17 @@ impl Syncs {
     /// If the system denies seccomp, as some sandboxes do, the program runs without a commit gate.
     /// The node then detects the commits that did not wait, replicates them, and reports that. An
     /// error explains why the program must not start.
-    pub(super) fn intercept(spec: &Spec) -> Result<(Option<Syncs>, String), String> {
+    pub(super) fn intercept(spec: &Spec) -> io::Result<(Option<Syncs>, String)> {
         if spec.databases.is_empty() && spec.files.is_none() {
             return Ok((None, String::new()));
         }
-        let refuse = |error| {
-            format!("it was not started, because its commits cannot wait for replication: {error}")
-        };
         let (sender, intercepted) = mpsc::channel(QUEUE);
         let mut files = None;
         if let Some(config) = spec.files.clone() {
             let owner = spec.clone();
             let names = HostNameCheck::of(&spec.env);
             let (thread, gate) =
-                FileThread::start(config, names, move || prepare_directories(&owner))
-                    .map_err(refuse)?;
+                FileThread::start(config, names, move || prepare_directories(&owner))?;
             forward(gate, Some(spec.databases.len()), sender.clone());
             files = Some(thread);
         }
@@ -138,7 +133,7 @@ impl Syncs {
         };
         if backend::uses_proxy(&spec.env) {
             // Do not trace: a traced process cannot finish dying while the watchdog waits for that.
-            let socket = GateSocket::listen(spec, serve).map_err(refuse)?;
+            let socket = GateSocket::listen(spec, serve)?;
             return Ok((new(Entrance::Socket(socket), None), String::new()));
         }
         let traces = !spec.env.contains_key(NO_PTRACE);
@@ -147,13 +142,13 @@ impl Syncs {
             Err(_) if !cfg!(target_arch = "x86_64") => (None, String::new()),
             Err(error) => (None, format!("quorate: a signal can make a commit fail: {error}\n")),
         };
-        let (gate, launcher) = match start_launcher(&spec.databases).map_err(refuse)? {
+        let (gate, launcher) = match start_launcher(&spec.databases)? {
             Ok(started) => started,
             Err(error)
                 if spec.files.is_some()
                     || error.get_ref().is_some_and(|inner| inner.is::<Unusable>()) =>
             {
-                return Err(refuse(error));
+                return Err(error);
             }
             Err(error) => {
                 let text = "quorate: commits are replicated asynchronously, because the system cannot intercept them";

@@ -14,8 +14,50 @@ use quorate_platform::users;
 use serde::{Deserialize, Serialize};
 
 use super::Spec;
+use crate::backend::errors::UserError;
 use crate::backend::{ACCOUNT, find_user};
 use crate::{environment, host_name};
+
+/// Why a program cannot run as its user.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AccountError {
+    #[error(transparent)]
+    User(#[from] UserError),
+    #[error(transparent)]
+    HostName(#[from] host_name::HostNameError),
+    #[error(transparent)]
+    Passed(#[from] serde_json::Error),
+    #[error(
+        "only a node that runs as root can start it as the user `{0}`, and root must own that \
+         node's data directory"
+    )]
+    NeedsRoot(String),
+    #[error("cannot look up the groups of `{0}`: {1}")]
+    Groups(String, io::Error),
+    #[error("cannot look up the user that the node runs as: {0}")]
+    OwnUser(io::Error),
+    #[error("it cannot be confined, because the user `{0}` controls the node: set another `user`")]
+    Privileged(String),
+    #[error("cannot admit the user {0} to the application's directory: {1}")]
+    Admit(u32, io::Error),
+    /// The message of [`quorate_files::create_directory`].
+    #[error("{0}")]
+    Directory(String),
+    #[error("cannot give {0} to the user {1}: {2}")]
+    Give(PathBuf, u32, io::Error),
+    #[error("cannot give its standard streams to the user `{0}`: {1}")]
+    Streams(String, io::Error),
+    #[error("cannot switch to the user `{0}`: {1}")]
+    Switch(String, io::Error),
+    #[error("cannot find its `dir`: {0}")]
+    NoDir(io::Error),
+    #[error("the user `{0}` cannot write to the directory of its database: run `chown {0} {1}`")]
+    ReadOnly(String, PathBuf),
+    #[error(
+        "the user `{0}` cannot enter {1} to reach {2}: run `chmod o+x {1}`, or change the path"
+    )]
+    Closed(String, PathBuf, &'static str),
+}
 
 /// A user of this machine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -37,7 +79,7 @@ pub(super) struct Account {
 impl Account {
     /// Looks up the user in `spec`, and makes it the owner of the program's files. Returns `None` if
     /// the program runs as the node's user.
-    pub(super) fn prepare(spec: &Spec) -> Result<Option<Account>, String> {
+    pub(super) fn prepare(spec: &Spec) -> Result<Option<Account>, AccountError> {
         spec.confined_user.iter().try_for_each(|user| check_unprivileged(user))?;
         let Some(account) = Account::find(spec.user.as_deref())? else {
             return admit_owner(spec).map(|()| None);
@@ -49,19 +91,17 @@ impl Account {
         Ok(Some(Account { databases: spec.databases.clone(), directories, is_confined, ..account }))
     }
 
-    fn find(name: Option<&str>) -> Result<Option<Account>, String> {
+    fn find(name: Option<&str>) -> Result<Option<Account>, AccountError> {
         let Some(name) = name else { return Ok(None) };
         let users::Account { name, uid, gid, home, .. } = find_user(name)?;
         if uid == geteuid().as_raw() {
             return Ok(None);
         }
         if !geteuid().is_root() {
-            return Err(format!(
-                "only a node that runs as root can start it as the user `{name}`, and root must own that node's data directory"
-            ));
+            return Err(AccountError::NeedsRoot(name));
         }
         let groups = users::groups_of(&name, gid)
-            .map_err(|error| format!("cannot look up the groups of `{name}`: {error}"))?;
+            .map_err(|error| AccountError::Groups(name.clone(), error))?;
         Ok(Some(Account {
             name,
             uid,
@@ -81,15 +121,15 @@ impl Account {
     }
 
     /// Returns the account that the watchdog has passed to this process, if any.
-    pub(super) fn passed() -> Result<Option<Account>, String> {
+    pub(super) fn passed() -> Result<Option<Account>, AccountError> {
         let Ok(account) = env::var(ACCOUNT) else { return Ok(None) };
-        serde_json::from_str(&account).map_err(|error| error.to_string())
+        Ok(serde_json::from_str(&account)?)
     }
 }
 
 /// Lets the owner of the program's files reach them. A program that starts as root may give them to
 /// another user, and then switch to that user itself.
-fn admit_owner(spec: &Spec) -> Result<(), String> {
+fn admit_owner(spec: &Spec) -> Result<(), AccountError> {
     if !geteuid().is_root() {
         return Ok(());
     }
@@ -98,32 +138,27 @@ fn admit_owner(spec: &Spec) -> Result<(), String> {
     let mut found = [Path::new("files")].into_iter().chain(paths).flat_map(Path::symlink_metadata);
     let Some(file) = found.find(|file| file.uid() != 0) else { return Ok(()) };
     let admitted = fs::open(".").and_then(|own| users::admit(&own, file.uid(), file.gid()));
-    admitted.map_err(|error| {
-        format!("cannot admit the user {} to the application's directory: {error}", file.uid())
-    })
+    admitted.map_err(|error| AccountError::Admit(file.uid(), error))
 }
 
-fn check_unprivileged(user: &str) -> Result<(), String> {
+fn check_unprivileged(user: &str) -> Result<(), AccountError> {
     let name = user.split_once(':').map_or(user, |(name, _)| name);
     let uid = name.parse().or_else(|_| find_user(name).map(|it| it.uid))?;
     if uid == 0 || uid == geteuid().as_raw() {
-        return Err(format!(
-            "it cannot be confined, because the user `{name}` controls the node: set another `user`"
-        ));
+        return Err(AccountError::Privileged(name.to_owned()));
     }
     Ok(())
 }
 
 /// Changes the owner of the program's databases and replicated directories, but not of the
 /// directories' contents. The user may have put links there.
-pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), String> {
-    let failed =
-        |path: &Path, error| format!("cannot give {} to the user {uid}: {error}", path.display());
+pub(super) fn give(spec: &Spec, (uid, gid): (u32, u32)) -> Result<(), AccountError> {
+    let failed = |path: &Path, error| AccountError::Give(path.to_owned(), uid, error);
     // The working directory is the application's own.
     let admitted = fs::open(".").and_then(|own| users::admit(&own, uid, gid));
     admitted.map_err(|error| failed(Path::new("the application's directory"), error))?;
     for (_, path) in spec.files.iter().flat_map(|files| &files.directories) {
-        let directory = quorate_files::create_directory(path)?;
+        let directory = quorate_files::create_directory(path).map_err(AccountError::Directory)?;
         if let Some(found) = directory.metadata().ok().filter(|it| it.uid() == 0) {
             let open = format!("/proc/self/fd/{}", directory.as_raw_fd());
             chown(open, Some(uid), new_group(&found, gid)).map_err(|error| failed(path, error))?;
@@ -152,22 +187,21 @@ fn new_group(file: &fs::Metadata, gid: u32) -> Option<u32> {
 }
 
 /// Switches this process to `user`, if there is one, in order to execute `command`.
-pub(super) fn assume(user: Option<&str>, command: &mut Command) -> Result<(), String> {
+pub(super) fn assume(user: Option<&str>, command: &mut Command) -> Result<(), AccountError> {
     switch(Account::find(user)?, command)
 }
 
 /// Switches this process to `account`, if there is one, and gives `command` its environment and
 /// its host name. Switching clears the parent-death signal.
-pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<(), String> {
+pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<(), AccountError> {
     if let Some(name) = environment::passed(host_name::VARIABLE) {
-        host_name::enter(&name).map_err(|error| error.to_string())?;
+        host_name::enter(&name)?;
     }
     environment::apply(command, account.is_some());
     let Some(Account { name, uid, gid, groups, home, databases, directories, is_confined }) =
         account
     else {
-        return environment::correct_identity(command)
-            .map_err(|error| format!("cannot look up the user that the node runs as: {error}"));
+        return environment::correct_identity(command).map_err(AccountError::OwnUser);
     };
     // Programs open `/dev/stdout` and the like again, which only the pipe's owner may do.
     for stream in [io::stdin().as_fd(), io::stdout().as_fd(), io::stderr().as_fd()] {
@@ -175,12 +209,10 @@ pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<
             let is_pipe = file.metadata()?.file_type().is_fifo();
             if is_pipe { fchown(&file, Some(uid), None) } else { Ok(()) }
         });
-        given.map_err(|error| {
-            format!("cannot give its standard streams to the user `{name}`: {error}")
-        })?;
+        given.map_err(|error| AccountError::Streams(name.clone(), error))?;
     }
     let switched = users::switch_to(uid, gid, &groups);
-    switched.map_err(|error| format!("cannot switch to the user `{name}`: {error}"))?;
+    switched.map_err(|error| AccountError::Switch(name.clone(), error))?;
     let defaults =
         [("HOME", home.as_os_str()), ("USER", name.as_ref()), ("LOGNAME", name.as_ref())];
     for (variable, value) in defaults {
@@ -189,8 +221,7 @@ pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<
         }
     }
     if is_confined {
-        let current =
-            env::current_dir().map_err(|error| format!("cannot find its `dir`: {error}"))?;
+        let current = env::current_dir().map_err(AccountError::NoDir)?;
         check_passage(&name, &current, "its `dir`")?;
     }
     for parent in directories.iter().filter_map(|directory| directory.parent()) {
@@ -200,21 +231,15 @@ pub(super) fn switch(account: Option<Account>, command: &mut Command) -> Result<
     for directory in databases.iter().filter_map(|database| database.parent()) {
         check_passage(&name, directory, "its database")?;
         if access(directory, AccessFlags::W_OK).is_err() {
-            let directory = directory.display();
-            return Err(format!(
-                "the user `{name}` cannot write to the directory of its database: run `chown {name} {directory}`"
-            ));
+            return Err(AccountError::ReadOnly(name, directory.to_owned()));
         }
     }
     Ok(())
 }
 
 /// Checks that this process, which runs as the user `name`, can enter `directory` to reach `what`.
-fn check_passage(name: &str, directory: &Path, what: &str) -> Result<(), String> {
+fn check_passage(name: &str, directory: &Path, what: &'static str) -> Result<(), AccountError> {
     let is_closed = |path: &&Path| access(*path, AccessFlags::X_OK).is_err();
     let Some(closed) = directory.ancestors().filter(is_closed).last() else { return Ok(()) };
-    let closed = closed.display();
-    Err(format!(
-        "the user `{name}` cannot enter {closed} to reach {what}: run `chmod o+x {closed}`, or change the path"
-    ))
+    Err(AccountError::Closed(name.to_owned(), closed.to_owned(), what))
 }

@@ -34,7 +34,7 @@ use super::notify::{self, Notify};
 use super::processes::Processes;
 use super::secret_files::SecretFiles;
 use super::syncs::{SyncEvent, Syncs};
-use super::user::Account;
+use super::user::{Account, AccountError};
 use super::{PROGRAM, Spec, WatchdogCommand, WatchdogEvent, boot_ns, group};
 use crate::{backend, environment, output, quoted};
 
@@ -131,7 +131,7 @@ async fn guard() -> io::Result<()> {
     let fence = fence.map(|(device, until)| DeviceFence::start(device, until)).transpose()?;
     let (mut program, mut syncs) = match launch(&spec, &lock) {
         Ok(launched) => launched,
-        Err(why) => return send(&mut node, &WatchdogEvent::Ended(why)).await,
+        Err(why) => return send(&mut node, &WatchdogEvent::Ended(why.to_string())).await,
     };
     syncs.iter().for_each(|syncs| syncs.cover(program.id));
     let mut until = spec.until;
@@ -271,7 +271,7 @@ async fn guard() -> io::Result<()> {
                     let _ = send(&mut node, &WatchdogEvent::Verified(verified)).await;
                 }
                 SyncEvent::Files(FileEvent::Ended(result)) => {
-                    file_error = result.err();
+                    file_error = result.err().map(|error| error.to_string());
                     unsaved.clone_from(&file_error);
                     processes.terminate();
                     timer.start(syncs.as_ref());
@@ -377,8 +377,24 @@ struct Setup {
     warning: String,
 }
 
-/// Starts the program. The error is the reason for the user.
-fn launch(spec: &Spec, lock: &File) -> Result<(RunningProgram, Option<Syncs>), String> {
+/// Why the program was not started.
+#[derive(Debug, thiserror::Error)]
+enum LaunchError {
+    /// The message of [`quorate_files::create_directory`].
+    #[error("{0}")]
+    Directory(String),
+    #[error(transparent)]
+    Account(#[from] AccountError),
+    #[error(transparent)]
+    Limits(#[from] backend::limits::LimitsError),
+    #[error("it was not started, because its commits cannot wait for replication: {0}")]
+    Gate(io::Error),
+    #[error("cannot start the program in the directory `{0}`: {1}")]
+    Spawn(String, io::Error),
+}
+
+/// Starts the program.
+fn launch(spec: &Spec, lock: &File) -> Result<(RunningProgram, Option<Syncs>), LaunchError> {
     let is_replicated = |dir: &&String| {
         spec.files
             .iter()
@@ -386,15 +402,15 @@ fn launch(spec: &Spec, lock: &File) -> Result<(RunningProgram, Option<Syncs>), S
             .any(|(_, it)| Path::new(dir).starts_with(it))
     };
     if let Some(dir) = spec.dir.as_ref().filter(is_replicated) {
-        quorate_files::create_directory(Path::new(dir))?;
+        quorate_files::create_directory(Path::new(dir)).map_err(LaunchError::Directory)?;
     }
     let account = Account::prepare(spec)?;
-    let (syncs, warning) = Syncs::intercept(spec)?;
+    let (syncs, warning) = Syncs::intercept(spec).map_err(LaunchError::Gate)?;
     let setup =
         Setup { account, group: group::create(Path::new("."), spec.limits)?, syncs, warning };
     let program = start(spec, &setup, lock).map_err(|error| {
         let dir = spec.dir.as_deref().unwrap_or("/");
-        format!("cannot start the program in the directory `{dir}`: {error}")
+        LaunchError::Spawn(dir.to_owned(), error)
     })?;
     Ok((program, setup.syncs))
 }

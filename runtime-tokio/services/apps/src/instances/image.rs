@@ -58,7 +58,7 @@ impl Instances {
 
 pub(super) fn refusal(error: ImageError) -> Refusal {
     match error {
-        ImageError::NoEngine(why) => Refusal::NoEngine(why),
+        ImageError::NoEngine(why) => Refusal::NoEngine(why.to_string()),
         error => Refusal::Failed(error.to_string()),
     }
 }

@@ -119,7 +119,7 @@ async fn connect(
     let probe = Probe::of_app(&served.definition, apps.node.address());
     let probe = served.program.aim(probe, &served.definition, listen);
     let connected = timeout(TIMEOUT, probe.connect_tcp(port)).await.map_err(io::Error::from)?;
-    let stream = connected.map_err(Refusal::Failed)?;
+    let stream = connected.map_err(|error| Refusal::Failed(error.to_string()))?;
     stream.set_nodelay(true)?;
     let (stream, guard): (Box<dyn Duplex>, _) = match listen {
         None => (Box::new(HttpStream(stream)), Guard(Some(guard))),

@@ -21,13 +21,45 @@ use crate::databases::{Database, volume};
 use crate::guard::Exit;
 use crate::guard::commands::{SideCommand, Streams};
 use crate::jobs::{self, ReleaseError};
-use crate::probe::Probe;
-use crate::program::Program;
+use crate::probe::{Probe, ProbeError};
 use crate::program::commands::CommandError;
-use crate::provision::Provisions;
+use crate::program::{Program, ProgramEnded};
+use crate::provision::{ProvisionError, Provisions};
 
 /// How long a web service that replaces a working one may accept connections without answering properly.
 const MAX_ERROR_TIME: Duration = Duration::from_secs(20);
+
+/// Why a stack's services were not started.
+#[derive(Debug, thiserror::Error)]
+enum StartError {
+    #[error(transparent)]
+    Provision(#[from] ProvisionError),
+    #[error(transparent)]
+    Plan(#[from] crate::StackError),
+    #[error(transparent)]
+    Program(#[from] ProgramEnded),
+    #[error(transparent)]
+    Release(#[from] ReleaseError),
+    #[error("the process that starts its services {0}")]
+    Failed(Exit),
+    /// The watchdog's message.
+    #[error("{0}")]
+    NotStarted(String),
+}
+
+/// Why a stack does not work.
+#[derive(Debug, thiserror::Error)]
+enum Unhealthy {
+    /// The reason in a [`Verdict`].
+    #[error("{0}")]
+    Containers(String),
+    #[error(transparent)]
+    Probe(#[from] ProbeError),
+    #[error("port {0} did not answer in time")]
+    Timeout(u16),
+    #[error(transparent)]
+    Program(#[from] ProgramEnded),
+}
 
 /// One start of a stack's services.
 #[derive(Clone, Debug)]
@@ -78,7 +110,7 @@ impl Steps {
         let provisions = self.provisions.clone();
         let name = app.clone();
         let work = async move {
-            start.perform().await.map_err(|why| provisions.redactor(&name).line(&why))
+            start.perform().await.map_err(|why| provisions.redactor(&name).line(&why.to_string()))
         };
         self.spawn(&app, run, work);
     }
@@ -100,7 +132,8 @@ impl Steps {
         let mut checks =
             Checks { program, definition, judge, agent, start, services: services.run };
         let care = async move {
-            let result = checks.until_ready(has_predecessor).await;
+            let result =
+                checks.until_ready(has_predecessor).await.map_err(|error| error.to_string());
             let is_ready = result.is_ok();
             checks.tell(Command::Ended { app: checks.definition.name.clone(), run, result }).await;
             if is_ready {
@@ -112,15 +145,15 @@ impl Steps {
 }
 
 impl Start {
-    async fn perform(&self) -> Result<(), String> {
+    async fn perform(&self) -> Result<(), StartError> {
         let Start { provisions, program, definition, .. } = self;
         if self.is_replacement {
-            provisions.prepare(definition).await.map_err(|error| error.to_string())?;
+            provisions.prepare(definition).await?;
         }
-        self.write_plan().await.map_err(|error| error.to_string())?;
+        self.write_plan().await?;
         // The proxy removes the containers of an earlier run first.
         program.ready().await?;
-        self.release().await.map_err(|error| error.to_string())?;
+        self.release().await?;
         let command = SideCommand {
             run: vec![UP.to_owned()],
             streams: Streams::Recorded(OUTPUT_NAME.to_owned()),
@@ -128,9 +161,11 @@ impl Start {
         // The volume's barrier is not awaited, because nothing has been acknowledged yet.
         match async { program.run(command).await?.exited().await }.await {
             Ok(Exit::Code(0)) => Ok(()),
-            Ok(exit) => Err(format!("the process that starts its services {exit}")),
-            Err(CommandError::NotStarted(why)) => Err(why),
-            Err(CommandError::ProgramStopped) => Err(program.ended().await),
+            Ok(exit) => Err(StartError::Failed(exit)),
+            Err(CommandError::NotStarted(why)) => Err(StartError::NotStarted(why)),
+            Err(CommandError::ProgramStopped) => {
+                Err(ProgramEnded::Exited(program.ended().await).into())
+            }
         }
     }
 
@@ -205,7 +240,8 @@ impl Checks {
         let _ = self.agent.send(command).await;
     }
 
-    async fn answer(&self, answer: Result<(), String>) {
+    async fn answer(&self, answer: Result<(), Unhealthy>) {
+        let answer = answer.map_err(|error| error.to_string());
         self.tell(Command::Asked { app: self.definition.name.clone(), run: self.start, answer })
             .await;
     }
@@ -215,25 +251,24 @@ impl Checks {
     }
 
     /// Checks that something listens on the port for the ingress's TCP port `listen`, or else for HTTP.
-    async fn connect(&self, listen: Option<u16>) -> Result<(), String> {
+    async fn connect(&self, listen: Option<u16>) -> Result<(), Unhealthy> {
         let Some(port) = self.definition.forwarded_port(listen) else { return Ok(()) };
         let probe =
             self.program.aim(Probe::of_app(&self.definition, None), &self.definition, listen);
-        let late = |_| Err(format!("port {port} did not answer in time"));
-        timeout(self.within(), probe.connect_tcp(port)).await.unwrap_or_else(late).map(drop)
+        let connected = timeout(self.within(), probe.connect_tcp(port)).await;
+        connected.map_err(|_| Unhealthy::Timeout(port))??;
+        Ok(())
     }
 
     /// With `is_strict`, a site must answer a request even if it has no check of its own.
-    async fn probe(&self, is_strict: bool) -> Result<(), String> {
+    async fn probe(&self, is_strict: bool) -> Result<(), Unhealthy> {
         let probe = if is_strict { Probe::of_trial } else { Probe::of_app };
-        self.program
-            .aim(probe(&self.definition, None), &self.definition, None)
-            .check(self.within())
-            .await
+        let mut probe = self.program.aim(probe(&self.definition, None), &self.definition, None);
+        Ok(probe.check(self.within()).await?)
     }
 
     /// A web service answers with errors while its database recovers, so each start asks for a page.
-    async fn until_ready(&mut self, has_predecessor: bool) -> Result<(), String> {
+    async fn until_ready(&mut self, has_predecessor: bool) -> Result<(), Unhealthy> {
         let mut snapshot = self.program.containers();
         while snapshot.settled != self.services {
             snapshot = self.program.containers_after(&snapshot).await?;
@@ -242,8 +277,8 @@ impl Checks {
         let mut failing_since = None;
         loop {
             let result = match self.judge.at_start(&self.program.containers().containers) {
-                Verdict::Broken(why) => return Err(why),
-                Verdict::Pending(why) => Err(why),
+                Verdict::Broken(why) => return Err(Unhealthy::Containers(why)),
+                Verdict::Pending(why) => Err(Unhealthy::Containers(why)),
                 _ => self.check_ports().await,
             };
             let is_listening = result.is_ok();
@@ -266,7 +301,7 @@ impl Checks {
         Ok(())
     }
 
-    async fn check_ports(&self) -> Result<(), String> {
+    async fn check_ports(&self) -> Result<(), Unhealthy> {
         for listen in [None].into_iter().chain(self.definition.tcp.iter().map(|it| Some(it.listen)))
         {
             self.connect(listen).await?;
@@ -294,7 +329,7 @@ impl Checks {
                     let app = self.definition.name.clone();
                     return self.tell(Command::Broke { app, run: self.services, why }).await;
                 }
-                Some(Verdict::Pending(why)) => Err(why),
+                Some(Verdict::Pending(why)) => Err(Unhealthy::Containers(why)),
                 _ if !is_due => continue,
                 _ => self.probe(trial_end.is_some()).await,
             };

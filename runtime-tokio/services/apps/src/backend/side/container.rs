@@ -10,7 +10,8 @@ use super::Sandbox;
 use super::init::INIT;
 use super::link::Link;
 use crate::backend::container::{COMMAND_LABEL, Container};
-use crate::backend::{ExternalWorkload, OneOff, attach, container_gate};
+use crate::backend::errors::ContainerError;
+use crate::backend::{BackendError, ExternalWorkload, OneOff, attach, container_gate};
 
 pub(super) struct OneOffContainer<'a> {
     container: Container<'a>,
@@ -27,7 +28,7 @@ impl<'a> OneOffContainer<'a> {
     pub(super) fn new(
         definition: &'a Definition,
         one_off: &OneOff,
-    ) -> Result<OneOffContainer<'a>, String> {
+    ) -> Result<OneOffContainer<'a>, BackendError> {
         let mut container = Container::new(definition)?;
         let program = container.name.clone();
         container.name = format!("{program}-{}", one_off.id);
@@ -46,7 +47,7 @@ impl<'a> OneOffContainer<'a> {
         self.program_has_begun && self.definition.container_network() != "host"
     }
 
-    fn create_request(&mut self) -> Result<Json, String> {
+    fn create_request(&mut self) -> Result<Json, ContainerError> {
         let mut request = self.container.create_request(&self.image);
         // The command gets its variables through the link. An alias would attract the program's clients.
         remove_keys(&mut request, &["Env", "ExposedPorts", "NetworkingConfig", "StopSignal"]);
@@ -69,7 +70,7 @@ impl<'a> OneOffContainer<'a> {
 }
 
 impl Sandbox for OneOffContainer<'_> {
-    async fn prepare(&mut self) -> Result<BTreeMap<String, String>, String> {
+    async fn prepare(&mut self) -> Result<BTreeMap<String, String>, BackendError> {
         self.image = match self.program_has_begun {
             true => self.container.engine_name().await?,
             false => self.container.prepare().await?,
@@ -79,7 +80,7 @@ impl Sandbox for OneOffContainer<'_> {
         Ok(env)
     }
 
-    async fn start(&mut self) -> Result<Link, String> {
+    async fn start(&mut self) -> Result<Link, BackendError> {
         let mut request = self.create_request()?;
         let mut created = self.container.create(&request).await;
         // With a shared network, Docker refuses a host name and uses the program's. Podman needs one.
@@ -89,13 +90,13 @@ impl Sandbox for OneOffContainer<'_> {
         }
         created?;
         let (orders, reports) = attach::open(&self.container.engine, &self.container.name)
-            .map_err(|error| format!("cannot attach to its container: {error}"))?;
+            .map_err(ContainerError::Attach)?;
         self.container.start_created().await?;
         Ok(Link { orders: Box::new(orders), reports: Box::new(reports) })
     }
 
-    fn binary(&self) -> Result<Vec<String>, String> {
-        container_gate::mount_binary(&mut Vec::new())
+    fn binary(&self) -> Result<Vec<String>, BackendError> {
+        Ok(container_gate::mount_binary(&mut Vec::new())?)
     }
 
     async fn remove(&mut self) {

@@ -70,7 +70,7 @@ fn start(launch: &Launch, reports: &Sender) -> io::Result<Option<Child>> {
         return Err(io::Error::other("the command is empty"));
     };
     if let Err(why) = wrapper::enter(|name| launch.env.get(name).cloned(), launch.is_unit) {
-        return reports.send(&Report::Refused(why)).map(|()| None);
+        return reports.send(&Report::Refused(why.to_string())).map(|()| None);
     }
     adopt_orphans()?;
     reports.send(&Report::Launching)?;

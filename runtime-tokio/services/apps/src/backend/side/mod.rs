@@ -32,25 +32,50 @@ use self::container::OneOffContainer;
 use self::link::{Launch, Link};
 use self::relay::Relay;
 use self::unit::OneOffUnit;
-use super::{KILLED, TERMINATED};
 use super::{
-    OneOff, PROXY_ARG, ProxySignals, TASK, Task, block_on, end_command, rename_proxy, stack,
-    wrapper,
+    BackendError, OneOff, PROXY_ARG, ProxySignals, TASK, Task, block_on, end_command, rename_proxy,
+    stack, wrapper,
 };
+use super::{KILLED, TERMINATED};
 use crate::guard::commands::SideCommand;
 use crate::terminal;
 
 /// The exit status of a command whose container or unit could not be started.
 pub(crate) const NOT_STARTED: u8 = 125;
 
+/// Why a command was not started.
+#[derive(Debug, thiserror::Error)]
+enum SideError {
+    #[error(transparent)]
+    Backend(#[from] BackendError),
+    #[error("{TASK} is not set")]
+    NoTask,
+    #[error("the task is not a command")]
+    NotACommand,
+    #[error("there is no watchdog")]
+    NoWatchdog,
+    #[error("cannot record the command: {0}")]
+    Record(io::Error),
+    #[error("cannot reach its process: {0}")]
+    Link(io::Error),
+    /// The message of the process inside.
+    #[error("{0}")]
+    Refused(String),
+    #[error(
+        "Quorate's binary did not start in its container or unit ({0}): the program's user must \
+         be able to run it"
+    )]
+    NoInit(io::Error),
+}
+
 /// The container or unit of one command.
 trait Sandbox {
     /// Checks that it can be started, and returns the command's variables. Cancel-safe.
-    async fn prepare(&mut self) -> Result<BTreeMap<String, String>, String>;
+    async fn prepare(&mut self) -> Result<BTreeMap<String, String>, BackendError>;
     /// Starts it with `init` as its process.
-    async fn start(&mut self) -> Result<Link, String>;
+    async fn start(&mut self) -> Result<Link, BackendError>;
     /// Returns the words that run this binary in it.
-    fn binary(&self) -> Result<Vec<String>, String>;
+    fn binary(&self) -> Result<Vec<String>, BackendError>;
     /// Kills it, and waits until nothing of it is left.
     async fn remove(&mut self);
 }
@@ -100,30 +125,31 @@ pub(crate) fn run_proxy(args: impl Iterator<Item = OsString>) -> ExitCode {
     let guard = args.next().and_then(|id| id.parse().ok());
     let run: Vec<String> = args.collect();
     let work = async {
-        let task = super::task().ok_or_else(|| format!("{TASK} is not set"))?;
-        let one_off = task.one_off.as_ref().ok_or("the task is not a command")?;
+        let task = super::task().ok_or(SideError::NoTask)?;
+        let one_off = task.one_off.as_ref().ok_or(SideError::NotACommand)?;
         rename_proxy(&task);
-        let signals = ProxySignals::listen(guard.ok_or("there is no watchdog")?)?;
+        let signals = ProxySignals::listen(guard.ok_or(SideError::NoWatchdog)?)?;
         let definition = &task.definition;
         match &definition.unit {
             None if definition.stack.is_some() => {
                 let ran = stack::commands::run(&task, one_off, &run, signals).await;
-                ran.map_err(|error| error.to_string())
+                Ok(ran.map_err(BackendError::Stack)?)
             }
             Some(unit) => {
                 supervise(&task, &run, signals, OneOffUnit::new(unit, definition, one_off)).await
             }
             None => {
-                supervise(&task, &run, signals, OneOffContainer::new(definition, one_off)?).await
+                let container = OneOffContainer::new(definition, one_off)?;
+                supervise(&task, &run, signals, container).await
             }
         }
     };
-    match block_on(work).unwrap_or_else(|error| Err(error.to_string())) {
+    match block_on(work).unwrap_or_else(|error| Err(BackendError::Io(error).into())) {
         Ok(status) => ExitCode::from(status),
         Err(why) => {
             // These fail only if the watchdog or the caller is gone.
             let socket = io::stdin().as_fd().try_clone_to_owned();
-            let _ = socket.and_then(|it| File::from(it).write_all(why.as_bytes()));
+            let _ = socket.and_then(|it| File::from(it).write_all(why.to_string().as_bytes()));
             let _ = writeln!(io::stderr(), "quorate: the command cannot be started: {why}");
             ExitCode::from(NOT_STARTED)
         }
@@ -136,7 +162,7 @@ async fn supervise(
     run: &[String],
     mut signals: ProxySignals,
     mut sandbox: impl Sandbox,
-) -> Result<u8, String> {
+) -> Result<u8, SideError> {
     let env = tokio::select! {
         biased;
         () = signals.any() => return Ok(TERMINATED),
@@ -146,7 +172,7 @@ async fn supervise(
     if task.one_off.as_ref().is_some_and(|it| it.has_terminal) {
         run.splice(..0, sandbox.binary()?.into_iter().chain([terminal::ARGUMENT.to_owned()]));
     }
-    task.write_marker().map_err(|error| format!("cannot record the command: {error}"))?;
+    task.write_marker().map_err(SideError::Record)?;
     // A request that is abandoned could take effect after the removal, so the start is not interrupted.
     let started = sandbox.start().await;
     let launch = Launch { run, env, is_unit: task.definition.unit.is_some() };
@@ -155,7 +181,7 @@ async fn supervise(
         () = signals.any() => Ok(TERMINATED),
         started = ready(started) => match started {
             Ok(link) => follow(link, &launch, &mut signals).await,
-            Err(why) => Err(why),
+            Err(why) => Err(why.into()),
         },
     };
     sandbox.remove().await;
@@ -163,9 +189,8 @@ async fn supervise(
     status
 }
 
-async fn follow(link: Link, launch: &Launch, signals: &mut ProxySignals) -> Result<u8, String> {
-    let mut relay =
-        Relay::start(link, launch).map_err(|error| format!("cannot reach its process: {error}"))?;
+async fn follow(link: Link, launch: &Launch, signals: &mut ProxySignals) -> Result<u8, SideError> {
+    let mut relay = Relay::start(link, launch).map_err(SideError::Link)?;
     loop {
         tokio::select! {
             biased;
@@ -177,7 +202,7 @@ async fn follow(link: Link, launch: &Launch, signals: &mut ProxySignals) -> Resu
 }
 
 /// Removes the container or unit of the command `one_off`.
-pub(super) async fn remove(task: &Task, one_off: &OneOff) -> Result<(), String> {
+pub(super) async fn remove(task: &Task, one_off: &OneOff) -> Result<(), BackendError> {
     match &task.definition.unit {
         None if task.definition.stack.is_some() => task.stack()?.remove_command(one_off).await,
         Some(unit) => OneOffUnit::new(unit, &task.definition, one_off).remove().await,

@@ -7,10 +7,11 @@ use std::thread;
 
 use tokio::sync::oneshot;
 
+use super::SideError;
 use super::link::{Launch, Link, Order, Report, Sender, read_piece, receive};
 
 /// The command's exit status, unless the link broke first; or else why it was not started.
-type Outcome = Result<Option<u8>, String>;
+type Outcome = Result<Option<u8>, SideError>;
 
 pub(super) struct Relay {
     terminate: SyncSender<()>,
@@ -71,7 +72,7 @@ fn forward_output(mut reports: impl Read, consumed: &SyncSender<()>) -> Outcome 
     loop {
         match receive(&mut reports) {
             Ok(Report::Launching) => is_launched = true,
-            Ok(Report::Refused(why)) => return Err(why),
+            Ok(Report::Refused(why)) => return Err(SideError::Refused(why)),
             Ok(Report::Consumed) => _ = consumed.try_send(()),
             Ok(Report::Stdout(piece)) => write(&mut io::stdout(), &piece),
             Ok(Report::Stderr(piece)) => write(&mut io::stderr(), &piece),
@@ -81,12 +82,7 @@ fn forward_output(mut reports: impl Read, consumed: &SyncSender<()>) -> Outcome 
                 write(&mut io::stderr(), line.as_bytes());
                 return Ok(None);
             }
-            Err(error) => {
-                return Err(format!(
-                    "Quorate's binary did not start in its container or unit ({error}): the \
-                     program's user must be able to run it"
-                ));
-            }
+            Err(error) => return Err(SideError::NoInit(error)),
         }
     }
 }

@@ -14,8 +14,9 @@ use quorate_core::apps::definition::Definition;
 use super::Sandbox;
 use super::init::INIT;
 use super::link::Link;
+use crate::backend::errors::UnitError;
 use crate::backend::unit::{UNITS, Unit, load_credentials, settings, systemctl};
-use crate::backend::{ExternalWorkload, OneOff, unit_gate, wrapper};
+use crate::backend::{BackendError, ExternalWorkload, OneOff, unit_gate, wrapper};
 
 /// The settings of `[Unit]` that are copied, so that a release command finds what the program needs.
 const DEPENDENCIES: [&str; 5] =
@@ -104,7 +105,7 @@ impl<'a> OneOffUnit<'a> {
 }
 
 impl Sandbox for OneOffUnit<'_> {
-    async fn prepare(&mut self) -> Result<BTreeMap<String, String>, String> {
+    async fn prepare(&mut self) -> Result<BTreeMap<String, String>, BackendError> {
         let program = Unit::new(self.program, self.definition);
         if !self.program_has_begun {
             program.check().await?;
@@ -129,8 +130,8 @@ impl Sandbox for OneOffUnit<'_> {
         Ok(env)
     }
 
-    async fn start(&mut self) -> Result<Link, String> {
-        let failed = |error: io::Error| format!("cannot write {}: {error}", self.path().display());
+    async fn start(&mut self) -> Result<Link, BackendError> {
+        let failed = |error| UnitError::Write(self.path(), error);
         let (input, orders) = io::pipe().map_err(failed)?;
         let (reports, output) = io::pipe().map_err(failed)?;
         self.write(&input, &output).map_err(failed)?;
@@ -139,11 +140,11 @@ impl Sandbox for OneOffUnit<'_> {
             systemctl(&["daemon-reload"]).await?;
         }
         let started = systemctl(&["start", "--", &self.name]).await;
-        started.map_err(|why| format!("{why} See `journalctl --unit {}`", self.name))?;
+        started.map_err(|why| UnitError::OneOff(Box::new(why), self.name.clone()))?;
         Ok(Link { orders: Box::new(orders), reports: Box::new(reports) })
     }
 
-    fn binary(&self) -> Result<Vec<String>, String> {
+    fn binary(&self) -> Result<Vec<String>, BackendError> {
         Ok(vec![wrapper::binary()?])
     }
 

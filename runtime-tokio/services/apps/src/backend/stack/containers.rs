@@ -89,19 +89,19 @@ pub(super) async fn call(
     path: &str,
     body: Option<&Json>,
 ) -> Result<Option<EngineResponse>> {
-    let response = engine.request(method, path, body).await.map_err(StackError::Engine)?;
+    let response = engine.request(method, path, body).await?;
     match response.status {
         StatusCode::NOT_FOUND => Ok(None),
         // A container is already in the requested state.
         status if status.is_success() || status.is_redirection() => Ok(Some(response)),
-        _ => Err(StackError::Engine(response.error_message().await)),
+        _ => Err(response.error().await.into()),
     }
 }
 
 /// Returns a document, or `null` if its subject does not exist.
 pub(super) async fn get(engine: &Engine, path: &str) -> Result<Json> {
     match call(engine, Method::GET, path, None).await? {
-        Some(response) => response.json().await.map_err(StackError::Engine),
+        Some(response) => Ok(response.json().await?),
         None => Ok(Json::Null),
     }
 }

@@ -42,9 +42,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use self::watch::Watcher;
-use super::engine::Engine;
+use super::engine::{Engine, EngineError};
 use super::images::{self, ImageError};
-use super::{ExternalWorkload, REFUSED};
+use super::{BackendError, ExternalWorkload, REFUSED};
 use crate::private::SECRETS;
 
 /// The beginning of the notification that carries a [`Snapshot`].
@@ -113,6 +113,12 @@ pub enum StackError {
         "Compose runs this project as `{0}`: run the command again with COMPOSE_PROJECT_NAME={0}"
     )]
     OtherName(String),
+}
+
+impl From<EngineError> for StackError {
+    fn from(error: EngineError) -> StackError {
+        StackError::Engine(error.to_string())
+    }
 }
 
 impl From<ImageError> for StackError {
@@ -228,7 +234,7 @@ impl Stack {
     /// `node` is the node's ID, which keeps the stacks of several nodes on one machine apart.
     pub(crate) fn new(app: &Name, node: &str, folder: &Path) -> Result<Stack> {
         let name = format!("quorate-{app}-{node:.10}");
-        let engine = Engine::find().map_err(StackError::Engine)?;
+        let engine = Engine::find()?;
         Ok(Stack { name, node: node.to_owned(), folder: folder.to_owned(), engine })
     }
 
@@ -300,7 +306,7 @@ impl Stack {
         for name in project.external_networks() {
             let path = format!("/networks/{}", containers::escape(&name));
             let found = self.engine.request(Method::GET, &path, None).await;
-            if found.map_err(StackError::Engine)?.status == StatusCode::NOT_FOUND {
+            if found?.status == StatusCode::NOT_FOUND {
                 return Err(StackError::NoNetwork(name));
             }
         }
@@ -375,15 +381,15 @@ impl ExternalWorkload for Proxied {
     async fn start(
         &mut self,
         begins: impl Fn() -> io::Result<()>,
-    ) -> std::result::Result<(), String> {
-        begins().map_err(|error| error.to_string())?;
+    ) -> std::result::Result<(), BackendError> {
+        begins()?;
         let clean = async {
             // The IDs of plans begin again when the node does.
             self.stack.lock().await?.set_len(0).map_err(failed("empty", LOCK_FILE.as_ref()))?;
             processes::kill(&self.stack.name);
             self.stack.remove_all().await
         };
-        clean.await.map_err(|error| error.to_string())
+        Ok(clean.await?)
     }
 
     async fn ended(&mut self) -> u8 {
@@ -394,7 +400,7 @@ impl ExternalWorkload for Proxied {
         REFUSED as u8
     }
 
-    async fn stop(&mut self) -> std::result::Result<(), String> {
+    async fn stop(&mut self) -> std::result::Result<(), BackendError> {
         let stop = async {
             // Without a plan, no service has started.
             let Ok(plan) = Plan::read(&self.stack.folder) else { return Ok(()) };
@@ -404,9 +410,9 @@ impl ExternalWorkload for Proxied {
             command.arg("stop");
             self.stack.run(command).await
         };
-        let stopped = stop.await.map_err(|error| error.to_string());
+        let stopped = stop.await;
         self.watcher.drain_output().await;
-        stopped
+        Ok(stopped?)
     }
 
     async fn discard(&mut self) {

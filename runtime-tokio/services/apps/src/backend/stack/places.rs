@@ -143,7 +143,7 @@ impl Places<'_> {
             let container = format!("{}.users", self.stack.name);
             let found =
                 owner::ask_engine(user.as_deref(), &self.images[service].name, &container).await;
-            if let Some(owner) = found.map_err(StackError::Engine)? {
+            if let Some(owner) = found? {
                 return Ok(Some(owner));
             }
         }
@@ -248,7 +248,7 @@ async fn unpack(mut response: EngineResponse, into: &Path) -> Result<()> {
         archive.set_preserve_ownerships(true);
         archive.unpack(directory)
     });
-    while let Some(piece) = response.next_chunk().await.map_err(StackError::Engine)? {
+    while let Some(piece) = response.next_chunk().await? {
         // The unpacker stops at the archive's end, or has the reason.
         if writer.write_all(&piece).is_err() {
             break;

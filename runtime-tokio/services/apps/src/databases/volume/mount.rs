@@ -157,11 +157,13 @@ impl OpenVolume {
             return found.map_err(|why| VolumeError::Owner(why.to_string()));
         }
         let user = match (&definition.user, &definition.unit) {
-            (None, Some(unit)) => owner::of_unit(unit).await.map_err(VolumeError::Owner)?,
+            (None, Some(unit)) => {
+                owner::of_unit(unit).await.map_err(|it| VolumeError::Owner(it.to_string()))?
+            }
             (user, _) => user.clone(),
         };
         let Some(user) = user else { return Ok(None) };
-        let account = find_user(&user).map_err(VolumeError::Owner)?;
+        let account = find_user(&user).map_err(|it| VolumeError::Owner(it.to_string()))?;
         if definition.volume.values().any(|volume| !volume.path.starts_with('/')) {
             check_passable(&self.node_context.folder, &account)
                 .map_err(|closed| VolumeError::Helper(closed.to_string()))?;
