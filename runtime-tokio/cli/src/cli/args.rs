@@ -147,7 +147,7 @@ pub(super) enum Command {
     /// Print the node's id, creating the node if needed
     Id {
         /// Convert this id instead, given in hexadecimal or as did:key:…
-        #[arg(value_name = "NODE-ID", value_parser = super::key::parse_id)]
+        #[arg(value_name = "NODE-ID", value_parser = quorate_control::keys::parse_node_id)]
         node: Option<quorate_core::machine::NodeId>,
         /// Print the id as did:key:…, a form that all commands accept
         #[arg(long)]

@@ -93,13 +93,15 @@ pub(super) struct Source {
 }
 
 /// Parses a number of backups, or an age.
-pub(super) fn retention(text: &str) -> Result<Retention, String> {
+pub(super) fn retention(text: &str) -> Result<Retention, Failure> {
     let expected = "expected a number of backups (at least 1) such as 14, or an age such as 30d";
     match text.parse::<usize>() {
-        Ok(count) => NonZeroUsize::new(count).map(Retention::Count).ok_or_else(|| expected.into()),
-        Err(_) => {
-            parse_duration(text).map(Retention::Age).map_err(|why| format!("{expected}, but {why}"))
+        Ok(count) => {
+            NonZeroUsize::new(count).map(Retention::Count).ok_or_else(|| Failure::usage(expected))
         }
+        Err(_) => parse_duration(text)
+            .map(Retention::Age)
+            .map_err(|why| Failure::usage(format!("{expected}, but {why}"))),
     }
 }
 

@@ -25,17 +25,19 @@ pub(super) fn request(mut lines: Vec<String>) -> Result<Request, Failure> {
     Ok(Request::Batch { changes: lines.map(parse).collect::<Result<_, _>>()? })
 }
 
-fn parse(line: &str) -> Result<BatchChange, String> {
+fn parse(line: &str) -> Result<BatchChange, Failure> {
     if line.trim_start().starts_with('{') {
-        return serde_json::from_str(line).map_err(|error| error.to_string());
+        return serde_json::from_str(line).map_err(|error| Failure::usage(error.to_string()));
     }
-    let words = split(line).map_err(|failure| failure.message)?;
+    let words = split(line)?;
     let blob = |word: &str| Blob::from(word.as_bytes());
     Ok(match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["put", key, value] => BatchChange::Put { key: blob(key), value: blob(value) },
         ["delete", key] => BatchChange::Delete { key: blob(key) },
         ["counter", "add", key, delta] => {
-            let delta = delta.parse().map_err(|_| format!("`{delta}` is not a whole number"))?;
+            let delta = delta
+                .parse()
+                .map_err(|_| Failure::usage(format!("`{delta}` is not a whole number")))?;
             BatchChange::CounterAdd { key: blob(key), delta }
         }
         ["set", "add", key, member] => BatchChange::SetAdd { key: blob(key), member: blob(member) },
@@ -43,11 +45,10 @@ fn parse(line: &str) -> Result<BatchChange, String> {
             BatchChange::SetRemove { key: blob(key), member: blob(member) }
         }
         _ => {
-            return Err(
+            return Err(Failure::usage(
                 "expected `put KEY VALUE`, `delete KEY`, `counter add KEY N`, `set add KEY \
-                        MEMBER` or `set remove KEY MEMBER`, quoted as one argument"
-                    .into(),
-            );
+                        MEMBER` or `set remove KEY MEMBER`, quoted as one argument",
+            ));
         }
     })
 }

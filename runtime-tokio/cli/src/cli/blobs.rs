@@ -34,9 +34,9 @@ impl ByteRange {
 }
 
 /// Parses a byte range in the syntax of HTTP's `Range` header.
-pub(super) fn part(text: &str) -> Result<ByteRange, String> {
+pub(super) fn part(text: &str) -> Result<ByteRange, Failure> {
     let wrong =
-        || "expected a byte range such as 0-99, or 100- for the rest of the value".to_owned();
+        || Failure::usage("expected a byte range such as 0-99, or 100- for the rest of the value");
     let (first, last) = text.split_once('-').ok_or_else(wrong)?;
     let first = first.parse().map_err(|_| wrong())?;
     let last = match last {
@@ -44,7 +44,7 @@ pub(super) fn part(text: &str) -> Result<ByteRange, String> {
         last => Some(last.parse().map_err(|_| wrong())?),
     };
     if last.is_some_and(|last| last < first) {
-        Err("the range ends before it begins".to_owned())
+        Err(Failure::usage("the range ends before it begins"))
     } else {
         Ok(ByteRange { first, last })
     }
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn byte_ranges_use_http_syntax() {
-        assert_eq!(part("0-99"), Ok(ByteRange { first: 0, last: Some(99) }));
+        assert_eq!(part("0-99").unwrap(), ByteRange { first: 0, last: Some(99) });
         assert_eq!(part("100-").unwrap().end(), None);
         assert_eq!(part("5-5").unwrap().end(), Some(6));
         for wrong in ["", "5", "-5", "5-4", "a-b", "0-99-", "1-99999999999999999999"] {

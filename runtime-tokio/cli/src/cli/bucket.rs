@@ -8,7 +8,7 @@ use quorate_control::protocol::Failure;
 use quorate_runtime_tokio::mirror::bucket::{Folder, ObjectStore};
 
 /// Checks that `text` has the form of a bucket or of a folder.
-pub(super) fn check(text: &str) -> Result<(), String> {
+pub(super) fn check(text: &str) -> Result<(), Failure> {
     if Path::new(text).is_absolute() { Ok(()) } else { parse(text).map(drop) }
 }
 
@@ -24,12 +24,12 @@ pub(super) fn open(text: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
 }
 
 /// Returns the two parts of `s3://BUCKET/PREFIX`.
-fn parse(text: &str) -> Result<(String, String), String> {
+fn parse(text: &str) -> Result<(String, String), Failure> {
     match Location::parse(text.as_ref()) {
         Ok(Location::Bucket { bucket, prefix }) => Ok((bucket, prefix)),
-        _ => {
-            Err(format!("`{text}` is neither s3://BUCKET/PREFIX nor the absolute path of a backup"))
-        }
+        _ => Err(Failure::usage(format!(
+            "`{text}` is neither s3://BUCKET/PREFIX nor the absolute path of a backup"
+        ))),
     }
 }
 
@@ -40,7 +40,7 @@ fn open_s3(_: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
 
 #[cfg(feature = "s3")]
 fn open_s3(url: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
-    let (bucket, prefix) = parse(url).map_err(Failure::usage)?;
+    let (bucket, prefix) = parse(url)?;
     let bucket = quorate_backup::Bucket::with_patience(&bucket, &prefix, s3::PATIENCE);
     Ok(Arc::new(s3::S3(bucket.map_err(|error| Failure::usage(error.to_string()))?, url.to_owned())))
 }

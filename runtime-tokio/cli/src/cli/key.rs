@@ -156,15 +156,11 @@ fn protect(
     Ok(())
 }
 
-fn parse_window(text: &str) -> Result<Duration, String> {
+fn parse_window(text: &str) -> Result<Duration, Failure> {
     match text.trim_end_matches(['m', 's', 'h', 'd']) {
         "0" => Ok(Duration::ZERO),
-        _ => parse_duration(text),
+        _ => parse_duration(text).map_err(Failure::usage),
     }
-}
-
-pub(super) fn parse_id(text: &str) -> Result<NodeId, String> {
-    parse_node_id(text).map_err(|failure| failure.message)
 }
 
 /// Returns the id of the running node.

@@ -48,13 +48,15 @@ pub(super) enum Format {
 }
 
 impl FromStr for Format {
-    type Err = String;
+    type Err = Failure;
 
-    fn from_str(text: &str) -> Result<Format, String> {
+    fn from_str(text: &str) -> Result<Format, Failure> {
         match text {
             "text" => Ok(Format::Text),
             "json" => Ok(Format::Json),
-            _ => Err(format!("invalid log format `{text}`: expected `text` or `json`")),
+            _ => Err(Failure::usage(format!(
+                "invalid log format `{text}`: expected `text` or `json`"
+            ))),
         }
     }
 }

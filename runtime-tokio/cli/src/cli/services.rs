@@ -11,7 +11,7 @@ use quorate_core::apps::words::{Name, Ready, Span};
 use super::output::{Output, OutputKind, Show};
 use super::text::{column, line};
 use quorate_control::protocol::service::{InstanceDoc, ServiceAnswer, ServiceAsk, ServiceChange};
-use quorate_control::protocol::{Blob, Request};
+use quorate_control::protocol::{Blob, Failure, Request};
 
 /// Timeout for each request to the cluster, in milliseconds.
 const TIMEOUT_MS: u64 = 5_000;
@@ -118,10 +118,10 @@ pub(super) fn request(command: ServiceCommand) -> Request {
     Request::Service { timeout_ms: TIMEOUT_MS, ask: request }
 }
 
-fn pair(text: &str) -> Result<(String, String), String> {
+fn pair(text: &str) -> Result<(String, String), Failure> {
     let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
     let pair = pair.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    pair.ok_or_else(|| "expected NAME=VALUE, such as `version=7`".to_owned())
+    pair.ok_or_else(|| Failure::usage("expected NAME=VALUE, such as `version=7`"))
 }
 
 impl Show for ServiceAnswer {

@@ -84,20 +84,24 @@ pub(super) fn parse_in(directory: &Path, text: &[u8]) -> Result<Definition, Pars
 }
 
 /// Reads the dotenv files that `env_file` names. A later one overrides an earlier one.
-fn read_env_files(directory: &Path, files: &DeValue<'_>) -> Result<Variables, String> {
+fn read_env_files(directory: &Path, files: &DeValue<'_>) -> Result<Variables, Failure> {
     let paths: Option<Vec<&str>> = match files.as_array() {
         Some(list) => list.iter().map(|path| path.get_ref().as_str()).collect(),
         None => files.as_str().map(|path| vec![path]),
     };
     let environment = environment();
     let mut variables = Variables::new();
-    let paths = paths.ok_or("expected a path such as \"shop.env\", or a list of paths")?;
+    let paths = paths.ok_or_else(|| {
+        Failure::usage("expected a path such as \"shop.env\", or a list of paths")
+    })?;
     if paths.len() > MAX_LISTED {
-        return Err(format!("it can have at most {MAX_LISTED} files: combine some"));
+        return Err(Failure::usage(format!(
+            "it can have at most {MAX_LISTED} files: combine some"
+        )));
     }
     for path in paths {
         dotenv::read(&directory.join(path), &environment, &mut variables)
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| Failure::usage(error.to_string()))?;
     }
     Ok(variables)
 }

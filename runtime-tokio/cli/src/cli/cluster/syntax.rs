@@ -48,14 +48,14 @@ impl From<Fence> for FenceDoc {
 }
 
 /// Parses `NAME:TOKEN`, such as `jobs:42`. The name may contain colons.
-pub(super) fn fence(text: &str) -> Result<Fence, String> {
+pub(super) fn fence(text: &str) -> Result<Fence, Failure> {
     let parts = text.rsplit_once(':').filter(|(name, _)| !name.is_empty());
     let read = |(name, token): (&str, &str)| {
         Some(Fence { name: name.to_owned(), token: token.parse().ok()? })
     };
-    parts.and_then(read).ok_or_else(|| {
-        "expected a lock name and its fencing token, such as jobs:42 or $QUORATE_NAME:$QUORATE_TOKEN".to_owned()
-    })
+    let expected = "expected a lock name and its fencing token, such as jobs:42 or \
+                    $QUORATE_NAME:$QUORATE_TOKEN";
+    parts.and_then(read).ok_or_else(|| Failure::usage(expected))
 }
 
 /// Parses a transaction condition.

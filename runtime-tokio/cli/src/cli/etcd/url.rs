@@ -1,5 +1,7 @@
 //! The URL of an etcd cluster.
 
+use quorate_control::protocol::Failure;
+
 const FORM: &str = "expected etcd://HOST:PORT[,HOST:PORT...], or etcds:// for TLS";
 
 /// A parsed `etcd://HOST:PORT[,HOST:PORT...][/PATH]`. Each host may repeat the scheme, and `http` and
@@ -13,10 +15,10 @@ pub(in crate::cli) struct EtcdUrl {
 }
 
 impl EtcdUrl {
-    pub(in crate::cli) fn parse(text: &str) -> Result<EtcdUrl, String> {
+    pub(in crate::cli) fn parse(text: &str) -> Result<EtcdUrl, Failure> {
         let mut url = EtcdUrl { members: Vec::new(), is_secure: false, path: String::new() };
         if text.contains('@') {
-            return Err("the URL must not contain a user or a password".into());
+            return Err(Failure::usage("the URL must not contain a user or a password"));
         }
         for (at, member) in text.split(',').map(str::trim).enumerate() {
             let rest = match member.split_once("://") {
@@ -32,10 +34,10 @@ impl EtcdUrl {
             let is_valid = port.is_none_or(|port| port.parse::<u16>().is_ok())
                 && !rest.contains(['?', '#', ' ']);
             if address.is_empty() || !is_valid {
-                return Err(FORM.into());
+                return Err(Failure::usage(FORM));
             }
             if !url.path.is_empty() {
-                return Err("the key prefix must come once, after the last host".into());
+                return Err(Failure::usage("the key prefix must come once, after the last host"));
             }
             url.members.push(address.to_owned());
             path.trim_matches('/').clone_into(&mut url.path);

@@ -51,9 +51,11 @@ pub(in crate::cli) struct Verify {
     root: Vec<PathBuf>,
 }
 
-fn parse_id(digits: &str) -> Result<[u8; 32], String> {
+fn parse_id(digits: &str) -> Result<[u8; 32], Failure> {
     let id = unhex(digits).and_then(|bytes| bytes.try_into().ok());
-    id.ok_or_else(|| "expected 64 hexadecimal digits, as `quorate proof root` prints".to_owned())
+    id.ok_or_else(|| {
+        Failure::usage("expected 64 hexadecimal digits, as `quorate proof root` prints")
+    })
 }
 
 pub(super) fn run(args: Verify, output: &mut Output) -> Result<(), Failure> {

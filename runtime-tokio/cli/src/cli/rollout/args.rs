@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_control::date;
+use quorate_control::protocol::Failure;
 use quorate_core::quorum::nostr::PublicKey;
 use quorate_core::quorum::signal::{Artifact, Version};
 use quorate_runtime_tokio::rollout::settings::parse_duration;
@@ -197,37 +198,38 @@ pub(in crate::cli) enum Deadline {
     In(Duration),
 }
 
-fn relay_url(text: &str) -> Result<String, String> {
-    relay::check_url(text).map(|()| text.to_owned()).map_err(str::to_owned)
+fn relay_url(text: &str) -> Result<String, Failure> {
+    relay::check_url(text).map(|()| text.to_owned()).map_err(Failure::usage)
 }
 
-fn moment(text: &str) -> Result<Deadline, String> {
+fn moment(text: &str) -> Result<Deadline, Failure> {
     match text.parse() {
         Ok(1_000_000_000_000..10_000_000_000_000) => {
-            Err("this is a Unix time in milliseconds: drop the last three digits".to_owned())
+            Err(Failure::usage("this is a Unix time in milliseconds: drop the last three digits"))
         }
         Ok(seconds) => Ok(Deadline::At(seconds)),
         Err(_) if text.contains('-') => {
-            let at_ms = date::parse(text, date::now_ms()).map_err(|error| error.to_string())?;
+            let at_ms = date::parse(text, date::now_ms())
+                .map_err(|error| Failure::usage(error.to_string()))?;
             Ok(Deadline::At(at_ms / 1_000))
         }
-        Err(_) => parse_duration(text).map(Deadline::In),
+        Err(_) => parse_duration(text).map(Deadline::In).map_err(Failure::usage),
     }
 }
 
-fn version(text: &str) -> Result<Version, String> {
-    Version::parse(text).map_err(|_| "not a semantic version, such as 1.2.0".to_owned())
+fn version(text: &str) -> Result<Version, Failure> {
+    Version::parse(text).map_err(|_| Failure::usage("not a semantic version, such as 1.2.0"))
 }
 
-fn typed(text: &str) -> Result<VersionArg, String> {
+fn typed(text: &str) -> Result<VersionArg, Failure> {
     Ok(VersionArg { version: version(text)?, text: text.to_owned() })
 }
 
-fn hash(text: &str) -> Result<Artifact, String> {
+fn hash(text: &str) -> Result<Artifact, Failure> {
     let wrong = "not a SHA-256, which has 64 hexadecimal digits";
-    Artifact::from_hex(text).ok_or_else(|| wrong.to_owned())
+    Artifact::from_hex(text).ok_or_else(|| Failure::usage(wrong))
 }
 
-fn public_key(text: &str) -> Result<PublicKey, String> {
-    keys::parse_public(text).map_err(|error| error.to_string())
+fn public_key(text: &str) -> Result<PublicKey, keys::KeyError> {
+    keys::parse_public(text)
 }

@@ -115,9 +115,8 @@ impl<'a> Resolver<'a> {
     pub(super) fn all<T>(&mut self, setting: &Setting<T>) -> Result<Vec<T>, Failure> {
         let (values, origin) = self.find(&setting.declaration);
         let parse = |value: &OsString| {
-            let parsed =
-                value.to_str().ok_or_else(|| "it is not UTF-8".to_owned()).and_then(setting.parse);
-            parsed.map_err(|why| {
+            let text = value.to_str().ok_or_else(|| Failure::usage("it is not UTF-8"));
+            text.and_then(setting.parse).map_err(|why| {
                 let name = setting.declaration.name();
                 let value = value.to_string_lossy();
                 // In a URL, a password may precede it.

@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 
+use quorate_control::protocol::Failure;
+
 /// A setting whose values are of type `T`.
 pub(super) struct Setting<T> {
     pub(super) declaration: Declaration,
-    pub(super) parse: fn(&str) -> Result<T, String>,
+    pub(super) parse: fn(&str) -> Result<T, Failure>,
 }
 
 /// What the command line, the environment and the settings file need to know of a setting.
@@ -45,7 +47,7 @@ pub(super) use settings;
 const fn new<T>(
     kind: Kind,
     value_name: &'static str,
-    parse: fn(&str) -> Result<T, String>,
+    parse: fn(&str) -> Result<T, Failure>,
 ) -> Setting<T> {
     let declaration = Declaration {
         constant: "",
@@ -61,14 +63,14 @@ const fn new<T>(
 
 pub(super) const fn single<T>(
     value_name: &'static str,
-    parse: fn(&str) -> Result<T, String>,
+    parse: fn(&str) -> Result<T, Failure>,
 ) -> Setting<T> {
     new(Kind::Single, value_name, parse)
 }
 
 pub(super) const fn list<T>(
     value_name: &'static str,
-    parse: fn(&str) -> Result<T, String>,
+    parse: fn(&str) -> Result<T, Failure>,
 ) -> Setting<T> {
     new(Kind::List, value_name, parse)
 }
@@ -79,7 +81,7 @@ pub(super) const fn path(value_name: &'static str) -> Setting<PathBuf> {
 
 pub(super) const fn switch() -> Setting<bool> {
     let parse =
-        |text: &str| text.parse::<bool>().map_err(|_| "expected `true` or `false`".to_owned());
+        |text: &str| text.parse::<bool>().map_err(|_| Failure::usage("expected `true` or `false`"));
     new(Kind::Switch, "", parse).default("false")
 }
 

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use quorate_control::names;
+use quorate_control::protocol::Failure;
 use quorate_core::audit::MAX_RETENTION_DAYS;
 use quorate_core::content::scrub::MIN_STEP_BYTES;
 use quorate_core::mirror::books::NEW_STORE_BYTES;
@@ -11,7 +12,7 @@ use quorate_core::mux::upload::LEAST_BYTES_PER_S;
 use quorate_core::providers::LIFE_RANGE_MS;
 use quorate_http::{Auth, Origins};
 use quorate_runtime_tokio::node::cluster::TimingBounds;
-pub(super) use quorate_runtime_tokio::rollout::settings::parse_duration as duration;
+use quorate_runtime_tokio::rollout::settings::parse_duration;
 
 pub(super) use crate::cli::backup::retention;
 use crate::cli::etcd::EtcdUrl;
@@ -25,127 +26,141 @@ const MIN_RECORDER_BYTES: u64 = 100_000;
 const MAX_BOOTSTRAP: usize = 7;
 
 #[expect(clippy::unnecessary_wraps, reason = "it is one of the parsers")]
-pub(super) fn text(text: &str) -> Result<String, String> {
+pub(super) fn text(text: &str) -> Result<String, Failure> {
     Ok(text.to_owned())
 }
 
-pub(super) fn size(text: &str) -> Result<u64, String> {
-    Ok(quorate_units::parse_size(text)?)
+pub(super) fn size(text: &str) -> Result<u64, Failure> {
+    quorate_units::parse_size(text).map_err(Failure::usage)
+}
+
+pub(super) fn duration(text: &str) -> Result<Duration, Failure> {
+    parse_duration(text).map_err(Failure::usage)
 }
 
 pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(super) fn interval(text: &str) -> Result<Duration, String> {
+pub(super) fn interval(text: &str) -> Result<Duration, Failure> {
     let every = duration(text)?;
-    if every < Duration::from_secs(1) { Err("the minimum is one second".into()) } else { Ok(every) }
-}
-
-pub(super) fn audit_retention(text: &str) -> Result<Duration, String> {
-    let time = duration(text)?;
-    match time.as_secs() / 86_400 {
-        1..=MAX_RETENTION_DAYS => Ok(time),
-        _ => Err(format!("expected 1d to {MAX_RETENTION_DAYS}d")),
+    if every < Duration::from_secs(1) {
+        Err(Failure::usage("the minimum is one second"))
+    } else {
+        Ok(every)
     }
 }
 
-pub(super) fn provider_ttl(text: &str) -> Result<Duration, String> {
-    let ttl = Some(duration(text)?).filter(|ttl| LIFE_RANGE_MS.contains(&millis(*ttl)));
-    ttl.ok_or_else(|| format!("`{text}` is not between 1m and 24h"))
+pub(super) fn audit_retention(text: &str) -> Result<Duration, Failure> {
+    let time = duration(text)?;
+    match time.as_secs() / 86_400 {
+        1..=MAX_RETENTION_DAYS => Ok(time),
+        _ => Err(Failure::usage(format!("expected 1d to {MAX_RETENTION_DAYS}d"))),
+    }
 }
 
-pub(super) fn election_timeout_us(text: &str) -> Result<u64, String> {
+pub(super) fn provider_ttl(text: &str) -> Result<Duration, Failure> {
+    let ttl = Some(duration(text)?).filter(|ttl| LIFE_RANGE_MS.contains(&millis(*ttl)));
+    ttl.ok_or_else(|| Failure::usage(format!("`{text}` is not between 1m and 24h")))
+}
+
+pub(super) fn election_timeout_us(text: &str) -> Result<u64, Failure> {
     let bounds = TimingBounds::MIN_US..=TimingBounds::MAX_US;
     let time_us = u64::try_from(duration(text)?.as_micros()).ok();
     let expected =
-        || format!("expected {}ms to {}s", bounds.start() / 1_000, bounds.end() / 1_000_000);
-    time_us.filter(|time_us| bounds.contains(time_us)).ok_or_else(expected)
+        format!("expected {}ms to {}s", bounds.start() / 1_000, bounds.end() / 1_000_000);
+    time_us.filter(|time_us| bounds.contains(time_us)).ok_or_else(|| Failure::usage(expected))
 }
 
 /// Parses a rate in bytes per second.
-pub(super) fn upload_rate(text: &str) -> Result<u64, String> {
+pub(super) fn upload_rate(text: &str) -> Result<u64, Failure> {
     match size(text.trim_end_matches("/s"))? {
-        ..LEAST_BYTES_PER_S => Err(format!(
+        ..LEAST_BYTES_PER_S => Err(Failure::usage(format!(
             "the minimum is {} kB per second; below that, heartbeats would not reach peers in time",
             LEAST_BYTES_PER_S / 1_000
-        )),
+        ))),
         bytes => Ok(bytes),
     }
 }
 
 /// Parses a rate in bytes per second, or `off`.
-pub(super) fn scrub_rate(text: &str) -> Result<Option<u64>, String> {
+pub(super) fn scrub_rate(text: &str) -> Result<Option<u64>, Failure> {
     match (text != OFF).then(|| size(text.trim_end_matches("/s"))).transpose()? {
         Some(..MIN_STEP_BYTES) => {
-            Err(format!("expected `off`, or at least {}KiB", MIN_STEP_BYTES >> 10))
+            Err(Failure::usage(format!("expected `off`, or at least {}KiB", MIN_STEP_BYTES >> 10)))
         }
         bytes => Ok(bytes),
     }
 }
 
 /// Parses the flight recorder's size, or `off`.
-pub(super) fn recorder_limit(text: &str) -> Result<Option<u64>, String> {
+pub(super) fn recorder_limit(text: &str) -> Result<Option<u64>, Failure> {
     match (text != OFF).then(|| size(text)).transpose()? {
-        Some(..MIN_RECORDER_BYTES) => {
-            Err(format!("expected `off`, or at least {}kB", MIN_RECORDER_BYTES / 1_000))
-        }
+        Some(..MIN_RECORDER_BYTES) => Err(Failure::usage(format!(
+            "expected `off`, or at least {}kB",
+            MIN_RECORDER_BYTES / 1_000
+        ))),
         bytes => Ok(bytes),
     }
 }
 
 /// Parses a mirror's quota, which must be large enough for one new store.
-pub(in crate::cli) fn quota(text: &str) -> Result<u64, String> {
+pub(in crate::cli) fn quota(text: &str) -> Result<u64, Failure> {
     let bytes = size(text)?;
     if bytes >= NEW_STORE_BYTES {
         return Ok(bytes);
     }
-    Err(format!("`{text}` is too small for any store: the minimum is {NEW_STORE_BYTES} bytes"))
+    Err(Failure::usage(format!(
+        "`{text}` is too small for any store: the minimum is {NEW_STORE_BYTES} bytes"
+    )))
 }
 
-pub(super) fn voter_count(text: &str) -> Result<usize, String> {
+pub(super) fn voter_count(text: &str) -> Result<usize, Failure> {
     let count = text.parse().ok().filter(|count| (1..=MAX_BOOTSTRAP).contains(count));
-    count.ok_or_else(|| format!("it must be a number of hosts from 1 to {MAX_BOOTSTRAP}"))
+    count.ok_or_else(|| {
+        Failure::usage(format!("it must be a number of hosts from 1 to {MAX_BOOTSTRAP}"))
+    })
 }
 
-pub(super) fn node_name(name: &str) -> Result<String, String> {
-    names::validate(name).map(|()| name.to_owned()).map_err(|why| why.message)
+pub(super) fn node_name(name: &str) -> Result<String, Failure> {
+    names::validate(name).map(|()| name.to_owned())
 }
 
-pub(super) fn owner_or_token(text: &str) -> Result<Auth, String> {
+pub(super) fn owner_or_token(text: &str) -> Result<Auth, Failure> {
     match text {
         "owner" => Ok(Auth::Owner),
         "token" => Ok(Auth::Token),
-        _ => Err("expected `owner` or `token`".to_owned()),
+        _ => Err(Failure::usage("expected `owner` or `token`")),
     }
 }
 
-pub(super) fn needs_tokens(text: &str) -> Result<bool, String> {
+pub(super) fn needs_tokens(text: &str) -> Result<bool, Failure> {
     match text {
         "token" | "none" => Ok(text == "token"),
-        _ => Err("expected `token` or `none`".to_owned()),
+        _ => Err(Failure::usage("expected `token` or `none`")),
     }
 }
 
-pub(super) fn log_format(text: &str) -> Result<Format, String> {
+pub(super) fn log_format(text: &str) -> Result<Format, Failure> {
     text.parse()
 }
 
-pub(super) fn origin(text: &str) -> Result<String, String> {
-    Origins::parse(&[text.to_owned()]).map(|_| text.to_owned())
+pub(super) fn origin(text: &str) -> Result<String, Failure> {
+    Origins::parse(&[text.to_owned()]).map(|_| text.to_owned()).map_err(Failure::usage)
 }
 
-pub(super) fn bucket(url: &str) -> Result<String, String> {
+pub(super) fn bucket(url: &str) -> Result<String, Failure> {
     crate::cli::bucket::check(url).map(|()| url.to_owned())
 }
 
-pub(super) fn registry_url(text: &str) -> Result<(String, EtcdUrl), String> {
+pub(super) fn registry_url(text: &str) -> Result<(String, EtcdUrl), Failure> {
     Ok((text.to_owned(), EtcdUrl::parse(text)?))
 }
 
-pub(super) fn client_url(text: &str) -> Result<String, String> {
+pub(super) fn client_url(text: &str) -> Result<String, Failure> {
     let address = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
-    let address = address.ok_or("expected a URL such as https://db1.example.org:2379")?;
+    let address = address
+        .ok_or_else(|| Failure::usage("expected a URL such as https://db1.example.org:2379"))?;
     host_and_port(address).map(|_| text.to_owned())
 }
 
@@ -153,18 +168,18 @@ pub(super) fn hosts(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|host| !host.is_empty())
 }
 
-pub(super) fn host_list(list: &str) -> Result<String, String> {
+pub(super) fn host_list(list: &str) -> Result<String, Failure> {
     hosts(list).try_for_each(|host| host_and_optional_port(host).map(drop))?;
     Ok(list.to_owned())
 }
 
-pub(super) fn host_and_port_or_off(text: &str) -> Result<String, String> {
+pub(super) fn host_and_port_or_off(text: &str) -> Result<String, Failure> {
     if text == OFF { Ok(text.to_owned()) } else { host_and_port(text) }
 }
 
 /// Validates the syntax of `HOST:PORT`. Does not resolve the host, because a name may start to
 /// resolve only while the node is running.
-pub(super) fn host_and_port(text: &str) -> Result<String, String> {
+pub(super) fn host_and_port(text: &str) -> Result<String, Failure> {
     let fits = text.rsplit_once(':').is_some_and(|(host, port)| {
         let bracketed = host.starts_with('[') && host.ends_with(']');
         let host_fits = if bracketed {
@@ -177,31 +192,35 @@ pub(super) fn host_and_port(text: &str) -> Result<String, String> {
     if fits {
         return Ok(text.to_owned());
     }
-    Err("expected a host and a port, such as 192.0.2.7:4470, [2001:db8::7]:4470 or db1.example:4470"
-        .to_owned())
+    Err(Failure::usage(
+        "expected a host and a port, such as 192.0.2.7:4470, [2001:db8::7]:4470 or \
+         db1.example:4470",
+    ))
 }
 
 /// Validates `HOST:PORT`, or a host without a port.
-pub(super) fn host_and_optional_port(text: &str) -> Result<String, String> {
+pub(super) fn host_and_optional_port(text: &str) -> Result<String, Failure> {
     let alone = text.parse::<IpAddr>().is_ok() || host_and_port(&format!("{text}:0")).is_ok();
     if alone { Ok(text.to_owned()) } else { host_and_port(text) }
 }
 
-pub(super) fn network(text: &str) -> Result<ipnet::IpNet, String> {
+pub(super) fn network(text: &str) -> Result<ipnet::IpNet, Failure> {
     let single = text.parse::<std::net::IpAddr>().map(ipnet::IpNet::from);
     single
         .or(text.parse())
-        .map_err(|_| "expected an address or a network, such as 10.0.0.0/24".to_owned())
+        .map_err(|_| Failure::usage("expected an address or a network, such as 10.0.0.0/24"))
 }
 
-pub(super) fn https_url(text: &str) -> Result<String, String> {
+pub(super) fn https_url(text: &str) -> Result<String, Failure> {
     if text.contains('@') {
-        return Err("the URL is visible to every reader, so it cannot contain a login".to_owned());
+        return Err(Failure::usage(
+            "the URL is visible to every reader, so it cannot contain a login",
+        ));
     }
     let is_valid = text.strip_prefix("https://").is_some_and(|rest| !rest.is_empty());
     is_valid
         .then(|| text.to_owned())
-        .ok_or_else(|| "expected a URL that begins with https://".to_owned())
+        .ok_or_else(|| Failure::usage("expected a URL that begins with https://"))
 }
 
 #[cfg(test)]
@@ -218,7 +237,7 @@ mod tests {
     #[test]
     fn an_address_has_a_host_and_a_port() {
         for good in ["127.0.0.1:0", "db1.example:4470", "[::1]:4470", "0.0.0.0:65535"] {
-            assert_eq!(host_and_port(good).as_deref(), Ok(good));
+            assert_eq!(host_and_port(good).unwrap(), good);
         }
         for bad in ["foo", "foo:", ":4470", "::1:4470", "[::1]", "a:65536", "http://a:80", "[a]:1"]
         {
