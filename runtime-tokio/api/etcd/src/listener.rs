@@ -87,7 +87,7 @@ async fn bind_all(options: &Options) -> Result<Vec<Listener>, Failure> {
         return Err(usage("`etcd_certificate` is missing, so nothing would be encrypted"));
     }
     let tls = wants_tls.then(|| ServerTls::new(files.clone(), options.tls_policy.clone()));
-    let tls = tls.transpose().map_err(|why| usage(&why))?;
+    let tls = tls.transpose().map_err(|why| usage(&why.to_string()))?;
     let mut listeners = Vec::new();
     for &Endpoint { ref address, is_secure, serves_clients } in &options.endpoints {
         let is_tls_optional = options.endpoints.iter().any(|it| {

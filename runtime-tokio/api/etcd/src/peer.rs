@@ -148,7 +148,7 @@ impl JoinPolicy for Peer {
         let mut attestation =
             Attestation { urls, chain: Vec::new(), scheme: 0, signature: String::new(), founding };
         if let Some(tls) = &self.tls {
-            let signed = tls.sign(statement.as_bytes()).map_err(|why| usage(&why))?;
+            let signed = tls.sign(statement.as_bytes()).map_err(|why| usage(&why.to_string()))?;
             attestation.chain = signed.chain.iter().map(|it| BASE64_STANDARD.encode(it)).collect();
             attestation.scheme = signed.scheme.into();
             attestation.signature = BASE64_STANDARD.encode(signed.signature);

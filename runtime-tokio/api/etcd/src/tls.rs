@@ -13,9 +13,9 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::default_provider;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme, SupportedCipherSuite};
 use tokio::net::TcpStream;
@@ -77,8 +77,40 @@ pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     String::from_utf8(names.last()?.to_vec()).ok().filter(|name| !name.is_empty())
 }
 
+/// Why the certificates or the policy cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TlsError {
+    #[error("cannot read {0}: {1}")]
+    Read(PathBuf, io::Error),
+    #[error("cannot read {0}: {1}")]
+    Pem(PathBuf, pem::Error),
+    #[error("{0} contains no certificate")]
+    Empty(PathBuf),
+    #[error("cannot read a private key from {0}: {why}", why = pem_key_error(.0, .1))]
+    Key(PathBuf, pem::Error),
+    #[error("cannot use {0}: {1}")]
+    Authority(PathBuf, rustls::Error),
+    #[error(
+        "cannot use the certificate and its key: {0}. A certificate must have version 3, and a \
+         key of RSA, P-256, P-384 or Ed25519"
+    )]
+    Identity(rustls::Error),
+    #[error("{0} needs a certificate")]
+    NoCertificate(&'static str),
+    #[error("the key's type is unsupported")]
+    KeyType,
+    #[error("no cipher suite is left: only ECDHE with GCM or ChaCha20 is supported")]
+    NoCipherSuite,
+    #[error(transparent)]
+    Rustls(#[from] rustls::Error),
+    #[error(transparent)]
+    Verifier(#[from] VerifierBuilderError),
+    #[error(transparent)]
+    Revocations(#[from] RevocationsError),
+}
+
 impl TlsPolicy {
-    fn provider(&self) -> Result<CryptoProvider, String> {
+    fn provider(&self) -> Result<CryptoProvider, TlsError> {
         let mut provider = default_provider();
         let is_listed = |suite: &SupportedCipherSuite| {
             let name = suite.suite().as_str().unwrap_or_default();
@@ -95,9 +127,7 @@ impl TlsPolicy {
         let has_1_2 = provider.cipher_suites.iter().any(|it| it.tls13().is_none());
         let wants_1_2 = self.cipher_suites.iter().any(|it| it.contains("_WITH_"));
         if provider.cipher_suites.is_empty() || (wants_1_2 && !has_1_2 && !self.refuses_1_2) {
-            return Err(
-                "no cipher suite is left: only ECDHE with GCM or ChaCha20 is supported".into()
-            );
+            return Err(TlsError::NoCipherSuite);
         }
         Ok(provider)
     }
@@ -107,55 +137,40 @@ impl TlsPolicy {
     }
 }
 
-const SUPPORTED: &str =
-    "A certificate must have version 3, and a key of RSA, P-256, P-384 or Ed25519";
-
 type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-fn read_pem(path: &Path) -> Result<Vec<u8>, String> {
-    quorate_platform::pem::read(path)
-        .map_err(|error| format!("cannot read {}: {error}", path.display()))
+fn read_pem(path: &Path) -> Result<Vec<u8>, TlsError> {
+    quorate_platform::pem::read(path).map_err(|error| TlsError::Read(path.to_owned(), error))
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     match CertificateDer::pem_slice_iter(&read_pem(path)?).collect::<Result<Vec<_>, _>>() {
-        Ok(all) if all.is_empty() => Err(format!("{} contains no certificate", path.display())),
-        read => read.map_err(|error| format!("cannot read {}: {error}", path.display())),
+        Ok(all) if all.is_empty() => Err(TlsError::Empty(path.to_owned())),
+        read => read.map_err(|error| TlsError::Pem(path.to_owned(), error)),
     }
 }
 
 impl TlsFiles {
-    fn identity(&self) -> Result<Option<Identity>, String> {
+    fn identity(&self) -> Result<Option<Identity>, TlsError> {
         let Some(certificate) = &self.certificate else { return Ok(None) };
         let (chain, path) = (certificates(certificate)?, self.key.as_ref().unwrap_or(certificate));
         let key = PrivateKeyDer::from_pem_slice(&read_pem(path)?);
-        Ok(Some((
-            chain,
-            key.map_err(|error| {
-                format!(
-                    "cannot read a private key from {}: {}",
-                    path.display(),
-                    pem_key_error(path, &error)
-                )
-            })?,
-        )))
+        Ok(Some((chain, key.map_err(|error| TlsError::Key(path.clone(), error))?)))
     }
 
-    fn roots(&self) -> Result<Option<RootCertStore>, String> {
+    fn roots(&self) -> Result<Option<RootCertStore>, TlsError> {
         let Some(path) = &self.authorities else { return Ok(None) };
         let mut roots = RootCertStore::empty();
         let added = certificates(path)?.into_iter().try_for_each(|it| roots.add(it));
-        added
-            .map(|()| Some(roots))
-            .map_err(|error| format!("cannot use {}: {error}", path.display()))
+        added.map(|()| Some(roots)).map_err(|error| TlsError::Authority(path.clone(), error))
     }
 
-    fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, String> {
+    fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         self.authorities.as_deref().map_or(Ok(Vec::new()), certificates)
     }
 
     /// Returns the authorities, or those of the system.
-    fn roots_or_system(&self) -> Result<RootCertStore, String> {
+    fn roots_or_system(&self) -> Result<RootCertStore, TlsError> {
         Ok(self.roots()?.unwrap_or_else(|| {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -164,16 +179,15 @@ impl TlsFiles {
     }
 
     /// Signs `message` with this end's key.
-    pub(crate) fn sign(&self, message: &[u8]) -> Result<Signed, String> {
-        let (chain, key) = self.identity()?.ok_or("a signature needs a certificate")?;
+    pub(crate) fn sign(&self, message: &[u8]) -> Result<Signed, TlsError> {
+        let (chain, key) = self.identity()?.ok_or(TlsError::NoCertificate("a signature"))?;
         let provider = default_provider();
-        let unusable =
-            |error| format!("cannot use the certificate and its key: {error}. {SUPPORTED}");
-        let certified = CertifiedKey::from_der(chain, key, &provider).map_err(unusable)?;
+
+        let certified =
+            CertifiedKey::from_der(chain, key, &provider).map_err(TlsError::Identity)?;
         let schemes = provider.signature_verification_algorithms.supported_schemes();
-        let signer =
-            certified.key.choose_scheme(&schemes).ok_or("the key's type is unsupported")?;
-        let signature = signer.sign(message).map_err(unusable)?;
+        let signer = certified.key.choose_scheme(&schemes).ok_or(TlsError::KeyType)?;
+        let signature = signer.sign(message).map_err(TlsError::Identity)?;
         Ok(Signed { chain: certified.cert, scheme: signer.scheme(), signature })
     }
 
@@ -207,41 +221,37 @@ impl TlsFiles {
         Ok(())
     }
 
-    fn acceptor(&self, policy: &TlsPolicy) -> Result<TlsAcceptor, String> {
-        let (chain, key) = self.identity()?.ok_or("a server needs a certificate")?;
+    fn acceptor(&self, policy: &TlsPolicy) -> Result<TlsAcceptor, TlsError> {
+        let (chain, key) = self.identity()?.ok_or(TlsError::NoCertificate("a server"))?;
         let provider = Arc::new(policy.provider()?);
         let verifier = match self.roots()? {
             Some(roots) => {
                 let authorities = self.trusted()?;
                 WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
                     .build()
-                    .map(|issued| Arc::new(self_signed::Verifier { issued, authorities }) as _)
+                    .map(|issued| Arc::new(self_signed::Verifier { issued, authorities }) as _)?
             }
-            None => Ok(WebPkiClientVerifier::no_client_auth()),
+            None => WebPkiClientVerifier::no_client_auth(),
         };
-        let verifier = verifier.map_err(|error| error.to_string())?;
+
         let mut versions: Vec<_> = provider.cipher_suites.iter().map(|it| it.version()).collect();
         versions.dedup();
         let builder =
             ServerConfig::builder_with_provider(provider).with_protocol_versions(&versions);
         let config = builder
             .and_then(|it| it.with_client_cert_verifier(verifier).with_single_cert(chain, key));
-        let mut config = config.map_err(|error| {
-            format!("cannot use the certificate and its key: {error}. {SUPPORTED}")
-        })?;
+        let mut config = config.map_err(TlsError::Identity)?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Arc::new(config).into())
     }
 
-    pub(crate) fn connector(&self) -> Result<TlsConnector, String> {
+    pub(crate) fn connector(&self) -> Result<TlsConnector, TlsError> {
         let roots = self.roots_or_system()?;
         let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions();
-        let builder = builder.map_err(|error| error.to_string())?.with_root_certificates(roots);
+        let builder = builder?.with_root_certificates(roots);
         let mut config = match self.identity()? {
-            Some((chain, key)) => {
-                builder.with_client_auth_cert(chain, key).map_err(|error| error.to_string())?
-            }
+            Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
@@ -254,7 +264,7 @@ impl TlsFiles {
     ///
     /// Returns which file is unusable, and why.
     pub fn check_client(&self) -> Result<(), String> {
-        self.connector().map(drop)
+        self.connector().map(drop).map_err(|error| error.to_string())
     }
 
     fn versions(&self, policy: &TlsPolicy) -> [Option<FileVersion>; 4] {
@@ -280,9 +290,9 @@ pub(crate) struct Acceptor {
 }
 
 impl ServerTls {
-    pub(crate) fn new(files: TlsFiles, policy: TlsPolicy) -> Result<ServerTls, String> {
+    pub(crate) fn new(files: TlsFiles, policy: TlsPolicy) -> Result<ServerTls, TlsError> {
         let versions = files.versions(&policy);
-        let revoked = policy.revoked().map_err(|error| error.to_string())?;
+        let revoked = policy.revoked()?;
         let acceptor = Acceptor { tls: files.acceptor(&policy)?, revoked: Arc::new(Ok(revoked)) };
         Ok(ServerTls { files, policy, versions, acceptor })
     }

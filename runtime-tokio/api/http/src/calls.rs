@@ -42,6 +42,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::debug;
 
 use crate::measure::traces;
+use crate::problem::Problem;
 
 /// Hop-by-hop headers (RFC 9110, 7.6.1), which are removed in both directions.
 const HOP_BY_HOP: [HeaderName; 9] = [
@@ -138,7 +139,7 @@ impl Calls {
     }
 
     /// Selects the instances in the zone whose ID begins with `name`, or in this one for `local`.
-    pub(crate) async fn zone(&self, name: Option<&str>) -> Result<Whom, String> {
+    pub(crate) async fn zone(&self, name: Option<&str>) -> Result<Whom, Problem> {
         let name = match name {
             None => return Ok(Whom::Anybody),
             Some("local") => return Ok(Whom::InZone(None)),
@@ -151,12 +152,14 @@ impl Calls {
         let mut found: BTreeMap<_, _> =
             zones.filter(|(id, _)| id.to_string().starts_with(name)).collect();
         if found.len() > 1 {
-            return Err(format!(
+            return Err(Problem::usage(format!(
                 "`{name}` matches several zones: use a complete ID from `quorate zone status --json`"
-            ));
+            )));
         }
         found.pop_first().map(|(_, zone)| Whom::InZone(zone)).ok_or_else(|| {
-            format!("`{name}` does not identify a zone: use `local`, or an ID from `quorate zone status`")
+            Problem::usage(format!(
+                "`{name}` does not identify a zone: use `local`, or an ID from `quorate zone status`"
+            ))
         })
     }
 

@@ -84,7 +84,7 @@ pub(super) async fn call(
     let Some(calls) = &state.calls else {
         return Err(Problem::usage("this node does not proxy calls"));
     };
-    let among = calls.zone(zone.as_deref()).await.map_err(Problem::usage)?;
+    let among = calls.zone(zone.as_deref()).await?;
     let (is_change, mut delivered) = (!request.method().is_safe(), false);
     let base = format!("{PATH}{service}");
     let call = Call { service, leader, within, request };
