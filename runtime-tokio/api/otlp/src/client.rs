@@ -1,7 +1,7 @@
 //! The exporter's HTTP client.
 
 use std::error::Error;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,19 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const MAX_MESSAGE_CHARS: usize = 200;
 /// The longest `Retry-After` that is honoured.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
+
+/// Why the client cannot be created.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ClientError {
+    #[error("cannot read {0}: {1}")]
+    Read(PathBuf, std::io::Error),
+    #[error("{0} contains no PEM certificate")]
+    NoCertificate(PathBuf),
+    #[error("cannot use the client certificate and key: {}", root_cause(.0))]
+    Identity(reqwest::Error),
+    #[error("{}", root_cause(.0))]
+    Build(reqwest::Error),
+}
 
 /// Sends requests on the node's runtime, since the batch processor's thread has none.
 #[derive(Debug)]
@@ -72,7 +85,10 @@ impl Outcome {
 }
 
 impl Client {
-    pub(crate) fn new(config: &Config, outcome: Arc<Mutex<Outcome>>) -> Result<Client, String> {
+    pub(crate) fn new(
+        config: &Config,
+        outcome: Arc<Mutex<Outcome>>,
+    ) -> Result<Client, ClientError> {
         // This fails only if a provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         // A redirect could take the headers, which hold credentials, to another host.
@@ -83,7 +99,7 @@ impl Client {
         if let Some(path) = &config.certificate {
             let roots = Certificate::from_pem_bundle(&read(path)?).unwrap_or_default();
             if roots.is_empty() {
-                return Err(format!("{} contains no PEM certificate", path.display()));
+                return Err(ClientError::NoCertificate(path.clone()));
             }
             builder = builder.tls_certs_only(roots);
         } else if config.endpoint.scheme() == "http" {
@@ -92,12 +108,10 @@ impl Client {
         }
         if let Some((certificate, key)) = &config.identity {
             let pem = [read(certificate)?, read(key)?].join(&b'\n');
-            let identity = Identity::from_pem(&pem).map_err(|error| {
-                format!("cannot use the client certificate and key: {}", root_cause(&error))
-            })?;
+            let identity = Identity::from_pem(&pem).map_err(ClientError::Identity)?;
             builder = builder.identity(identity);
         }
-        let client = builder.build().map_err(|error| root_cause(&error))?;
+        let client = builder.build().map_err(ClientError::Build)?;
         Ok(Client { client, runtime: Handle::current(), outcome, paused_until: Mutex::default() })
     }
 }
@@ -150,8 +164,8 @@ async fn send(
     Ok(response)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+fn read(path: &Path) -> Result<Vec<u8>, ClientError> {
+    std::fs::read(path).map_err(|error| ClientError::Read(path.to_owned(), error))
 }
 
 fn root_cause(mut error: &dyn Error) -> String {

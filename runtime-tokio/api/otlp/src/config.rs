@@ -45,7 +45,9 @@ impl Config {
     ///
     /// Names the variable that is invalid or unsupported, without any secret that it contains.
     pub fn from_env() -> Result<Option<Config>, String> {
-        Variables(&|name| Some(std::env::var_os(name)?.to_string_lossy().into_owned())).config()
+        Variables(&|name| Some(std::env::var_os(name)?.to_string_lossy().into_owned()))
+            .config()
+            .map_err(|error| error.to_string())
     }
 
     /// Returns the endpoint without the parts that may hold credentials.
@@ -60,21 +62,50 @@ impl fmt::Debug for Config {
     }
 }
 
+/// A variable that is invalid or unsupported. Values that may have a secret are not quoted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error("{0}, but must be `{choices}`", choices = .1.join("` or `"))]
+    Choice(Variable, &'static [&'static str]),
+    #[error("{0}, but must be `http/protobuf`, which collectors usually serve on port 4318")]
+    Protocol(Variable),
+    #[error(
+        "{0}, but must be `always_on`, `always_off` or `traceidratio`, optionally after \
+         `parentbased_`"
+    )]
+    Sampler(Variable),
+    #[error("{0}, but must be from 0 to 1")]
+    Ratio(Variable),
+    #[error("{0}, but must be an integer from 1 to {1}")]
+    Integer(Variable, u64),
+    #[error("{0} must be a list such as `name=value,other=a%20b`")]
+    List(String),
+    #[error("{0} must be a URL such as {DEFAULT_ENDPOINT}")]
+    Url(String),
+    #[error("{0} needs a key")]
+    NoKey(String),
+    #[error("{0} needs a certificate")]
+    NoCertificate(String),
+}
+
 /// A variable that is set and not empty.
-struct Variable {
+#[derive(Debug)]
+pub(crate) struct Variable {
     name: String,
     value: String,
 }
 
-impl Variable {
-    fn expected(&self, what: &str) -> String {
-        format!("{} is `{}`, but must be {what}", self.name, self.value)
+impl fmt::Display for Variable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} is `{}`", self.name, self.value)
     }
+}
 
+impl Variable {
     /// Returns the value in lower case, if it is one of `choices`.
-    fn one_of(&self, choices: &[&str]) -> Result<String, String> {
+    fn one_of(self, choices: &'static [&'static str]) -> Result<String, ConfigError> {
         let value = Some(self.value.to_lowercase()).filter(|value| choices.contains(&&**value));
-        value.ok_or_else(|| self.expected(&format!("`{}`", choices.join("` or `"))))
+        value.ok_or(ConfigError::Choice(self, choices))
     }
 
     /// Parses a list of `key=value` pairs with percent-encoded values.
@@ -85,10 +116,6 @@ impl Variable {
             Some((key.trim().to_owned(), value.into_owned()))
         };
         self.value.split(',').filter(|item| !item.trim().is_empty()).map(pair).collect()
-    }
-
-    fn malformed_list(&self) -> String {
-        format!("{} must be a list such as `name=value,other=a%20b`", self.name)
     }
 }
 
@@ -106,7 +133,7 @@ impl Variables<'_> {
             .or_else(|| self.get(&format!("OTEL_EXPORTER_OTLP_{option}")))
     }
 
-    fn is_on(&self) -> Result<bool, String> {
+    fn is_on(&self) -> Result<bool, ConfigError> {
         let exporter = self.get("OTEL_TRACES_EXPORTER");
         if exporter.is_none() && self.otlp("ENDPOINT").is_none() {
             return Ok(false);
@@ -119,21 +146,21 @@ impl Variables<'_> {
         exporter.map_or(Ok(true), |exporter| Ok(exporter.one_of(&["otlp", "none"])? == "otlp"))
     }
 
-    fn config(&self) -> Result<Option<Config>, String> {
+    fn config(&self) -> Result<Option<Config>, ConfigError> {
         if !self.is_on()? {
             return Ok(None);
         }
         self.check_transport()?;
         let (follows_parent, sampler) = self.sampler()?;
         let mut resource = match self.get("OTEL_RESOURCE_ATTRIBUTES") {
-            Some(list) => list.pairs().ok_or_else(|| list.malformed_list())?,
+            Some(list) => list.pairs().ok_or(ConfigError::List(list.name))?,
             None => Vec::new(),
         };
         resource.extend(self.get("OTEL_SERVICE_NAME").map(|it| ("service.name".into(), it.value)));
         let identity = match (self.otlp("CLIENT_CERTIFICATE"), self.otlp("CLIENT_KEY")) {
             (Some(certificate), Some(key)) => Some((certificate.value.into(), key.value.into())),
-            (Some(certificate), None) => return Err(format!("{} needs a key", certificate.name)),
-            (None, Some(key)) => return Err(format!("{} needs a certificate", key.name)),
+            (Some(certificate), None) => return Err(ConfigError::NoKey(certificate.name)),
+            (None, Some(key)) => return Err(ConfigError::NoCertificate(key.name)),
             (None, None) => None,
         };
         let spans = |name, default| number(self.get(name), default, MAX_QUEUE_SPANS);
@@ -154,16 +181,17 @@ impl Variables<'_> {
     }
 
     /// Checks the variables that the OTLP exporter reads by itself.
-    fn check_transport(&self) -> Result<(), String> {
-        if let Some(protocol) = self.otlp("PROTOCOL") {
-            let hint = |error| format!("{error}, which collectors usually serve on port 4318");
-            protocol.one_of(&["http/protobuf"]).map_err(hint)?;
+    fn check_transport(&self) -> Result<(), ConfigError> {
+        if let Some(protocol) = self.otlp("PROTOCOL")
+            && protocol.value.to_lowercase() != "http/protobuf"
+        {
+            return Err(ConfigError::Protocol(protocol));
         }
         self.otlp("COMPRESSION").map(|it| it.one_of(&["gzip", "none"])).transpose()?;
         Ok(())
     }
 
-    fn headers(&self) -> Result<HeaderMap, String> {
+    fn headers(&self) -> Result<HeaderMap, ConfigError> {
         let Some(list) = self.otlp("HEADERS") else { return Ok(HeaderMap::new()) };
         let header = |(name, value): (String, String)| {
             let mut value = value.parse::<HeaderValue>().ok()?;
@@ -171,22 +199,21 @@ impl Variables<'_> {
             Some((name.parse::<HeaderName>().ok()?, value))
         };
         let headers = list.pairs().and_then(|pairs| pairs.into_iter().map(header).collect());
-        headers.ok_or_else(|| list.malformed_list())
+        headers.ok_or(ConfigError::List(list.name))
     }
 
-    fn endpoint(&self) -> Result<Url, String> {
+    fn endpoint(&self) -> Result<Url, ConfigError> {
         let default = || Variable { name: String::new(), value: DEFAULT_ENDPOINT.to_owned() };
         let Variable { name, value } = self.otlp("ENDPOINT").unwrap_or_else(default);
         let url = Url::parse(&value).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-        let mut url =
-            url.ok_or_else(|| format!("{name} must be a URL such as {DEFAULT_ENDPOINT}"))?;
+        let mut url = url.ok_or_else(|| ConfigError::Url(name.clone()))?;
         if name != "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT" {
             url.set_path(&format!("{}/v1/traces", url.path().trim_end_matches('/')));
         }
         Ok(url)
     }
 
-    fn sampler(&self) -> Result<(bool, Sampler), String> {
+    fn sampler(&self) -> Result<(bool, Sampler), ConfigError> {
         let Some(variable) = self.get("OTEL_TRACES_SAMPLER") else {
             return Ok((true, Sampler::AlwaysOn));
         };
@@ -197,22 +224,18 @@ impl Variables<'_> {
             ("always_off", _) => Sampler::AlwaysOff,
             ("traceidratio", Some(argument)) => {
                 let ratio = argument.value.parse().ok().filter(|it| (0.0..=1.0).contains(it));
-                Sampler::TraceIdRatioBased(ratio.ok_or_else(|| argument.expected("from 0 to 1"))?)
+                Sampler::TraceIdRatioBased(ratio.ok_or(ConfigError::Ratio(argument))?)
             }
-            _ => {
-                return Err(variable.expected(
-                    "`always_on`, `always_off` or `traceidratio`, optionally after `parentbased_`",
-                ));
-            }
+            _ => return Err(ConfigError::Sampler(variable)),
         };
         Ok((root.is_some(), sampler))
     }
 }
 
-fn number(variable: Option<Variable>, default: u64, max: u64) -> Result<u64, String> {
+fn number(variable: Option<Variable>, default: u64, max: u64) -> Result<u64, ConfigError> {
     let Some(variable) = variable else { return Ok(default) };
     let number = variable.value.parse().ok().filter(|number| (1..=max).contains(number));
-    number.ok_or_else(|| variable.expected(&format!("an integer from 1 to {max}")))
+    number.ok_or(ConfigError::Integer(variable, max))
 }
 
 #[cfg(test)]
@@ -221,7 +244,7 @@ pub(crate) mod tests {
 
     const ENDPOINT: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "https://user:pw@otel/a/?key=k");
 
-    pub(crate) fn read(variables: &[(&str, &str)]) -> Result<Option<Config>, String> {
+    pub(crate) fn read(variables: &[(&str, &str)]) -> Result<Option<Config>, ConfigError> {
         let get = |name: &str| variables.iter().find(|it| it.0 == name).map(|it| it.1.to_owned());
         Variables(&get).config()
     }
@@ -265,8 +288,9 @@ pub(crate) mod tests {
             ("OTEL_BSP_MAX_QUEUE_SIZE", "0"),
             ("OTEL_SDK_DISABLED", "1"),
         ] {
-            let error =
-                read(&[wrong, ENDPOINT, ("OTEL_TRACES_SAMPLER", "traceidratio")]).unwrap_err();
+            let error = read(&[wrong, ENDPOINT, ("OTEL_TRACES_SAMPLER", "traceidratio")])
+                .unwrap_err()
+                .to_string();
             assert!(error.starts_with(wrong.0) && !error.contains("secret"), "{error}");
         }
     }

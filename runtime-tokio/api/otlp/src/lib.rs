@@ -63,9 +63,10 @@ impl Exporter {
     /// If called outside a Tokio runtime.
     pub fn start(config: Config, resource: Vec<(&'static str, String)>) -> Result<Self, String> {
         let progress = Arc::<Progress>::default();
+        let client = Client::new(&config, Arc::clone(&progress.outcome));
         let exporter = opentelemetry_otlp::SpanExporter::builder()
             .with_http()
-            .with_http_client(Client::new(&config, Arc::clone(&progress.outcome))?)
+            .with_http_client(client.map_err(|error| error.to_string())?)
             .with_protocol(Protocol::HttpBinary)
             .with_endpoint(config.endpoint.as_str())
             .with_timeout(config.timeout)
