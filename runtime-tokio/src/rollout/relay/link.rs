@@ -24,7 +24,7 @@ use tracing::{debug, info, warn};
 use super::board::Board;
 use super::conversation::{Conversation, Effect, Now, Ticket};
 use super::refused::Reason;
-use super::socket::{self, Address, Received, Socket};
+use super::socket::{self, Address, Received, Socket, SocketError};
 use super::{Disagreement, Incoming, Outcome};
 use crate::host::random::random_u64;
 use crate::host::wall;
@@ -80,7 +80,7 @@ pub(super) struct RelayWork {
 /// Why a connection ended.
 enum End {
     Stopped,
-    Lost(String),
+    Lost(SocketError),
 }
 
 impl RelayTask {
@@ -97,6 +97,7 @@ impl RelayTask {
             self.conversation.closed();
             self.set_caught_up(true);
             let End::Lost(why) = end else { return self.board.disconnected(self.index) };
+            let why = why.to_string();
             let long = began.elapsed() > Duration::from_millis(*RECONNECT_BACKOFF_MS.end());
             failures = if long { 0 } else { failures };
             if failures == 0 {
@@ -221,12 +222,12 @@ impl RelayTask {
         self.work.effects.extend(effects);
     }
 
-    async fn carry_out(&mut self, socket: &mut Socket) -> Result<(), String> {
+    async fn carry_out(&mut self, socket: &mut Socket) -> Result<(), SocketError> {
         while let Some(effect) = self.work.effects.pop_front() {
             match effect {
                 Effect::Send(text) => socket.send(text).await?,
                 Effect::Ping => socket.ping().await?,
-                Effect::HangUp(why) => return Err(why),
+                Effect::HangUp(why) => return Err(SocketError::HungUp(why)),
                 Effect::Bring(event) => {
                     let relay = Arc::clone(&self.address.url);
                     self.work.incoming.push_back(Incoming { relay, event });

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-use tokio_tungstenite::tungstenite::http::Uri;
+use tokio_tungstenite::tungstenite::http::{StatusCode, Uri};
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 use tokio_tungstenite::{WebSocketStream, client_async_with_config};
@@ -62,6 +62,32 @@ impl Address {
     }
 }
 
+/// Why there is no connection to a relay.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SocketError {
+    #[error(transparent)]
+    Connect(io::Error),
+    #[error(transparent)]
+    Name(#[from] InvalidDnsNameError),
+    #[error("TLS: {0}")]
+    Tls(io::Error),
+    #[error("the relay did not answer in time")]
+    Timeout,
+    #[error("the relay answered HTTP {0} instead of opening a WebSocket")]
+    Http(StatusCode),
+    #[error(transparent)]
+    WebSocket(Error),
+    #[error("the relay closed the connection")]
+    Closed,
+    #[error("the relay closed the connection: {0}")]
+    ClosedWith(Utf8Bytes),
+    #[error("the relay has stopped reading")]
+    NotReading,
+    /// The reason for which the conversation has hung up.
+    #[error("{0}")]
+    HungUp(String),
+}
+
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -84,23 +110,23 @@ pub(super) enum Received {
 pub(super) async fn connect(
     address: Address,
     tls: Option<Arc<ClientConfig>>,
-) -> Result<Socket, String> {
+) -> Result<Socket, SocketError> {
     let connecting = timeout(CONNECT_WAIT, connect_unbounded(&address, tls));
-    connecting.await.unwrap_or_else(|_| Err("the relay did not answer in time".to_owned()))
+    connecting.await.unwrap_or(Err(SocketError::Timeout))
 }
 
 async fn connect_unbounded(
     address: &Address,
     tls: Option<Arc<ClientConfig>>,
-) -> Result<Socket, String> {
+) -> Result<Socket, SocketError> {
     let Address { uri, host, port, secure, .. } = address;
-    let tcp = net::connect((host.as_str(), *port)).await.map_err(|error| error.to_string())?;
+    let tcp = net::connect((host.as_str(), *port)).await.map_err(SocketError::Connect)?;
     let _ = tcp.set_nodelay(true);
     let stream: Pin<Box<dyn Stream>> = if *secure {
         let config = tls.expect("the pool loads root certificates if any relay uses TLS");
-        let name = ServerName::try_from(host.clone()).map_err(|error| error.to_string())?;
+        let name = ServerName::try_from(host.clone())?;
         let connected = TlsConnector::from(config).connect(name, tcp).await;
-        Box::pin(connected.map_err(|error| format!("TLS: {error}"))?)
+        Box::pin(connected.map_err(SocketError::Tls)?)
     } else {
         Box::pin(tcp)
     };
@@ -108,32 +134,32 @@ async fn connect_unbounded(
         .read_buffer_size(READ_BUFFER_BYTES)
         .max_message_size(Some(MAX_MESSAGE_BYTES))
         .max_frame_size(Some(MAX_MESSAGE_BYTES));
-    let opened = client_async_with_config(uri, stream, Some(config)).await;
-    opened.map(|(socket, _)| Socket(socket)).map_err(|error| describe(&error))
+    let (socket, _) = client_async_with_config(uri, stream, Some(config)).await?;
+    Ok(Socket(socket))
 }
 
 impl Socket {
     /// Returns the next message. Cancel safe.
-    pub(super) async fn next(&mut self) -> Result<Received, String> {
+    pub(super) async fn next(&mut self) -> Result<Received, SocketError> {
         match self.0.next().await {
             Some(Ok(Message::Text(text))) => Ok(Received::Text(text)),
             Some(Ok(Message::Binary(_))) => Ok(Received::Binary),
             Some(Ok(Message::Close(Some(frame)))) if !frame.reason.is_empty() => {
-                Err(format!("the relay closed the connection: {}", frame.reason))
+                Err(SocketError::ClosedWith(frame.reason))
             }
-            Some(Ok(Message::Close(_))) | None => Err("the relay closed the connection".to_owned()),
+            Some(Ok(Message::Close(_))) | None => Err(SocketError::Closed),
             Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {
                 Ok(Received::Alive)
             }
-            Some(Err(error)) => Err(describe(&error)),
+            Some(Err(error)) => Err(error.into()),
         }
     }
 
-    pub(super) async fn send(&mut self, text: String) -> Result<(), String> {
+    pub(super) async fn send(&mut self, text: String) -> Result<(), SocketError> {
         self.write(Message::text(text)).await
     }
 
-    pub(super) async fn ping(&mut self) -> Result<(), String> {
+    pub(super) async fn ping(&mut self) -> Result<(), SocketError> {
         self.write(Message::Ping(bytes::Bytes::new())).await
     }
 
@@ -142,10 +168,10 @@ impl Socket {
         let _ = timeout(GOODBYE_WAIT, self.0.send(Message::Close(None))).await;
     }
 
-    async fn write(&mut self, message: Message) -> Result<(), String> {
+    async fn write(&mut self, message: Message) -> Result<(), SocketError> {
         match timeout(SEND_WAIT, self.0.send(message)).await {
-            Ok(sent) => sent.map_err(|error| describe(&error)),
-            Err(_) => Err("the relay has stopped reading".to_owned()),
+            Ok(sent) => Ok(sent?),
+            Err(_) => Err(SocketError::NotReading),
         }
     }
 }
@@ -156,16 +182,13 @@ impl fmt::Debug for Socket {
     }
 }
 
-/// Describes a WebSocket error for operators.
-fn describe(error: &Error) -> String {
-    match error {
-        Error::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            "the relay closed the connection".to_owned()
+impl From<Error> for SocketError {
+    fn from(error: Error) -> SocketError {
+        match error {
+            Error::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => SocketError::Closed,
+            Error::Http(response) => SocketError::Http(response.status()),
+            other => SocketError::WebSocket(other),
         }
-        Error::Http(response) => {
-            format!("the relay answered HTTP {} instead of opening a WebSocket", response.status())
-        }
-        other => other.to_string(),
     }
 }
 

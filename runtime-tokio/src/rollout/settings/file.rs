@@ -141,7 +141,7 @@ impl ArtifactTable {
         let source = Source::parse(self.source.get_ref(), folder);
         let max_bytes = self.max_bytes.as_ref().map_or(Ok(MAX_ARTIFACT_BYTES), size_limit)?;
         Ok(ArtifactSettings {
-            source: source.map_err(|message| ParseError::new(at, message))?,
+            source: source.map_err(|error| ParseError::new(at, error.to_string()))?,
             place: self.place.map(|named| place(named, folder)).transpose()?,
             max_bytes,
             timeout: or_default(self.timeout, TIMEOUT),
@@ -306,9 +306,28 @@ fn micros(time: Duration) -> u64 {
 /// A value that is parsed from a TOML string.
 struct Parsed<T>(T);
 
+/// Why a string is not a value of its setting.
+#[derive(Debug, thiserror::Error)]
+enum ValueError {
+    #[error(transparent)]
+    Key(#[from] keys::KeyError),
+    #[error("`{0}` is not a node ID: expected 64 hexadecimal digits, as printed by `quorate id`")]
+    NodeId(String),
+    #[error("`{0}` is not a SHA-256 hash: expected 64 hexadecimal digits")]
+    Hash(String),
+    #[error("`{0}` is not a semantic version such as 1.2.0")]
+    Version(String),
+    #[error(transparent)]
+    Unit(#[from] quorate_units::ParseError),
+    #[error("`{0}` is too short: the minimum duration is 1ms")]
+    TooShort(String),
+    #[error("`{0}` is too long: the maximum duration is 36500d")]
+    TooLong(String),
+}
+
 /// A type that can be parsed from a string, for use in [`Parsed`].
 trait FromSetting: Sized {
-    fn from_setting(text: &str) -> Result<Self, String>;
+    fn from_setting(text: &str) -> Result<Self, ValueError>;
 }
 
 impl<'de, T: FromSetting> Deserialize<'de> for Parsed<T> {
@@ -331,38 +350,40 @@ impl<'de, T: FromSetting> Deserialize<'de> for Parsed<T> {
 }
 
 impl FromSetting for PublicKey {
-    fn from_setting(text: &str) -> Result<PublicKey, String> {
-        keys::parse_public(text).map_err(|error| error.to_string())
+    fn from_setting(text: &str) -> Result<PublicKey, ValueError> {
+        Ok(keys::parse_public(text)?)
     }
 }
 
 impl FromSetting for NodeId {
-    fn from_setting(text: &str) -> Result<NodeId, String> {
+    fn from_setting(text: &str) -> Result<NodeId, ValueError> {
         // A node ID has the same hexadecimal format as an artifact's hash.
         let bytes = Artifact::from_hex(text).map(|bytes| NodeId(bytes.0));
-        bytes.ok_or_else(|| {
-            format!("`{text}` is not a node ID: expected 64 hexadecimal digits, as printed by `quorate id`")
-        })
+        bytes.ok_or_else(|| ValueError::NodeId(text.to_owned()))
     }
 }
 
 impl FromSetting for Artifact {
-    fn from_setting(text: &str) -> Result<Artifact, String> {
-        let invalid = || format!("`{text}` is not a SHA-256 hash: expected 64 hexadecimal digits");
-        Artifact::from_hex(text).ok_or_else(invalid)
+    fn from_setting(text: &str) -> Result<Artifact, ValueError> {
+        Artifact::from_hex(text).ok_or_else(|| ValueError::Hash(text.to_owned()))
     }
 }
 
 impl FromSetting for Version {
-    fn from_setting(text: &str) -> Result<Version, String> {
-        let invalid = |_| format!("`{text}` is not a semantic version such as 1.2.0");
-        Version::parse(text).map_err(invalid)
+    fn from_setting(text: &str) -> Result<Version, ValueError> {
+        Version::parse(text).map_err(|_| ValueError::Version(text.to_owned()))
     }
 }
 
 impl FromSetting for Duration {
-    fn from_setting(text: &str) -> Result<Duration, String> {
-        parse_duration(text)
+    fn from_setting(text: &str) -> Result<Duration, ValueError> {
+        // A limit of a century is effectively infinite, and prevents overflow in later sums.
+        const MAX_MS: u64 = 36_500 * 86_400_000;
+        match parse_millis(text)? {
+            0 => Err(ValueError::TooShort(text.to_owned())),
+            ms @ 1..=MAX_MS => Ok(Duration::from_millis(ms)),
+            _ => Err(ValueError::TooLong(text.to_owned())),
+        }
     }
 }
 
@@ -372,11 +393,5 @@ impl FromSetting for Duration {
 ///
 /// Returns the reason why the text is not a valid duration.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    // A limit of a century is effectively infinite, and prevents overflow in later sums.
-    const MAX_MS: u64 = 36_500 * 86_400_000;
-    match parse_millis(text)? {
-        0 => Err(format!("`{text}` is too short: the minimum duration is 1ms")),
-        ms @ 1..=MAX_MS => Ok(Duration::from_millis(ms)),
-        _ => Err(format!("`{text}` is too long: the maximum duration is 36500d")),
-    }
+    Duration::from_setting(text).map_err(|error| error.to_string())
 }

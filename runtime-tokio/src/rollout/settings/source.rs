@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use quorate_quorum::signal::Proposal;
 
+use crate::rollout::http::{self, HttpError};
+
 /// The location from which artifacts are fetched. `{version}`, `{hash}`, `{network}` and `{action}`
 /// are replaced with the proposal's values.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,24 +16,38 @@ pub enum Source {
     Url(String),
 }
 
+/// Why a template is not a source.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SourceError {
+    #[error(
+        "`{{{0}}}` is not a known placeholder: use {{version}}, {{hash}}, {{network}} or \
+         {{action}}"
+    )]
+    Placeholder(String),
+    #[error("a `{{` without its `}}`")]
+    Unclosed,
+    #[error(transparent)]
+    Url(#[from] HttpError),
+    #[error("the source must be a path, or an http:// or https:// URL")]
+    Scheme,
+}
+
 const NAMES: [&str; 4] = ["version", "hash", "network", "action"];
 
 impl Source {
-    pub(super) fn parse(text: &str, folder: &Path) -> Result<Source, String> {
+    pub(super) fn parse(text: &str, folder: &Path) -> Result<Source, SourceError> {
         if let Some(name) = names(text)?.into_iter().find(|name| !NAMES.contains(name)) {
-            return Err(format!(
-                "`{{{name}}}` is not a known placeholder: use {{version}}, {{hash}}, {{network}} or {{action}}"
-            ));
+            return Err(SourceError::Placeholder(name.to_owned()));
         }
         if text.starts_with("http://") || text.starts_with("https://") {
             // Any value of a placeholder is valid in a URL, so validate the template without its
             // braces.
             let filled = text.replace(['{', '}'], "");
-            let url = crate::rollout::http::parse(&filled).map_err(|error| error.to_string());
-            return url.map(|_| Source::Url(text.to_owned()));
+            http::parse(&filled)?;
+            return Ok(Source::Url(text.to_owned()));
         }
         if text.is_empty() || text.contains("://") {
-            return Err("the source must be a path, or an http:// or https:// URL".to_owned());
+            return Err(SourceError::Scheme);
         }
         Ok(Source::Path(folder.join(text).display().to_string()))
     }
@@ -63,10 +79,10 @@ impl Source {
 }
 
 /// Returns the names of the placeholders in `text`.
-fn names(text: &str) -> Result<Vec<&str>, String> {
+fn names(text: &str) -> Result<Vec<&str>, SourceError> {
     let (mut names, mut rest) = (Vec::new(), text);
     while let Some((_, after)) = rest.split_once('{') {
-        let (name, after) = after.split_once('}').ok_or("a `{` without its `}`")?;
+        let (name, after) = after.split_once('}').ok_or(SourceError::Unclosed)?;
         names.push(name);
         rest = after;
     }
