@@ -3,7 +3,7 @@
 use toml::Value;
 
 use crate::budget::Budget;
-use crate::error::Located;
+use crate::error::{Located, Problem};
 use crate::note::{Note, NoteKind, Notes};
 use crate::yaml::Node;
 
@@ -25,6 +25,24 @@ pub struct Application {
     pub has_passwords: bool,
     /// The differences from the service.
     pub notes: Vec<Note>,
+}
+
+/// Why a service or one of its settings is left out.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error(transparent)]
+    Budget(Problem),
+    /// The message of [`Validate`].
+    #[error("{0}")]
+    Invalid(String),
+    #[error("it has neither `image` nor `build`")]
+    NoImage,
+    #[error("that service is not converted")]
+    NotConverted,
+    #[error("only a single instance can have `files`")]
+    SeveralInstances,
+    #[error("only `{0}` gets `files`; add `files` to replicate this too")]
+    NotLeader(String),
 }
 
 pub(crate) struct Draft<'a> {
@@ -51,7 +69,7 @@ impl<'a> Draft<'a> {
         validate: Validate<'a>,
         budget: &'a Budget,
         line: usize,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Refusal> {
         let mut draft = Draft {
             name: name.to_owned(),
             notes,
@@ -80,13 +98,13 @@ impl<'a> Draft<'a> {
     }
 
     /// Sets `key`, unless the definition would become invalid.
-    pub(crate) fn try_set(&mut self, key: &str, value: impl Into<Value>) -> Result<(), String> {
+    pub(crate) fn try_set(&mut self, key: &str, value: impl Into<Value>) -> Result<(), Refusal> {
         self.try_set_all(&[(key.to_owned(), value.into())])
     }
 
     /// Sets all of `changes`, or none if the definition would become invalid.
-    pub(crate) fn try_set_all(&mut self, changes: &[(String, Value)]) -> Result<(), String> {
-        self.check_budget().map_err(|it| it.1.to_string())?;
+    pub(crate) fn try_set_all(&mut self, changes: &[(String, Value)]) -> Result<(), Refusal> {
+        self.check_budget().map_err(|it| Refusal::Budget(it.1))?;
         let mut settings = self.settings.clone();
         for (key, value) in changes {
             match settings[..self.settings.len()].iter_mut().find(|(name, _)| name == key) {
@@ -97,15 +115,15 @@ impl<'a> Draft<'a> {
         let text = render(&settings);
         self.budget
             .spend(text.len() + self.env_file_bytes, self.line)
-            .map_err(|it| it.1.to_string())?;
-        (self.validate)(&text)?;
+            .map_err(|it| Refusal::Budget(it.1))?;
+        (self.validate)(&text).map_err(Refusal::Invalid)?;
         self.settings = settings;
         Ok(())
     }
 
     /// Appends to the list `key`, unless the definition would become invalid.
-    pub(crate) fn try_extend(&mut self, key: &str, entries: Vec<String>) -> Result<(), String> {
-        self.check_budget().map_err(|it| it.1.to_string())?;
+    pub(crate) fn try_extend(&mut self, key: &str, entries: Vec<String>) -> Result<(), Refusal> {
+        self.check_budget().map_err(|it| Refusal::Budget(it.1))?;
         let mut list = self.get(key).and_then(Value::as_array).cloned().unwrap_or_default();
         list.extend(entries.into_iter().map(Value::from));
         self.try_set(key, list)
@@ -114,14 +132,14 @@ impl<'a> Draft<'a> {
     /// Sets `key`, or else reports that `origin` is left out.
     pub(crate) fn set(&mut self, key: &str, value: impl Into<Value>, origin: &Node) {
         if let Err(why) = self.try_set(key, value) {
-            self.notes.left_out(origin, &why);
+            self.notes.left_out(origin, &why.to_string());
         }
     }
 
     /// Appends to the list `key`, or else reports that `origin` is left out.
     pub(crate) fn extend(&mut self, key: &str, entries: Vec<String>, origin: &Node) {
         if let Err(why) = self.try_extend(key, entries) {
-            self.notes.left_out(origin, &why);
+            self.notes.left_out(origin, &why.to_string());
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::path::Path;
 
-use crate::draft::{Application, Draft, Validate};
+use crate::draft::{Application, Draft, Refusal, Validate};
 use crate::error::{Error, Located, Problem};
 use crate::interpolate::Scope;
 use crate::note::{FLATTEN, Note, NoteKind, Notes};
@@ -102,7 +102,7 @@ fn members<'a>(
     for mut service in selection::select(services, source, notes)? {
         match begin(&mut service, source, validate)? {
             Ok(draft) => members.push(Member { service, draft, networks: Vec::new() }),
-            Err(why) => selection::left_out(&service, &why, notes),
+            Err(why) => selection::left_out(&service, &why.to_string(), notes),
         }
     }
     let names: BTreeMap<String, String> =
@@ -151,12 +151,12 @@ fn begin<'a>(
     service: &mut Service,
     source: &'a Source<'_>,
     validate: Validate<'a>,
-) -> Result<Result<Draft<'a>, String>, Located> {
+) -> Result<Result<Draft<'a>, Refusal>, Located> {
     let Service { key, name, node, notes, .. } = service;
     let build = node.take("build");
     let built = build.as_ref().map(|_| format!("{}-{}", source.project, key.to_lowercase()));
     let Some(image) = node.take_text("image")?.or(built) else {
-        return Ok(Err("it has neither `image` nor `build`".to_owned()));
+        return Ok(Err(Refusal::NoImage));
     };
     if let Some(build) = build {
         let why = format!("run `docker compose build`, and put the image `{image}` on each node");
@@ -172,7 +172,7 @@ fn begin<'a>(
 
 fn wait_for(dependencies: &[String], names: &BTreeMap<String, String>, draft: &mut Draft<'_>) {
     for key in dependencies {
-        let name = names.get(key).ok_or_else(|| "that service is not converted".to_owned());
+        let name = names.get(key).ok_or(Refusal::NotConverted);
         if let Err(why) = name.and_then(|name| draft.try_extend("after", vec![name.clone()])) {
             draft.note(NoteKind::LeftOut, format!("the dependency on `{key}`: {why}"));
         }

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use crate::draft::Draft;
+use crate::draft::{Draft, Refusal};
 use crate::note::NoteKind;
 use crate::volumes::{Declarations, Mount, Origin};
 
@@ -92,7 +92,7 @@ impl Step<'_, '_> {
             }
             Some((other, _)) => Err(format!("`{other}` uses it too, and `files` have one owner")),
             None if !self.mount.is_writable() => Err("no service writes to it".to_owned()),
-            None => self.replicate(&own),
+            None => self.replicate(&own).map_err(|error| error.to_string()),
         };
         if !self.add(if replicated.is_ok() { &own } else { name }) {
             return;
@@ -140,18 +140,18 @@ impl Step<'_, '_> {
             }
             None => match self.replicate(&text) {
                 Ok(()) => return,
-                Err(why) => why,
+                Err(why) => why.to_string(),
             },
         };
         self.draft.note(NoteKind::NotReplicated, format!("each node has its own {text}: {why}"));
     }
 
-    fn replicate(&mut self, entry: &str) -> Result<(), String> {
+    fn replicate(&mut self, entry: &str) -> Result<(), Refusal> {
         if self.draft.has("count") {
-            return Err("only a single instance can have `files`".to_owned());
+            return Err(Refusal::SeveralInstances);
         }
         if let Some(leader) = self.leader {
-            return Err(format!("only `{leader}` gets `files`; add `files` to replicate this too"));
+            return Err(Refusal::NotLeader(leader.to_owned()));
         }
         self.draft.try_extend("files", vec![entry.to_owned()])?;
         self.files.push(entry.to_owned());

@@ -6,6 +6,7 @@
 use quorate_control::protocol::{Blob, ValueDoc};
 use serde_json::value::RawValue;
 
+use crate::error::ExportError;
 use crate::fields::Fields;
 
 const FIELDS: [&str; 4] = ["conflict", "key", "type", "value"];
@@ -15,7 +16,6 @@ const TYPES: [(&str, &str); 3] = [
     ("counter", "a whole number of 64 bits, without quotes"),
     ("set", "a list of strings"),
 ];
-const OR_WHOLE: &str = "if this is not an export, `--key key` stores each object whole";
 
 /// Rows that were imported, but perhaps not as intended: the count and the first line of each kind.
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ pub(crate) fn read(
     fields: &Fields<'_>,
     line: u64,
     notes: &mut Warnings,
-) -> Result<Option<(Blob, ValueDoc)>, String> {
+) -> Result<Option<(Blob, ValueDoc)>, ExportError> {
     let (mut has, mut extra) = ([false; 4], None);
     for name in fields.names() {
         match FIELDS.iter().position(|field| *field == name) {
@@ -81,16 +81,13 @@ pub(crate) fn read(
         }
         return Ok(None);
     }
-    let wrong = |why: String| format!("it looks like an exported line, but {why}; {OR_WHOLE}");
+
     if let Some(extra) = extra.filter(|_| !is_complete) {
         let lacking =
             FIELDS[has.iter().position(|has| !has).expect("an incomplete line is missing a field")];
-        return Err(wrong(format!(
-            "it has a field `{}` and no field `{lacking}`",
-            extra.escape_debug()
-        )));
+        return Err(ExportError::OtherField(extra.escape_debug().to_string(), lacking));
     }
-    let item = item(fields, has_type, kind).map_err(wrong)?;
+    let item = item(fields, has_type, kind)?;
     if let Some(extra) = extra {
         notes.ignored.get_or_insert_with(|| (0, line, extra.to_owned())).0 += 1;
     }
@@ -102,13 +99,12 @@ pub(crate) fn read(
 fn item(
     fields: &Fields<'_>,
     has_type: bool,
-    kind: Option<(&str, &str)>,
-) -> Result<(Blob, ValueDoc), String> {
-    let key =
-        serde_json::from_str(fields.get("key")?.get()).map_err(|_| "its `key` is not a string")?;
+    kind: Option<(&'static str, &'static str)>,
+) -> Result<(Blob, ValueDoc), ExportError> {
+    let key = serde_json::from_str(fields.get("key")?.get()).map_err(|_| ExportError::Key)?;
     if has_type && kind.is_none() {
         fields.get("type")?;
-        return Err("its `type` is none of register, counter and set".to_owned());
+        return Err(ExportError::Type);
     }
     let value = serde_json::from_str::<ValueDoc>(fields.get("value")?.get()).ok();
     let fits = |value: &ValueDoc| {
@@ -121,10 +117,8 @@ fn item(
     };
     match (value.filter(fits), kind) {
         (Some(value), _) => Ok((key, value)),
-        (None, Some((name, form))) => Err(format!("the `value` of a {name} must be {form}")),
-        (None, None) => {
-            Err("its `value` is not a string, a whole number or a list of strings".to_owned())
-        }
+        (None, Some((name, form))) => Err(ExportError::ValueOfType(name, form)),
+        (None, None) => Err(ExportError::Value),
     }
 }
 
@@ -142,7 +136,7 @@ mod tests {
 
     use super::*;
 
-    fn value(line: &str, notes: &mut Warnings) -> Result<Option<ValueDoc>, String> {
+    fn value(line: &str, notes: &mut Warnings) -> Result<Option<ValueDoc>, ExportError> {
         Ok(read(&serde_json::from_str(line).unwrap(), 7, notes)?.map(|(_, value)| value))
     }
 
@@ -159,7 +153,7 @@ mod tests {
             (r#"{"conflict":false,"key":"k","type":"counter","value":15,"note":"checked"}"#, 1),
         ] {
             let mut notes = Warnings::default();
-            assert_eq!(value(line, &mut notes), Ok(Some(ValueDoc::Counter(15))), "{line}");
+            assert_eq!(value(line, &mut notes).unwrap(), Some(ValueDoc::Counter(15)), "{line}");
             assert_eq!(notes.messages().len(), notes_expected, "{line}");
         }
     }
@@ -180,7 +174,7 @@ mod tests {
             ),
             (r#"{"conflict":false,"key":7,"type":"counter","value":1}"#, "`key`"),
         ] {
-            let why = value(line, &mut Warnings::default()).unwrap_err();
+            let why = value(line, &mut Warnings::default()).unwrap_err().to_string();
             assert!(why.contains(cause), "{line}: {why}");
         }
     }
@@ -193,10 +187,10 @@ mod tests {
             r#"{"key":"k","type":"set","pieces":500}"#,
             r#"{"key":"k","conflict":"civil","type":"war"}"#,
         ] {
-            assert_eq!(value(line, &mut notes), Ok(None), "{line}");
+            assert_eq!(value(line, &mut notes).unwrap(), None, "{line}");
         }
         assert!(notes.messages().is_empty());
-        assert_eq!(value(r#"{"key":"k","value":15}"#, &mut notes), Ok(None));
+        assert_eq!(value(r#"{"key":"k","value":15}"#, &mut notes).unwrap(), None);
         assert!(notes.messages()[0].contains("--value value"));
     }
 

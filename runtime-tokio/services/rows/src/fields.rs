@@ -6,6 +6,8 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use crate::error::FieldError;
+
 /// The fields of an object in their original order, as raw JSON. Only the ones that are needed are
 /// parsed.
 pub(crate) struct Fields<'a>(Vec<(Name<'a>, &'a RawValue)>);
@@ -53,12 +55,12 @@ impl<'de> Deserialize<'de> for Fields<'de> {
 }
 
 impl<'a> Fields<'a> {
-    pub(crate) fn get(&self, name: &str) -> Result<&'a RawValue, String> {
+    pub(crate) fn get(&self, name: &str) -> Result<&'a RawValue, FieldError> {
         let mut found = self.0.iter().filter(|(of, _)| of.0 == name).map(|(_, value)| *value);
         match (found.next(), found.next()) {
-            (None, _) => Err(format!("it has no field `{name}`")),
+            (None, _) => Err(FieldError::Missing(name.to_owned())),
             (Some(value), None) => Ok(value),
-            (Some(_), Some(_)) => Err(format!("it has the field `{name}` more than once")),
+            (Some(_), Some(_)) => Err(FieldError::Repeated(name.to_owned())),
         }
     }
 

@@ -4,7 +4,7 @@ use quorate_core::entry::{MAX_BODY_BYTES, MAX_KEY_BYTES};
 use serde_json::error::Category;
 use serde_json::value::RawValue;
 
-use crate::encoding::NOT_UTF8;
+use crate::error::RowError;
 use crate::export::{self, Warnings};
 use crate::fields::Fields;
 use quorate_control::protocol::{Blob, ValueDoc};
@@ -38,16 +38,19 @@ impl Wanted {
     }
 }
 
-/// Returns the items of the JSON object `text`, which starts in line `first`, or an error message.
+/// Returns the items of the JSON object `text`, which starts in line `first`.
 pub(crate) fn of_object(
     text: &[u8],
     first: u64,
     wanted: &Wanted,
     notes: &mut Warnings,
-) -> Result<Vec<Item>, String> {
-    let text = std::str::from_utf8(text).map_err(|_| NOT_UTF8)?;
+) -> Result<Vec<Item>, RowError> {
+    let text = std::str::from_utf8(text).map_err(|_| RowError::NotUtf8)?;
     let fields: Fields<'_> =
-        serde_json::from_str(text).map_err(|error| not_an_object(&error, first))?;
+        serde_json::from_str(text).map_err(|error| match error.classify() {
+            Category::Data => RowError::NotAnObject,
+            _ => RowError::NotJson(first, error),
+        })?;
     if wanted.is_default()
         && let Some(item) = export::read(&fields, first, notes)?
     {
@@ -60,7 +63,7 @@ pub(crate) fn of_object(
         None if key.get().starts_with(|c: char| c == '-' || c.is_ascii_digit()) => {
             verbatim(key.get())
         }
-        None => return Err(format!("the field `{}` is neither text nor a number", wanted.key())),
+        None => return Err(RowError::KeyType(wanted.key().to_owned())),
     };
     let value = match &wanted.value {
         None => verbatim(text),
@@ -69,29 +72,13 @@ pub(crate) fn of_object(
             match bytes(value) {
                 Some(value) => value,
                 None if value.get().starts_with('"') => {
-                    return Err(format!(
-                        "the field `{name}` contains an incomplete Unicode character"
-                    ));
+                    return Err(RowError::IncompleteCharacter(name.clone()));
                 }
                 None => verbatim(value.get()),
             }
         }
     };
     in_pieces((key, ValueDoc::Register(value)))
-}
-
-/// Returns the error message for text that is not a JSON object.
-fn not_an_object(error: &serde_json::Error, first: u64) -> String {
-    if error.classify() == Category::Data {
-        return "not a JSON object".to_owned();
-    }
-    let (line, column) = (error.line(), error.column());
-    let why = error.to_string();
-    let why = why.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&why);
-    match line {
-        0 | 1 => format!("not JSON: {why} at column {column}"),
-        _ => format!("not JSON: {why} in line {} at column {column}", first + line as u64 - 1),
-    }
 }
 
 /// Returns a field's bytes, if it is a string or a `hex` object.
@@ -120,18 +107,14 @@ fn verbatim(json: &str) -> Blob {
 }
 
 /// Validates an item's sizes, and splits a set into pieces that each fit in an entry.
-pub(crate) fn in_pieces((key, value): Item) -> Result<Vec<Item>, String> {
+pub(crate) fn in_pieces((key, value): Item) -> Result<Vec<Item>, RowError> {
     if key.0.is_empty() || key.0.len() > MAX_KEY_BYTES {
-        return Err(format!(
-            "a key must be 1 to {MAX_KEY_BYTES} bytes long, but this one is {}",
-            key.0.len()
-        ));
+        return Err(RowError::KeyLength(key.0.len()));
     }
     match value {
-        ValueDoc::Register(value) if value.0.len() > MAX_VALUE_BYTES => Err(format!(
-            "a value in a file can be at most {} MB: use `quorate put KEY - < FILE` for larger ones",
-            MAX_VALUE_BYTES >> 20
-        )),
+        ValueDoc::Register(value) if value.0.len() > MAX_VALUE_BYTES => {
+            Err(RowError::ValueSize { max_mb: MAX_VALUE_BYTES >> 20 })
+        }
         ValueDoc::Set(members) => {
             let piece = |members: &[Blob]| (key.clone(), ValueDoc::Set(members.to_vec()));
             Ok(members.chunks(SET_PIECE).map(piece).collect())
@@ -148,7 +131,7 @@ mod tests {
         text: &str,
         key: Option<&str>,
         value: Option<&str>,
-    ) -> Result<(String, String), String> {
+    ) -> Result<(String, String), RowError> {
         let wanted = Wanted { key: key.map(str::to_owned), value: value.map(str::to_owned) };
         let items = of_object(text.as_bytes(), 7, &wanted, &mut Warnings::default())?;
         let [(key, ValueDoc::Register(value))] = &items[..] else {
@@ -173,7 +156,7 @@ mod tests {
 
     #[test]
     fn each_error_has_its_own_message() {
-        let why = |line: &str| item(line, None, None).unwrap_err();
+        let why = |line: &str| item(line, None, None).unwrap_err().to_string();
         assert!(why("hello").starts_with("not JSON"));
         assert!(why("{\n\"key\":\n}").contains("in line 9"));
         assert!(why("[1]").starts_with("not a JSON object"));
@@ -186,6 +169,7 @@ mod tests {
         assert!(
             of_object(b"{\"key\":\"\xf6\"}", 1, &Wanted::default(), &mut Warnings::default())
                 .unwrap_err()
+                .to_string()
                 .contains("UTF-8")
         );
     }

@@ -10,6 +10,7 @@
 
 mod batch;
 pub mod encoding;
+mod error;
 mod export;
 mod fields;
 mod item;

@@ -2,7 +2,7 @@
 //! array.
 
 use super::export::Warnings;
-use super::item::{Item, Wanted, of_object};
+use super::item::{Wanted, of_object};
 use super::lines::Lines;
 use super::{Row, Rows};
 use quorate_control::protocol::{Code, Failure, MAX_LINE_BYTES};
@@ -106,9 +106,8 @@ impl Objects {
 impl Rows for Objects {
     fn next(&mut self) -> Result<Option<Row>, Failure> {
         let Some((number, text)) = self.text()? else { return Ok(None) };
-        let items: Result<Vec<Item>, String> =
-            of_object(&text, number, &self.wanted, &mut self.notes);
-        Ok(Some((number, items)))
+        let items = of_object(&text, number, &self.wanted, &mut self.notes);
+        Ok(Some((number, items.map_err(|error| error.to_string()))))
     }
 
     fn notes(&self) -> Vec<String> {

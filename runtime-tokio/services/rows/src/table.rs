@@ -6,6 +6,7 @@ use super::item::{Item, Wanted, in_pieces};
 use super::lines::Lines;
 use super::{Row, Rows, export};
 use crate::encoding::NOT_UTF8;
+use crate::error::RowError;
 use quorate_control::protocol::{Blob, Code, Failure, MAX_LINE_BYTES, ValueDoc};
 
 /// The supported cell separators.
@@ -70,27 +71,25 @@ impl Table {
         Err(no_header(&first, wanted.key()))
     }
 
-    /// Returns the items of a row's cells, or an error message.
-    fn items(&self, cells: &[Vec<u8>]) -> Result<Vec<Item>, String> {
+    /// Returns the items of a row's cells.
+    fn items(&self, cells: &[Vec<u8>]) -> Result<Vec<Item>, RowError> {
         let text = |(at, cell): (usize, &Vec<u8>)| {
             let space: &[u8] = if self.spaced && at > 0 { b" " } else { b"" };
             let cell = cell.strip_prefix(space).unwrap_or(cell);
-            String::from_utf8(cell.to_vec()).map_err(|_| NOT_UTF8.to_owned())
+            String::from_utf8(cell.to_vec()).map_err(|_| RowError::NotUtf8)
         };
-        let cells = cells.iter().enumerate().map(text).collect::<Result<Vec<String>, String>>()?;
+        let cells = cells.iter().enumerate().map(text).collect::<Result<Vec<String>, _>>()?;
         let cells: Vec<&str> = cells.iter().map(String::as_str).collect();
         let (has, of) = (cells.len(), self.columns.len());
         if has < of || cells[of..].iter().any(|cell| !cell.is_empty()) {
-            return Err(format!("it has {has} cells, but the header has {of}"));
+            return Err(RowError::Cells(has, of));
         }
         if self.export_type.is_some_and(|column| export::is_type(cells[column])) {
-            let why = "it looks like an export that was converted to a table, which loses the types of its values: \
-                       import the JSON lines, or use `--value value` to store each value as text";
-            return Err(why.to_owned());
+            return Err(RowError::ExportAsTable);
         }
         let key = cells[self.key];
         if key.trim() != key {
-            return Err(format!("the key `{key}` begins or ends with a space"));
+            return Err(RowError::KeySpace(key.to_owned()));
         }
         let value = match self.value {
             Some(value) => cells[value].to_owned(),
@@ -101,12 +100,12 @@ impl Table {
     }
 
     /// Formats the row as a JSON object, in column order.
-    fn object(&self, cells: &[&str]) -> Result<String, String> {
+    fn object(&self, cells: &[&str]) -> Result<String, RowError> {
         let mut fields = Vec::new();
         for (column, cell) in self.columns.iter().zip(cells) {
             match (column.is_empty(), cell.is_empty()) {
                 (true, true) => {}
-                (true, false) => return Err(format!("`{cell}` is in a column without a name")),
+                (true, false) => return Err(RowError::UnnamedColumn((*cell).to_owned())),
                 (false, _) => {
                     let [name, text] = [column.as_str(), *cell].map(serde_json::Value::from);
                     fields.push(format!("{name}:{text}"));
@@ -129,7 +128,7 @@ impl Rows for Table {
                 return Ok(Some((number, Err(why.to_owned()))));
             }
             if cells.iter().any(|cell| !cell.trim_ascii().is_empty()) {
-                return Ok(Some((number, self.items(&cells))));
+                return Ok(Some((number, self.items(&cells).map_err(|error| error.to_string()))));
             }
         }
     }
