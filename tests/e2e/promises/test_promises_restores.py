@@ -98,7 +98,7 @@ class Restores(Case):
         apply("old.db")
         self.await_event("1")
         node.run("app", "stop", "shop")
-        until("its replica has closed", (files / "../database/main/closed").exists)
+        until("its replica has closed", lambda: '"closed"' in (files / "../database/main/replica").read_text())
         shutil.copy(files / "old.db", files / "new.db")
         apply("new.db")
         node.run("app", "start", "shop")

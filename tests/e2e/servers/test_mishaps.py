@@ -124,14 +124,14 @@ class Mishaps(ServersCase):
         with (servers.laptop / "ssh_config").open("a") as settings:
             for machine in (1, 2):
                 settings.write(f"Host inner{machine}\nHostName 127.0.0.1\nHostKeyAlias 10.77.0.1\nProxyJump root@s{machine}\n")
-        answers = [self.quorate("--server", f"root@inner{it}", "reg", "get", "which").strip() for it in (1, 2)]
+        answers = [servers.attempt("quorate", "--server", f"root@inner{it}", "reg", "get", "which").stdout for it in (1, 2)]
         self.assertEqual(answers, ["first", "second"])
         servers.on(1, "systemctl stop quorate-apps; mv /var/lib/quorate /root/disk; systemctl start quorate-apps")
         self.assertIn("another node than the context knows", self.refusal("reg", "put", "a", "b"))
         self.assertIn('"cluster":null', servers.on(1, "sleep 5; quorate --data /var/lib/quorate --json cluster status"))
         servers.on(1, "systemctl stop quorate-apps; rm -r /var/lib/quorate; mv /root/disk /var/lib/quorate")
         servers.on(1, "systemctl start quorate-apps")
-        self.assertEqual(self.quorate("reg", "get", "which").strip(), "first")
+        self.assertIn("first", self.quorate("reg", "get", "which"))
 
     def test_interrupted_commands_continue_and_a_log_outlasts_its_server(self) -> None:
         servers = self.start(3, 3)

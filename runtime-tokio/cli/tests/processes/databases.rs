@@ -69,6 +69,12 @@ pub(crate) fn python(script: &str, database: &Path) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Returns whether a node's replica has released the database cleanly.
+fn is_closed(node: &TestNode) -> bool {
+    let record = std::fs::read_to_string(node.data.join("apps/shop/database/main/replica"));
+    record.is_ok_and(|it| it.contains(r#""phase":{"closed""#))
+}
+
 /// Returns whether all three replicas are in sync.
 fn all_replicas_in_sync(shop: &Json) -> bool {
     let copies = shop["databases"][0]["copies"].as_array().cloned().unwrap_or_default();

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// The suffixes of the files that SQLite and the node keep next to a database.
 const SIDECARS: [&str; 4] = ["", "-wal", "-shm", "-journal"];
 /// The beginnings of the suffixes of the node's own copies of a database.
-const COPIES: [&str; 3] = [".aside-", ".restoring", ".log-of-before"];
+const COPIES: [&str; 4] = [".aside-", ".restoring", ".log-of-before", ".before-migration"];
 
 /// Maximum number of entries among which a foreign directory is searched for.
 const MAX_EXAMINED: usize = 100_000;

@@ -20,7 +20,7 @@ use quorate_core::supervisor::restore::RestoreTimes;
 use tokio::time::timeout;
 
 use super::status::NodeNames;
-use super::{Apps, WAIT_MAX, missing, node_names};
+use super::{Apps, WAIT_MAX, missing, node_names, restoring};
 use crate::date::{now_ms, utc};
 use crate::protocol::app::{AppAnswer, RestoreDoc};
 use crate::protocol::{Code, Failure};
@@ -146,10 +146,19 @@ impl Apps<'_> {
                 "`{name}` could start with only a part of its data restored: run `quorate app stop {name}` first"
             )));
         }
+        // An interruption between two databases must keep the application from starting.
+        let cluster = Some(self.registry.cluster()).filter(|_| plan.len() > 1);
+        let failed = |error| self.failed(name.as_str(), &error);
+        if let Some(cluster) = cluster {
+            restoring::mark(cluster, name).await.map_err(failed)?;
+        }
         for (copy, source) in plan {
             copy.restore_offline(source, lock_timeout(view, app))
                 .await
                 .map_err(Failure::refused)?;
+        }
+        if let Some(cluster) = cluster {
+            restoring::unmark(cluster, name).await.map_err(failed)?;
         }
         self.start_from_here(view, app, point).await
     }

@@ -1,4 +1,4 @@
-//! Marks an application in the registry while `backup restore --app` replaces its databases one by
+//! Marks an application in the registry while a restore replaces its databases one by
 //! one, so that no node starts it from a mix of restored and current ones.
 
 use quorate_core::apps::words::Name;
@@ -32,7 +32,7 @@ pub(crate) async fn is_marked(cluster: &Cluster, name: &Name) -> Result<bool, Cl
 pub(crate) fn explanation(name: &str) -> String {
     format!(
         "a restore is unfinished, so its databases may be from different times. If it was \
-         interrupted, run `quorate backup restore LOCATION --app {name}` again"
+         interrupted, run `quorate app restore {name} --at TIME` or `quorate backup restore LOCATION --app {name}` again"
     )
 }
 

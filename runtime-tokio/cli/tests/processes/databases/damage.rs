@@ -101,19 +101,25 @@ sqlite3.connect(sys.argv[1]).execute('CREATE TABLE large AS SELECT zeroblob(7000
 
 #[tokio::test]
 #[ignore = "slow: runs in the nightly tier"]
-async fn a_damaged_log_and_damaged_state_files_are_rebuilt() {
+async fn a_damaged_log_and_a_damaged_record_are_rebuilt() {
     let mut nodes = three();
     let home = deploy(&nodes, 2).await;
     let folder = nodes[2].data.join("apps/shop/database/main");
-    for name in ["log.redb", "applied", "promised"] {
+    // The record has two copies, of which the shorter damage reaches one.
+    for (name, length) in [("log.redb", 64), ("replica", 64), ("replica", 4_096)] {
         nodes[0].until_shop("all replicas are in sync", all_replicas_in_sync).await;
         nodes[0].until_shop("the file exists", |_| folder.join(name).exists()).await;
         nodes[2].kill();
         nodes[0].until_shop("the replica is behind", |shop| !all_replicas_in_sync(shop)).await;
-        rot(&folder.join(name), 0, &[0xff; 64]);
+        rot(&folder.join(name), 0, &vec![0xff; length]);
+        let earlier = nodes[2].log().len();
         nodes[2].start();
-        let is_reported = |line: &str| line.contains("found a damaged file") && line.contains(name);
-        nodes[0].until_shop("it is reported", |_| nodes[2].log().lines().any(is_reported)).await;
+        let path = folder.join(name).display().to_string();
+        let is_reported =
+            |line: &str| line.contains("found a damaged file") && line.contains(&path);
+        let has_report =
+            |_: &Json| nodes[2].log().get(earlier..).is_some_and(|it| it.lines().any(is_reported));
+        nodes[0].until_shop("it is reported", has_report).await;
     }
     nodes[0].until_shop("all replicas are in sync", all_replicas_in_sync).await;
     nodes[0].run(&["app", "move", "shop", &nodes[2].id]).ok();
@@ -157,8 +163,8 @@ async fn a_restored_file_is_not_used_once_it_is_damaged() {
     let home = deploy(&nodes, 1).await;
     let node = &nodes[0];
     node.run(&["app", "stop", "shop"]).ok();
-    let closed = node.data.join("apps/shop/database/main/closed");
-    node.until_shop("it has stopped", |shop| shop["state"] == "stopped" && closed.exists()).await;
+    node.until_shop("it has stopped", |shop| shop["state"] == "stopped" && super::is_closed(node))
+        .await;
     let copy = home.path().join("copy.db");
     fs::copy(database(node), &copy).unwrap();
     let restore = ["app", "restore", "shop", "--yes", "--from", copy.to_str().unwrap()];
@@ -195,7 +201,7 @@ async fn damage_after_a_scrubbed_migration_reaches_no_other_replica() {
     node.until_shop("all replicas are in sync", all_replicas_in_sync).await;
     node.run(&["app", "stop", "shop"]).ok();
     let state = |node: &TestNode| node.data.join("apps/shop/database/main");
-    let are_closed = |_: &Json| nodes.iter().all(|it| state(it).join("closed").exists());
+    let are_closed = |_: &Json| nodes.iter().all(super::is_closed);
     node.until_shop("the replicas are closed", are_closed).await;
     python(
         "import sqlite3, sys\nsqlite3.connect(sys.argv[1]).execute('CREATE TABLE new (x)')",

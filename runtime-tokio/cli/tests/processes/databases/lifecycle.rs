@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 
-use super::{TIMEOUT, all_replicas_in_sync, aside, python};
+use super::{TIMEOUT, all_replicas_in_sync, aside, is_closed, python};
 use crate::cluster::three;
 use crate::process::TestNode;
 
@@ -108,7 +108,6 @@ impl ShopCluster {
     /// Stops or removes the application, and waits until all nodes have closed the database.
     async fn end(&self, subcommand: &str) {
         self.places[0].run(&["app", subcommand, "shop"]).ok();
-        let is_closed = |node: &TestNode| node.data.join("apps/shop/database/main/closed").exists();
         self.until("the replicas are closed", || self.places.iter().all(is_closed)).await;
     }
 
@@ -176,6 +175,78 @@ async fn a_change_while_the_application_is_stopped_is_never_discarded() {
     shop.waits(0, "was changed on several nodes", "app restore shop --from").await;
     shop.restore(1, &shop.file(1));
     shop.starts_with("1,2,4").await;
+}
+
+/// The node answers the watchdog in the same way whether its replica is deposed or lost. A loss can be arranged
+/// while the lease still runs, so that the program lives to see the answer.
+#[tokio::test]
+async fn a_commit_that_its_replica_cannot_replicate_fails() {
+    const WRITER: &str = r#"
+import os, pathlib, signal, sqlite3, sys, time
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+home = pathlib.Path(sys.argv[1])
+database = sqlite3.connect(os.environ["QUORATE_DATABASE_MAIN"], isolation_level=None)
+(home / "seen").write_text("1")
+while not (home / "go").exists():
+    time.sleep(0.02)
+try:
+    database.execute("INSERT INTO t VALUES (2)")
+    (home / "acknowledged").touch()
+except sqlite3.Error:
+    (home / "refused").touch()
+time.sleep(600)
+"#;
+    let shop = ShopCluster::new();
+    let home = shop.home.path();
+    create(&shop.file(0), 1);
+    let run = json!(["python3", "-c", WRITER, home]);
+    let settings = "ttl = \"60s\"\nstop_within = \"60s\"\ndatabase.main.path = \"main.db\"";
+    fs::write(home.join("shop.toml"), format!("name = \"shop\"\nrun = {run}\n{settings}")).unwrap();
+    shop.places[0].run(&["app", "apply", home.join("shop.toml").to_str().unwrap()]).ok();
+    shop.places[0]
+        .until_shop("it is in sync", |it| it["state"] == "ready" && all_replicas_in_sync(it))
+        .await;
+    let standbys = shop.places[1..].iter().map(|it| it.pid().to_string());
+    assert!(Command::new("kill").arg("-STOP").args(standbys).status().unwrap().success());
+    fs::write(home.join("go"), "").unwrap();
+    let wal = shop.file(0).with_extension("db-wal");
+    let length = || fs::metadata(&wal).map_or(0, |it| it.len());
+    shop.until("the commit is in the gate", || length() > 4_096).await;
+    fs::remove_file(&wal).unwrap();
+    let has = |name| home.join(name).exists();
+    shop.until("it has ended", || has("acknowledged") || has("refused")).await;
+    assert!(has("refused"), "a commit that only the primary had was acknowledged");
+}
+
+#[tokio::test]
+async fn a_declared_migration_is_verified_and_undone_if_it_fails() {
+    let shop = ShopCluster::started().await;
+    let migrate = |node: usize, statements: &str, then: &str| {
+        let script = format!(
+            "import os, sqlite3, sys; path = os.environ['QUORATE_DATABASE_MAIN']
+database = sqlite3.connect(path); database.executescript(sys.stdin.read()); database.close(); {then}"
+        );
+        let words = ["app", "migrate", "shop", "--", "python3", "-c", &script];
+        shop.places[node].run_with(&words, statements.as_bytes())
+    };
+    assert!(migrate(0, "", "").err.contains("app stop shop"));
+    shop.end("stop").await;
+    assert!(migrate(1, "", "").err.contains("which has its latest commits"));
+    assert_eq!(migrate(0, "DELETE FROM t", "sys.exit(3)").code, 3);
+    assert!(migrate(0, "", "os.remove(path)").err.contains("missing or corrupt"));
+    // Without the declaration, a new file in its place would need the operator's choice.
+    let replace = "import shutil; os.rename(shutil.copy(path, path + '.new'), path)";
+    migrate(0, "INSERT INTO t VALUES (2)", replace).ok();
+    migrate(0, "INSERT INTO t VALUES (3)", "").ok();
+    shop.places[0].run(&["app", "start", "shop"]).ok();
+    shop.starts_with("1,2,3").await;
+
+    shop.end("stop").await;
+    let file = fs::File::options().write(true).open(shop.file(0)).unwrap();
+    let modified = file.metadata().unwrap().modified().unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, b"rot", 5_000).unwrap();
+    file.set_modified(modified).unwrap();
+    assert!(migrate(0, "INSERT INTO t VALUES (4)", "").err.contains("is damaged"));
 }
 
 #[tokio::test]
