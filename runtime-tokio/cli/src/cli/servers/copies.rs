@@ -40,11 +40,12 @@ pub(super) async fn raise(target: Target) -> Result<(), Failure> {
         true
     })
     .await
+    .map(drop)
 }
 
 /// Keeps writes from waiting for more copies than there will be `servers`.
 pub(super) async fn lower(target: Target, servers: u32) -> Result<(), Failure> {
-    change_all(target, |definition| {
+    let (mut session, changed) = change_all(target, |definition| {
         if definition.database.values().all(|it| it.copies <= servers) {
             return false;
         }
@@ -55,14 +56,19 @@ pub(super) async fn lower(target: Target, servers: u32) -> Result<(), Failure> {
         note(&format!("`{}` restarts with `copies = {servers}`", definition.name));
         true
     })
-    .await
+    .await?;
+    // The old version stops only once its last writes have their copies, so it still needs the other server.
+    for name in changed {
+        session.last_reply(wrap_request(AppAsk::AwaitDeploy { name, number: None })).await?;
+    }
+    Ok(())
 }
 
-/// Applies each definition for which `change` returns `true`.
+/// Applies each definition for which `change` returns `true`, and returns their names.
 async fn change_all(
     target: Target,
     change: impl Fn(&mut Definition) -> bool,
-) -> Result<(), Failure> {
+) -> Result<(Session, Vec<Name>), Failure> {
     let data = link::open(target, true)?;
     let mut session = Session::open(&data, true).await?;
     session.ask(wrap_request(AppAsk::Status { name: None })).await?;
@@ -72,6 +78,7 @@ async fn change_all(
             names.extend(app.name.parse());
         }
     }
+    let mut changed = Vec::new();
     for name in names {
         let Some(mut definition) = definition_of(&data, &name).await? else { continue };
         if !change(&mut definition) {
@@ -86,6 +93,7 @@ async fn change_all(
             }
             sleep(Duration::from_secs(1)).await;
         }
+        changed.push(name);
     }
-    Ok(())
+    Ok((session, changed))
 }
