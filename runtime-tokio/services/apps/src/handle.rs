@@ -101,7 +101,7 @@ impl Apps {
     ///
     /// The reason why the zone did not respond.
     pub async fn meet(&self, pass: &ZoneTicket) -> Result<Met, String> {
-        pass.meet(&self.streams).await
+        pass.meet(&self.streams).await.map_err(|error| error.to_string())
     }
 
     /// Finds the plain Compose project on this machine whose data the stack `definition` is to take over.

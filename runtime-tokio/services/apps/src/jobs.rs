@@ -24,6 +24,7 @@ use tracing::{info, warn};
 use tz::TimeZone;
 
 use crate::databases::Database;
+use crate::databases::errors::DatabaseError;
 use crate::guard::Exit;
 use crate::guard::boot_ns;
 use crate::guard::commands::{SideCommand, Streams};
@@ -184,11 +185,11 @@ pub(crate) enum ReleaseError {
     #[error("its release command did not finish: {0}")]
     Command(#[from] CommandError),
     #[error("its release command was not run, because the data from before it cannot be kept: {0}")]
-    History(String),
+    History(DatabaseError),
     #[error("it was not started, because the data from before this deploy cannot be kept: {0}")]
-    RestorePoint(String),
+    RestorePoint(DatabaseError),
     #[error("the commits of its release command were not replicated: {0}")]
-    Replicas(String),
+    Replicas(DatabaseError),
     #[error("its release command was stopped, because the node has lost contact with the cluster")]
     LockLost,
     #[error("its release cannot be recorded: {0}")]

@@ -111,12 +111,14 @@ pub use backend::stack::takeover::Original;
 pub use backend::stack::{StackError, output_name};
 pub use databases::Database;
 pub use databases::damage::Damage;
+#[doc(hidden)]
+pub use databases::errors::{DatabaseError, VolumeError};
 pub use databases::ownership::apply_ownership;
 pub use databases::pending_restore::{PreparedRestore, ReplaceError, Source};
 pub use databases::restore::RestoreError;
 pub use databases::snapshot::{Baseline, SnapshotFile};
 #[doc(hidden)]
-pub use databases::volume::{Export, Import, VolumeError};
+pub use databases::volume::{Export, Import};
 pub use handle::{Apps, promote_zone};
 #[doc(hidden)]
 pub use provision::remove_leftover_secrets;

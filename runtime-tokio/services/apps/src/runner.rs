@@ -31,6 +31,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use crate::Apps;
+use crate::databases::errors::DatabaseError;
 use crate::databases::{Database, Databases, NodeContext};
 use crate::guard::boot_ns;
 use crate::instances::{Instances, Refusal};
@@ -51,7 +52,19 @@ const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
 const LINGER: Duration = Duration::from_millis(50);
 
 /// The application, ticket and result of a finished task.
-type Finished = (Name, u64, Result<Output, String>);
+type Finished = (Name, u64, Result<Output, TaskError>);
+
+/// Why a task of the supervisor has failed.
+#[derive(Debug, thiserror::Error)]
+enum TaskError {
+    #[error(transparent)]
+    Database(#[from] DatabaseError),
+    #[error(transparent)]
+    Zone(#[from] std::io::Error),
+    /// The reason of the node that was to stage the application.
+    #[error("{0}")]
+    Stage(String),
+}
 
 struct Receivers {
     programs: mpsc::Receiver<agent::Command>,
@@ -191,7 +204,7 @@ impl Runner {
                 Some((app, ticket, result)) = self.receivers.finished.recv() => {
                     self.tasks.remove(&ticket);
                     self.report_replicas(&app);
-                    Command::Done { ticket, result }
+                    Command::Done { ticket, result: result.map_err(|error| error.to_string()) }
                 }
                 Some((from, request, incoming)) = zone_requests.recv() => {
                     self.last_id += 1;
@@ -331,19 +344,21 @@ impl Runner {
     }
 
     fn start(&mut self, ticket: u64, app: Name, task: Task) {
-        let work: std::pin::Pin<Box<dyn Future<Output = Result<Output, String>> + Send>> =
+        let work: std::pin::Pin<Box<dyn Future<Output = Result<Output, TaskError>> + Send>> =
             match task {
                 Task::Database(name, operation) => {
                     let database = self.databases.get(&app, &name).cloned();
                     Box::pin(async move {
-                        let database = database.ok_or("its databases are not open on this node")?;
-                        database.perform(operation).await.map(|()| Output::Done)
+                        let database = database.ok_or(DatabaseError::NoneOpen)?;
+                        database.perform(operation).await?;
+                        Ok(Output::Done)
                     })
                 }
                 Task::Probe(name) => match self.databases.get(&app, &name) {
                     Some(database) => {
                         let defined = self.supervisor.view().app(&app);
-                        Box::pin(database.probe(defined.map(|it| &it.definition)))
+                        let probe = database.probe(defined.map(|it| &it.definition));
+                        Box::pin(async { Ok(probe.await?) })
                     }
                     None => Box::pin(async { Ok(Output::Done) }),
                 },
@@ -354,12 +369,16 @@ impl Runner {
                     )
                 }
                 Task::Send(gate, request) => {
-                    Box::pin(zones::send(self.streams.clone(), gate, request))
+                    let sent = zones::send(self.streams.clone(), gate, request);
+                    Box::pin(async { Ok(sent.await?) })
                 }
                 Task::Stage(node, definition) => {
                     Box::pin(stage(self.instances(), node, definition))
                 }
-                task => Box::pin(self.standbys.start(&app, task)),
+                task => {
+                    let done = self.standbys.start(&app, task);
+                    Box::pin(async { Ok(done.await?) })
+                }
             };
         let finished = self.finished.clone();
         let run = async move { drop(finished.send((app, ticket, work.await)).await) };
@@ -455,7 +474,7 @@ async fn stage(
     instances: Instances,
     node: NodeId,
     definition: Arc<Definition>,
-) -> Result<Output, String> {
+) -> Result<Output, TaskError> {
     let stage = async {
         if definition.needs_namespaces() {
             instances.check_host_names(node).await?;
@@ -464,7 +483,7 @@ async fn stage(
     };
     match stage.await {
         Ok(()) => Ok(Output::Done),
-        Err(Refusal::Failed(why)) => Err(why),
+        Err(Refusal::Failed(why)) => Err(TaskError::Stage(why)),
         Err(refusal) => Ok(Output::Unreachable(refusal.to_string())),
     }
 }

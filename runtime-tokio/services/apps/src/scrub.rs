@@ -1,5 +1,6 @@
 //! Verifies the applications' files on this node, one bounded part at a time.
 
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use tracing::warn;
 
 use crate::databases::damage::{Damage, DamageReporter};
 use crate::databases::scrub::{ClosedReplica, DatabasePart, Progress};
-use crate::databases::{directories, error_text, path_of};
+use crate::databases::{directories, path_of};
 use crate::handle::Apps;
 use crate::provision::scrub::ArtifactPart;
 use crate::registry::Registry;
@@ -59,7 +60,10 @@ impl Part {
     async fn scrub_patiently(&self, index: u64, last_id: u64) -> Progress {
         let deadline = Instant::now() + OPEN_PATIENCE;
         loop {
-            match timeout(TIMEOUT, self.scrub(index)).await.map_err(error_text).flatten() {
+            match timeout(TIMEOUT, self.scrub(index))
+                .await
+                .unwrap_or_else(|late| Err(io::Error::other(late).into()))
+            {
                 Err(_) if !self.damage().since(last_id).is_empty() => return Ok((0, None)),
                 Err(_) if Instant::now() < deadline => sleep(OPEN_PATIENCE / 20).await,
                 scrubbed => return scrubbed,
@@ -98,7 +102,11 @@ impl Apps {
         if let Err(why) = &scrubbed
             && self.parts().await.iter().any(|(name, _)| *name == current)
         {
-            warn!(part = current, why, "cannot scrub this part of an application");
+            warn!(
+                part = current,
+                why = why.to_string(),
+                "cannot scrub this part of an application"
+            );
             is_skipped = true;
         }
         let (bytes, next) = scrubbed.unwrap_or_default();

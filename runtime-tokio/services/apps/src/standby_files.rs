@@ -72,7 +72,7 @@ pub(crate) struct Extracted {
 impl Extracted {
     pub(crate) async fn scrub(&self, index: u64) -> Progress {
         let this = self.clone();
-        spawn_blocking(move || this.step(index)).await.map_err(|error| error.to_string())?
+        spawn_blocking(move || this.step(index)).await?
     }
 
     fn step(&self, index: u64) -> Progress {

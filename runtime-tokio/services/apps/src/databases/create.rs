@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::background::BackgroundTasks;
-use super::{blocking, directories, error_text};
+use super::errors::{DatabaseError, Result};
+use super::{blocking, directories};
 use crate::registry::Registry;
 
 /// Interval between decisions. Each reads the registry.
@@ -38,7 +39,11 @@ impl BackgroundTasks<'_> {
                 Some((Creation::Create, files)) => {
                     let waited = since.get_or_insert_with(Instant::now).elapsed();
                     let is_due = waited >= Duration::from_millis(SETTLE_MS);
-                    if is_due { self.create(files, draft.take()).await.err() } else { None }
+                    if is_due {
+                        self.create(files, draft.take()).await.err().map(String::from)
+                    } else {
+                        None
+                    }
                 }
                 Some((Creation::MayBeOn(node), _)) => {
                     since = None;
@@ -95,23 +100,26 @@ impl BackgroundTasks<'_> {
         };
         let filled = blocking(move || Ok(Draft::filled(&files, &mut progress)?)).await;
         self.found.send_modify(|found| found.copying.clear());
-        filled.inspect_err(|why| warn!(why, "cannot archive the files before the first start")).ok()
+        filled
+            .inspect_err(|why| {
+                warn!(why = why.to_string(), "cannot archive the files before the first start")
+            })
+            .ok()
     }
 
     /// Creates no directory, because a missing one may be a volume that is not mounted yet.
-    async fn create(&self, files: Option<Config>, draft: Option<Draft>) -> Result<(), String> {
+    async fn create(&self, files: Option<Config>, draft: Option<Draft>) -> Result<()> {
         let path = self.spec.path.clone();
         if path.parent().is_some_and(|directory| !directory.exists()) {
-            return Err("its directory does not exist either".to_owned());
+            return Err(DatabaseError::NoDirectory);
         }
-        if quorate_platform::fs::has_contents(&path).map_err(error_text)? {
+        if quorate_platform::fs::has_contents(&path)? {
             return Ok(());
         }
         blocking(move || match files {
-            Some(files) => {
-                draft.map_or_else(|| create_archive(&files), |it| Ok(it.install(&files)?))
-            }
-            None => create_empty(&path).map_err(error_text),
+            Some(files) if let Some(draft) = draft => Ok(draft.install(&files)?),
+            Some(files) => Ok(create_archive(&files)?),
+            None => Ok(create_empty(&path)?),
         })
         .await?;
         info!(file = %self.spec.path.display(), "created an empty database, because no node has one");

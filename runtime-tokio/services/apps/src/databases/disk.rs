@@ -20,6 +20,7 @@ use quorate_platform::fs;
 use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage};
 
 use super::damage::{DamageReporter, is_damage};
+use super::errors::{DatabaseError, Result};
 use super::{error_text, mark, ownership, quarantine, record, staged};
 
 /// Maximum size of a change that is sent in a message, in bytes. For a larger one, replicas compare
@@ -120,13 +121,12 @@ impl DatabaseDisk {
 
     /// Rewrites the record's file if it is damaged, or has yet to replace the state files. Returns `false` if
     /// the record is lost.
-    pub(crate) fn check_record(&mut self, damage: &DamageReporter) -> Result<bool, String> {
+    pub(crate) fn check_record(&mut self, damage: &DamageReporter) -> Result<bool> {
         let Stored::Intact(expected) = self.read_record()? else { return Ok(false) };
         let path = self.folder.join(record::FILE);
-        let stored = mark::read_bytes(&path).map_err(error_text)?;
+        let stored = mark::read_bytes(&path)?;
         let is_migration = stored == Stored::Missing && self.record.is_none();
-        let is_intact =
-            stored == Stored::Intact(record::encode(&expected).map_err(error_text)?.into());
+        let is_intact = stored == Stored::Intact(record::encode(&expected)?.into());
         if !is_intact {
             self.write_record(&expected)?;
         }
@@ -145,24 +145,24 @@ impl DatabaseDisk {
         }
     }
 
-    /// Returns an error's message, and notes whether a retry would fail too.
-    fn note_damage(&mut self, error: &Error) -> String {
+    /// Returns the error, and notes whether a retry would fail too.
+    fn note_damage(&mut self, error: Error) -> DatabaseError {
         self.has_found_damage |= matches!(error, Error::BadChange { .. })
-            || classify(error, &self.path).kind == FileErrorKind::Damaged;
-        error.to_string()
+            || classify(&error, &self.path).kind == FileErrorKind::Damaged;
+        error.into()
     }
 
     /// Applies the segments that were received ahead of a fetched change.
-    fn apply_staged(&mut self) -> Result<(), String> {
+    fn apply_staged(&mut self) -> Result<()> {
         let path = staged::path(&self.folder);
         let failed = |error| Error::Io { doing: "read", path: path.clone(), error };
         let mut file = match fs::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            file => BufReader::new(file.map_err(|error| self.note_damage(&failed(error)))?),
+            file => BufReader::new(file.map_err(|error| self.note_damage(failed(error)))?),
         };
         let mut segment = Vec::new();
         while staged::read_segment(&mut file, &mut segment)
-            .map_err(|error| self.note_damage(&failed(error)))?
+            .map_err(|error| self.note_damage(failed(error)))?
         {
             self.write_pages(&segment[..])?;
         }
@@ -188,8 +188,8 @@ impl DatabaseDisk {
     }
 
     /// Applies a change to the replica, and returns the number of its last transaction.
-    fn write_pages(&mut self, change: impl io::Read) -> Result<u64, String> {
-        let header = self.replica_mut().apply(change).map_err(|error| self.note_damage(&error))?;
+    fn write_pages(&mut self, change: impl io::Read) -> Result<u64> {
+        let header = self.replica_mut().apply(change).map_err(|error| self.note_damage(error))?;
         (self.written, self.is_dirty) = (stamp(&self.path), true);
         Ok(header.last)
     }
@@ -372,7 +372,7 @@ impl Disk for DatabaseDisk {
 
     fn open(&mut self, page_size: u32) -> Result<(), String> {
         let replica = Replica::open(&self.path, page_size);
-        self.replica = Some(replica.map_err(|error| self.note_damage(&error))?);
+        self.replica = Some(replica.map_err(|error| self.note_damage(error))?);
         self.written = stamp(&self.path);
         Ok(())
     }
@@ -437,7 +437,7 @@ impl Disk for DatabaseDisk {
     }
 
     fn apply(&mut self, body: &[u8]) -> Result<(), String> {
-        self.write_pages(body).map(drop)
+        Ok(self.write_pages(body).map(drop)?)
     }
 
     fn fsync(&mut self) -> Result<(), String> {
@@ -454,10 +454,10 @@ impl Disk for DatabaseDisk {
         let file = fs::open(&path).map_err(|error| {
             self.has_found_damage |=
                 error.kind() == io::ErrorKind::NotFound || is_damage(&error, &path);
-            format!("cannot open {}: {error}", path.display())
+            DatabaseError::File("open", path, error)
         })?;
         self.apply_staged()?;
-        self.write_pages(BufReader::new(file))
+        Ok(self.write_pages(BufReader::new(file))?)
     }
 
     fn remove_fetched(&mut self, checksum: u64) -> Result<(), String> {

@@ -19,6 +19,7 @@ use tracing::{info, warn};
 
 use super::damage::DamageReporter;
 use super::disk::DatabaseDisk;
+use super::errors::{DatabaseError, Result};
 use super::host::{ReplicaEdge, body_bytes};
 use super::job::Job;
 use super::mark::UNSYNCED_WARNING;
@@ -55,7 +56,7 @@ impl FileThread {
         mut file: ReplicaFile,
         mark: Option<AppliedMark>,
         jobs: &Receiver<Job>,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let (started_at, mut polled_at) = (Instant::now(), Instant::now());
         let quarantined = quarantine::all(&self.disk.path).pop();
         self.found.send_modify(|found| found.quarantined = quarantined);
@@ -81,9 +82,9 @@ impl FileThread {
             let wait = Duration::from_micros(file.poll_interval_us());
             let left = wait.saturating_sub(polled_at.elapsed());
             match first.take().map_or_else(|| jobs.recv_timeout(left), Ok) {
-                Ok(Job::Close { stopped }) => return file.close(&mut self, stopped),
+                Ok(Job::Close { stopped }) => return Ok(file.close(&mut self, stopped)?),
                 Ok(Job::Abort) | Err(RecvTimeoutError::Disconnected) => {
-                    return file.fsync(&mut self);
+                    return Ok(file.fsync(&mut self)?);
                 }
                 Ok(Job::Record { position, record, .. }) => {
                     dequeue(&record);
@@ -104,7 +105,7 @@ impl FileThread {
     }
 
     /// Executes a job that has a reply. The requester may have been cancelled.
-    fn answer(&mut self, file: &mut ReplicaFile, job: Job) -> Result<(), String> {
+    fn answer(&mut self, file: &mut ReplicaFile, job: Job) -> Result<()> {
         match job {
             Job::Step(job, reply) => {
                 let next = file.run(self, job);
@@ -114,7 +115,7 @@ impl FileThread {
             Job::Put(other, reply) => {
                 let put = file.put(self, &other);
                 let _ = reply.send(put.clone().flatten());
-                return put.map(drop);
+                return Ok(put.map(drop)?);
             }
             Job::Pages(reply) => drop(reply.send(file.may_fetch().map(|()| self.disk.pages()))),
             Job::Sums(reply) => drop(reply.send(Ok(self.disk.pages()))),
@@ -130,7 +131,7 @@ impl FileThread {
                 if index == 0
                     && let Err(error) = self.scrub_small_files()
                 {
-                    let _ = reply.send(Err(error));
+                    let _ = reply.send(Err(error.into()));
                     return Ok(());
                 }
                 self.disk.evict(index);
@@ -140,7 +141,7 @@ impl FileThread {
             }
             Job::DiscardLog => {
                 file.discard_log(self)?;
-                return Err("the replica's log is damaged, and is rebuilt".to_owned());
+                return Err(DatabaseError::LogDiscarded);
             }
             Job::Record { .. } | Job::Close { .. } | Job::Abort => {
                 unreachable!("the thread's loop handles these jobs")
@@ -149,9 +150,9 @@ impl FileThread {
         Ok(())
     }
 
-    fn scrub_small_files(&mut self) -> Result<(), String> {
+    fn scrub_small_files(&mut self) -> Result<()> {
         self.disk.check_record(&self.damage)?;
-        staged::remove_if_abandoned(&self.disk.folder).map_err(error_text)
+        Ok(staged::remove_if_abandoned(&self.disk.folder)?)
     }
 
     fn tell_edge(

@@ -9,6 +9,7 @@
 
 use std::future::pending;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::apps::record::Synced;
@@ -30,10 +31,11 @@ use tracing::warn;
 
 use super::background::BackgroundTasks;
 use super::damage::DamageReporter;
+use super::errors::{DatabaseError, Result};
 use super::host::ReplicaEdge;
 use super::job::Job;
 use super::pages::disk_space;
-use super::{Database, blocking, error_text, mark, run_job};
+use super::{Database, blocking, mark, run_job};
 use crate::guard::boot_ns;
 
 /// Interval at which the history is compacted and expired states are removed.
@@ -54,15 +56,15 @@ pub(super) const TIMELINE: &str = "timeline";
 
 /// Reads the timeline in `folder`. If there is none, all states up to `legacy` are treated as
 /// recorded by an earlier version of Quorate.
-pub(super) fn timeline(folder: &Path, legacy: u64) -> Result<Timeline, String> {
-    let timeline = mark::read_json(folder, TIMELINE).map_err(error_text)?;
+pub(super) fn timeline(folder: &Path, legacy: u64) -> Result<Timeline> {
+    let timeline = mark::read_json(folder, TIMELINE)?;
     // After damage, the periods of the earlier states are unknown.
     let legacy = || if folder.join(TIMELINE).exists() { 0 } else { legacy };
     Ok(timeline.unwrap_or_else(|| Timeline::new(legacy())))
 }
 
 /// Returns whether the timeline refers to later states than the folder has.
-pub(super) fn has_lost_its_end(folder: &Folder) -> Result<bool, String> {
+pub(super) fn has_lost_its_end(folder: &Folder) -> Result<bool> {
     let recorded = timeline(folder.path(), 0)?;
     // The check of each file reports one that cannot be read.
     let Ok(states) = folder.states() else { return Ok(false) };
@@ -72,43 +74,44 @@ pub(super) fn has_lost_its_end(folder: &Folder) -> Result<bool, String> {
 }
 
 /// Removes the files that a scrub has found damaged, and the times that depend on them.
-fn repair(path: &Path, damage: &DamageReporter) -> Result<(), String> {
+fn repair(path: &Path, damage: &DamageReporter) -> Result<()> {
     let last_id = damage.last_id();
     let files: Vec<_> = damage.unrepaired().into_iter().map(|damage| damage.file).collect();
-    let folder = Folder::open(path).map_err(error_text)?;
-    folder.discard(&files).map_err(error_text)?;
+    let folder = Folder::open(path)?;
+    folder.discard(&files)?;
     let mut timeline = timeline(path, 0)?;
     let newest = folder.states().ok().and_then(|states| states.last().copied());
     timeline.truncate(newest.unwrap_or_default());
-    mark::write_json(path, TIMELINE, &timeline).map_err(error_text)?;
+    mark::write_json(path, TIMELINE, &timeline)?;
     damage.repaired(last_id);
     Ok(())
 }
 
-fn open(path: &Path) -> Result<Past, String> {
-    let past = Folder::open(path).and_then(Past::open).map_err(error_text)?;
-    mark::write_json(path, TIMELINE, &timeline(path, past.last())?).map_err(error_text)?;
+fn open(path: &Path) -> Result<Past> {
+    let past = Folder::open(path).and_then(Past::open)?;
+    mark::write_json(path, TIMELINE, &timeline(path, past.last())?)?;
     Ok(past)
 }
 
 /// The callers that wait for a state to be recorded now, each with the history's directory.
-pub(crate) type Requests = watch::Sender<Vec<(PathBuf, oneshot::Sender<Result<(), String>>)>>;
+pub(crate) type Requests =
+    watch::Sender<Vec<(PathBuf, oneshot::Sender<Result<(), Arc<DatabaseError>>>)>>;
 
 impl Database {
     /// Records the current state in the history, so that a restore to this moment is exact.
-    pub(crate) async fn record_restore_point(&self) -> Result<(), String> {
+    pub(crate) async fn record_restore_point(&self) -> Result<()> {
         if self.spec.retention.is_zero() {
             return Ok(());
         }
         if self.is_volume() {
-            return async { self.volume()?.record_point_now().await }.await.map_err(error_text);
+            return Ok(self.volume()?.record_point_now().await?);
         }
         let (reply, recorded) = oneshot::channel();
         self.node_context.restore_points.send_modify(|all| {
             all.retain(|(_, reply)| !reply.is_closed());
             all.push((self.spec.history_dir.clone(), reply));
         });
-        recorded.await.unwrap_or_else(|_| Err("its replica was closed".to_owned()))
+        Ok(recorded.await.map_err(|_| DatabaseError::Closed)??)
     }
 }
 
@@ -146,12 +149,13 @@ impl BackgroundTasks<'_> {
                 let (now, state) = (Time(boot_ns() / 1_000), past.as_ref().map_or(0, Past::last));
                 self.confirm(recorder.check(now, wall(), state, position)).await
             };
-            let result = done.await;
+            let result = done.await.map_err(Arc::new);
             // The caller may have been cancelled.
             waiting.drain(..).for_each(|(_, reply)| drop(reply.send(result.clone())));
             match result {
                 Ok(()) => last.clear(),
-                Err(why) => {
+                Err(error) => {
+                    let why = error.to_string();
                     if why != last {
                         let file = self.spec.path.display();
                         warn!(%file, why, "cannot record the database's history");
@@ -190,18 +194,18 @@ impl BackgroundTasks<'_> {
     }
 
     /// Adds a check to the stored timeline.
-    async fn confirm(&self, check: Check) -> Result<(), String> {
+    async fn confirm(&self, check: Check) -> Result<()> {
         let folder = self.spec.history_dir.clone();
         blocking(move || {
             let mut timeline = timeline(&folder, 0)?;
             timeline.observe(check);
-            mark::write_json(&folder, TIMELINE, &timeline).map_err(error_text)
+            Ok(mark::write_json(&folder, TIMELINE, &timeline)?)
         })
         .await
     }
 
     /// Adds the changed pages to the history as a new state.
-    async fn record_state(&self, past: &mut Option<Past>) -> Result<(), String> {
+    async fn record_state(&self, past: &mut Option<Past>) -> Result<()> {
         let path = self.spec.history_dir.clone();
         let (before, now) = (past.take(), run_job(self.jobs, Job::Sums).await?);
         let (database, scratch_path) = (self.spec.path.clone(), self.spec.folder.join("past.tmp"));
@@ -211,23 +215,20 @@ impl BackgroundTasks<'_> {
             // The pages are written twice: to a temporary file, and to the history.
             let size = 2 * theirs.lacks(&now);
             let (free, all) = disk_space(&database).unwrap_or((u64::MAX, 0));
-            let reserve = reserve(all, fs::metadata(&database).map_err(error_text)?.len());
+            let reserve = reserve(all, fs::metadata(&database)?.len());
             if free < size + reserve {
-                return Err(format!(
-                    "less than {} MiB of the disk would remain free",
-                    reserve >> 20
-                ));
+                return Err(DatabaseError::NoSpace { reserve_bytes: reserve });
             }
             let gathered = fs::create(&scratch_path).and_then(|file| {
                 fs::remove_file(&scratch_path)?;
                 Gathered::among(&database, theirs, Some(&now), file)
             });
-            Ok((past, gathered.map_err(error_text)?))
+            Ok((past, gathered?))
         };
         let (mut found, gathered) = blocking(gather).await?;
         let gathered =
             run_job(self.jobs, |reply| Job::Snapshot { gathered, alone: false, reply }).await?;
-        let add = move || found.add(gathered).map(|()| found).map_err(error_text);
+        let add = move || Ok(found.add(gathered).map(|()| found)?);
         *past = Some(blocking(add).await?);
         Ok(())
     }

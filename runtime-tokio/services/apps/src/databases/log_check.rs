@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::damage::is_damage;
-use super::error_text;
+use super::errors::Result;
 use crate::RETRY;
 
 const MISSING: &str = "it is missing or empty";
@@ -21,13 +21,13 @@ const MISSING: &str = "it is missing or empty";
 pub(super) async fn open_log<T: Send + 'static>(
     folder: &Path,
     open: fn(&Path) -> Result<T, StorageError>,
-) -> Result<T, String> {
+) -> Result<T> {
     loop {
         let folder = folder.to_owned();
         // A disk that hangs must not block the runtime's threads.
         match spawn_blocking(move || open(&folder)).await {
             Ok(Err(StorageError::Locked { .. })) => sleep(RETRY).await,
-            opened => return opened.map_err(error_text)?.map_err(error_text),
+            opened => return Ok(opened??),
         }
     }
 }

@@ -11,6 +11,7 @@
 //!   primitive operations on it and on its replica's directory.
 //! - `background`: the machine's requests to the registry and to other nodes; `report`: the status that
 //!   the node publishes for its replica.
+//! - `errors`: why an operation fails.
 //! - `create`: a new, empty database.
 //! - `pages`: comparing pages with another node; `staged`: what an unfinished transfer has received.
 //! - `scrub`, `log_check`: finding damage; `damage`: what was found; `probe`: finding a hung disk.
@@ -33,6 +34,7 @@ mod background;
 mod create;
 pub(crate) mod damage;
 pub(crate) mod disk;
+pub(crate) mod errors;
 mod file;
 pub(crate) mod history;
 mod host;
@@ -90,6 +92,7 @@ use all::Context;
 pub(crate) use all::Databases;
 use damage::{DamageLog, DamageReporter};
 use disk::DatabaseDisk;
+use errors::{DatabaseError, Result};
 use host::ReplicaEdge;
 use job::{Job, Reply};
 use pending_restore::PendingRestore;
@@ -204,7 +207,7 @@ pub struct Database {
     node_context: NodeContext,
     spec: Arc<DatabaseSpec>,
     /// `None` while the replica is closed or being opened; an error after it has failed.
-    open: watch::Receiver<Option<Result<Open, String>>>,
+    open: watch::Receiver<Option<Result<Open, Arc<DatabaseError>>>>,
     status: watch::Receiver<Option<Status>>,
     /// The registry's in-sync set, once it is known.
     registered: watch::Sender<Option<Registered>>,
@@ -226,11 +229,10 @@ impl PartialEq for Database {
 }
 
 /// Sends a job to the thread that owns the database file, and waits for the reply.
-async fn run_job<T>(jobs: &Sender<Job>, job: impl FnOnce(Reply<T>) -> Job) -> Result<T, String> {
+async fn run_job<T>(jobs: &Sender<Job>, job: impl FnOnce(Reply<T>) -> Job) -> Result<T> {
     let (sender, receiver) = oneshot::channel();
-    let message = "the database replica has failed: the node's log has the cause";
-    jobs.send(job(sender)).map_err(|_| message.to_owned())?;
-    receiver.await.unwrap_or_else(|_| Err(message.to_owned()))
+    jobs.send(job(sender)).map_err(|_| DatabaseError::ThreadFailed)?;
+    Ok(receiver.await.map_err(|_| DatabaseError::ThreadFailed)??)
 }
 
 /// Returns the path of a database file on this node.
@@ -240,7 +242,7 @@ pub(crate) fn path_of(folder: &Path, app: &Name, path: &str) -> PathBuf {
 }
 
 /// Refuses a database's `path` if it names one of the node's own files, which a replica would replace.
-pub(crate) fn check_path(folder: &Path, path: &Path) -> Result<(), String> {
+pub(crate) fn check_path(folder: &Path, path: &Path) -> Result<()> {
     let leaves_its_start = path.components().any(|part| part == std::path::Component::ParentDir);
     if path.starts_with(folder) && !leaves_its_start {
         return Ok(());
@@ -250,7 +252,8 @@ pub(crate) fn check_path(folder: &Path, path: &Path) -> Result<(), String> {
     if real(path).zip(real(folder)).is_some_and(|(path, folder)| path.starts_with(folder)) {
         return Ok(());
     }
-    quorate_platform::own_files::check(path).map_err(|error| format!("{}: {error}", path.display()))
+    quorate_platform::own_files::check(path)
+        .map_err(|error| DatabaseError::OwnFile(path.to_owned(), error))
 }
 
 /// Returns the environment variables that give a program the paths of its data.
@@ -386,15 +389,15 @@ impl Database {
 
     /// Waits until the replica has been opened. It is reopened after a change of the definition,
     /// for example.
-    async fn opened(&self) -> Result<OpenReplica, String> {
+    async fn opened(&self) -> Result<OpenReplica> {
         let _ = self.open.clone().wait_for(Option::is_some).await;
         self.now()
     }
 
-    fn now(&self) -> Result<OpenReplica, String> {
+    fn now(&self) -> Result<OpenReplica> {
         match self.open.borrow().clone().transpose()? {
             Some(Open::Database(open)) => Ok(open),
-            _ => Err(format!("{} is not open on this node", self.path().display())),
+            _ => Err(DatabaseError::NotOpen(self.path().to_owned())),
         }
     }
 
@@ -425,15 +428,14 @@ impl Database {
     }
 
     /// Executes an operation on the replica. Dropping the future cancels its remaining steps.
-    pub(crate) async fn perform(&self, operation: Operation) -> Result<(), String> {
+    pub(crate) async fn perform(&self, operation: Operation) -> Result<()> {
         if !self.is_volume() {
             return self.perform_with(operation, |wait| wait).await;
         }
         if operation.waits_until_open() {
             let _ = self.open.clone().wait_for(Option::is_some).await;
         }
-        let performed = async { self.volume()?.perform(operation, &self.pending_restore).await };
-        performed.await.map_err(error_text)
+        Ok(self.volume()?.perform(operation, &self.pending_restore).await?)
     }
 
     /// Waits until the in-sync replicas have every change that this primary has now.
@@ -442,18 +444,22 @@ impl Database {
     ///
     /// Fails if the replica is not the primary, or stops being it.
     pub async fn replicated(&self) -> Result<(), String> {
+        Ok(self.until_replicated().await?)
+    }
+
+    async fn until_replicated(&self) -> Result<()> {
         if self.is_volume() {
-            return async { self.volume()?.replicated().await }.await.map_err(error_text);
+            return Ok(self.volume()?.replicated().await?);
         }
-        let (OpenReplica { handle, mut progress, .. }, me) =
-            (self.now()?, self.node_context.node.id());
-        let position = handle.query(move |machine, _| machine.in_sync_position(me)).await;
-        let position = position.map_err(error_text)?.ok_or("this node is no longer in sync")?;
+        let OpenReplica { handle, mut progress, .. } = self.now()?;
+        let me = self.node_context.node.id();
+        let position = handle.query(move |machine, _| machine.in_sync_position(me)).await?;
+        let position = position.ok_or(DatabaseError::NoLongerInSync)?;
         finish(Wait::Commit(position.txid), &mut progress).await
     }
 
     /// Captures a blocked commit, and waits until `lag` allows it to be acknowledged.
-    pub(crate) async fn commit(&self, lag: &Mutex<Lag>) -> Result<(), String> {
+    pub(crate) async fn commit(&self, lag: &Mutex<Lag>) -> Result<()> {
         let relax = |wait| {
             let Wait::Commit(txid) = wait else { return wait };
             let mut lag = lag.lock().unwrap_or_else(PoisonError::into_inner);
@@ -466,12 +472,12 @@ impl Database {
         &self,
         operation: Operation,
         adjust: impl Fn(Wait) -> Wait,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let open = if operation.waits_until_open() { self.opened().await } else { self.now() };
         let OpenReplica { handle, jobs, mut progress, .. } = open?;
         let stopped = |error: Stopped| match operation {
-            Operation::Lead(_) => "the database replica has failed".to_owned(),
-            _ => error.to_string(),
+            Operation::Lead(_) => DatabaseError::Failed,
+            _ => error.into(),
         };
         let mut step = operation.start();
         loop {
@@ -494,25 +500,26 @@ impl Database {
                     self.apply_pending_restore(&jobs, token.await.map_err(stopped)?).await;
                     return Ok(());
                 }
-                Step::Done(result) => return result,
+                Step::Done(result) => return Ok(result?),
             };
         }
     }
 }
 
 /// Executes the step that ends an operation.
-async fn finish(wait: Wait, progress: &mut watch::Receiver<ReplicaProgress>) -> Result<(), String> {
+async fn finish(wait: Wait, progress: &mut watch::Receiver<ReplicaProgress>) -> Result<()> {
     let ended = progress.wait_for(|progress| wait.poll(progress).is_some()).await;
     let result = ended.ok().and_then(|progress| wait.poll(&progress));
-    result.unwrap_or_else(|| Err(wait.interrupted()))
+    Ok(result.unwrap_or_else(|| Err(wait.interrupted()))?)
 }
 
+/// For the traits of `core`, and for released signatures.
 pub(crate) fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
 pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    spawn_blocking(work).await.map_err(error_text)?
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    spawn_blocking(work).await?
 }

@@ -13,24 +13,21 @@ use quorate_runtime_tokio::node::data_dir::OLD_REPLICA_FILE;
 use tracing::warn;
 
 use super::damage::{broken_seal, remedy};
+use super::errors::{DatabaseError, Result};
 use super::log_check::{self, open_log};
-use super::{DatabaseSpec, NodeContext, blocking, check_path, error_text, mark, record};
+use super::{DatabaseSpec, NodeContext, blocking, check_path, mark, record};
 
-pub(super) async fn load(
-    context: &NodeContext,
-    spec: &Arc<DatabaseSpec>,
-) -> Result<Loaded, String> {
+pub(super) async fn load(context: &NodeContext, spec: &Arc<DatabaseSpec>) -> Result<Loaded> {
     let DatabaseSpec { app, folder, path, copies, .. } = &**spec;
-    let shown = path.display();
     check_path(&context.folder, path)?;
     if path.is_symlink() {
         // SQLite would put its WAL next to the link's target.
-        return Err(format!("{shown} is a symbolic link: set `path` to the file itself"));
+        return Err(DatabaseError::Symlink(path.clone()));
     }
     let (log, log_damage) = open_log(folder, log_check::examine).await?;
     let disk = spec.disk();
     let look = move || {
-        let is_copy = fs::lookup(disk.folder.join(OLD_REPLICA_FILE)).map_err(error_text)?.is_some();
+        let is_copy = fs::lookup(disk.folder.join(OLD_REPLICA_FILE))?.is_some();
         let recorded = disk.read_record()?.intact().and_then(|it| it.location);
         let has_moved = recorded.is_some_and(|it| Some(it) != disk.location());
         Ok((disk, is_copy, has_moved))
@@ -48,7 +45,7 @@ pub(super) async fn load(
     let prepare = move || {
         let prepared = local::prepare(&mut disk, config, circumstances)?;
         if is_copy && matches!(prepared, Prepared::Ready(..)) {
-            mark::remove(&disk.folder.join(OLD_REPLICA_FILE)).map_err(error_text)?;
+            mark::remove(&disk.folder.join(OLD_REPLICA_FILE))?;
         }
         Ok(prepared)
     };
@@ -57,7 +54,7 @@ pub(super) async fn load(
         Prepared::Refused(seal) => {
             let what = broken_seal(seal);
             let remedy = remedy(what, app).unwrap_or_default();
-            return Err(format!("{shown} is not used, because {what}: {remedy}"));
+            return Err(DatabaseError::BrokenSeal { path: path.clone(), what, remedy });
         }
         other => unreachable!("{other:?} is of a later version of `core`"),
     };
@@ -65,7 +62,7 @@ pub(super) async fn load(
     match loss {
         Some(Loss::Record) => damage.found(&folder.join(record::FILE), "it is missing or damaged"),
         Some(Loss::OldCopy) => {
-            warn!(database = %shown, "the replica may be an old copy, and is compared with the others");
+            warn!(database = %path.display(), "the replica may be an old copy, and is compared with the others");
         }
         _ => {}
     }
@@ -79,21 +76,21 @@ pub(super) async fn load(
 pub(super) async fn current_set(
     NodeContext { node, .. }: &NodeContext,
     spec: &DatabaseSpec,
-) -> Result<Option<InSync>, String> {
+) -> Result<Option<InSync>> {
     let read = node.cluster().get(spec.key(), Read::Linearizable).await;
-    let (_, item) = read.map_err(|error| format!("it may be an old copy, and {error}"))?;
+    let (_, item) = read.map_err(DatabaseError::MayBeOldCopy)?;
     let synced = item.map(|item| serde_json::from_slice(&item.value)).transpose();
-    Ok(synced.map_err(error_text)?.map(in_sync))
+    Ok(synced?.map(in_sync))
 }
 
 /// See [`Circumstances::is_new_application`].
 async fn is_new_application(
     NodeContext { node, .. }: &NodeContext,
     spec: &DatabaseSpec,
-) -> Result<bool, String> {
+) -> Result<bool> {
     let cluster = node.cluster();
     let key = Key::App(spec.app.clone()).text();
-    let (_, app) = cluster.get(key, Read::Local).await.map_err(error_text)?;
-    let (_, set) = cluster.get(spec.key(), Read::Local).await.map_err(error_text)?;
+    let (_, app) = cluster.get(key, Read::Local).await?;
+    let (_, set) = cluster.get(spec.key(), Read::Local).await?;
     Ok(app.is_some_and(|app| set.is_none_or(|set| is_left_over(&set, app.create_revision))))
 }

@@ -11,6 +11,7 @@ use quorate_platform::fs;
 use tokio::time::sleep;
 use tracing::debug;
 
+use super::errors::Result;
 use super::{Database, Open, blocking, path_of};
 
 /// A disk with fewer free bytes cannot take an ordinary commit.
@@ -39,7 +40,7 @@ impl Database {
     pub(crate) fn probe(
         &self,
         definition: Option<&Definition>,
-    ) -> impl Future<Output = Result<Output, String>> + Send + use<> {
+    ) -> impl Future<Output = Result<Output>> + Send + use<> {
         let (spec, open) = (self.spec.clone(), self.open.clone());
         let files =
             definition.iter().filter(|it| it.is_archive(&spec.name)).flat_map(|it| &it.files);

@@ -29,6 +29,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::damage::DamageReporter;
+use super::errors::{DatabaseError, Result};
 use super::job::Job;
 use super::pending_restore::{PreparedRestore, ReplaceError, Replacement, Source, Staged, remove};
 use super::volume::{Change, Import};
@@ -75,10 +76,11 @@ impl Database {
         }
         let path = self.spec.history_dir.clone();
         let lookup = move || {
-            let earliest = Folder::beside_its_writer(&path).earliest().map_err(error_text)?;
+            let earliest = Folder::beside_its_writer(&path).earliest()?;
             Ok(state_at(&path, at_ms)?.map(|(_, taken_ms)| taken_ms).ok_or(earliest))
         };
-        blocking(lookup).await.map_err(RestoreError::Other)?.map_err(RestoreError::Earlier)
+        let found = blocking(lookup).await.map_err(|why| RestoreError::Other(why.into()))?;
+        found.map_err(RestoreError::Earlier)
     }
 
     /// Returns the closest times before and after `at_ms` to which this node can restore.
@@ -112,7 +114,7 @@ impl Database {
             let file = prepare(&spec, &source, ONLINE_SUFFIX, &damage);
             Ok(file.map(|file| Staged::new(file, busy)))
         };
-        let staged = blocking(stage).await.map_err(ReplaceError::Replica)??;
+        let staged = blocking(stage).await??;
         Ok(self.pending_restore.insert(staged, token))
     }
 
@@ -146,7 +148,7 @@ impl Database {
     ///
     /// The message states what failed, and whether the database was changed.
     pub async fn restore_offline(&self, source: Source, timeout: Duration) -> Result<(), String> {
-        self.change_offline(Change::Restore(source), timeout).await
+        Ok(self.change_offline(Change::Restore(source), timeout).await?)
     }
 
     /// Copies a directory into a volume, in the same way as [`restore_offline`](Self::restore_offline).
@@ -156,10 +158,10 @@ impl Database {
     /// The message states what failed, and whether the volume was changed.
     #[doc(hidden)]
     pub async fn import_volume(&self, import: Import, timeout: Duration) -> Result<(), String> {
-        self.change_offline(Change::Import(Box::new(import)), timeout).await
+        Ok(self.change_offline(Change::Import(Box::new(import)), timeout).await?)
     }
 
-    async fn change_offline(&self, change: Change, timeout: Duration) -> Result<(), String> {
+    async fn change_offline(&self, change: Change, timeout: Duration) -> Result<()> {
         let (database, (done, result)) = (self.clone(), oneshot::channel());
         // Run in a task, so that the restore completes even if the caller is cancelled.
         task::spawn(async move {
@@ -176,46 +178,42 @@ impl Database {
                     let _ = guard.release().await;
                     restored
                 }
-                Err(error) => Err(format!(
-                    "`{name}` is unchanged: this node did not get the lock of `{app}` ({error}). If the application has \
-                     started meanwhile, run the command again on its node"
-                )),
+                Err(error) => Err(DatabaseError::NoLock {
+                    app: app.clone(),
+                    name: name.clone(),
+                    error: Box::new(error),
+                }),
             };
             let _ = done.send(restored);
         });
-        result.await.map_err(error_text)?
+        result.await?
     }
 
     /// Fails if the restore would separate this database from the application's others. The caller
     /// holds the lock, so that no restore on another node can change the answer.
-    async fn check_other_databases(&self) -> Result<(), String> {
+    async fn check_other_databases(&self) -> Result<()> {
         let (node, app) = (&self.node_context.node, &self.spec.app);
-        let view = Registry::new(node.cluster()).view().await.map_err(error_text)?;
+        let view = Registry::new(node.cluster()).view().await?;
         match better_node_for_restore(&view, app, &self.spec.name, node.id()) {
-            Some((other, node)) => Err(format!(
-                "this node does not have the current database `{other}`, which `{app}` also needs: \
-                 run the command on node {}",
-                node.short()
-            )),
+            Some((other, node)) => {
+                Err(DatabaseError::OtherDatabase { app: app.clone(), other: other.clone(), node })
+            }
             None => Ok(()),
         }
     }
 
-    fn unchanged(&self, why: impl std::fmt::Display) -> String {
+    fn unchanged(&self, why: impl Into<DatabaseError>) -> DatabaseError {
         match self.is_volume() {
-            true => format!("the volumes are unchanged: {why}"),
-            false => format!("`{}` is unchanged: {why}", self.spec.name),
+            true => DatabaseError::VolumesUnchanged(Box::new(why.into())),
+            false => DatabaseError::Unchanged(self.spec.name.clone(), Box::new(why.into())),
         }
     }
 
-    fn unfinished(&self, why: impl std::fmt::Display) -> String {
-        format!(
-            "the restore of `{}` is not complete ({why}): run the command again",
-            self.spec.name
-        )
+    fn unfinished(&self, why: impl Into<DatabaseError>) -> DatabaseError {
+        DatabaseError::Unfinished(self.spec.name.clone(), Box::new(why.into()))
     }
 
-    async fn take_over(&self, change: Change, guard: &Guard) -> Result<(), String> {
+    async fn take_over(&self, change: Change, guard: &Guard) -> Result<()> {
         self.check_other_databases().await.map_err(|why| self.unchanged(why))?;
         match change {
             Change::Restore(source) if !self.is_volume() => {
@@ -230,32 +228,31 @@ impl Database {
         }
     }
 
-    async fn take_over_database(&self, source: Source, guard: &Guard) -> Result<(), String> {
+    async fn take_over_database(&self, source: Source, guard: &Guard) -> Result<()> {
         let spec = Arc::clone(&self.spec);
         let token = guard.token();
-        let unchanged = |why: String| self.unchanged(why);
+        let unchanged = |why: DatabaseError| self.unchanged(why);
         let _paused = Paused::new(self);
         let closed = timeout(CLOSE_TIMEOUT, serve::lock(&spec.folder)).await;
-        let closed = closed.map_err(|_| unchanged("its replica is still in use".to_owned()))?;
-        let _closed = closed.map_err(|error| unchanged(error_text(error)))?;
+        let closed = closed.map_err(|_| unchanged(DatabaseError::InUse))?;
+        let _closed = closed.map_err(|error| unchanged(error.into()))?;
         let from = source.clone();
         let damage = spec.history_damage(&self.node_context);
-        let prepared =
-            blocking(move || prepare(&spec, &from, OFFLINE_SUFFIX, &damage).map_err(error_text));
+        let prepared = blocking(move || Ok(prepare(&spec, &from, OFFLINE_SUFFIX, &damage)?));
         let prepared = prepared.await.map_err(unchanged)?;
         if guard.check().is_err() {
             remove(&prepared);
-            return Err(unchanged("this node has lost the application's lock".to_owned()));
+            return Err(unchanged(DatabaseError::LockLost));
         }
         // Install the file first. Until the registry is updated, this replica counts as lost and
         // the others are untouched.
         let spec = Arc::clone(&self.spec);
-        let install = move || install(&spec, &prepared, &source, token).map_err(error_text);
+        let install = move || install(&spec, &prepared, &source, token);
         blocking(install).await.map_err(|why| self.unfinished(why))?;
         self.become_only_replica(guard).await
     }
 
-    async fn become_only_replica(&self, guard: &Guard) -> Result<(), String> {
+    async fn become_only_replica(&self, guard: &Guard) -> Result<()> {
         let (cluster, me) = (self.node_context.node.cluster(), Id(self.node_context.node.id()));
         let synced = Synced { token: guard.token(), primary: me, members: [me].into() };
         let options = WriteOptions { fence: Some(guard.fence()), ..WriteOptions::default() };
@@ -295,7 +292,7 @@ impl Database {
             let put = run_job(&jobs, |reply| Job::Put(file, reply)).await;
             drop(busy);
             // The requester may have disconnected.
-            let _ = done.send(put.map_err(ReplaceError::Replica));
+            let _ = done.send(put.map_err(ReplaceError::from));
         });
         let _ = putting.await;
     }
@@ -323,14 +320,14 @@ impl Drop for Paused {
 
 /// Returns the number and time of the state that the database was in at `at_ms`, if this node has
 /// recorded it.
-fn state_at(folder: &Path, at_ms: u64) -> Result<Option<(u64, u64)>, String> {
+fn state_at(folder: &Path, at_ms: u64) -> Result<Option<(u64, u64)>> {
     let mut timeline = history::timeline(folder, u64::MAX)?;
     let folder = Folder::beside_its_writer(folder);
-    let states = folder.states().map_err(error_text)?;
+    let states = folder.states()?;
     // The newest files may have been lost.
     timeline.truncate(states.last().copied().unwrap_or_default());
     if let Some(state) = timeline.state_at(&states, at_ms)
-        && folder.has_gap_after(state.0).map_err(error_text)?
+        && folder.has_gap_after(state.0)?
     {
         timeline.truncate(state);
     }
@@ -344,14 +341,13 @@ fn prepare(
     suffix: &str,
     damage: &DamageReporter,
 ) -> Result<PathBuf, ReplaceError> {
-    ownership::create_directories(&spec.folder, &spec.path)
-        .map_err(|error| ReplaceError::Replica(error_text(error)))?;
+    ownership::create_directories(&spec.folder, &spec.path).map_err(DatabaseError::Io)?;
     let file = quarantine::with_suffix(&spec.path, suffix);
     match source {
         Source::Time(at_ms) => {
             // Remove any file left by an earlier attempt.
             remove(&file);
-            let state = state_at(&spec.history_dir, *at_ms).map_err(ReplaceError::Replica)?;
+            let state = state_at(&spec.history_dir, *at_ms)?;
             let (state, _) = state.ok_or(ReplaceError::NoState)?;
             let history = Folder::beside_its_writer(&spec.history_dir);
             history.restore(To::Txid(state), &file).map_err(|error| {
@@ -375,18 +371,13 @@ fn prepare(
     }
     if spec.name.as_str() == ARCHIVE {
         let marked = quorate_files::mark_restored(&file).inspect_err(|_| remove(&file));
-        marked.map_err(|error| ReplaceError::Replica(error_text(error)))?;
+        marked.map_err(DatabaseError::Io)?;
     }
     Ok(file)
 }
 
 /// Replaces a closed replica's database with the prepared file, and resets the replica.
-fn install(
-    spec: &DatabaseSpec,
-    prepared: &Path,
-    source: &Source,
-    token: u64,
-) -> std::io::Result<()> {
+fn install(spec: &DatabaseSpec, prepared: &Path, source: &Source, token: u64) -> Result<()> {
     let path = &spec.path;
     match source {
         _ if path.exists() => ownership::copy(path, prepared)?,
@@ -398,5 +389,5 @@ fn install(
         }
         Source::Time(_) => {}
     }
-    local::install(&mut spec.disk(), &prepared.to_owned(), token).map_err(std::io::Error::other)
+    Ok(local::install(&mut spec.disk(), &prepared.to_owned(), token)?)
 }

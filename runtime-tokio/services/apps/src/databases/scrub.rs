@@ -1,5 +1,6 @@
 //! Verifies a replica's database, log and point-in-time history, one bounded part at a time.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -19,10 +20,10 @@ use tracing::warn;
 
 use super::all::Context;
 use super::damage::{DamageReporter, broken_seal, is_damage};
+use super::errors::{DatabaseError, Result};
 use super::job::Job;
 use super::{
-    Database, DatabaseSpec, NodeContext, OpenReplica, blocking, error_text, history, log_check,
-    record, run_job,
+    Database, DatabaseSpec, NodeContext, OpenReplica, blocking, history, log_check, record, run_job,
 };
 
 /// Number of bytes of a log that one call verifies.
@@ -72,7 +73,7 @@ pub(crate) struct ClosedReplica {
 }
 
 /// The number of bytes that were read and the index at which to continue, or why nothing was.
-pub(crate) type Progress = Result<(u64, Option<u64>), String>;
+pub(crate) type Progress = Result<(u64, Option<u64>)>;
 
 /// A request to the watchdog of a running program, to verify its directories from an index on. The
 /// reply has the damaged file, if it has met one.
@@ -95,13 +96,13 @@ impl DatabasePart {
     pub(crate) async fn scrub(&self, index: u64) -> Progress {
         match self {
             DatabasePart::Replica(it) if it.is_volume() => {
-                async { it.volume()?.scrub_image(index).await }.await.map_err(error_text)
+                Ok(it.volume()?.scrub_image(index).await?)
             }
             DatabasePart::Log(it) if it.is_volume() => {
-                async { it.volume()?.scrub_history(index).await }.await.map_err(error_text)
+                Ok(it.volume()?.scrub_history(index).await?)
             }
             DatabasePart::ClosedImage(it) => {
-                it.handle().scrub_closed_image(index, it.is_relied_on).await.map_err(error_text)
+                Ok(it.handle().scrub_closed_image(index, it.is_relied_on).await?)
             }
             DatabasePart::ClosedImageHistory(it) => scrub_closed_image_history(it, index).await,
             DatabasePart::Replica(it) => {
@@ -109,14 +110,13 @@ impl DatabasePart {
             }
             DatabasePart::Log(it) => {
                 let OpenReplica { jobs, log, .. } = it.now()?;
-                let log = log.ok_or("the log has no file")?;
-                let verified = blocking(move || log.verify(index, LOG_BYTES).map_err(error_text));
-                let verified = verified.await?;
+                let log = log.ok_or(DatabaseError::NoLogFile)?;
+                let verified = blocking(move || Ok(log.verify(index, LOG_BYTES)?)).await?;
                 let Some(what) = verified.problem else {
                     return Ok((verified.bytes, verified.next));
                 };
                 self.damage().found(&it.spec.folder.join(FILE_NAME), &what);
-                jobs.send(Job::DiscardLog).map_err(error_text)?;
+                jobs.send(Job::DiscardLog).map_err(|_| DatabaseError::ThreadFailed)?;
                 Ok((verified.bytes, None))
             }
             DatabasePart::History(it) => {
@@ -145,13 +145,15 @@ impl DatabasePart {
             DatabasePart::Directories(it) => {
                 let Some(watchdog) = it.watchdog.borrow().clone() else { return Ok((0, None)) };
                 let (reply, verified) = oneshot::channel();
-                watchdog.try_send((index, reply)).map_err(error_text)?;
-                let verified = verified.await.map_err(error_text)?;
+                watchdog
+                    .try_send((index, reply))
+                    .map_err(|error| io::Error::other(error.to_string()))?;
+                let verified = verified.await?;
                 for file in verified.damaged.iter().chain(&verified.also_damaged) {
                     self.damage().found(file, "its contents differ from the archive's");
                 }
                 if let Some(file) = &verified.unreadable {
-                    return Err(format!("cannot read {}: check its disk", file.display()));
+                    return Err(DatabaseError::Unreadable(file.clone()));
                 }
                 Ok((verified.bytes, verified.next))
             }
@@ -163,7 +165,7 @@ async fn scrub_closed_image_history(replica: &ClosedReplica, index: u64) -> Prog
     let pass = &replica.node_context.closed_pass;
     let cursor = pass.lock().unwrap_or_else(PoisonError::into_inner).history;
     let cursor = if index == 0 { (0, 0) } else { cursor };
-    let (bytes, next) = replica.handle().scrub_closed_history(cursor).await.map_err(error_text)?;
+    let (bytes, next) = replica.handle().scrub_closed_history(cursor).await?;
     pass.lock().unwrap_or_else(PoisonError::into_inner).history = next.unwrap_or_default();
     Ok((bytes, next.map(|_| index + 1)))
 }
@@ -183,7 +185,9 @@ pub(super) async fn verify_stopped(node_context: NodeContext, spec: Arc<Database
                 false => Ok((0, None)),
             }
         });
-        let step = step.await.inspect_err(|why| warn!(why, "cannot verify a stopped database"));
+        let step = step
+            .await
+            .inspect_err(|why| warn!(why = why.to_string(), "cannot verify a stopped database"));
         next = step.unwrap_or_default().1;
     }
 }
@@ -202,13 +206,14 @@ fn scrub_closed(
         *partial = PartialChecksum::default();
         *file = if let AtRest::Migrated(it) = at_rest(&spec.disk())? { Some(it) } else { None };
     }
-    let read = partial.advance(&spec.path);
-    if let Err(Error::Io { error, path, .. }) = &read
-        && error.kind() != std::io::ErrorKind::NotFound
-        && !is_damage(error, path)
-    {
-        return Err(format!("cannot read {}: {error}", path.display()));
-    }
+    let read = match partial.advance(&spec.path) {
+        Err(Error::Io { error, path, .. })
+            if error.kind() != io::ErrorKind::NotFound && !is_damage(&error, &path) =>
+        {
+            return Err(DatabaseError::File("read", path, error));
+        }
+        read => read,
+    };
     // Afterwards, so that a migration that has begun meanwhile is noticed.
     let expected = match at_rest(&spec.disk())? {
         AtRest::Unchanged(checksum) => Some((checksum, DAMAGED_AT_REST)),
@@ -226,7 +231,7 @@ fn scrub_closed(
             damage.found(&spec.path, what);
         }
         (None, Some(file)) if read.is_ok() => {
-            let lock = fs::open(&spec.folder).map_err(error_text)?;
+            let lock = fs::open(&spec.folder)?;
             // Otherwise the replica is being opened, which needs no seal.
             if lock.try_lock().is_ok() {
                 seal_migration(&mut spec.disk(), file, total)?;
@@ -241,14 +246,14 @@ fn scrub_closed_log(spec: &DatabaseSpec, is_relied_on: bool, damage: &DamageRepo
     let mut disk = spec.disk();
     let lock =
         fs::lookup(&spec.folder).and_then(|it| it.map(|_| fs::open(&spec.folder)).transpose());
-    let lock = lock.map_err(error_text)?;
-    lock.iter().try_for_each(fs::File::try_lock).map_err(error_text)?;
+    let lock = lock?;
+    lock.iter().try_for_each(fs::File::try_lock)?;
     // SQLite would have replaced the sentinel.
     if disk.probe(Probe::Wal)? && disk.probe(Probe::Sentinel)? {
         let what = "a `-wal` file was put beside it. Do not open it: start the application first";
         damage.found(&spec.path, what);
     }
-    let (log, found) = log_check::examine(&spec.folder).map_err(error_text)?;
+    let (log, found) = log_check::examine(&spec.folder)?;
     if !disk.check_record(damage)? && log != LogCondition::Missing {
         damage.found(&spec.folder.join(record::FILE), "it is missing or damaged");
     }
@@ -331,7 +336,7 @@ fn scrub_history(
             damage.found(&path, &what);
             Ok((0, pass.is_some().then_some(index + 1)))
         }
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     }
 }
 

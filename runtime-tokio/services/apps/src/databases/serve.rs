@@ -27,13 +27,14 @@ use tracing::{debug, warn};
 
 use super::all::Context;
 use super::background::BackgroundTasks;
+use super::errors::{DatabaseError, Result};
 use super::file::{FileReport, FileThread};
 use super::host::{ReplicaCodec, ReplicaEdge};
 use super::job::Job;
 use super::log_check::open_log;
 use super::probe::has_less_space;
 use super::scrub::verify_stopped;
-use super::{DatabaseSpec, NodeContext, Open, OpenReplica, error_text, log_check, opening};
+use super::{DatabaseSpec, NodeContext, Open, OpenReplica, log_check, opening};
 use crate::presence::EphemeralKeys;
 
 /// Delay before a failed replica is reopened.
@@ -52,7 +53,7 @@ pub(super) struct ReplicaTask {
     pub(super) node_context: NodeContext,
     pub(super) spec: Arc<DatabaseSpec>,
     /// `None` while the replica is being opened; an error after it has failed.
-    pub(super) open: watch::Sender<Option<Result<Open, String>>>,
+    pub(super) open: watch::Sender<Option<Result<Open, Arc<DatabaseError>>>>,
     pub(super) status: watch::Sender<Option<Status>>,
     pub(super) registered: watch::Receiver<Option<Registered>>,
     pub(super) context: watch::Receiver<Context>,
@@ -77,9 +78,9 @@ pub(super) async fn lock(folder: &Path) -> io::Result<File> {
 }
 
 /// Waits until no task of this process has the replica in `folder` open.
-pub(crate) async fn until_closed(folder: &Path) -> Result<(), String> {
+pub(crate) async fn until_closed(folder: &Path) -> Result<()> {
     if folder.is_dir() {
-        let _lock = lock(folder).await.map_err(error_text)?;
+        let _lock = lock(folder).await?;
         // A damaged log is closed too. The lock covers all files of volumes.
         if !folder.join(quorate_volume::File::Checkpoint.to_string()).exists() {
             open_log(folder, log_check::examine).await?;
@@ -102,20 +103,20 @@ impl ReplicaTask {
                 lock(&self.spec.folder).await
             };
             let locked = tokio::select! {
-                locked = locking => locked.map(Arc::new).map_err(error_text),
+                locked = locking => locked.map(Arc::new).map_err(|error| Arc::new(error.into())),
                 () = self.until_unwanted() => continue,
             };
             let result = match &locked {
                 Ok(lock) if self.spec.is_volume => {
                     let opening = OPENINGS.fetch_add(1, Ordering::Relaxed);
-                    self.serve_volume(lock, opening).await.map_err(error_text)
+                    self.serve_volume(lock, opening).await.map_err(|error| Arc::new(error.into()))
                 }
-                Ok(lock) => self.serve(lock, &last).await,
-                Err(why) => Err(why.clone()),
+                Ok(lock) => self.serve(lock, &last).await.map_err(Arc::new),
+                Err(error) => Err(Arc::clone(error)),
             };
             self.status.send_replace(None);
             self.open.send_replace(result.clone().err().map(Err));
-            let Err(why) = result else {
+            let Err(why) = result.map_err(|error| error.to_string()) else {
                 self.report(None);
                 if self.is_dropped() && self.is_stopped_database() {
                     task::spawn(verify_stopped(self.node_context.clone(), Arc::clone(&self.spec)));
@@ -183,7 +184,7 @@ impl ReplicaTask {
 
     /// Keeps the replica open until it fails or is closed on request. `failed` is the previous
     /// failure, or empty.
-    async fn serve(&self, lock: &Arc<File>, failed: &str) -> Result<(), String> {
+    async fn serve(&self, lock: &Arc<File>, failed: &str) -> Result<()> {
         let ReplicaTask { node_context, spec, .. } = self;
         let Loaded { machine, log, mark } = opening::load(node_context, spec).await?;
         let (jobs, todo) = channel();
@@ -204,7 +205,7 @@ impl ReplicaTask {
             journal: None,
             settings: Settings { room: Some(room.clone()), ..Settings::default() },
         };
-        let mut running = quorate_runtime_tokio::host::start(setup).await.map_err(error_text)?;
+        let mut running = quorate_runtime_tokio::host::start(setup).await?;
         let handle = running.handle();
         let disk = spec.disk();
         let file = ReplicaFile::new(node_context.node.id(), spec.copies, &disk);
@@ -218,7 +219,7 @@ impl ReplicaTask {
             found: found.clone(),
             damage: spec.damage(node_context),
         };
-        handle.tell_edge(|edge, _| edge.set_file_status(status)).await.map_err(error_text)?;
+        handle.tell_edge(|edge, _| edge.set_file_status(status)).await?;
         let mut ended = spawn_locked(lock, move || file_thread.run(file, mark, &todo))?;
         let open = OpenReplica {
             handle: handle.clone(),
@@ -237,21 +238,19 @@ impl ReplicaTask {
             context: &self.context,
             failed,
         };
-        let early = |_| "the replica's file thread exited unexpectedly".to_owned();
+        let early = |_| DatabaseError::ThreadExited;
         let result = tokio::select! {
             () = self.until_unwanted() => None,
             // Without a request to close, it ends well only after a recovery. The loop then reopens it.
             ended = &mut ended => return ended.map_err(early).flatten(),
-            stopped = running.stopped() => Some(stopped.map_err(error_text)),
-            Ok(_) = overrun.wait_for(|overrun| *overrun) => {
-                Some(Err("changes arrive faster than the disk can apply them".to_owned()))
-            }
+            stopped = running.stopped() => Some(stopped.map_err(DatabaseError::Host)),
+            Ok(_) = overrun.wait_for(|overrun| *overrun) => Some(Err(DatabaseError::Overrun)),
             () = self.run_tasks(&copy, &progress) => Some(Ok(())),
         };
         if let Some(result) = result {
             // Abort explicitly, because handles that are still in use keep the channel open.
             let _ = jobs.send(Job::Abort);
-            return result.and(Err("the replica's host has stopped".to_owned()));
+            return result.and(Err(DatabaseError::HostStopped));
         }
         self.request_close(&copy).await;
         ended.await.map_err(early).flatten()
@@ -317,13 +316,13 @@ fn hint(path: &Path) -> &'static str {
 fn spawn_locked<T: Send + 'static>(
     lock: &Arc<File>,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<oneshot::Receiver<T>, String> {
+) -> Result<oneshot::Receiver<T>> {
     let ((end, ended), lock) = (oneshot::channel(), Arc::clone(lock));
     let run = move || {
         let _lock = lock;
         let _ = end.send(work());
     };
-    spawn_thread("database", run).map_err(error_text)?;
+    spawn_thread("database", run)?;
     Ok(ended)
 }
 

@@ -16,6 +16,7 @@ use quorate_volume_host::{View, archive};
 use tokio::time::timeout;
 
 use super::all::Context;
+use super::errors::{DatabaseError, Result};
 use super::job::Job;
 use super::{Database, OpenReplica, blocking, error_text, ownership, quarantine, run_job, serve};
 use crate::registry::Registry;
@@ -55,19 +56,17 @@ impl Database {
         &self,
         since: Baseline,
         max_bytes: u64,
-    ) -> Result<Option<(Vec<u8>, Baseline)>, String> {
+    ) -> Result<Option<(Vec<u8>, Baseline)>> {
         match since.0 {
             State::Database(pages) => {
-                let found = self.change_since(pages.clone(), max_bytes).await?;
+                let found = self.changed_pages(pages.clone(), max_bytes).await?;
                 Ok(found.map(|(change, now)| {
                     (if now == pages { Vec::new() } else { change }, now.into())
                 }))
             }
             State::Volume(view) => {
-                let found = async { self.volume()?.increment(view, max_bytes).await }.await;
-                Ok(found
-                    .map_err(error_text)?
-                    .map(|(change, now)| (change, Baseline(State::Volume(now)))))
+                let found = self.volume()?.increment(view, max_bytes).await?;
+                Ok(found.map(|(change, now)| (change, Baseline(State::Volume(now)))))
             }
         }
     }
@@ -81,19 +80,22 @@ impl Database {
     /// Fails if this node's replica is missing or may be missing commits, the cluster has no
     /// quorum, or the file cannot be written.
     pub async fn snapshot(&self, to: &Path) -> Result<Pages, String> {
+        Ok(self.snapshot_in_sync(to).await?)
+    }
+
+    async fn snapshot_in_sync(&self, to: &Path) -> Result<Pages> {
         let (app, name) = (&self.spec.app, &self.spec.name);
-        let view =
-            Registry::new(self.node_context.node.cluster()).view().await.map_err(error_text)?;
+        let view = Registry::new(self.node_context.node.cluster()).view().await?;
         if view.app(app).and_then(|app| app.zone.as_ref()).is_some_and(|zone| !zone.owns()) {
-            return Err(format!("`{app}` belongs to another zone"));
+            return Err(DatabaseError::OtherZone(app.clone()));
         }
         let (me, replicas) = (self.node_context.node.id(), Replicas::of(&view, app, name));
         // Before the first start there are no acknowledged commits, so any file is acceptable.
         if replicas.primary().is_some() && !replicas.is_in_sync(me) {
-            return Err(format!("this node has no in-sync replica of `{name}` of `{app}`"));
+            return Err(DatabaseError::NotInSync { app: app.clone(), name: name.clone() });
         }
         if !self.path().exists() {
-            return Err(format!("{} does not exist on this node", self.path().display()));
+            return Err(DatabaseError::Missing(self.path().to_owned()));
         }
         let alone = replicas.in_sync().all(|node| node == me);
         if !self.is_closed() {
@@ -101,7 +103,7 @@ impl Database {
         }
         // The application may have opened the replica since this handle was created.
         let closed = timeout(CLOSE_TIMEOUT, serve::lock(&self.spec.folder)).await;
-        drop(closed.map_err(|_| "its replica is being opened or closed: try again".to_owned())?);
+        drop(closed.map_err(|_| DatabaseError::Busy)?);
         let context = Context { stopped: true, ..Context::default() };
         let opened = Database::open(self.node_context.clone(), (*self.spec).clone(), context, None);
         let written = opened.write_snapshot(to, alone).await;
@@ -124,6 +126,14 @@ impl Database {
         since: Pages,
         max_bytes: u64,
     ) -> Result<Option<(Vec<u8>, Pages)>, String> {
+        Ok(self.changed_pages(since, max_bytes).await?)
+    }
+
+    async fn changed_pages(
+        &self,
+        since: Pages,
+        max_bytes: u64,
+    ) -> Result<Option<(Vec<u8>, Pages)>> {
         let OpenReplica { jobs, .. } = self.now()?;
         let (now, spec) = (run_job(&jobs, Job::Sums).await?, Arc::clone(&self.spec));
         let differs = |(at, sum): &(usize, &u64)| since.sums.get(*at) != Some(sum);
@@ -136,8 +146,8 @@ impl Database {
             let scratch_path = spec.folder.join("increment.tmp");
             let _ = fs::remove_file(&scratch_path);
             let scratch = create(&scratch_path)?;
-            fs::remove_file(&scratch_path).map_err(error_text)?;
-            Gathered::among(&spec.path, since, Some(&now), scratch).map_err(error_text)
+            fs::remove_file(&scratch_path)?;
+            Ok(Gathered::among(&spec.path, since, Some(&now), scratch)?)
         };
         let gathered = blocking(gather).await?;
         let gathered =
@@ -145,10 +155,7 @@ impl Database {
         if gathered.bytes() > max_bytes {
             return Ok(None);
         }
-        blocking(move || {
-            Ok(Some((gathered.write(Vec::new()).map_err(error_text)?, gathered.pages().clone())))
-        })
-        .await
+        blocking(move || Ok(Some((gathered.write(Vec::new())?, gathered.pages().clone())))).await
     }
 
     /// Returns the owner and mode of the database file, followed by those of its parent
@@ -158,15 +165,15 @@ impl Database {
         ownership::describe(&self.node_context.folder, self.path())
     }
 
-    async fn write_snapshot(&self, to: &Path, alone: bool) -> Result<Pages, String> {
+    async fn write_snapshot(&self, to: &Path, alone: bool) -> Result<Pages> {
         let OpenReplica { jobs, .. } = self.opened().await?;
         // The thread replies once it has opened the file.
         run_job(&jobs, Job::Sums).await?;
         let (path, scratch) = (self.spec.path.clone(), quarantine::with_suffix(to, ".pages"));
         let gather = move || {
             let scratch_file = create(&scratch)?;
-            fs::remove_file(&scratch).map_err(error_text)?;
-            Gathered::begin(&path, Pages::default(), scratch_file).map_err(error_text)
+            fs::remove_file(&scratch)?;
+            Ok(Gathered::begin(&path, Pages::default(), scratch_file)?)
         };
         let gathered = blocking(gather).await?;
         let gathered = run_job(&jobs, |reply| Job::Snapshot { gathered, alone, reply }).await?;
@@ -225,22 +232,21 @@ impl SnapshotFile {
     }
 }
 
-fn create(path: &Path) -> Result<File, String> {
-    let file = fs::create_new(path);
-    file.map_err(|error| format!("cannot create {}: {error}", path.display()))
+fn create(path: &Path) -> Result<File> {
+    fs::create_new(path).map_err(|error| DatabaseError::File("create", path.to_owned(), error))
 }
 
 /// Writes the gathered pages to a database file, and verifies its checksum.
-fn write(gathered: &Gathered, to: &Path) -> Result<(), String> {
-    let mut file = Replica::open(to, 0).map_err(error_text)?;
-    let (reader, writer) = io::pipe().map_err(error_text)?;
+fn write(gathered: &Gathered, to: &Path) -> Result<()> {
+    let mut file = Replica::open(to, 0)?;
+    let (reader, writer) = io::pipe()?;
     let header = std::thread::scope(|scope| {
         // If encoding fails, the reader sees a truncated change.
         scope.spawn(move || gathered.write(BufWriter::with_capacity(BUFFER, writer))?.flush());
-        file.apply(BufReader::with_capacity(BUFFER, reader)).map_err(error_text)
+        file.apply(BufReader::with_capacity(BUFFER, reader))
     })?;
     if header.checksum != file.checksum() {
-        return Err(format!("{} does not have the checksum of the database", to.display()));
+        return Err(DatabaseError::WrongChecksum(to.to_owned()));
     }
-    file.settle().map_err(error_text)
+    Ok(file.settle()?)
 }

@@ -27,16 +27,15 @@ mod zone;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::volumes::NOT_MOUNTED;
+
 use quorate_core::machine::NodeId;
 use quorate_core::replication::local::{FileStatus, ReplicaProgress, Status};
 use quorate_volume::{Error, Install, Io, Message, Point, Replica, Source, Store};
-use quorate_volume_host::archive::ArchiveError;
+
 use quorate_volume_host::{Failure, Files, Listener, View, Volume};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
@@ -50,59 +49,13 @@ pub(crate) use zone::StandbyVolume;
 
 use super::all::Context;
 use super::damage::DamageReporter;
+use super::errors::{DatabaseError, VolumeError};
 use super::{Database, DatabaseSpec, NodeContext, Open};
 
 /// The archive that the restore of a backup leaves in the replica's directory.
 pub(super) const BACKUP: &str = "backup";
 /// Time that the replica of an application that has just stopped gets to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Why an operation on an application's volumes has failed.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum VolumeError {
-    /// The replica has failed or stopped.
-    #[error(transparent)]
-    Replica(#[from] Failure),
-    /// The replica is not open on this node, for this reason.
-    #[error("{0}")]
-    NotOpen(String),
-    /// A helper process has failed, for this reason.
-    #[error("{0}")]
-    Helper(String),
-    /// The program's user cannot be looked up, for this reason.
-    #[error("{0}")]
-    Owner(String),
-    /// The file system cannot be mounted, so the program does not start.
-    #[error("{NOT_MOUNTED}: {0}")]
-    NotMounted(Box<VolumeError>),
-    /// An action on a file has failed.
-    #[error("cannot {0} {1}: {2}")]
-    Io(&'static str, PathBuf, io::Error),
-    /// A backup or an image cannot be read or written.
-    #[error(transparent)]
-    Archive(#[from] ArchiveError),
-    /// The registry cannot be read or written.
-    #[error("{0}")]
-    Registry(String),
-    /// This node is not, or no longer, the primary.
-    #[error("another node has taken over the volumes")]
-    TakenOver,
-    /// This node's replica may lack acknowledged writes.
-    #[error(
-        "this node has no in-sync replica of the volumes: `quorate app status` names those that do"
-    )]
-    NotInSync,
-    /// The history has no state for the requested time.
-    #[error("this node has no state of the volumes for that time")]
-    NoState,
-    /// The connection to another zone has ended.
-    #[error("the connection to the other zone has ended: {0}")]
-    Zone(io::Error),
-    /// The file system was unmounted while a reply waited for it.
-    #[error("the volumes are no longer mounted")]
-    Unmounted,
-}
 
 type Result<T> = std::result::Result<T, VolumeError>;
 
@@ -321,7 +274,7 @@ impl Database {
     pub(super) fn volume(&self) -> Result<OpenVolume> {
         match self.open.borrow().clone() {
             Some(Ok(Open::Volume(volume))) => Ok(volume),
-            Some(Err(why)) => Err(VolumeError::NotOpen(why)),
+            Some(Err(why)) => Err(DatabaseError::Shared(why).into()),
             _ => Err(VolumeError::NotOpen("the volumes are not open on this node".to_owned())),
         }
     }

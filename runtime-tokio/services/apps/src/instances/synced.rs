@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::databases::volume::VolumeError;
+use crate::databases::errors::VolumeError;
 
 /// Maximum number of bytes that wait for one sync. A long response needs a sync for each such part.
 const MAX_HELD_BYTES: usize = 4 << 20;

@@ -8,7 +8,6 @@ use quorate_core::apps::definition::Definition;
 use super::{Provisions, Purpose, blocking, lock};
 use crate::artifact::checksums::is_gone;
 use crate::databases::damage::DamageReporter;
-use crate::databases::error_text;
 use crate::databases::scrub::Progress;
 
 /// An application's current artifact, as a part of a scrub.
@@ -33,9 +32,8 @@ impl ArtifactPart {
         let checksums = Arc::clone(checksums);
         let repaired = extracted.lost.clone();
         let root = directory.clone();
-        let step = blocking(move || Ok(checksums.verify(&root, index, repaired.as_deref())))
-            .await
-            .map_err(error_text)?;
+        let step =
+            blocking(move || Ok(checksums.verify(&root, index, repaired.as_deref()))).await?;
         if let Some(file) = &step.damaged {
             damage.found(file, "it is missing, or differs from the artifact's");
             extracted.lost = Some(file.clone()).filter(|it| is_gone(it));
@@ -43,7 +41,10 @@ impl ArtifactPart {
             provisions.damaged.send_modify(|all| drop(all.insert(definition.name.clone(), entry)));
             drop(extracted);
             if self.is_idle {
-                provisions.stage(definition, Purpose::Standby).await.map_err(error_text)?;
+                provisions
+                    .stage(definition, Purpose::Standby)
+                    .await
+                    .map_err(std::io::Error::other)?;
             }
         }
         Ok((step.bytes, step.next))

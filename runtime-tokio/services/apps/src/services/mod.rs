@@ -107,7 +107,7 @@ impl Services {
         let streams = self.streams.as_ref().ok_or("this node does not connect to other zones")?;
         let app = Registry::new(self.node.cluster()).heard_app(&origin.link).await;
         let zone = app.ok().and_then(|app| app?.zone).ok_or("the zones are no longer linked")?;
-        open_tunnel(streams, &zone, service, node, origin).await
+        open_tunnel(streams, &zone, service, node, origin).await.map_err(|error| error.to_string())
     }
 
     /// Subscribes to the node's service catalogue.

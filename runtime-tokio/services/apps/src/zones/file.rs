@@ -51,10 +51,10 @@ fn sync_parent(folder: &Path) -> io::Result<()> {
 }
 
 /// Durably removes a directory with its contents, if it exists.
-pub(super) fn remove_folder(folder: &Path) -> Result<(), String> {
+pub(super) fn remove_folder(folder: &Path) -> io::Result<()> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| sync_parent(folder)).map_err(error_text),
+        removed => removed.and_then(|()| sync_parent(folder)),
     }
 }
 
@@ -74,7 +74,7 @@ impl StandbyDisk for DatabaseDisk {
     }
 
     fn unmark_standby(&mut self) -> Result<(), String> {
-        remove_folder(&self.folder)
+        remove_folder(&self.folder).map_err(error_text)
     }
 
     fn replay_own_replica(&mut self) -> Result<(), String> {
@@ -92,7 +92,7 @@ impl StandbyDisk for DatabaseDisk {
     }
 
     fn discard_own_replica(&mut self) -> Result<(), String> {
-        remove_folder(&own_folder(self))
+        remove_folder(&own_folder(self)).map_err(error_text)
     }
 }
 

@@ -40,7 +40,10 @@ pub(crate) async fn promote(
                 (Event::Task { ticket, task: Task::Send(gate, request), .. }, Some(streams)) => {
                     let sent = send(streams.clone(), gate, request);
                     probes.spawn(task::boxed(async move {
-                        Command::Done { ticket, result: sent.await }
+                        Command::Done {
+                            ticket,
+                            result: sent.await.map_err(|error| error.to_string()),
+                        }
                     }));
                 }
                 (other, _) => unreachable!("a promotion does not request {other:?}"),

@@ -25,11 +25,11 @@ use super::file::{OpenStandby, own_folder, remove_folder};
 use super::transport::{PAGES_TIMEOUT, exchange};
 use crate::databases::damage::DamageReporter;
 use crate::databases::disk::DatabaseDisk;
+use crate::databases::errors::{DatabaseError, Result};
 use crate::databases::ownership::apply_ownership;
+use crate::databases::scrub::Progress;
 use crate::databases::volume::StandbyVolume;
-use crate::databases::{
-    self, NodeContext, blocking, check_path, error_text, pages, path_of, until_closed,
-};
+use crate::databases::{self, NodeContext, blocking, check_path, pages, path_of, until_closed};
 
 /// The subdirectory of an application's directory that marks its databases as standby replicas.
 const DIR: &str = "zone";
@@ -42,10 +42,10 @@ const INDEX_BITS: u32 = 40;
 
 #[derive(Debug)]
 enum Request {
-    Task(Task, oneshot::Sender<Result<Output, String>>),
+    Task(Task, oneshot::Sender<Result<Output>>),
     Save(Followed),
     Chown(Ownership),
-    Scrub(u64, oneshot::Sender<Result<(u64, Option<u64>), String>>),
+    Scrub(u64, oneshot::Sender<Progress>),
     Close,
 }
 
@@ -59,13 +59,13 @@ pub(crate) struct StandbyScrubber {
 
 impl StandbyScrubber {
     /// Returns the number of bytes read, and the index at which to continue.
-    pub(crate) async fn scrub(&self, index: u64) -> Result<(u64, Option<u64>), String> {
+    pub(crate) async fn scrub(&self, index: u64) -> Progress {
         let (reply, result) = oneshot::channel();
         if let Some(worker) = self.worker.upgrade() {
             // A request that is dropped closes `result`.
             let _ = worker.send(Request::Scrub(index, reply));
         }
-        result.await.map_err(error_text)?
+        result.await?
     }
 }
 
@@ -103,10 +103,10 @@ impl Standbys {
         &mut self,
         app: &Name,
         task: Task,
-    ) -> impl Future<Output = Result<Output, String>> + Send + use<> {
+    ) -> impl Future<Output = Result<Output>> + Send + use<> {
         let (reply, result) = oneshot::channel();
         self.send(app, Request::Task(task, reply));
-        async move { result.await.map_err(error_text)? }
+        async move { result.await? }
     }
 
     pub(crate) fn save(&mut self, app: &Name, report: Followed) {
@@ -168,20 +168,19 @@ impl Worker {
                         fetched = self.fetch(&gate, &request) => fetched,
                         () = reply.closed() => continue,
                     };
-                    let _ = reply.send(fetched.map(Output::Fetched).map_err(error_text));
+                    let _ = reply.send(fetched.map(Output::Fetched).map_err(DatabaseError::Io));
                 }
                 Request::Task(task, reply) => drop(reply.send(self.perform(task).await)),
                 Request::Save(report) => {
                     let file = self.marker().join(SAVED);
                     let draft = file.with_extension("tmp");
                     let save = move || {
-                        fs::write(&draft, encode(&report))
-                            .and_then(|()| fs::rename(&draft, &file))
-                            .map_err(error_text)
+                        fs::write(&draft, encode(&report))?;
+                        Ok(fs::rename(&draft, &file)?)
                     };
                     // Without the file, the next start reports a replica of unknown age.
                     if let Err(error) = blocking(save).await {
-                        warn!(app = %self.app, error, "cannot save a standby replica's report");
+                        warn!(app = %self.app, error = error.to_string(), "cannot save a standby replica's report");
                     }
                 }
                 Request::Chown(ownership) => self.chown(ownership),
@@ -196,11 +195,11 @@ impl Worker {
         self.volume = None;
     }
 
-    async fn scrub(&mut self, index: u64) -> Result<(u64, Option<u64>), String> {
+    async fn scrub(&mut self, index: u64) -> Progress {
         let (ordinal, page) = (index >> INDEX_BITS, index & ((1 << INDEX_BITS) - 1));
         let Some(name) = self.files.keys().nth(ordinal as usize).cloned() else {
             let Some((_, volume)) = &self.volume else { return Ok((0, None)) };
-            let (bytes, next) = volume.scrub(page).await.map_err(error_text)?;
+            let (bytes, next) = volume.scrub(page).await?;
             return Ok((bytes, next.map(|next| index - page + next)));
         };
         let mut open = self.files.remove(&name).expect("the name is a key");
@@ -237,7 +236,7 @@ impl Worker {
         self.files.iter().map(|(name, file)| (name.clone(), file.state())).chain(volume).collect()
     }
 
-    async fn perform(&mut self, task: Task) -> Result<Output, String> {
+    async fn perform(&mut self, task: Task) -> Result<Output> {
         match task {
             Task::OpenStandby(definition) => {
                 self.open(&definition).await?;
@@ -256,21 +255,20 @@ impl Worker {
                 self.files = blocking(inspect).await?;
                 self.note_repairs();
                 if let Some((_, volume)) = &mut self.volume {
-                    volume.inspect().await.map_err(error_text)?;
+                    volume.inspect().await?;
                 }
                 Ok(Output::Files(self.states(), None))
             }
             Task::Apply { database, to, is_lost }
                 if let Some((_, volume)) = self.volume.as_mut().filter(|it| it.0 == database) =>
             {
-                let saved = volume.apply(to, is_lost).await.map_err(error_text)?;
+                let saved = volume.apply(to, is_lost).await?;
                 let saved = saved.map(|path| path.display().to_string());
                 saved.iter().for_each(|file| warn!(app = %self.app, %file, "the volumes have unreplicated writes: they were quarantined, and replaced by the primary zone's"));
                 Ok(Output::Files(self.states(), saved))
             }
             Task::Apply { database, to, is_lost } => {
-                let mut open =
-                    self.files.remove(&database).ok_or("the standby replica is not open")?;
+                let mut open = self.files.remove(&database).ok_or(DatabaseError::StandbyNotOpen)?;
                 let apply = move || Ok((open.file.apply(&mut open.disk, to, is_lost)?, open));
                 let (quarantined, open) = blocking(apply).await?;
                 let quarantined = quarantined.map(|path| path.display().to_string());
@@ -293,20 +291,21 @@ impl Worker {
         DatabaseDisk::new(&self.marker().join(name.as_str()), &path)
     }
 
-    async fn open(&mut self, definition: &Definition) -> Result<(), String> {
+    async fn open(&mut self, definition: &Definition) -> Result<()> {
         self.close();
         self.ownership.clear();
-        crate::private::create(&self.apps.join(self.app.as_str())).map_err(error_text)?;
+        crate::private::create(&self.apps.join(self.app.as_str()))?;
         let mut files = SortedMap::new();
         for (name, database) in &definition.database {
             check_path(&self.apps, &path_of(&self.apps, &self.app, &database.path))?;
             let mut disk = self.disk(name, database);
             if definition.is_image(name) {
-                let marker = blocking(move || disk.mark_standby().map(|()| disk.folder)).await?;
+                let marker =
+                    blocking(move || Ok(disk.mark_standby().map(|()| disk.folder)?)).await?;
                 let closed =
                     databases::Database::find(&self.node_context, Vec::new(), definition, name);
                 let closed = closed.expect("the definition has this database");
-                let volume = StandbyVolume::open(&closed, marker).await.map_err(error_text)?;
+                let volume = StandbyVolume::open(&closed, marker).await?;
                 self.volume = Some((name.clone(), volume));
                 continue;
             }
@@ -321,10 +320,10 @@ impl Worker {
         self.files = files;
         // An application may have no databases.
         let marker = self.marker();
-        blocking(move || fs::create_dir_all(marker).map_err(error_text)).await
+        blocking(move || Ok(fs::create_dir_all(marker)?)).await
     }
 
-    async fn release(&mut self, definition: &Definition) -> Result<(), String> {
+    async fn release(&mut self, definition: &Definition) -> Result<()> {
         let mut files = std::mem::take(&mut self.files);
         // A replica of volumes is whole at any time.
         self.volume = None;
@@ -335,10 +334,10 @@ impl Worker {
             if disk.probe_standby()? {
                 until_closed(&own_folder(&disk)).await?;
             }
-            blocking(move || StandbyFile::release(file, &mut disk)).await?;
+            blocking(move || Ok(StandbyFile::release(file, &mut disk)?)).await?;
         }
         let marker = self.marker();
-        blocking(move || remove_folder(&marker)).await
+        blocking(move || Ok(remove_folder(&marker)?)).await
     }
 
     /// Fetches the pages in which a database differs from the primary's, and returns the position

@@ -7,7 +7,7 @@ use quorate_core::ticket::{from_text, letters, to_text};
 use quorate_runtime_tokio::net::streams::Streams;
 use serde::{Deserialize, Serialize};
 
-use super::transport::exchange;
+use super::transport::{ZoneError, exchange};
 
 /// The prefix of a [`ZoneTicket`] in text form.
 const PREFIX: &str = "quoratezone1";
@@ -53,8 +53,8 @@ impl std::fmt::Debug for ZoneTicket {
 
 impl ZoneTicket {
     /// Contacts the issuing cluster, trying each of its nodes in turn.
-    pub(crate) async fn meet(&self, streams: &Streams) -> Result<Met, String> {
-        let mut last = "the ticket lists no node".to_owned();
+    pub(crate) async fn meet(&self, streams: &Streams) -> Result<Met, ZoneError> {
+        let mut last = ZoneError::EmptyTicket;
         for gate in &self.gates {
             let question = ZoneRequest {
                 app: self.app.clone(),
@@ -63,9 +63,9 @@ impl ZoneTicket {
             };
             match exchange(streams, gate, &question).await {
                 Ok((ZoneResponse::Met(met), ..)) => return Ok(met),
-                Ok((ZoneResponse::Refused(why), ..)) => last = why,
-                Ok(_) => last = "the node sent an unexpected answer".to_owned(),
-                Err(error) => last = format!("{}: {error}", gate.address),
+                Ok((ZoneResponse::Refused(why), ..)) => last = ZoneError::Refused(why),
+                Ok(_) => last = ZoneError::IssuerUnexpected,
+                Err(error) => last = ZoneError::IssuerUnreachable(gate.address.clone(), error),
             }
         }
         Err(last)

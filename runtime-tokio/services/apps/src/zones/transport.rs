@@ -40,6 +40,26 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(REQUEST_TIMEOUT_MS);
 /// Time without progress after which a transfer of pages from another zone fails.
 pub(super) const PAGES_TIMEOUT: Duration = Duration::from_secs(3_600);
 
+/// Why no node of another zone has granted a request. An address is that of the last one tried.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ZoneError {
+    /// The other zone's reason.
+    #[error("{0}")]
+    Refused(String),
+    #[error("its zone has no endpoints")]
+    NoEndpoints,
+    #[error("{0} sent an unexpected answer")]
+    Unexpected(String),
+    #[error("cannot reach its zone at {0}: {1}")]
+    Unreachable(String, io::Error),
+    #[error("the ticket lists no node")]
+    EmptyTicket,
+    #[error("the node sent an unexpected answer")]
+    IssuerUnexpected,
+    #[error("{0}: {1}")]
+    IssuerUnreachable(String, io::Error),
+}
+
 /// The stream of a request that waits for its answer.
 #[derive(Debug)]
 pub(crate) struct IncomingRequest {
@@ -149,18 +169,18 @@ pub(crate) async fn open_tunnel(
     service: &Name,
     node: Id,
     origin: &Origin,
-) -> Result<Stream, String> {
+) -> Result<Stream, ZoneError> {
     let what = RequestKind::Connect(service.clone(), origin.id.clone());
     let request = ZoneRequest { app: origin.link.clone(), secret: zone.secret.clone(), what };
     let mut endpoints = zone.gates.get(&origin.zone).cloned().unwrap_or_default();
     endpoints.sort_by_key(|it| it.node != node);
-    let mut last = "its zone has no endpoints".to_owned();
+    let mut last = ZoneError::NoEndpoints;
     for endpoint in &endpoints {
         match exchange(streams, endpoint, &request).await {
             Ok((ZoneResponse::Connected, _, stream)) => return Ok(stream),
-            Ok((ZoneResponse::Refused(why), ..)) => return Err(why),
-            Ok(_) => last = format!("{} sent an unexpected answer", endpoint.address),
-            Err(error) => last = format!("cannot reach its zone at {}: {error}", endpoint.address),
+            Ok((ZoneResponse::Refused(why), ..)) => return Err(ZoneError::Refused(why)),
+            Ok(_) => last = ZoneError::Unexpected(endpoint.address.clone()),
+            Err(error) => last = ZoneError::Unreachable(endpoint.address.clone(), error),
         }
     }
     Err(last)
@@ -171,9 +191,8 @@ pub(crate) async fn send(
     streams: Streams,
     gate: Gate,
     request: Box<ZoneRequest>,
-) -> Result<Output, String> {
-    let exchanged = exchange(&streams, &gate, &request).await;
-    let (response, trailer, _) = exchanged.map_err(|error| error.to_string())?;
+) -> io::Result<Output> {
+    let (response, trailer, _) = exchange(&streams, &gate, &request).await?;
     Ok(Output::Response(Box::new(response), trailer))
 }
 

@@ -216,7 +216,7 @@ impl OpenVolume {
             crate::databases::path_of(apps, &definition.name, &definition.volume[&volume].path)
         });
         let view = Registry::new(self.node_context.node.cluster()).view().await;
-        let view = view.map_err(|error| VolumeError::Registry(error.to_string()))?;
+        let view = view?;
         let is_new = view.synced(&self.spec.app, &self.spec.name).is_none()
             && self.position().await.is_none();
         let prepared = if is_new {

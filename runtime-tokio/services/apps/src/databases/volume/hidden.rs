@@ -26,7 +26,7 @@ impl OpenVolume {
     /// Returns the application's definition in the registry.
     pub(super) async fn latest_definition(&self) -> Result<Option<Definition>> {
         let app = Registry::new(self.node_context.node.cluster()).heard_app(&self.spec.app).await;
-        Ok(app.map_err(|error| VolumeError::Registry(error.to_string()))?.map(|app| app.definition))
+        Ok(app?.map(|app| app.definition))
     }
 
     /// Returns whether this node has files at each volume's path, unless it cannot tell now.
@@ -61,7 +61,7 @@ impl OpenVolume {
         let until = Instant::now() + CHECK_TIMEOUT;
         loop {
             let view = Registry::new(node.cluster()).heard().await;
-            let view = view.map_err(|error| VolumeError::Registry(error.to_string()))?;
+            let view = view?;
             let why = match obstacle(&view, app, &volume.path, node.id()) {
                 None => return Ok(()),
                 Some(Obstacle::Files(other)) => format!(

@@ -108,7 +108,7 @@ impl OpenVolume {
     pub(super) async fn check_in_sync(&self) -> Result<()> {
         let node = &self.node_context.node;
         let read = node.cluster().get(self.spec.key(), Read::Linearizable).await;
-        let (_, item) = read.map_err(|error| VolumeError::Registry(error.to_string()))?;
+        let (_, item) = read?;
         let set = item.and_then(|item| serde_json::from_slice::<Synced>(&item.value).ok());
         // Before the first start, nothing has been acknowledged.
         let is_member = set.is_none_or(|set| set.members.contains(&Id(node.id())));
@@ -144,7 +144,7 @@ impl OpenVolume {
         let folder = self.spec.history_dir.clone();
         blocking(move || {
             fs::create_dir_all(&folder).map_err(failed("create", &folder))?;
-            let mut timeline = history::timeline(&folder, 0).map_err(VolumeError::Helper)?;
+            let mut timeline = history::timeline(&folder, 0)?;
             timeline.observe(check);
             mark::write_json(&folder, history::TIMELINE, &timeline)
                 .map_err(failed("write to", &folder))
@@ -162,8 +162,7 @@ impl OpenVolume {
         };
         let states = self.call_store(move |store, _| Ok(points(store))).await?;
         let folder = self.spec.history_dir.clone();
-        let timeline =
-            blocking(move || history::timeline(&folder, 0).map_err(VolumeError::Helper)).await?;
+        let timeline = blocking(move || Ok(history::timeline(&folder, 0)?)).await?;
         // The interval's first point may be gone, and a later one must not stand for its time.
         let found = timeline.state_at(&states, at_ms).filter(|(_, taken_ms)| *taken_ms <= at_ms);
         Ok(found.ok_or(states.first().map(|(_, taken_ms)| *taken_ms)))

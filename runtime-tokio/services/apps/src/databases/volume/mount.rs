@@ -237,7 +237,7 @@ impl OpenVolume {
             let path = (!definition.is_inside_container(volume))
                 .then(|| host_path(apps, definition, name));
             if let Some(path) = &path {
-                crate::databases::check_path(apps, path).map_err(VolumeError::Helper)?;
+                crate::databases::check_path(apps, path)?;
                 if apps.starts_with(path) {
                     let why = format!(
                         "{} contains the node's data directory: choose another `path`",

@@ -78,8 +78,7 @@ impl ReplicaTask {
         let marker = spec.folder.join(OLD_REPLICA_FILE);
         let is_marked = fs::lookup(&marker).map_err(failed("examine", &marker))?.is_some();
         if is_marked {
-            options.old_copy =
-                opening::current_set(node_context, spec).await.map_err(VolumeError::Registry)?;
+            options.old_copy = opening::current_set(node_context, spec).await?;
         }
         let outputs = Arc::new(Outputs {
             links: Mutex::default(),
