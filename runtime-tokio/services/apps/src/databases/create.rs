@@ -102,7 +102,7 @@ impl BackgroundTasks<'_> {
         self.found.send_modify(|found| found.copying.clear());
         filled
             .inspect_err(|why| {
-                warn!(why = why.to_string(), "cannot archive the files before the first start")
+                warn!(why = why.to_string(), "cannot archive the files before the first start");
             })
             .ok()
     }
