@@ -4,29 +4,6 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// Source directories included in the fingerprint.
-const SOURCES: [&str; 19] = [
-    "core/machine/src",
-    "core/store/src",
-    "core/mesh/src",
-    "core/cluster/src",
-    "core/quorum/src",
-    "core/mirror/src",
-    "core/content/src",
-    "core/apps/src",
-    "core/node/src",
-    "core/replication/src",
-    "core/supervisor/src",
-    "core/etcd/src",
-    "core/repository/src",
-    "core/volume/src",
-    "core/src",
-    "sim/src",
-    "scenarios/src",
-    "scenarios/apps/src",
-    "scenarios/volume/src",
-];
-
 fn main() {
     let manifest = env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
     let above = &mut Path::new(&manifest).ancestors();
@@ -34,9 +11,9 @@ fn main() {
         .find(|at| at.join("core/machine").is_dir())
         .expect("the crate is inside the workspace");
     let mut hash = FNV_OFFSET;
-    for sources in SOURCES {
+    for package in packages(workspace) {
         let mut files = Vec::new();
-        collect(&workspace.join(sources), &mut files);
+        collect(&package.join("src"), &mut files);
         files.sort();
         for file in files {
             // Watching files rather than directories is enough: a new file has no effect until an
@@ -51,6 +28,26 @@ fn main() {
         }
     }
     println!("cargo::rustc-env=QUORATE_MACHINE_FINGERPRINT={hash:016x}");
+}
+
+/// Returns every package of `core`, the simulator, and this package with those of its own that it uses.
+fn packages(workspace: &Path) -> Vec<PathBuf> {
+    let manifest = |package: &Path| fs::read_to_string(package.join("Cargo.toml"));
+    let below = |directory: &str| {
+        let entries = fs::read_dir(workspace.join(directory)).expect("the directory is readable");
+        let paths = entries.map(|entry| entry.expect("directory entries are readable").path());
+        paths.filter(|path| path.join("Cargo.toml").exists())
+    };
+    let own = manifest(&workspace.join("scenarios")).expect("the manifest is readable");
+    let is_used = |package: &PathBuf| {
+        let text = manifest(package).expect("the manifest is readable");
+        let name = text.lines().find_map(|line| line.strip_prefix("name = "));
+        own.contains(&format!("\n{}.", name.expect("a package has a name").trim_matches('"')))
+    };
+    let mut packages = Vec::from(["core", "sim", "scenarios"].map(|it| workspace.join(it)));
+    packages.extend(below("core").chain(below("scenarios").filter(is_used)));
+    packages.sort();
+    packages
 }
 
 fn collect(directory: &Path, files: &mut Vec<PathBuf>) {

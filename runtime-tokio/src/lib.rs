@@ -24,6 +24,9 @@ pub mod keys;
 pub mod mirror;
 pub mod net;
 pub mod node;
+#[cfg(test)]
+#[path = "../../tests/harness/not_run.rs"]
+mod not_run;
 mod planted;
 #[cfg(feature = "rollout")]
 pub mod rollout;

@@ -18,6 +18,9 @@ pub mod clock;
 pub mod fs;
 #[cfg(unix)]
 pub mod limits;
+#[cfg(test)]
+#[path = "../../../tests/harness/not_run.rs"]
+mod not_run;
 #[cfg(unix)]
 pub mod own_files;
 #[cfg(unix)]

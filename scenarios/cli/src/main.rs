@@ -15,6 +15,8 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use quorate_core::machine::invariant::IS_CHECKED;
+use quorate_core::machine::limits::CAN_VARY;
 use quorate_scenarios::small::CONFIGURATIONS;
 use quorate_scenarios::{catalogue, origin};
 use quorate_sim_cli::{Code, Command, Failure, Program, print};
@@ -56,6 +58,16 @@ fn check_outputs() -> Result<(), Failure> {
     })
 }
 
+/// Refuses a development or campaign build that lacks scenarios. An installed one never has them.
+fn check_build() -> Result<(), Failure> {
+    if IS_CHECKED && !CAN_VARY {
+        let message = "this build lacks the planted bugs and the scenarios with small limits: add \
+                       `--cfg planted` to RUSTFLAGS, or unset it so that `.cargo/config.toml` applies";
+        return Err(Failure::new(Code::Usage, message));
+    }
+    Ok(())
+}
+
 fn main() -> ExitCode {
     let program = Program::new(catalogue().copied())
         .with_small(&CONFIGURATIONS)
@@ -64,7 +76,9 @@ fn main() -> ExitCode {
         .built_from(origin());
     program.start(|cli: Cli| match cli.command {
         Commands::OfAnySimulator(command) => {
-            check_outputs().and_then(|()| program.run(&command, cli.json))
+            check_build()?;
+            check_outputs()?;
+            program.run(&command, cli.json)
         }
         Commands::Bugs => bugs::run(cli.json),
         Commands::Completions { shell } => {

@@ -14,6 +14,12 @@ use quorate_sim::trial::{Keep, Start};
 use quorate_sim::{CONTINUE, System};
 
 #[test]
+fn the_scenarios_with_small_limits_are_included() {
+    let is_included = catalogue().any(|scenario| scenario.name.ends_with("+limits"));
+    assert!(is_included, "they need debug assertions: use the profile `dev` or `campaign`");
+}
+
+#[test]
 fn scenario_names_are_unique() {
     let names: BTreeSet<&str> = catalogue().map(|scenario| scenario.name).collect();
     assert_eq!(names.len(), catalogue().count());

@@ -1,5 +1,11 @@
 //! Tests of all scenarios: over many seeds, across processes, and as capsules.
 
+#[cfg(not(planted))]
+compile_error!(
+    "RUSTFLAGS has replaced the flags of `.cargo/config.toml`, which would leave out the scenarios \
+     with small limits: add `--cfg planted` to it, or unset it"
+);
+
 mod capsule;
 mod catalogue;
 mod first;

@@ -12,6 +12,8 @@ mod faults;
 mod guided;
 mod liveness;
 mod network;
+#[path = "../../../tests/harness/not_run.rs"]
+mod not_run;
 mod picture;
 mod registers;
 mod runs;

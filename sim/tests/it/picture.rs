@@ -150,8 +150,7 @@ fn visit(browser: &Path, name: &str, outcome: &Outcome) {
 #[test]
 fn pages_work_in_a_browser() {
     let Some(browser) = browser() else {
-        println!("SKIPPED: no browser found in PATH (set QUORATE_BROWSER to one)");
-        return;
+        return crate::not_run::needs("a browser, in PATH or in QUORATE_BROWSER");
     };
     visit(&browser, "ten.html", &ten_events());
     visit(&browser, "failing.html", &run(3, Bug::SendBeforeDurable, 200, SimTime::secs(10)));

@@ -1,5 +1,7 @@
 //! What became of a suite, and the closing table.
 
+use std::collections::BTreeSet;
+
 use crate::error::{Result, ensure};
 
 /// The exit code of a suite that cannot run on this machine.
@@ -29,14 +31,14 @@ impl Outcome {
 
     /// Judges a suite by its exit code and log. Also returns what was not run.
     pub(crate) fn of(code: Option<i32>, log: &str) -> (Outcome, String) {
-        let reasons: Vec<_> = log.lines().filter_map(|line| line.strip_prefix(NOT_RUN)).collect();
+        let reasons: BTreeSet<_> = log.lines().filter_map(|it| it.strip_prefix(NOT_RUN)).collect();
         let outcome = match code {
             Some(0) if reasons.is_empty() => Outcome::Passed,
             Some(0) => Outcome::Partial,
             Some(code) if code == i32::from(UNAVAILABLE) => Outcome::NotRun,
             _ => Outcome::Failed,
         };
-        (outcome, reasons.join("; "))
+        (outcome, Vec::from_iter(reasons).join("; "))
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -94,6 +96,7 @@ mod tests {
         assert_eq!(Outcome::of(Some(0), "ok\nNOT RUN: S3\n"), (Outcome::Partial, "S3".into()));
         assert_eq!(Outcome::of(Some(77), "NOT RUN: root\n"), (Outcome::NotRun, "root".into()));
         assert_eq!(Outcome::of(Some(1), "NOT RUN: S3\n").0, Outcome::Failed);
+        assert_eq!(Outcome::of(Some(0), &"NOT RUN: root\n".repeat(2)).1, "root");
         assert_eq!(Outcome::of(None, "").0, Outcome::Failed);
     }
 }

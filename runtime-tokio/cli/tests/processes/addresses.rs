@@ -1,6 +1,6 @@
 //! Virtual IP failover among three machines on a switch. Each machine is a network namespace, so
-//! these tests need root. `QUORATE_FAILOVERS=20` fails the machine with the virtual IP 20 times and
-//! prints the outage durations, and those of `keepalived` if it is installed.
+//! these tests need root. The ignored ones fail the machine with the virtual IP 20 times, or
+//! `QUORATE_FAILOVERS` times, and print the outage durations, also those of `keepalived`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -120,7 +120,7 @@ async fn serving(lan: &mut Lan) -> ([TestNode; 3], usize) {
 
 #[tokio::test]
 async fn an_address_moves_with_its_program_and_is_never_at_two_machines() {
-    if !may_unshare("an_address_moves_with_its_program_and_is_never_at_two_machines") {
+    if !may_unshare() {
         return;
     }
     let mut lan = Lan::new();
@@ -159,7 +159,7 @@ async fn an_address_moves_with_its_program_and_is_never_at_two_machines() {
 
 #[tokio::test]
 async fn an_address_that_goes_leaves_the_others_of_its_subnet() {
-    if !may_unshare("an_address_that_goes_leaves_the_others_of_its_subnet") {
+    if !may_unshare() {
         return;
     }
     let (lan, mut node) = (Lan::new(), TestNode::new());
@@ -181,7 +181,7 @@ async fn an_address_that_goes_leaves_the_others_of_its_subnet() {
 
 #[tokio::test]
 async fn an_address_that_cannot_be_had_says_why_and_what_helps() {
-    if !may_unshare("an_address_that_cannot_be_had_says_why_and_what_helps") {
+    if !may_unshare() {
         return;
     }
     let (lan, mut node) = (Lan::new(), TestNode::new());
@@ -237,7 +237,7 @@ fn print_outages(who: &str, mut took_ms: Vec<u64>) {
 
 /// Returns the number of failovers to measure, from `QUORATE_FAILOVERS`.
 fn failovers() -> usize {
-    std::env::var("QUORATE_FAILOVERS").ok().and_then(|times| times.parse().ok()).unwrap_or(0)
+    std::env::var("QUORATE_FAILOVERS").ok().and_then(|times| times.parse().ok()).unwrap_or(20)
 }
 
 fn took_ms(from: f64, to: f64) -> u64 {
@@ -245,8 +245,9 @@ fn took_ms(from: f64, to: f64) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "a measurement"]
 async fn how_long_nobody_answers_when_the_machine_with_the_address_dies() {
-    if failovers() == 0 || !may_unshare("how_long_nobody_answers") {
+    if !may_unshare() {
         return;
     }
     let mut lan = Lan::new();
@@ -292,10 +293,12 @@ async fn how_long_nobody_answers_when_the_machine_with_the_address_dies() {
 }
 
 #[tokio::test]
+#[ignore = "a measurement"]
 async fn how_long_nobody_answers_with_keepalived() {
-    let is_installed = Command::new("keepalived").arg("--version").output().is_ok();
-    if failovers() == 0 || !is_installed || !may_unshare("how_long_nobody_answers_with_keepalived")
-    {
+    if Command::new("keepalived").arg("--version").output().is_err() {
+        return crate::not_run::needs("`keepalived`");
+    }
+    if !may_unshare() {
         return;
     }
     let mut lan = Lan::new();

@@ -10,8 +10,7 @@ use crate::process::TestNode;
 /// Runs a client's test against two nodes, and kills the node that the client is watching.
 async fn uses_two_nodes(interpreter: &str, test: &str) {
     if Command::new(interpreter).arg("--version").output().is_err() {
-        eprintln!("not tested: there is no `{interpreter}`");
-        return;
+        return crate::not_run::needs(&format!("`{interpreter}`"));
     }
     let [mut ada, ben] = [(); 2].map(|()| {
         let mut node = TestNode::new();

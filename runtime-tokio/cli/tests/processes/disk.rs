@@ -29,8 +29,7 @@ fn with_disks(script: &str) {
     let home = tempfile::tempdir().unwrap();
     let may = |command: &mut Command| command.output().is_ok_and(|done| done.status.success());
     if !may(Command::new("unshare").args(["--mount", "losetup", "--find"])) {
-        println!("left out: only root can mount disks, where there are loop devices");
-        return;
+        return crate::not_run::needs("root and loop devices");
     }
     let mut sh = Command::new("unshare");
     sh.args(["--mount", "sh", "-exc", script]).current_dir(home.path());

@@ -52,9 +52,7 @@ fn one_write_under_a_wrong_date_is_explained() {
     let made =
         Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status();
     if !made.is_ok_and(|status| status.success()) {
-        return eprintln!(
-            "one_write_under_a_wrong_date_is_explained: skipped, for there is no C compiler"
-        );
+        return crate::not_run::needs("a C compiler");
     }
     let mut early = quorate(&node.data, &["put", "k", "1"]);
     early.env("LD_PRELOAD", &library).env("AHEAD", "31536000");

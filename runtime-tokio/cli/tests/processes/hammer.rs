@@ -13,8 +13,8 @@
 //! - a write with a stale fencing token is rejected, by the registry and by an external store that
 //!   tracks the newest token.
 //!
-//! The test runs only if it is given a duration: `QUORATE_HAMMER_SECONDS=180 cargo test -p quorate
-//! --test processes hammer -- --nocapture`.
+//! The test runs for 180 s, or `QUORATE_HAMMER_SECONDS`: `cargo test -p quorate --test processes
+//! hammer -- --ignored --nocapture`.
 
 mod clients;
 mod faults;
@@ -34,11 +34,9 @@ const CLIENTS: u64 = 5;
 const HOLDERS: usize = 3;
 
 #[test]
+#[ignore = "it runs for minutes"]
 fn histories_are_linearizable_under_faults() {
-    let Ok(seconds) = std::env::var("QUORATE_HAMMER_SECONDS") else {
-        println!("skipped: set QUORATE_HAMMER_SECONDS to run this test");
-        return;
-    };
+    let seconds = std::env::var("QUORATE_HAMMER_SECONDS").unwrap_or_else(|_| "180".to_owned());
     let seconds = seconds.parse().expect("QUORATE_HAMMER_SECONDS is a number of seconds");
     let seed = getrandom::u64().unwrap();
     let mut nodes: [TestNode; 3] = std::array::from_fn(|_| TestNode::new());

@@ -8,7 +8,7 @@ use crate::process::TestNode;
 
 #[tokio::test]
 async fn a_ticket_is_enough_on_a_lan_though_its_address_leads_nowhere_any_more() {
-    if !may_unshare("a_ticket_is_enough_on_a_lan_though_its_address_leads_nowhere_any_more") {
+    if !may_unshare() {
         return;
     }
     let (lan, mut ada, mut ben) = (Lan::new(), TestNode::new(), TestNode::new());

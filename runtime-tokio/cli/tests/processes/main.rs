@@ -32,6 +32,8 @@ mod monitoring;
 mod names;
 mod network;
 mod networks;
+#[path = "../../../../tests/harness/not_run.rs"]
+mod not_run;
 mod openapi;
 mod operators_http;
 mod output_files;

@@ -11,11 +11,11 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use crate::process::{TestNode, quorate};
 
 /// Returns whether this user can create namespaces, and prints a notice if not.
-pub(crate) fn may_unshare(test: &str) -> bool {
+pub(crate) fn may_unshare() -> bool {
     let made = Command::new("unshare").args(["-n", "-m", "true"]).stderr(Stdio::null()).status();
     let may = made.is_ok_and(|status| status.success());
     if !may {
-        eprintln!("{test}: skipped, for it needs root");
+        crate::not_run::needs("root, for network namespaces");
     }
     may
 }
@@ -77,7 +77,7 @@ async fn a_member_is_dialled_at_its_advertised_address() {
 
 #[tokio::test]
 async fn a_node_that_starts_before_its_network_tells_the_address_that_it_gets() {
-    if !may_unshare("a_node_that_starts_before_its_network_tells_the_address_that_it_gets") {
+    if !may_unshare() {
         return;
     }
     let (mut ada, guest) = (TestNode::new(), TestNode::new());
@@ -109,7 +109,7 @@ async fn a_node_that_starts_before_its_network_tells_the_address_that_it_gets() 
 
 #[tokio::test]
 async fn a_name_leads_to_whichever_of_its_addresses_answers() {
-    if !may_unshare("a_name_leads_to_whichever_of_its_addresses_answers") {
+    if !may_unshare() {
         return;
     }
     // The name's first address is a listener with a full backlog, which drops connection attempts.
@@ -164,7 +164,7 @@ async fn an_unreachable_address_is_logged_once_and_shown_with_its_error() {
 
 #[tokio::test]
 async fn two_that_cannot_reach_each_other_are_linked_by_way_of_a_third() {
-    if !may_unshare("two_that_cannot_reach_each_other_are_linked_by_way_of_a_third") {
+    if !may_unshare() {
         return;
     }
     let [mut ada, mut ben, mut cyd] = [(); 3].map(|()| TestNode::new());

@@ -189,8 +189,7 @@ async fn a_fork_takes_both_branches_out_of_the_tree() {
 #[tokio::test]
 async fn javascript_verifies_what_an_untrusted_node_serves() {
     if Command::new("node").arg("--version").output().is_err() {
-        eprintln!("not tested: there is no `node`");
-        return;
+        return crate::not_run::needs("`node`");
     }
     let (ada, ben) = mesh().await;
     let root = document(&ada, "proof publish");

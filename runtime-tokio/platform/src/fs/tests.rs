@@ -14,7 +14,11 @@ struct Machine(TempDir);
 
 impl Machine {
     fn new() -> Option<Machine> {
-        let machine = Machine(tempfile::tempdir().ok().filter(|_| resolve::is_needed())?);
+        if !resolve::is_needed() {
+            crate::not_run::needs("root");
+            return None;
+        }
+        let machine = Machine(tempfile::tempdir().unwrap());
         create_dir_all(machine.at("home/own")).unwrap();
         create_private_dir_all(machine.at("private")).unwrap();
         write(machine.at("private/secret"), "secret").unwrap();

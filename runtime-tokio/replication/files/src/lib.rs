@@ -29,6 +29,9 @@ mod logs;
 mod memo;
 #[cfg(target_os = "linux")]
 mod mounts;
+#[cfg(all(test, target_os = "linux"))]
+#[path = "../../../../tests/harness/not_run.rs"]
+mod not_run;
 mod owners;
 mod quarantine;
 mod root;

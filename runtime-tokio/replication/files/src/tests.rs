@@ -720,7 +720,7 @@ fn no_warning_hides_another() {
         rustix::fs::setxattr(data.join(name), key, value, rustix::fs::XattrFlags::empty())
     };
     if (1..=1100).any(|name| set(&name.to_string(), "user.tag", b"red").is_err()) {
-        return println!("NOT RUN: the temporary directory has no extended attributes");
+        return crate::not_run::needs("extended attributes in the temporary directory");
     }
     let entries: [[u32; 2]; 5] = [[0x6_0001, !0], [2, 4321], [4, !0], [0x10, !0], [0x20, !0]];
     let acl = std::iter::once(2).chain(entries.concat()).flat_map(u32::to_le_bytes);

@@ -243,13 +243,14 @@ async fn simultaneous_dials_leave_one_connection_and_lose_no_data() {
 
 #[tokio::test(start_paused = true)]
 async fn planted_bug_both_hang_up_is_detected() {
-    if quorate_machine::limits::CAN_VARY {
-        quorate_machine::planted::plant(Some(&crate::planted::both_hang_up));
-        let tasks = tokio::task::LocalSet::new();
-        let crossed = tasks.run_until(tasks.spawn_local(cross())).await;
-        let panic = crossed.unwrap_err().into_panic().downcast::<String>().unwrap();
-        assert!(panic.contains("ConnectionAborted"), "{panic}");
+    if !quorate_machine::limits::CAN_VARY {
+        return crate::not_run::needs("a build with planted bugs");
     }
+    quorate_machine::planted::plant(Some(&crate::planted::both_hang_up));
+    let tasks = tokio::task::LocalSet::new();
+    let crossed = tasks.run_until(tasks.spawn_local(cross())).await;
+    let panic = crossed.unwrap_err().into_panic().downcast::<String>().unwrap();
+    assert!(panic.contains("ConnectionAborted"), "{panic}");
 }
 
 /// Two processes dial each other, simultaneously or with a small delay.

@@ -132,14 +132,11 @@ async fn reached_though_a_relay_has_lost_it() -> usize {
 #[tokio::test(start_paused = true)]
 async fn a_relay_that_lost_the_target_is_skipped() {
     assert_eq!(reached_though_a_relay_has_lost_it().await, 2);
-    if quorate_machine::limits::CAN_VARY {
-        quorate_machine::planted::plant(Some(&crate::planted::lost_relay_is_counted_on));
-        assert_eq!(
-            reached_though_a_relay_has_lost_it().await,
-            1,
-            "the planted bug should be detected"
-        );
+    if !quorate_machine::limits::CAN_VARY {
+        return crate::not_run::needs("a build with planted bugs");
     }
+    quorate_machine::planted::plant(Some(&crate::planted::lost_relay_is_counted_on));
+    assert_eq!(reached_though_a_relay_has_lost_it().await, 1, "the planted bug should be detected");
 }
 
 #[tokio::test(start_paused = true)]

@@ -85,9 +85,9 @@ pub(crate) fn runtime(cx: &Context) -> Result {
     test(cx, RUNTIME, &cx.args_or(&[]))
 }
 
-/// The unit tests of the four largest packages, for which each is compiled a second time.
+/// The unit tests of the three front ends, for which each is compiled a second time.
 pub(crate) fn front_ends(cx: &Context) -> Result {
-    let selection = "-p quorate -p quorate-app-host -p quorate-control -p quorate-http --lib";
+    let selection = "-p quorate -p quorate-control -p quorate-http --lib";
     test(cx, selection, &cx.args_or(&[]))
 }
 
@@ -134,7 +134,10 @@ pub(crate) fn conditions(cx: &Context) -> Result {
                 not_run("upgrades, which need the path of a released binary in QUORATE_PREVIOUS");
                 continue;
             }
-            "service-user" if cmd!(cx.sh, "id -u").read()? != "0" => continue,
+            "service-user" if cmd!(cx.sh, "id -u").read()? != "0" => {
+                not_run("the tests as another user, which need root");
+                continue;
+            }
             "service-user" => run.args(["--config", AS_NOBODY]),
             _ => run.env("QUORATE_CONDITION", condition),
         };

@@ -229,7 +229,7 @@ async fn a_secret_stays_out_of_the_output_of_checks_and_of_the_audit_log() {
 #[tokio::test]
 async fn a_program_with_its_own_user_has_its_files_and_input_under_a_strict_umask() {
     if !nix::unistd::geteuid().is_root() {
-        return;
+        return crate::not_run::needs("root");
     }
     let mut node = TestNode::new();
     node.start_as(|up| {

@@ -55,7 +55,7 @@ async fn a_program_runs_as_its_user_and_owns_its_database() {
     if fs::metadata(&node.data).unwrap().uid() != 0 {
         apply("root");
         node.until_shop("it is refused", says("only a node that runs as root")).await;
-        return;
+        return crate::not_run::needs("root");
     }
     apply("nobody");
     node.until_shop("the data directory is closed", says("chmod o+x")).await;

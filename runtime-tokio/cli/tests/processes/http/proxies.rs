@@ -31,7 +31,8 @@ impl Forwarder {
     fn start(name: &str, node: &str) -> Option<Forwarder> {
         let mut python = Command::new("python3");
         python.args(["-c", FORWARDER, name, node]).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut process = python.spawn().ok()?;
+        let mut process =
+            python.spawn().inspect_err(|_| crate::not_run::needs("`python3`")).ok()?;
         let port = BufReader::new(process.stdout.take().unwrap()).lines().next().unwrap().unwrap();
         Some(Forwarder { process, address: format!("127.0.0.1:{port}") })
     }
