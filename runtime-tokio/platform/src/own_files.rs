@@ -10,7 +10,8 @@ const MAX_LINKS: usize = 40;
 /// A directory that contains one of these files is a data directory.
 const MARKERS: [&str; 2] = ["identity.key", "log.redb"];
 /// The files and folders that Quorate keeps in a data directory. Users may keep others there.
-const NAMES: [&str; 33] = [
+/// This list and the next are generated from `../data-directory.toml`.
+const NAMES: &[&str] = &[
     "address",
     "apps",
     "audit",
@@ -39,14 +40,16 @@ const NAMES: [&str; 33] = [
     "restoring.json",
     "rollout",
     "scrub.json",
+    "services.json",
+    "shell_history",
     "sources",
     "sources.new",
     "spare",
     "stores",
     "unnamed",
 ];
-/// The prefixes of the record log's files and of quarantined journals.
-const PREFIXES: [&str; 2] = ["log.", "journal."];
+/// The prefixes of further such names.
+const PREFIXES: &[&str] = &["backup-tmp-", "journal.", "log."];
 
 /// Fails if `path`, which need not exist, leads to or into one of a data directory's own files.
 ///

@@ -1,4 +1,4 @@
-"""Every kind of file in a data directory, and every kind of damage. docs/guides/damage.md describes both."""
+"""The declared kinds of file in a data directory, and every kind of damage. See docs/guides/damage.md."""
 
 import os
 import random
@@ -6,78 +6,12 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-HASH = "[0-9a-f]{64}"
-SECONDARY = rf"stores/\.{HASH}/"
-MIRRORED = f"mirrored/{HASH}/"
-APP = "apps/shop/"
-REPLICA = APP + "database/[^/]+/"
-REPLICA_STATE = (
-    "anew|applied|before-loss|closed|created|instance|lent|offline|ownership|promised|recovered|unlogged|unsynced"
-)
+from quorate_harness.data_directory import ROWS, matches
 
 # The files that are damaged, each as a pattern for its path.
-KINDS = {
-    "key": r"identity\.key",
-    "key-spare": "spare/identity",
-    "instance": "instance",
-    "sources": "sources",
-    "log": r"log\.redb",
-    "wal": r"log\.wal",
-    "index": r"log\.image",
-    "blob": f"content/{HASH}",
-    "blob-hashes": rf"content/{HASH}\.groups",
-    "journal": r"journal/[^/]+\.journal",
-    "journal-seal": r"journal\.seal",
-    "registry-snapshot": r"journal/[^/]+\.snapshot",
-    "store-list": r"stores/\.opened",
-    "store-instance": SECONDARY + "instance",
-    "store-sources": SECONDARY + "sources",
-    "store-log": SECONDARY + r"log\.redb",
-    "store-wal": SECONDARY + r"log\.wal",
-    "store-blob": SECONDARY + f"content/{HASH}",
-    "reception-log": r"reception/log\.redb",
-    "reception-spare": r"reception/spare/log\.redb",
-    "mirror-tokens": "reception/tokens",
-    "mirrored-founding": MIRRORED + "founding",
-    "mirrored-log": MIRRORED + r"log\.redb",
-    "mirrored-inventory": MIRRORED + "(inventory|blob-bytes)",
-    "mirrored-blob": MIRRORED + rf"content/{HASH}(\.groups)?",
-    "rollout-log": r"rollout/log\.redb",
-    "rollout-spare": r"rollout/spare/log\.redb",
-    "rollout-file": "rollout/(artifacts|previous|certificates|output)/[^/]+",
-    "audit": r"audit/[-0-9]+\.jsonl",
-    "address": "address",
-    "backup-status": r"backup\.json",
-    "services": r"services\.json",
-    "peer-keys": "peer-keys",
-    "scrub-status": r"scrub\.json",
-    "spare": "spare/(?!identity$)[^/]+",
-    "database": APP + r"files/main\.db",
-    "database-wal": APP + r"files/main\.db-wal",
-    "upload": APP + r"files/uploads/[^/]+",
-    "files-memo": APP + r"files\.memo",
-    "file-archive": APP + r"files/\.file-archive/archive\.db(-wal)?",
-    "replica-log": REPLICA + r"log\.(redb|wal)",
-    "replica-state": REPLICA + f"({REPLICA_STATE})",
-    "history": APP + "past/.+",
-}
-
-# The files that are known but not damaged: they are temporary, have no contents that the node reads, are set aside,
-# or are handled by the same code as one of the kinds.
-OTHERS = [
-    r"(.*/)?[^/]+\.(new|tmp|part|image-new)",
-    r"(.*/)?log\.(creating|unsynced|rebuild|damaged|salvage/.+)",
-    REPLICA + "(restored|old-copy|last-path)",
-    r"(.*/)?content/new-\d+",
-    r"(reception|rollout)/(spare/)?log\.wal",
-    f"({SECONDARY}|{MIRRORED})" + r"log\.image",
-    SECONDARY + rf"(content/{HASH}\.groups|closed|old-journal)",
-    r"damaged/[^/]+|journal\.damaged-\d+/.+|backup-tmp-.+",
-    r"old-journal|journal\.started|restored|enrolling|founded|unnamed",
-    APP
-    + r"(lock|(jobs/[^/]+/)?output(\.1)?|artifacts/.+|secrets/.+|group|quarantine/.+|.+\.aside-.+|.+\.log-of-before|.+-shm)",
-    REPLICA + r"(staged|log\.image|[^/]+\.ltx)",
-]
+KINDS = {kind: pattern for row in ROWS for kind, pattern in row.damage.items()}
+# These may be among such files, as a temporary one is in a history.
+UNDAMAGED = [pattern for row in ROWS if not row.damage for pattern in row.patterns()]
 
 
 def files_in(data: Path) -> list[str]:
@@ -87,16 +21,13 @@ def files_in(data: Path) -> list[str]:
 
 
 def files_of(kind: str, data: Path) -> list[str]:
-    return [name for name in files_in(data) if re.fullmatch(KINDS[kind], name) and not is_other(name)]
-
-
-def is_other(name: str) -> bool:
-    return any(re.fullmatch(pattern, name) for pattern in OTHERS)
+    names = [name for name in files_in(data) if matches(KINDS[kind], name)]
+    return [name for name in names if not any(matches(pattern, name) for pattern in UNDAMAGED)]
 
 
 def unknown_files(data: Path) -> list[str]:
-    known = [*KINDS.values(), *OTHERS]
-    return [name for name in files_in(data) if not any(re.fullmatch(pattern, name) for pattern in known)]
+    declared = [pattern for row in ROWS for pattern in row.patterns()]
+    return [name for name in files_in(data) if not any(matches(pattern, name) for pattern in declared)]
 
 
 def overwrite(path: Path, contents: bytes) -> None:

@@ -206,7 +206,7 @@ class Site:
         assert listed("reg", "list", "--local") == self.registry, "the registry differs"
         assert node.data.with_suffix(".runs").read_text() == "ran\n", "the release has not run exactly once"
         assert not node.json("rollout", "status")["held"], "rollouts are paused"
-        assert not unknown_files(node.data), f"unknown files: {unknown_files(node.data)}"
+        assert not unknown_files(node.data), f"no row declares these files: {unknown_files(node.data)}"
         return True
 
     def verify_own(self, node: Member) -> None:

@@ -53,6 +53,7 @@ pub(crate) fn scripts(cx: &Context) -> Result {
     cmd!(sh, "python3 tests/lint/links.py").run()?;
     cmd!(sh, "python3 tests/lint/limits.py").run()?;
     cmd!(sh, "python3 tests/lint/unsimulated.py").run()?;
+    cmd!(sh, "python3 tests/lint/data_directory.py").run()?;
     cmd!(sh, "python3 tests/lint/promises.py").run()?;
     cmd!(sh, "python3 tests/lint/doc_links.py").run()?;
 
