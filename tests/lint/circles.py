@@ -1,8 +1,8 @@
 """Finds dependency cycles between modules, which prevent reading, testing or moving one without the others.
 
-Checks sibling modules in the workspace's libraries and binaries, excluding test-only code. `a` depends on `b` if it
-names an item that `b` defines, through any re-export. Method calls on values whose type is never named, and glob
-imports, are not detected.
+Checks sibling modules in the workspace's libraries and binaries, and in the simulated operator, excluding test-only
+code. `a` depends on `b` if it names an item that `b` defines, through any re-export. Method calls on values whose type
+is never named, and glob imports, are not detected.
 
 For each cycle, prints a small set of uses whose removal breaks it. These usually name an item that belongs in a
 lower module.
@@ -225,6 +225,8 @@ def main() -> None:
     metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version", "1"])
     targets = [target for package in json.loads(metadata)["packages"] for target in package["targets"]]
     roots = [Path(target["src_path"]) for target in targets if {"lib", "bin"} & set(target["kind"])]
+    # The operator is a workspace of its own.
+    roots.append(Path("scenarios/operator/src/main.rs").resolve())
     found = False
     for root in sorted(roots):
         for parent, arrows in sorted(Crate(root).arrows().items()):

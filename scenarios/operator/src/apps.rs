@@ -3,47 +3,17 @@
 use std::time::{Duration, Instant};
 
 use crate::cluster::Change;
-use crate::plan::{AppAction, CLUSTER, Definition, Features, HOSTS, Host, REMOTE};
-use crate::program::Shop;
+use crate::definition::{has_artifact, write_definition};
+use crate::ingress;
+use crate::plan::{AppAction, CLUSTER, Definition, HOSTS, Host, REMOTE, is_same_zone};
 use crate::report::require;
+use crate::shop::Shop;
 use crate::world::{Output, World, eventually};
-use crate::{confinement, deploys, ingress, services, snapshots};
 
 /// Time within which an undisturbed command must have had its effect.
 const EFFECT_TIME: Duration = Duration::from_secs(60);
 /// How far a point-in-time restore goes back.
 const RESTORE_AGE: Duration = Duration::from_secs(5);
-
-pub fn is_same_zone(a: Host, b: Host) -> bool {
-    (a == REMOTE) == (b == REMOTE)
-}
-
-/// Writes a definition for the zone of `host`, and returns the file's name.
-pub fn write_definition(world: &World, host: Host, version: Definition) -> String {
-    let update = if version == Definition::WrongOnTrial { "update = {}\n" } else { "" };
-    let program =
-        if version == Definition::WrongProgram || !update.is_empty() { "shpo" } else { "shop" };
-    let path = if version == Definition::WrongPath { "mian.db" } else { "main.db" };
-    let copies = if host == REMOTE { 1 } else { 2 };
-    let name = format!("shop-{}-{version:?}.toml", &HOSTS[host][..1]).to_lowercase();
-    let Features { uploads, confined, sharing, snapshots, deploys, ingress, .. } = world.features;
-    let features = [
-        (uploads, "files = [\"uploads\"]\n"),
-        (deploys, &deploys::settings(world, version)),
-        (ingress, &ingress::settings()),
-        (confined, confinement::SETTINGS),
-        (snapshots, &snapshots::settings(host)),
-        (sharing, &services::settings(host)),
-    ];
-    let features: String = features.iter().filter(|(is_on, _)| *is_on).map(|(_, it)| *it).collect();
-    let definition = format!(
-        "name = \"shop\"\nrun = [\"{program}\"]\nenv.CHANGED = \"{}\"\n\
-         database.main = {{ path = \"{path}\", copies = {copies} }}\n{update}{features}",
-        version == Definition::Changed
-    );
-    std::fs::write(&name, definition).expect("the run's directory is writable");
-    name
-}
 
 /// Creates a database without orders, and returns the command that loads it, and its origin.
 pub fn new_database(world: &World) -> (String, Option<i64>) {
@@ -218,7 +188,7 @@ async fn command(world: &World, host: Host, action: AppAction) -> Option<(String
             let mut notes = world.notes.borrow_mut();
             // The backup may have a definition with a mistake.
             (notes.last_restore, notes.has_mistake) = (Some((host, line.clone())), true);
-            notes.may_lack_artifact = deploys::has_artifact(world);
+            notes.may_lack_artifact = has_artifact(world);
             line
         }
         AppAction::Switchover => "zone promote shop --lossless".to_owned(),

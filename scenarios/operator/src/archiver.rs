@@ -13,8 +13,8 @@ use rusqlite::ffi;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use crate::gate::Gate;
 use crate::helper::{Helper, answer, receive};
-use crate::watchdog::Gate;
 
 /// The first argument of the child process. The second seeds SQLite's random numbers.
 pub const ARGUMENT: &str = "--archiver";

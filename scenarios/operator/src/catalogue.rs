@@ -3,8 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::plan::{CLUSTER, Dice, HOSTS};
-
 /// Commands whose effects the operator checks.
 const CHECKED: &[&str] = &[
     "up",
@@ -68,7 +66,7 @@ const CHECKED: &[&str] = &[
 
 /// Lines that the operator types at any time, on any host. They must not crash, fail without a
 /// message, or break anything else. `@host` is a host's name, `@id` its node's id, and `@a1` that of `a1`.
-const CASUAL: &[&str] = &[
+pub const CASUAL: &[&str] = &[
     "config show",
     "name",
     "name @id @host",
@@ -251,13 +249,6 @@ const UNUSED: &[&str] = &[
     // It deletes a cluster for good, after which nothing is left to check.
     "cluster dissolve",
 ];
-
-pub fn draw(dice: &mut Dice) -> String {
-    let host = HOSTS[dice.pick(&CLUSTER)];
-    let other = format!("other{}", dice.below(OTHER.len()));
-    let line = if dice.below(5) == 0 { "app apply @other.toml" } else { dice.pick(CASUAL) };
-    line.replace("@other", &other).replace("@host", host).replace("@id", &format!("@{host}"))
-}
 
 /// Splits a line into arguments. A no-break space stands for a space within an argument.
 pub fn arguments(line: &str) -> impl Iterator<Item = String> {

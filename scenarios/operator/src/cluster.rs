@@ -3,15 +3,10 @@
 use serde_json::{Value, json};
 
 use crate::etcd;
-use crate::ledger::Contents;
 use crate::plan::{CLUSTER, ClusterAction, HOSTS, Host};
 use crate::report::require;
-use crate::stores::{PREFIX, contents};
+use crate::stores::{PREFIX, list_registry};
 use crate::world::{Output, World, insist};
-
-pub async fn list(world: &World, host: Host, options: &str) -> Option<Contents> {
-    contents(&world.look(host, &format!("reg list {PREFIX} --json {options}")).await)
-}
 
 /// Returns the role of a node in the output of `cluster status`.
 pub fn role<'a>(status: &'a Value, id: &str) -> Option<&'a str> {
@@ -68,13 +63,13 @@ pub async fn perform(world: &World, host: Host, action: ClusterAction) {
         }
         ClusterAction::Promote(node) => ("promote", node, &[Some("voter")]),
     };
-    if !expected.contains(&Some("voter")) && !crate::disks::may_lose_redundancy(world) {
+    if !expected.contains(&Some("voter")) && !world.may_lose_redundancy() {
         return;
     }
     let change = Change::begin(world);
     if change.run(host, &format!("cluster {command} @{}", HOSTS[node])).await.is_ok()
         // After a linearizable read, the node has applied the change.
-        && list(world, host, "--timeout 1s").await.is_some()
+        && list_registry(world, host, "--timeout 1s").await.is_some()
     {
         let status = world.look(host, "cluster status --json").await;
         let (document, is_settled) = (status.document(), status.is_ok() && change.is_alone());
@@ -161,7 +156,7 @@ pub async fn check_etcd(world: &World) {
         insist(async || {
             // Below feature level 3, the listener refuses requests and names this command.
             world.run(host, "cluster upgrade").await;
-            let expected = list(world, host, "--timeout 5s").await.ok_or("`reg list` must succeed")?.len();
+            let expected = list_registry(world, host, "--timeout 5s").await.ok_or("`reg list` must succeed")?.len();
             let range = json!({ "key": etcd::encode(PREFIX), "range_end": etcd::encode(&format!("{PREFIX}~")) });
             let response = etcd::call(host, "kv/range", range).await;
             let found = response.map(|it| it["kvs"].as_array().map_or(0, Vec::len));

@@ -9,6 +9,7 @@ use tokio::os::Process;
 use crate::http::{self, Curl, Response};
 use crate::plan::{HOSTS, Host};
 use crate::report::{require, say};
+use crate::shop::Credentials;
 use crate::world::{World, eventually, insist};
 
 pub const SETTINGS: &str = "user = \"nobody\"\nconfine = { subscribe = [\"billing.>\"] }\n";
@@ -34,17 +35,6 @@ const FORBIDDEN: &[&str] = &[
     "GET /v1/apps",
     "POST /v1/apps/web/stop",
 ];
-
-/// What one run of the program finds in its environment.
-#[derive(Clone)]
-pub struct Credentials {
-    host: Host,
-    /// The process that issued the token.
-    node: Process,
-    header: String,
-    /// The singleton's lock and fencing token.
-    fence: String,
-}
 
 impl Credentials {
     pub fn new(host: Host, node: Process, env: &Value) -> Credentials {

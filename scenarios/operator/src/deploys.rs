@@ -8,15 +8,13 @@ use quorate_core::replication::timeline::CHECK_INTERVAL_MS;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use crate::apps::{is_same_zone, write_definition};
-use crate::plan::{Definition, HOSTS, Host, REMOTE};
+use crate::definition::{BROKEN, has_artifact, write_definition};
+use crate::gate::{EXITED, Gate, Order};
+use crate::plan::{Definition, HOSTS, Host, REMOTE, is_same_zone};
 use crate::report::{require, say};
 use crate::sqlite::Connection;
-use crate::watchdog::{EXITED, Gate, Order};
 use crate::world::{PATIENCE, World, eventually, insist};
 
-/// The schema version whose migration fails after it has deleted every order.
-const BROKEN: i64 = 3;
 const MIGRATION_TIME: Duration = Duration::from_millis(800);
 /// Time within which a job of every minute must start.
 const JOB_TIME: Duration = Duration::from_secs(70);
@@ -37,27 +35,6 @@ pub async fn set_up(world: &World) {
 pub async fn set_secret(world: &World, host: Host) {
     let value = format!("horse{}\n", world.unique());
     world.run_with(host, "secret set PASSWORD", value.into(), PATIENCE).await;
-}
-
-/// Zones cannot share an artifact, and a confined program's user cannot enter the data directory.
-pub fn has_artifact(world: &World) -> bool {
-    world.features.deploys && !world.has_remote() && !world.features.confined
-}
-
-pub fn settings(world: &World, version: Definition) -> String {
-    let schema = match version {
-        Definition::Changed => 2,
-        Definition::BrokenRelease => BROKEN,
-        _ => 1,
-    };
-    let release = match has_artifact(world) {
-        false => format!("release = [\"migrate\", \"{schema}\"]"),
-        true => format!("artifact = \"build{schema}\"\nrelease = [\"./migrate\"]"),
-    };
-    format!(
-        "{release}\nenv.SCHEMA = \"{schema}\"\nsecrets = [\"PASSWORD\"]\n\
-         job.report = {{ schedule = \"* * * * *\", run = [\"report\", \"${{QUORATE_DATABASE_MAIN}}\"] }}\n"
-    )
 }
 
 /// Runs the release command if the node asks for it, and checks what the program is about to find.

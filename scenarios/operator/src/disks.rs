@@ -7,18 +7,13 @@ use std::time::Duration;
 use crate::ledger::{Contents, Ledger};
 use crate::plan::{CLUSTER, DiskAction, Fault, HOSTS, Host};
 use crate::report::{require, say};
+use crate::stores;
 use crate::world::{World, eventually};
-use crate::{cluster, stores};
 
 /// The founder of the mesh. It cannot be removed, so the operator keeps a copy of its key.
 pub const FOUNDER: Host = CLUSTER[0];
 
 const PROCEDURE_TIME: Duration = Duration::from_secs(60);
-
-/// Returns whether the guarantees still hold after one more loss, and counts that loss.
-pub fn may_lose_redundancy(world: &World) -> bool {
-    !std::mem::replace(&mut world.notes.borrow_mut().has_lost_redundancy, true)
-}
 
 pub async fn perform(world: &World, host: Host, action: DiskAction) {
     let (name, copy) = (HOSTS[host], format!("copy-{}", &world.id(host)[..10]));
@@ -33,7 +28,7 @@ pub async fn perform(world: &World, host: Host, action: DiskAction) {
         DiskAction::LoseCluster => world.backup.borrow().is_some() && !world.has_remote(),
         _ => true,
     };
-    if !is_possible || !may_lose_redundancy(world) {
+    if !is_possible || !world.may_lose_redundancy() {
         return;
     }
     match action {
@@ -146,7 +141,7 @@ async fn recover_quorum(world: &World, survivor: Host) {
     world.start(survivor);
     let revision =
         world.look(survivor, "cluster status --json").await.document()["revision"].as_u64();
-    let local = cluster::list(world, survivor, "--local").await;
+    let local = stores::list_registry(world, survivor, "--local").await;
     world.registry.borrow_mut().keep_only(local.as_slice());
     for host in others {
         wipe(world, host, host == FOUNDER).await;

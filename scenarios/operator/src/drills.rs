@@ -9,10 +9,10 @@ use tokio::os::set_clock_error;
 use tokio::time::sleep;
 
 use crate::disks::{FOUNDER, copy_tree, restore_cluster, wipe};
-use crate::plan::{CLUSTER, Drill, Fault, HOSTS, Host, SPARE, StoreAction};
+use crate::plan::{CLUSTER, Drill, Fault, HOSTS, Host, SPARE, StoreAction, is_same_zone};
 use crate::report::{require, say};
 use crate::world::{PATIENCE, World, address, eventually, insist};
-use crate::{apps, audit, damage, deploys, locks, mirror, recovery, ring, snapshots, stores};
+use crate::{audit, damage, deploys, locks, mirror, recovery, ring, snapshots, stores};
 
 /// Time for a node's background work after a change.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -279,9 +279,9 @@ async fn lose_primary_zone(world: &World) {
     // The last commits before a failover may be lost.
     world.shop.borrow_mut().is_excused = true;
     world.shop.borrow_mut().uploads.may_be_lost = true;
-    let lost = || world.hosts.iter().filter(|host| apps::is_same_zone(primary, **host));
+    let lost = || world.hosts.iter().filter(|host| is_same_zone(primary, **host));
     lost().for_each(|host| world.inject(*host, Fault::PowerOff));
-    let runs_there = |host: &Host| apps::is_same_zone(primary, *host);
+    let runs_there = |host: &Host| is_same_zone(primary, *host);
     insist(async || {
         let shop = world.shop.borrow();
         let successor = shop.running.iter().find(|(host, _)| !runs_there(host));

@@ -3,12 +3,11 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
+use crate::addresses::ETCD;
 use crate::http;
 use crate::plan::{HOSTS, Host};
 use crate::report::say;
 use crate::world::World;
-
-pub const ADDRESS: &str = "127.0.0.1:2379";
 
 /// Returns whether the next request goes through the etcd listener.
 pub fn is_next(world: &World) -> bool {
@@ -17,7 +16,7 @@ pub fn is_next(world: &World) -> bool {
 
 /// Returns the response if the call has succeeded.
 pub async fn call(host: Host, method: &str, body: Value) -> Option<Value> {
-    say(format_args!("{}$ curl {ADDRESS}/v3/{method} -d '{body}'", HOSTS[host]));
+    say(format_args!("{}$ curl {ETCD}/v3/{method} -d '{body}'", HOSTS[host]));
     let response = http::request(host, &format!("POST /v3/{method} {body}"), &[]).await;
     if !response.is_ok() {
         say(format_args!(

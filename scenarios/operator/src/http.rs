@@ -6,10 +6,9 @@ use tokio::net::TcpStream;
 use tokio::os::Process;
 use tokio::time::timeout;
 
+use crate::addresses::{ETCD, HTTP, INGRESS, SHOP_NAME};
 use crate::plan::Host;
 use crate::world::{PATIENCE, World, address};
-
-pub const ADDRESS: &str = "127.0.0.1:4480";
 
 #[derive(Debug)]
 pub struct Response {
@@ -37,9 +36,9 @@ impl Curl {
         let mut words = request.splitn(3, ' ');
         let [method, path, body] = [(); 3].map(|()| words.next().unwrap_or_default());
         let (to, name) = match path.split('/').nth(1) {
-            Some("v3") => (crate::etcd::ADDRESS, crate::etcd::ADDRESS),
-            Some("shop") => (crate::ingress::ADDRESS, crate::ingress::NAME),
-            _ => (ADDRESS, ADDRESS),
+            Some("v3") => (ETCD, ETCD),
+            Some("shop") => (INGRESS, SHOP_NAME),
+            _ => (HTTP, HTTP),
         };
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         // With HTTP/1.0, the body of the response is not chunked.

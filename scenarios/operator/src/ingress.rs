@@ -6,23 +6,21 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use crate::apps::is_same_zone;
+use crate::addresses::{SHOP_NAME, SHOP_PORT};
 use crate::cluster::Change;
 use crate::http::{self, Response};
-use crate::plan::{HOSTS, Host};
+use crate::plan::{HOSTS, Host, is_same_zone};
 use crate::report::require;
-use crate::services::PORT;
 use crate::world::{Output, World, insist};
 
-pub const OPTIONS: &str = " --ingress-http 0.0.0.0:80 --ingress-https off";
-pub const ADDRESS: &str = "127.0.0.1:80";
-pub const NAME: &str = "shop.example.com";
 const VISIT_INTERVAL: Duration = Duration::from_secs(2);
 /// A command may return this long before the program stops.
 const RESTART_TIME: Duration = Duration::from_secs(1);
 
 pub fn settings() -> String {
-    format!("http = {{ port = {PORT}, host = \"{NAME}\", https = false, hold = \"15s\" }}\n")
+    format!(
+        "http = {{ port = {SHOP_PORT}, host = \"{SHOP_NAME}\", https = false, hold = \"15s\" }}\n"
+    )
 }
 
 /// Notes a line of a request that has reached the program.

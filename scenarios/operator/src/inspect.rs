@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::apps::is_same_zone;
-use crate::plan::{HOSTS, Host};
+use crate::plan::{HOSTS, Host, is_same_zone};
 use crate::report::{Property, fail, require, say};
 use crate::world::World;
 use crate::{http, stores};

@@ -4,7 +4,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-use crate::catalogue;
+use crate::catalogue::{CASUAL, OTHER};
 
 /// The hosts `a1` to `a3` form a cluster. `b1` is a second zone, and a mirror. Only a [`Drill`]
 /// starts `c1` and `c2`.
@@ -15,6 +15,10 @@ pub const REMOTE: Host = 3;
 
 /// An index into [`HOSTS`].
 pub type Host = usize;
+
+pub fn is_same_zone(a: Host, b: Host) -> bool {
+    (a == REMOTE) == (b == REMOTE)
+}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Plan {
@@ -95,7 +99,7 @@ pub struct Step {
 /// A `usize` selects one of the stores or keys that exist by then.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Action {
-    /// A line of the [`catalogue`].
+    /// A line of the [`catalogue`](crate::catalogue).
     Type(String),
     Store(StoreAction),
     Cluster(ClusterAction),
@@ -343,7 +347,7 @@ fn draw_action(dice: &mut Dice, kind: usize) -> Action {
     let (other, n, m) = (dice.pick(&CLUSTER), dice.below(64), dice.below(64));
     let wrong = dice.pick(&[Definition::Changed, Definition::WrongPath, Definition::WrongProgram]);
     match kind {
-        0 => Action::Type(catalogue::draw(dice)),
+        0 => Action::Type(draw_line(dice)),
         1 => Action::Store(dice.pick(&[
             S::Put(n),
             S::Put(n),
@@ -433,4 +437,11 @@ fn draw_action(dice: &mut Dice, kind: usize) -> Action {
         6 => Action::Inspect,
         _ => Action::Recover,
     }
+}
+
+fn draw_line(dice: &mut Dice) -> String {
+    let host = HOSTS[dice.pick(&CLUSTER)];
+    let other = format!("other{}", dice.below(OTHER.len()));
+    let line = if dice.below(5) == 0 { "app apply @other.toml" } else { dice.pick(CASUAL) };
+    line.replace("@other", &other).replace("@host", host).replace("@id", &format!("@{host}"))
 }

@@ -1,6 +1,6 @@
 //! The program `shop`, which commits orders to its database.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -8,72 +8,23 @@ use std::time::Duration;
 use madsim::task::spawn_local;
 use serde_json::Value;
 use tokio::os::Process;
-use tokio::sync::Notify;
 use tokio::task::AbortOnDropHandle;
 use tokio::time::{Instant, sleep_until};
 
 use crate::archiver::{Archiver, Request};
-use crate::confinement::{self, Credentials};
+use crate::confinement;
+use crate::gate::{EXITED, Gate, Order};
 use crate::plan::{HOSTS, Host, REMOTE};
 use crate::report::{require, say};
+use crate::shop::{Credentials, Instance};
 use crate::sqlite::Connection;
-use crate::uploads::{self, Uploads};
-use crate::watchdog::{EXITED, Gate, Order};
+use crate::uploads;
 use crate::world::World;
 use crate::{deploys, services};
 
 const COMMIT_INTERVAL: Duration = Duration::from_millis(700);
 
-/// What the programs of `shop` have done.
-#[derive(Default)]
-pub struct Shop {
-    pub running: BTreeMap<Host, Instance>,
-    pub starts: u64,
-    /// Whether the last program had the mistyped path.
-    pub has_moved: bool,
-    /// The host of the last acknowledged commit, and the number of all of them.
-    pub last_writer: Host,
-    pub commits: u64,
-    pub acknowledged: BTreeSet<i64>,
-    /// Whether a command has announced a loss since the last recovery.
-    pub is_excused: bool,
-    /// Whether there has been no commit since a restore, so that only one node may have its data.
-    pub is_just_restored: bool,
-    pub uploads: Uploads,
-    /// The number of release commands that have started.
-    pub migrations: u64,
-    /// For each zone, the minute up to which the job's occurrences have been used.
-    pub job_minutes: [u64; 2],
-    /// The visitors' requests that were processed or refused.
-    pub requests: BTreeSet<String>,
-    /// The credentials of the confined programs that have ended.
-    pub former_credentials: Vec<Credentials>,
-}
-
-/// A running program.
-pub struct Instance {
-    /// The request to crash.
-    pub crash: Rc<Notify>,
-    /// The contents and the `user_version` of its database.
-    pub orders: BTreeSet<i64>,
-    pub origin: i64,
-    /// The directory of its uploads.
-    pub directory: Option<PathBuf>,
-    pub credentials: Option<Credentials>,
-}
-
-impl Shop {
-    /// Checks the uploads of the only running program, and starts again from its data.
-    pub fn reset(&mut self) {
-        let (host, instance) = self.running.iter().next().expect("a program runs");
-        self.uploads.check(*host, instance, self.is_excused);
-        self.uploads.reset(instance, self.is_excused);
-        self.acknowledged = instance.orders.clone();
-        self.is_excused = false;
-    }
-}
-
-/// Removes a program from the [`Shop`] when its process ends.
+/// Removes a program from the [`Shop`](crate::shop::Shop) when its process ends.
 struct Running(Rc<World>, Host);
 
 impl Drop for Running {
@@ -126,7 +77,7 @@ impl Program {
                 "shop starts on {name} without the orders {lost:?}"
             );
         }
-        shop.uploads.check(host, &instance, shop.is_excused);
+        shop.check_uploads(host, &instance);
         for other in shop.running.keys() {
             let is_split = shop.is_excused && (*other == REMOTE) != (host == REMOTE);
             require!(

@@ -6,14 +6,15 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::apps::{follow, is_same_zone, new_archive, new_database, write_definition};
+use crate::apps::{follow, new_archive, new_database};
 use crate::cluster::role;
+use crate::definition::write_definition;
 use crate::disks::FOUNDER;
 use crate::ledger::Contents;
-use crate::plan::{CLUSTER, Definition, Fault, HOSTS, Host, REMOTE};
+use crate::plan::{CLUSTER, Definition, Fault, HOSTS, Host, REMOTE, is_same_zone};
 use crate::report::{Property, fail, require, say};
 use crate::world::{Notes, World, eventually};
-use crate::{cluster, confinement, deploys, events, ingress, inspect, mirror, services, stores};
+use crate::{confinement, deploys, events, ingress, inspect, mirror, services, stores};
 
 const RECOVERY_TIME: Duration = Duration::from_secs(300);
 /// Time within which healthy nodes must agree on their stores.
@@ -424,7 +425,7 @@ async fn verify(world: &World) {
         verify_store(world, &store).await;
     }
     for host in CLUSTER {
-        let found = cluster::list(world, host, "--timeout 10s").await;
+        let found = stores::list_registry(world, host, "--timeout 10s").await;
         let found = found.unwrap_or_else(|| {
             fail(
                 Property::Truth,

@@ -9,16 +9,9 @@ use tokio::net::UnixStream;
 
 use crate::plan::{CLUSTER, Fault, HOSTS, Host};
 use crate::report::require;
-use crate::world::{World, insist};
+use crate::world::{Partition, World, insist};
 
 const PARTITIONS: usize = 12;
-
-#[derive(Default)]
-pub struct Partition {
-    /// The host of the program that owns it, while that program runs.
-    owner: Weak<Host>,
-    token: u64,
-}
 
 pub async fn run_program(world: &World, host: Host, socket: &str) -> io::Result<()> {
     let own = Rc::new(host);

@@ -8,7 +8,8 @@ use std::time::Duration;
 use madsim::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
-use crate::apps::{follow, new_database, write_definition};
+use crate::apps::{follow, new_database};
+use crate::definition::write_definition;
 use crate::disks::FOUNDER;
 use crate::plan::{Action, Definition, Host, Plan, REMOTE};
 use crate::report::{require, say};

@@ -8,13 +8,12 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
-use crate::apps::is_same_zone;
-use crate::plan::{HOSTS, Host, REMOTE};
+use crate::addresses::SHOP_PORT;
+use crate::plan::{HOSTS, Host, REMOTE, is_same_zone};
 use crate::report::{require, say};
 use crate::world::{World, insist};
 use crate::{http, ingress};
 
-pub const PORT: u16 = 8080;
 /// It is longer than the program takes to stop, so that only draining saves a request.
 const RESPONSE_TIME: Duration = Duration::from_millis(400);
 const SHARED: &str = "storefront";
@@ -24,7 +23,7 @@ pub const UNSHARED: [&str; 2] = ["only-a", "only-b"];
 /// Returns the settings of `shop` in the zone of `host`.
 pub fn settings(host: Host) -> String {
     let own = UNSHARED[usize::from(host == REMOTE)];
-    let offer = |service: &&str| format!("service.{service}.port = {PORT}\n");
+    let offer = |service: &&str| format!("service.{service}.port = {SHOP_PORT}\n");
     let offers: String = UNSHARED.iter().chain([&SHARED]).map(offer).collect();
     format!(
         "{offers}zones = {{ services = [\"{SHARED}\", \"{own}\"], events = [\"orders.>\", \"{own}\"] }}\n"
@@ -33,7 +32,8 @@ pub fn settings(host: Host) -> String {
 
 /// The program's web server, which answers with the name of its host.
 pub async fn serve(world: Rc<World>, host: Host) {
-    let listener = TcpListener::bind(("0.0.0.0", PORT)).await.expect("one program runs on a host");
+    let listener =
+        TcpListener::bind(("0.0.0.0", SHOP_PORT)).await.expect("one program runs on a host");
     while let Ok((stream, _)) = listener.accept().await {
         let world = Rc::clone(&world);
         spawn_local(async move {

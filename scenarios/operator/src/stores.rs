@@ -26,6 +26,10 @@ pub async fn list(world: &World, host: Host, store: &str) -> Option<Contents> {
     contents(&world.look(host, &format!("--store {store} list {PREFIX} --json")).await)
 }
 
+pub async fn list_registry(world: &World, host: Host, options: &str) -> Option<Contents> {
+    contents(&world.look(host, &format!("reg list {PREFIX} --json {options}")).await)
+}
+
 /// Returns one of a few blobs, so that some keys share theirs.
 pub fn blob(choice: usize) -> Vec<u8> {
     vec![b'a' + (choice % 7) as u8; BLOB_BYTES]
@@ -207,8 +211,7 @@ async fn visible(world: &World, host: Host) -> Backup {
             list(world, host, &store).await.filter(|_| is_stable).map(|contents| (store, contents)),
         );
     }
-    backup.registry =
-        crate::cluster::list(world, host, "--timeout 500ms").await.unwrap_or_default();
+    backup.registry = list_registry(world, host, "--timeout 500ms").await.unwrap_or_default();
     let shop = world.shop.borrow();
     backup.orders =
         (!shop.is_excused && !world.notes.borrow().has_mistake).then(|| shop.acknowledged.clone());

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::time::{Instant, UNIX_EPOCH};
 
 use crate::plan::{HOSTS, Host};
-use crate::program::Instance;
 use crate::report::require;
 
 /// The size of the archive's chunks.
@@ -81,9 +80,9 @@ impl Uploads {
 
     /// Checks that no row of a program's database refers to a missing or damaged file. Unless a loss
     /// `is_excused`, also checks that no rename or deletion was undone.
-    pub fn check(&self, host: Host, instance: &Instance, is_excused: bool) {
-        let (Some(directory), name) = (&instance.directory, HOSTS[host]) else { return };
-        for order in &instance.orders {
+    pub fn check(&self, host: Host, directory: &Path, orders: &BTreeSet<i64>, is_excused: bool) {
+        let name = HOSTS[host];
+        for order in orders {
             let found = paths(*order).iter().find_map(|path| fs::read(directory.join(path)).ok());
             require!(
                 Durability,
@@ -101,8 +100,7 @@ impl Uploads {
     }
 
     /// Starts again from the files of the only running program.
-    pub fn reset(&mut self, instance: &Instance, was_excused: bool) {
-        let Some(directory) = &instance.directory else { return };
+    pub fn reset(&mut self, directory: &Path, was_excused: bool) {
         if std::mem::take(&mut self.may_be_lost) {
             let is_missing =
                 |order: &&i64| !paths(**order).iter().any(|it| directory.join(it).exists());

@@ -7,89 +7,20 @@ use std::time::Duration;
 
 use quorate_platform::clock::boot_ns;
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, WriteHalf};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpStream as Socket;
 use tokio::os::Process;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::archiver::{Archiver, Request};
+use crate::gate::{Commands, EXITED, Gate, Order};
 use crate::plan::Host;
 use crate::program::Program;
 use crate::world::{World, host_of};
 
 /// Time that a program takes to stop.
 const STOP_TIME: Duration = Duration::from_millis(150);
-pub const EXITED: &str = "it exited with code 0";
-
-/// What the node has told the watchdog.
-#[derive(Default)]
-struct Commands {
-    /// The number of the last commit that was answered, and whether it is replicated.
-    synced: (u64, bool),
-    stop_at: Option<Instant>,
-    is_disconnected: bool,
-    orders: Vec<Order>,
-}
-
-#[derive(Clone, Copy)]
-pub enum Order {
-    /// Start the program that is held for its release command.
-    Begin,
-    /// Run the release command or a job, under this number.
-    Run(u64),
-    Stop,
-}
-
-/// The program's side of the watchdog.
-pub struct Gate {
-    events: WriteHalf<Socket>,
-    commands: watch::Receiver<Commands>,
-    commits: u64,
-    orders_taken: usize,
-}
-
-impl Gate {
-    pub async fn send(&mut self, event: Value) {
-        let _ = self.events.write_all(format!("{event}\n").as_bytes()).await;
-    }
-
-    /// Waits for the replicas of the database with this index. Returns whether the commit succeeds.
-    pub async fn commit(&mut self, database: usize) -> bool {
-        self.commits += 1;
-        let number = self.commits;
-        self.send(json!({ "syncs": [number, database] })).await;
-        let answer = self.commands.wait_for(|it| it.synced.0 == number || it.is_disconnected).await;
-        answer.is_ok_and(|it| it.synced == (number, true))
-    }
-
-    pub fn has_node(&self) -> bool {
-        !self.commands.borrow().is_disconnected
-    }
-
-    /// Waits for the next order. That to stop is returned once the program has had the time for it.
-    pub async fn next(&mut self) -> Order {
-        let taken = self.orders_taken;
-        let has_order = |it: &Commands| it.stop_at.is_some() || it.orders.len() > taken;
-        let stop_at = self.commands.wait_for(has_order).await.map(|it| it.stop_at);
-        if let Some(stop_at) = stop_at.expect("the watchdog outlives its program") {
-            sleep_until(stop_at).await;
-            return Order::Stop;
-        }
-        self.orders_taken += 1;
-        self.commands.borrow().orders[taken]
-    }
-
-    /// Reports the end of a command.
-    pub async fn ran(&mut self, number: u64, is_ok: bool) {
-        self.send(json!({ "ran": [number, { "Ok": { "Code": i32::from(!is_ok) } }] })).await;
-    }
-
-    async fn started(&mut self) {
-        // No real process has this id, so the node's signals reach nothing.
-        self.send(json!({ "started": i32::MAX })).await;
-    }
-}
 
 /// Lets nodes start watchdogs. No other program exists.
 pub fn install(world: Rc<World>) {
@@ -110,7 +41,7 @@ async fn watchdog(world: Rc<World>, node: Process, socket: Socket) -> u8 {
     let instant = |ns: u64| Instant::now() + Duration::from_nanos(ns.saturating_sub(boot_ns()));
     let mut deadline = spec["until"].as_u64().map(instant);
     let (commands, receiver) = watch::channel(Commands::default());
-    let mut gate = Gate { events, commands: receiver, commits: 0, orders_taken: 0 };
+    let mut gate = Gate::new(events, receiver);
     let how = {
         let mut program = pin!(run(&world, (host, node), &spec, &mut gate));
         loop {

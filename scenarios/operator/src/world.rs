@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::rc::Weak;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -10,13 +11,13 @@ use serde_json::Value;
 use tokio::os::{KILLED, Process};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::addresses;
 use crate::catalogue::arguments;
-use crate::events::Events;
-use crate::http;
 use crate::ledger::{Contents, Ledger};
 use crate::plan::{CLUSTER, Fault, Features, HOSTS, Host, Plan, REMOTE};
-use crate::program::Shop;
 use crate::report::{Property, fail, require, say};
+use crate::shop::Shop;
+use crate::subscribers::Events;
 
 /// The operator interrupts a command after this time.
 pub const PATIENCE: Duration = Duration::from_secs(20);
@@ -68,6 +69,14 @@ pub struct Machine {
     pub is_empty: bool,
     /// Counts the faults that have hit this host.
     pub faults: u64,
+}
+
+/// A partition of the ring `carts`.
+#[derive(Default)]
+pub struct Partition {
+    /// The host of the program that owns it, while that program runs.
+    pub owner: Weak<Host>,
+    pub token: u64,
 }
 
 /// What the last complete backup must contain.
@@ -125,7 +134,7 @@ pub struct World {
     /// Held by the watchdog of `shop` on each host.
     pub watchdog_locks: [tokio::sync::Mutex<()>; HOSTS.len()],
     pub events: RefCell<Events>,
-    pub partitions: RefCell<BTreeMap<String, crate::ring::Partition>>,
+    pub partitions: RefCell<BTreeMap<String, Partition>>,
     pub backup: RefCell<Option<Backup>>,
     pub notes: RefCell<Notes>,
 }
@@ -146,6 +155,11 @@ impl World {
 
     pub fn has_remote(&self) -> bool {
         self.hosts.contains(&REMOTE)
+    }
+
+    /// Returns whether the guarantees still hold after one more loss, and counts that loss.
+    pub fn may_lose_redundancy(&self) -> bool {
+        !std::mem::replace(&mut self.notes.borrow_mut().has_lost_redundancy, true)
     }
 
     pub fn unique(&self) -> u64 {
@@ -298,18 +312,18 @@ impl World {
         let address = address(host);
         let serves_etcd = self.features.etcd && CLUSTER.contains(&host);
         let etcd = if serves_etcd {
-            format!(" --etcd {} --etcd-auth none", crate::etcd::ADDRESS)
+            format!(" --etcd {} --etcd-auth none", addresses::ETCD)
         } else {
             String::new()
         };
-        let ingress = if self.features.ingress { crate::ingress::OPTIONS } else { "" };
+        let ingress = if self.features.ingress { addresses::INGRESS_OPTIONS } else { "" };
         let timing =
             if self.features.slow_elections { " --min-election-timeout 1600ms" } else { "" };
         let node = self.spawn(
             host,
             &format!(
                 "{command}{etcd}{ingress}{timing} --apps --listen {address}:4470 --http {}",
-                http::ADDRESS
+                addresses::HTTP
             ),
         );
         let mut machines = self.machines.borrow_mut();

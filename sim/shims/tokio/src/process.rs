@@ -62,6 +62,10 @@ impl Command {
         stderr(stream: impl Into<std::process::Stdio>);
     }
 
+    pub fn as_std(&self) -> &std::process::Command {
+        &self.0
+    }
+
     pub fn process_group(&mut self, _: i32) -> &mut Command {
         self
     }

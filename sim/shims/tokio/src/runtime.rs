@@ -1,7 +1,7 @@
 //! The runtime's handle. There is only one runtime, the simulation's.
 
 // Only `main` functions build a runtime, and the simulation does not call them.
-pub use tokio::runtime::Builder;
+pub use tokio::runtime::{Builder, Runtime};
 
 use crate::task::JoinHandle;
 
