@@ -14,6 +14,7 @@
 //! .quorate/node/NODE               the operator's settings for a node: a Card
 //! .quorate/node/NODE/up            exists while the node runs applications and its lease is valid
 //! .quorate/node/NODE/features      the names of the features that the node supports, while it is up
+//! .quorate/restoring/NAME          exists while a restore replaces the databases one by one
 //! ```
 //!
 //! A singleton runs on the holder of the lock `.quorate/app/NAME`. In a ring, each node holds its
@@ -51,6 +52,8 @@ pub use view::node_of_features_key;
 
 /// The prefix of all application keys in the registry.
 pub const APPS: &str = ".quorate/app/";
+/// The prefix of the keys that mark an application whose databases may be from different times.
+pub const RESTORING: &str = ".quorate/restoring/";
 /// The prefix of all node keys in the registry.
 pub const NODES: &str = ".quorate/node/";
 /// The name of the lock whose holder, the placer, decides where applications run.

@@ -6,6 +6,7 @@
 //! 3. The program starts only with every file attached, and is stopped when one no longer is.
 //! 4. The databases stay open until the program has exited, and its last commits are replicated.
 //! 5. The files are detached before the lock is released.
+//! 6. No program starts while a restore has replaced only some of the databases.
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
@@ -73,7 +74,14 @@ struct DatabaseStep {
     /// The operations that remain, starting with the one in progress.
     operations: VecDeque<(Name, Operation)>,
     ticket: Option<u64>,
-    is_flush: bool,
+    purpose: Purpose,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    Step(Step),
+    /// The undo of [`Step::Replicate`] in a planned stop.
+    Flush,
 }
 
 /// A program that has databases and may be running.
@@ -244,7 +252,8 @@ impl Application {
         let on_each =
             |name: &Name| operations.iter().map(|it| (name.clone(), *it)).collect::<Vec<_>>();
         let operations = databases.names().flat_map(on_each).collect();
-        self.step = Some(DatabaseStep { run, operations, ticket: None, is_flush: false });
+        let purpose = Purpose::Step(step);
+        self.step = Some(DatabaseStep { run, operations, ticket: None, purpose });
         Ok(true)
     }
 
@@ -253,7 +262,7 @@ impl Application {
         self.cancel_step(io);
         let names = self.databases.iter().flat_map(Databases::names);
         let operations = names.map(|name| (name.clone(), Operation::Flush)).collect();
-        self.step = Some(DatabaseStep { run, operations, ticket: None, is_flush: true });
+        self.step = Some(DatabaseStep { run, operations, ticket: None, purpose: Purpose::Flush });
         shared.to_agent.push_back(stopping(io, run, Progress::Saving));
     }
 
@@ -394,6 +403,7 @@ impl Application {
         let mut result = Ok(());
         if let Some(ticket) = step.ticket {
             let Some(finished) = io.result(ticket) else { return };
+            step.ticket = None;
             result = finished.map(drop);
             if let (Some((name, Operation::Attach(_))), Some(databases), Ok(())) =
                 (step.operations.pop_front(), &mut self.databases, &result)
@@ -406,11 +416,18 @@ impl Application {
                 step.ticket = Some(io.start(Task::Database(name, operation)));
             }
             None => {
-                let DatabaseStep { run, is_flush, .. } = *step;
+                let DatabaseStep { run, purpose, .. } = *step;
+                // Attaching a file applies its pending restore, so the wait comes after that. The
+                // replicas receive the new files meanwhile, and then the restore removes its mark.
+                let is_restoring = shared.view.deployments().restoring.contains(io.app);
+                bug!(program_starts_during_a_restore => let is_restoring = false);
+                if is_restoring && purpose == Purpose::Step(Step::Replicate) && result.is_ok() {
+                    return;
+                }
                 self.step = None;
-                match is_flush {
-                    true => self.end_flush(io, shared, run, result),
-                    false => shared.to_agent.push_back(ended(io, run, result)),
+                match purpose {
+                    Purpose::Flush => self.end_flush(io, shared, run, result),
+                    Purpose::Step(_) => shared.to_agent.push_back(ended(io, run, result)),
                 }
             }
         }

@@ -11,7 +11,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use quorate_apps::agent::{Command, Entry};
-use quorate_apps::record::{APPS, Key, NODES, node_of_features_key};
+use quorate_apps::record::{APPS, Key, NODES, RESTORING, node_of_features_key};
 use quorate_apps::words::Name;
 use quorate_cluster::client::{Port, TIMEOUT_MS};
 use quorate_cluster::cluster::{Error, Read, WatchEnd, WatchUpdate};
@@ -90,7 +90,7 @@ impl Mirror {
         match &mut self.phase {
             Phase::Waiting(until) => {
                 if port.reached(*until) {
-                    let prefixes = vec![NODES.into(), APPS.into()];
+                    let prefixes = vec![RESTORING.into(), NODES.into(), APPS.into()];
                     self.phase =
                         Phase::Loading(List::start(port, prefixes, Read::Local, TIMEOUT_MS));
                 }
@@ -149,7 +149,8 @@ impl Mirror {
         let kind = below_app.and_then(|it| it.split(|byte| *byte == b'/').nth(1));
         // A node's features say whether it can have volumes.
         let is_for_agent = matches!(kind, Some(b"deploy" | b"release" | b"stop"))
-            || node_of_features_key(key).is_some();
+            || node_of_features_key(key).is_some()
+            || key.starts_with(RESTORING.as_bytes());
         match Key::read(key) {
             Some(Key::Database(app, database)) => {
                 self.sets.entry(app).or_default().insert(database, registered(item));

@@ -12,6 +12,7 @@ quorate_machine::bugs! {
     handover_ignores_the_lock in supervisor: "a zone hands over once no node reports the program, although one still holds the lock"
     abandoned_switchover_never_expires in supervisor: "a switchover that cannot complete stays pending after its command was interrupted"
     exact_restore_gets_a_margin in supervisor: "a restore to just before a release loses the last seconds of an application with files"
+    program_starts_during_a_restore in supervisor: "a program starts although a restore has replaced only some of its databases"
     replicas_leave_during_a_stop in supervisor: "a node that shuts down closes its replicas while the primary still saves its program's data"
     busy_disk_ends_a_stop in supervisor: "a node gives up its lease because the last capture of a planned stop keeps its disk busy"
     lapsed_stop_is_taken_over in supervisor: "a standby takes over as soon as a node loses its lease during a planned stop, without its last files"

@@ -8,7 +8,7 @@
 //! .quorate/node/NODE/ingress          an IngressNode
 //! ```
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::deploy::Deploy;
 use super::stop::Stop;
-use super::{APPS, NODES, put};
+use super::{APPS, NODES, RESTORING, put};
 use crate::ingress::HostName;
 use crate::ingress::certificate::Certificate;
 use crate::jobs::History;
@@ -61,6 +61,13 @@ pub fn release_key(app: &Name) -> String {
     format!("{APPS}{app}/release")
 }
 
+/// Returns the key that keeps an application from starting until a restore has replaced all its
+/// databases.
+#[must_use]
+pub fn restoring_key(app: &Name) -> String {
+    format!("{RESTORING}{app}")
+}
+
 /// Returns the key of a host name's [`Certificate`].
 #[must_use]
 pub fn certificate_key(app: &Name, host: &HostName) -> String {
@@ -89,6 +96,8 @@ pub struct Deployments {
     pub ingress: BTreeMap<NodeId, IngressNode>,
     /// The stops that are in progress or did not end cleanly, by application and node.
     pub stops: BTreeMap<(Name, NodeId), Stop>,
+    /// The applications with an unfinished restore of several databases.
+    pub restoring: BTreeSet<Name>,
 }
 
 impl Deployments {
@@ -98,6 +107,14 @@ impl Deployments {
         if let Some(rest) = key.strip_prefix(NODES) {
             let Id(node) = rest.strip_suffix("/ingress")?.parse().ok()?;
             put(&mut self.ingress, node, value);
+            return Some(());
+        }
+        if let Some(app) = key.strip_prefix(RESTORING) {
+            let app = app.parse().ok()?;
+            match value {
+                Some(_) => self.restoring.insert(app),
+                None => self.restoring.remove(&app),
+            };
             return Some(());
         }
         let (app, rest) = key.strip_prefix(APPS)?.split_once('/')?;

@@ -14,6 +14,7 @@ mod moves;
 mod nodes;
 pub(crate) mod overview;
 mod replicas;
+mod restart;
 mod restore;
 pub(crate) mod restoring;
 mod ring;
@@ -176,6 +177,32 @@ struct Apps<'a> {
     replies: &'a Replies,
 }
 
+/// Replaces an application's record by compare-and-swap. `next` also gets the registry's revision.
+async fn write_app(
+    registry: &Registry,
+    me: NodeId,
+    name: &Name,
+    mut next: impl FnMut(Option<App>, u64) -> Result<App, Failure>,
+) -> Result<(), Failure> {
+    let failed = |error: ClusterError| failure(me, name.as_str(), None, &error);
+    for last in (0..MAX_ATTEMPTS).rev() {
+        let (existing, previous, revision) = registry.app(name).await.map_err(failed)?;
+        if existing.is_none() && previous > 0 {
+            return Err(too_new(name));
+        }
+        match registry.put_app(&next(existing, revision)?, previous).await {
+            Ok(()) => return Ok(()),
+            Err(error) => {
+                let failure = failed(error);
+                if failure.code != Code::Stale || last == 0 {
+                    return Err(failure);
+                }
+            }
+        }
+    }
+    unreachable!("the last attempt always returns")
+}
+
 impl Apps<'_> {
     async fn send(&self, answer: AppAnswer) -> Result<(), Failure> {
         send(self.replies, Reply::App(answer)).await
@@ -244,25 +271,9 @@ impl Apps<'_> {
     async fn write(
         &self,
         name: &Name,
-        mut next: impl FnMut(Option<App>, u64) -> Result<App, Failure>,
+        next: impl FnMut(Option<App>, u64) -> Result<App, Failure>,
     ) -> Result<(), Failure> {
-        let failed = |error: ClusterError| self.failed(name.as_str(), &error);
-        for last in (0..MAX_ATTEMPTS).rev() {
-            let (existing, previous, revision) = self.registry.app(name).await.map_err(failed)?;
-            if existing.is_none() && previous > 0 {
-                return Err(too_new(name));
-            }
-            match self.registry.put_app(&next(existing, revision)?, previous).await {
-                Ok(()) => return Ok(()),
-                Err(error) => {
-                    let failure = failed(error);
-                    if failure.code != Code::Stale || last == 0 {
-                        return Err(failure);
-                    }
-                }
-            }
-        }
-        unreachable!("the last attempt always returns")
+        write_app(&self.registry, self.hosted.node.id(), name, next).await
     }
 
     async fn remove(&self, name: &Name) -> Result<(), Failure> {

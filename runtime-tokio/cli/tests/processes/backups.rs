@@ -3,11 +3,12 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Instant;
 
 use serde_json::Value as Json;
 
 use crate::http::request;
-use crate::process::{TestNode, packages};
+use crate::process::{PATIENCE, TestNode, packages};
 
 fn json(node: &TestNode, args: &[&str]) -> Json {
     let out = node.run(&[args, &["--json"]].concat()).ok();
@@ -330,4 +331,56 @@ async fn an_application_does_not_start_after_an_interrupted_restore() {
     // The interrupted restore holds the application's lock until its lease expires.
     node.until("the restore succeeds", |_| node.run(&args).code == 0).await;
     node.until_shop("it runs again", |shop| shop["state"] == "ready" && !is_marked(shop)).await;
+}
+
+#[tokio::test]
+async fn a_running_application_never_sees_a_part_of_a_restore() {
+    let mut node = TestNode::up();
+    let files = node.data.join("apps/shop/files");
+    std::fs::create_dir_all(&files).unwrap();
+    let starts = node.data.join("starts");
+    let mut definition = format!(
+        "name = 'shop'\nrun = ['sh', '-c', 'echo >>{}; exec sleep 3600']\nfiles = ['uploads']\n",
+        text(&starts)
+    );
+    let names = ["a", "b", "c", "d"];
+    for name in names {
+        crate::databases::python(crate::databases::WAL, &files.join(name));
+        definition += &format!("database.{name} = {{ path = '{name}', copies = 1 }}\n");
+    }
+    node.run(&["cluster", "init"]).ok();
+    node.run_with(&["app", "apply", "-"], definition.as_bytes()).ok();
+    node.until_shop("it runs", |shop| shop["state"] == "ready").await;
+    let restore = ["app", "restore", "shop", "--at", "1s", "--yes"];
+    let is_replaced = |name: &str| {
+        let mut all = std::fs::read_dir(&files).unwrap().flatten();
+        all.any(|file| file.file_name().to_string_lossy().starts_with(&format!("{name}.aside-")))
+    };
+    let until = Instant::now() + 2 * PATIENCE;
+    // The command is refused until every database has its first restore point.
+    while !is_replaced("a") {
+        assert!(Instant::now() < until, "no restore has begun");
+        let mut command = crate::process::quorate(&node.data, &restore).spawn().unwrap();
+        while !is_replaced("a") && command.try_wait().unwrap().is_none() {
+            std::thread::yield_now();
+        }
+        if is_replaced("a") {
+            node.kill();
+        }
+        command.wait().unwrap();
+    }
+    let is_complete = is_replaced("d");
+    node.start();
+    if !is_complete {
+        let is_marked =
+            |shop: &Json| shop["warnings"].to_string().contains("restore is unfinished");
+        node.until_shop("it waits", |shop| is_marked(shop) && shop["state"] == "starting").await;
+        assert_eq!(std::fs::read(&starts).unwrap().len(), 1, "it started from mixed databases");
+    }
+    // The command is refused while the node takes the application's lock again.
+    while !crate::process::quorate(&node.data, &restore).status().unwrap().success() {
+        assert!(Instant::now() < until, "the restore cannot be repeated");
+    }
+    node.until_shop("it runs again", |shop| shop["state"] == "ready").await;
+    assert!(names.into_iter().all(is_replaced));
 }

@@ -114,7 +114,7 @@ pub use databases::damage::Damage;
 #[doc(hidden)]
 pub use databases::errors::{DatabaseError, VolumeError};
 pub use databases::ownership::apply_ownership;
-pub use databases::pending_restore::{PreparedRestore, ReplaceError, Source};
+pub use databases::pending_restore::{PreparedRestore, ReplaceError, Source, StagedRestore};
 pub use databases::restore::RestoreError;
 pub use databases::snapshot::{Baseline, SnapshotFile};
 #[doc(hidden)]

@@ -85,6 +85,11 @@ fn node_restores(seed: u64) -> (Deployment, Plan<Op>) {
         let at = SET_UP.after_us(rng.below(secs(18)));
         let restore = Op::PrepareRestore(rng.below(system.databases() as u64) as usize);
         plan = (0..system.nodes()).fold(plan, |plan, node| plan.op(at, node, restore));
+        if rng.one_in(2) {
+            let node = rng.below(system.nodes() as u64) as usize;
+            plan = plan.op(at, node, Op::MarkRestore(true));
+            plan = plan.op(at.after_us(rng.below(secs(6))), node, Op::MarkRestore(false));
+        }
         let after_us = [1 + rng.below(ms(100)), secs(4) + rng.below(secs(4))];
         for at in after_us.map(|us| at.after_us(us)) {
             let op = rng.any(&[Op::Apply, Op::Move, Op::Move, Op::Backup]);

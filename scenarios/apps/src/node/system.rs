@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_core::apps::record::{App, Key, View as Records};
+use quorate_core::apps::record::{App, Key, RESTORING, View as Records};
 use quorate_core::apps::zone::standby::SILENT_MS;
 use quorate_core::apps::zone::{ANSWER_WITHIN_MS, Claim, Followed, Zone, ZoneId};
 use quorate_core::client::TIMEOUT_MS;
@@ -83,6 +83,8 @@ struct Site {
     has_standby_damage: bool,
     /// The highest fencing token of the in-sync sets at the last damage.
     damage_token: Option<u64>,
+    /// The revision at which a restore of several databases began, until it ends.
+    restoring_since: Option<u64>,
     /// The acknowledged writes to the main and the secondary store.
     writes: [Vec<Link>; 2],
 }
@@ -232,6 +234,10 @@ impl Deployment {
                 Change::Deleted { key } => (key, None),
                 Change::Name { .. } => continue,
             };
+            if key.starts_with(RESTORING.as_bytes()) {
+                let since = &mut self.zones[zone].restoring_since;
+                *since = value.map(|_| since.unwrap_or(registry.revision()));
+            }
             let parsed = Key::read(key);
             let is_app = matches!(parsed, Some(Key::App(_)));
             let before = self.zone(zone).filter(|_| is_app).cloned();
@@ -310,6 +316,7 @@ impl Deployment {
             view.mark("split brain");
         }
         self.check_return(node, claim, &view)?;
+        self.check_not_restoring(node)?;
         let machine = view.machine(node).expect("the node has emitted an event");
         let rows = rows(machine);
         // A large database is verified while its program runs.

@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_app_host::{Database, PreparedRestore, RestoreError, Source};
+use quorate_app_host::{Database, RestoreError, Source};
 use quorate_core::apps::placement::explain;
 use quorate_core::apps::record::deployment::release_key;
 use quorate_core::apps::record::{App, Moved, State, View};
@@ -17,18 +17,20 @@ use quorate_core::apps::words::{Id, Name};
 use quorate_core::machine::bug;
 use quorate_core::replication::timeline::resolution_ms;
 use quorate_core::supervisor::restore::RestoreTimes;
+use quorate_runtime_tokio::task;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::restart::Restart;
+use super::restoring::Mark;
 use super::status::NodeNames;
-use super::{Apps, WAIT_MAX, missing, node_names, restoring};
+use super::{Apps, WAIT_MAX, missing, node_names};
 use crate::date::{now_ms, utc};
 use crate::protocol::app::{AppAnswer, RestoreDoc};
 use crate::protocol::{Code, Failure};
 
 /// How long nodes are given to act on a change in the registry.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(3);
-/// How long the replicas are given to copy a restored database.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Parses the restore source of a request: either a time or an absolute file path.
 pub(super) fn source(at_ms: Option<u64>, from: Option<String>) -> Result<Source, Failure> {
@@ -146,19 +148,16 @@ impl Apps<'_> {
                 "`{name}` could start with only a part of its data restored: run `quorate app stop {name}` first"
             )));
         }
-        // An interruption between two databases must keep the application from starting.
-        let cluster = Some(self.registry.cluster()).filter(|_| plan.len() > 1);
         let failed = |error| self.failed(name.as_str(), &error);
-        if let Some(cluster) = cluster {
-            restoring::mark(cluster, name).await.map_err(failed)?;
-        }
+        let mark = Mark::if_several(self.registry.cluster(), name, plan.len());
+        let mark = mark.await.map_err(failed)?;
         for (copy, source) in plan {
             copy.restore_offline(source, lock_timeout(view, app))
                 .await
                 .map_err(Failure::refused)?;
         }
-        if let Some(cluster) = cluster {
-            restoring::unmark(cluster, name).await.map_err(failed)?;
+        if let Some(mark) = mark {
+            mark.finish().await.map_err(failed)?;
         }
         self.start_from_here(view, app, point).await
     }
@@ -204,55 +203,25 @@ impl Apps<'_> {
         token: u64,
         plan: &[(Database, Source)],
     ) -> Result<(), Failure> {
-        let name = &app.definition.name;
         let token = Some(token);
         bug!(restore_outlives_a_move => let token = None);
-        let mut prepared = Vec::new();
+        let mut staged = Vec::new();
         for (copy, source) in plan {
-            let restore = copy.restore_at_next_start(source.clone(), token).await;
-            prepared.push(restore.map_err(|error| Failure::refused(error.to_string()))?);
+            let restore = copy.stage_restore(source.clone()).await;
+            let restore = restore.map_err(|error| Failure::refused(error.to_string()))?;
+            staged.push((copy.clone(), restore));
         }
-        self.write(name, |existing, build| {
-            Ok(App { build, ..existing.ok_or_else(|| missing(name))? })
-        })
-        .await?;
-        // The program restarts now, and all databases are replaced even if the client leaves.
-        prepared.iter_mut().for_each(PreparedRestore::detach);
-        let limit = WAIT_MAX + Duration::from_millis(app.definition.stop_within.0);
-        for (index, (copy, _)) in plan.iter().enumerate() {
-            let why = match timeout(limit, prepared[index].wait()).await {
-                Ok(Ok(())) => continue,
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => format!(
-                    "the program did not restart on this node in time; `quorate app status {name}` shows why"
-                ),
-            };
-            prepared.into_iter().for_each(PreparedRestore::cancel);
-            return Err(Failure::refused(format!("`{}` was not restored: {why}", copy.name())));
-        }
-        for (copy, _) in plan {
-            self.wait_until_replicated(name, copy).await?;
-        }
-        Ok(())
-    }
-
-    /// Waits until the in-sync replicas have the restored database. Until then a failover would undo
-    /// the restore.
-    async fn wait_until_replicated(&self, name: &Name, copy: &Database) -> Result<(), Failure> {
-        let (view, database, me) = (self.view().await?, copy.name(), self.hosted.node.id());
-        if Replicas::of(&view, name, database).in_sync().all(|node| node == me) {
-            return Ok(());
-        }
-        let (code, why) = match timeout(REPLICATION_TIMEOUT, copy.replicated()).await {
-            Ok(Ok(())) => return Ok(()),
-            Ok(Err(why)) => (Code::Failed, why),
-            Err(_) => (Code::TimedOut, "they are unreachable or still copying it".to_owned()),
+        let restart = Restart {
+            registry: self.registry.clone(),
+            me: self.hosted.node.id(),
+            name: app.definition.name.clone(),
+            token,
+            limit: WAIT_MAX + Duration::from_millis(app.definition.stop_within.0),
         };
-        let message = format!(
-            "`{database}` was restored on this node, but its replicas have not confirmed it: {why}. \
-             A failover may undo the restore: check `quorate app status {name}` and the data"
-        );
-        Err(Failure::new(code, message))
+        // From here on the restore completes, and removes its mark, even if the client leaves.
+        let (done, result) = oneshot::channel();
+        task::spawn(async move { drop(done.send(restart.replace(staged).await)) });
+        result.await.map_err(|_| Failure::refused("the node stopped during the restore"))?
     }
 
     /// Refuses to lose the last writes before a release while another node has them.

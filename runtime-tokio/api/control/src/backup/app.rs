@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 
 use super::registry::SavedRegistry;
 use super::support::{Source, at, blocking, cluster_failure, failure, refused};
-use crate::app::restoring;
+use crate::app::restoring::Mark;
 use crate::backup_state::TEMPORARY;
 use crate::boxed::boxed;
 use crate::failures::node_failure;
@@ -195,9 +195,7 @@ pub(super) async fn restore(
     if before.is_some() {
         perform(hosted, AppAsk::Stop { name: name.clone() }).await?;
     }
-    let cluster = registry.cluster();
-    let is_resumed = restoring::is_marked(cluster, name).await.map_err(failed)?;
-    restoring::mark(cluster, name).await.map_err(failed)?;
+    let mark = Mark::set(registry.cluster(), name).await.map_err(failed)?;
     define(hosted, &registry, &saved, true).await?;
     for (database, (file, ..)) in all.iter().zip(&files) {
         if let Err(refusal) = perform(hosted, restore(database, file, false)).await {
@@ -205,9 +203,7 @@ pub(super) async fn restore(
                 Some(before) => define(hosted, &registry, before, before.stopped).await?,
                 None => drop(registry.remove_app(name).await.map_err(failed)?),
             }
-            if !is_resumed {
-                restoring::unmark(cluster, name).await.map_err(failed)?;
-            }
+            mark.abandon().await.map_err(failed)?;
             return Err(refusal);
         }
     }
@@ -220,7 +216,7 @@ pub(super) async fn restore(
             todo.extend(database.set_owners(path, directories));
         }
     }
-    restoring::unmark(cluster, name).await.map_err(failed)?;
+    mark.finish().await.map_err(failed)?;
     match afterwards {
         Afterwards::Start => perform(hosted, AppAsk::Start { name: name.clone() }).await?,
         Afterwards::AwaitZones => todo.push(zones_advice(name)),

@@ -7,6 +7,7 @@ use quorate_platform::fs;
 use quorate_volume_host::View;
 use tokio::sync::OwnedMutexGuard;
 use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::time::{Instant, timeout_at};
 
 use super::quarantine::with_suffix;
 
@@ -48,9 +49,20 @@ pub enum ReplaceError {
     /// Another restore has taken this one's place, or the replica was closed.
     #[error("another restore or a move of the application has cancelled it: run the command again")]
     Cancelled,
+    /// The program has not restarted in time.
+    #[error("the program did not restart on this node in time; `quorate app status` shows why")]
+    NoRestart,
     /// The replica's files cannot be read or written.
     #[error("{0}")]
     Replica(String),
+}
+
+impl ReplaceError {
+    /// Returns whether the database is known to be as it was.
+    #[must_use]
+    pub fn left_it_unchanged(&self) -> bool {
+        !matches!(self, ReplaceError::Replica(_))
+    }
 }
 
 /// A new database that nobody has asked to apply yet. Dropping it deletes the file.
@@ -119,6 +131,22 @@ impl PendingRestore {
     }
 }
 
+/// A new database that is ready to replace the current one. The program cannot start until this value is
+/// requested or dropped.
+#[derive(Debug)]
+#[must_use = "dropping it deletes the new database"]
+pub struct StagedRestore {
+    pub(super) pending: PendingRestore,
+    pub(super) staged: Staged,
+}
+
+impl StagedRestore {
+    /// Lets the program's next start replace the database, unless that is under another fencing `token`.
+    pub fn request(self, token: Option<u64>) -> PreparedRestore {
+        self.pending.insert(self.staged, token)
+    }
+}
+
 /// A restore that waits for the program's next start. Dropping the handle cancels it, so that an
 /// interrupted command does not replace the database at some later restart.
 #[derive(Debug)]
@@ -138,6 +166,31 @@ impl PreparedRestore {
     /// Cancels the restore, even a detached one, unless the files are already being swapped.
     pub fn cancel(mut self) {
         self.is_detached = false;
+    }
+
+    /// Like [`wait`](Self::wait), but gives up at `deadline` if the swap has not begun. The result
+    /// therefore always says whether the database was replaced.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the restore was cancelled, or the files cannot be swapped.
+    pub async fn wait_until(mut self, deadline: Instant) -> Result<(), ReplaceError> {
+        if let Ok(result) = timeout_at(deadline, self.wait()).await {
+            return result;
+        }
+        {
+            let mut slot = self.pending.slot();
+            match self.result.try_recv() {
+                Ok(result) => return result,
+                Err(TryRecvError::Closed) => return Err(ReplaceError::Cancelled),
+                Err(TryRecvError::Empty) if slot.is_some() => {
+                    discard(&mut slot);
+                    return Err(ReplaceError::NoRestart);
+                }
+                Err(TryRecvError::Empty) => {}
+            }
+        }
+        self.wait().await
     }
 
     /// Waits until the program's next start has replaced the database.

@@ -31,7 +31,9 @@ use tracing::warn;
 use super::damage::DamageReporter;
 use super::errors::{DatabaseError, Result};
 use super::job::Job;
-use super::pending_restore::{PreparedRestore, ReplaceError, Replacement, Source, Staged, remove};
+use super::pending_restore::{
+    PreparedRestore, ReplaceError, Replacement, Source, Staged, StagedRestore, remove,
+};
 use super::volume::{Change, Import};
 use super::{
     Database, DatabaseSpec, blocking, error_text, history, ownership, quarantine, run_job, serve,
@@ -101,11 +103,21 @@ impl Database {
         source: Source,
         token: Option<u64>,
     ) -> Result<PreparedRestore, ReplaceError> {
+        Ok(self.stage_restore(source).await?.request(token))
+    }
+
+    /// Prepares the new database, but does not yet request that it replace the current one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the requested database cannot be prepared from `source`.
+    pub async fn stage_restore(&self, source: Source) -> Result<StagedRestore, ReplaceError> {
+        let pending = self.pending_restore.clone();
         let busy = Arc::clone(&self.pending_restore.busy).lock_owned().await;
         self.pending_restore.cancel();
         if self.is_volume() {
             let staged = async { self.volume()?.stage(source, busy).await }.await;
-            return Ok(self.pending_restore.insert(staged?, token));
+            return Ok(StagedRestore { pending, staged: staged? });
         }
         let spec = Arc::clone(&self.spec);
         let damage = spec.history_damage(&self.node_context);
@@ -115,7 +127,7 @@ impl Database {
             Ok(file.map(|file| Staged::new(file, busy)))
         };
         let staged = blocking(stage).await??;
-        Ok(self.pending_restore.insert(staged, token))
+        Ok(StagedRestore { pending, staged })
     }
 
     /// Requests a restore at the program's next start on this node, whenever that is.

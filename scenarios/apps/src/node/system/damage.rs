@@ -201,6 +201,17 @@ impl Deployment {
         }
     }
 
+    /// Checks a start against the mark of a restore. A start that began before the mark has an
+    /// earlier build, and the restore restarts it.
+    pub(super) fn check_not_restoring(&self, node: usize) -> Result<(), String> {
+        let site = &self.zones[self.sites.zone_of(node)];
+        let report = site.records.report(&self.sites.singleton, self.sites.id(node));
+        match site.restoring_since.zip(report).is_some_and(|(since, it)| it.build >= since) {
+            true => Err("a program must not start from partly restored databases".to_owned()),
+            false => Ok(()),
+        }
+    }
+
     /// Withdraws the promise for the rows up to `last` that a restored database lacks.
     pub(super) fn on_restored(&mut self, database: usize, pages: &Pages, last: u32) {
         let (count, kept) = (self.sites.databases.len(), pages.rows());

@@ -2,12 +2,13 @@
 //! manual's remedies once the faults have ended.
 
 use quorate_core::apps::definition::Definition;
+use quorate_core::apps::record::deployment::restoring_key;
 use quorate_core::apps::record::{App, Key, Moved, View};
 use quorate_core::apps::replicas::Replicas;
 use quorate_core::apps::words::{Id, Name};
 use quorate_core::apps::zone::{Claim, Gate, Zone, ZoneId};
 use quorate_core::cluster::{Request, Seat};
-use quorate_core::registry::{Query, Reply};
+use quorate_core::registry::{Command, Query, Reply};
 use quorate_core::supervisor::registry::write_app;
 use quorate_core::supervisor::zones::promotion::Outcome;
 use quorate_sim::{HostCx, ms, secs};
@@ -76,6 +77,8 @@ pub(crate) enum Op {
     },
     /// Prepares a restore of this database from its backup, if the node runs the program.
     PrepareRestore(usize),
+    /// Marks the singleton as a restore of several databases does, or removes the mark.
+    MarkRestore(bool),
     SlowDisk,
     Deploy(DeployOp),
 }
@@ -107,6 +110,15 @@ fn edit(name: &Name, cx: &mut HostCx<'_, Deployment>, change: impl FnOnce(&mut A
     let mut app = records.app(name).expect("the record is valid").clone();
     change(&mut app, registry.revision());
     cx.command(NodeCommand::Ask(Request::Change(write_app(&app, item.mod_revision, None))));
+}
+
+fn mark_restore(name: &Name, is_marked: bool, cx: &mut HostCx<'_, Deployment>) {
+    let key = restoring_key(name).into();
+    let change = match is_marked {
+        true => Command::Put { key, value: "".into(), lease: None, previous: None, fence: None },
+        false => Command::Delete { key, previous: None, fence: None },
+    };
+    cx.command(NodeCommand::Ask(Request::Change(change)));
 }
 
 fn create(definition: Definition, zone: Option<Zone>, cx: &mut HostCx<'_, Deployment>) {
@@ -169,6 +181,7 @@ impl Deployment {
             }
             Op::FailIo { skipped, count } => self.fail_io(skipped, count, cx),
             Op::PrepareRestore(database) => self.prepare_restore(database, cx),
+            Op::MarkRestore(is_marked) => mark_restore(singleton, is_marked, cx),
             Op::SlowDisk => drop(cx.command(NodeCommand::SlowDisk)),
             Op::Migrate => self.migrate(cx),
             Op::WriteByHand => self.write_by_hand(cx),
@@ -324,6 +337,9 @@ impl Deployment {
         let may_restore = !(0..self.sites.nodes()).any(is_restoring);
         if let Some(index) = self.database_to_restore(node).filter(|_| may_restore) {
             cx.command(NodeCommand::Restore(index, self.backup(index)));
+        }
+        if is_first && self.zones[zone].restoring_since.is_some() {
+            self.operate(node, Op::MarkRestore(false), cx);
         }
         if is_first && self.app(zone).is_some_and(|app| app.stopped) {
             self.operate(node, Op::Start, cx);
