@@ -30,7 +30,7 @@ use clusters::{
 };
 use disks::{
     bit_rot, deep_rot, lying_sync, misdirected, old_copy, older_than_a_member, rolled_back,
-    speakers, torn_writes, wiped,
+    rotten_tail, speakers, torn_writes, wiped,
 };
 use encrypted::{
     key_overtakes_removal, mirror_first, sealed, sealed_anything, sealed_mirror, sealed_newcomer,
@@ -61,7 +61,7 @@ use removals::{expelled_founder, invitations, joining, purge, removed_author, tw
 use slow::{long_snapshots, mirror_away, slow_logs};
 use writers::{counter_set, delete_in_partition, everybody, skewed_clocks, split_brain};
 
-pub(crate) static SCENARIOS: [Named; 96] = scenarios! { "mesh", Mesh;
+pub(crate) static SCENARIOS: [Named; 97] = scenarios! { "mesh", Mesh;
     swarm "a mesh under all faults, chosen at random by the seed" ["acknowledged", "sync failed", "peer suspected", "torn tail cut", "put", "invited", "write refused: not found", "write refused: removed for good", "founds", "joins", "writes", "sync requested", "watches", "disk suspected", "peer trusted", "peer reported alive", "address changed", "free space changed", "peer opened", "event: written", "event: notice", "event: dial"];
     mesh_pairs "every ordered pair of lies, operator actions and faults, with or without a restart in between" joined![DONE, &["acknowledged", "lied", "in sync"]];
     comings_and_goings "members invite, remove and leave at random during partitions, some with a clock that is ahead" ["ticket taken", "ticket refused: joined already", "refused by a peer", "entry parked", "chain cut", "event: joined"];
@@ -119,6 +119,7 @@ pub(crate) static SCENARIOS: [Named; 96] = scenarios! { "mesh", Mesh;
     continents "nodes on three continents, which are partitioned in turn, under all other faults" ["acknowledged", "in sync"];
     lying_sync "a disk falsely acknowledges fsyncs, and then the node crashes" ["disk rewound", "write refused: catching up"];
     misdirected "misdirected writes overwrite records and damage both" ["damage found", "in sync"];
+    rotten_tail "a node's last entries are damaged while the only member that has them is down" ["damage found", "write refused: catching up", "in sync"];
     torn_writes "nodes crash in the middle of a write and find the torn record damaged" ["torn record found", "damage found", "in sync"];
     rolled_back "a disk is rolled back unnoticed, and the first peer to respond has no newer entries" ["disk rewound", "own entry given back", "in sync"];
     introduced "a new member presents its invitation to members that do not know of it, after its inviter is gone" ["acknowledged", "members changed"];

@@ -216,7 +216,9 @@ fn accepted_end(
     let by_owners = agreed(&owners, owners.len());
 
     let voters = electorate(members, &members.node_of(key), depth);
-    let by_majority = agreed(&voters, voters.len() / 2 + 1);
+    let majority = voters.len() / 2 + 1;
+    bug!(half_of_the_members_expel => let majority = voters.len() / 2);
+    let by_majority = agreed(&voters, majority);
 
     [by_rank, by_owners, by_majority].into_iter().flatten().min()
 }

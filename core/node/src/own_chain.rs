@@ -86,6 +86,7 @@ impl Node {
             && self.has_no_other_members();
         self.own.propagated_at = Some(now.after_ms(SPREAD_MS));
         let damaged = self.log.damaged > 0;
+        bug!(damage_sets_no_write_fence => let damaged = false);
         self.own.fence = match (self.config.suspect || damaged, alone) {
             (true, _) => WriteFence::Suspect,
             (false, true) => WriteFence::Whole,

@@ -41,6 +41,8 @@ quorate_machine::bugs! {
     chains_end_before_the_sync in node: "a node that lags in a secondary store decides where a removed member's chain ends"
     expulsions_are_not_reported in node: "a mirror is not told of an expulsion, and keeps serving the removed member"
     mirrors_trust_any_expulsion in node: "any one member can make a mirror cut another member's chain"
+    half_of_the_members_expel in node: "a mirror cuts a member's chain on the word of half of the members"
+    damage_sets_no_write_fence in node: "a node whose log is damaged writes before every member has confirmed the end of its chain"
     damaged_logs_get_images in log: "an index snapshot is taken of a damaged log, so the next startup misses the damage"
 }
 

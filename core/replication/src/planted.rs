@@ -11,6 +11,7 @@ quorate_machine::bugs! {
     numbers_alone_are_compared in replication: "a replica with the same number of changes is assumed to have the same changes"
     nothing_is_set_aside in replication: "commits that no other replica has are overwritten instead of quarantined"
     compares_for_ever in replication: "a replica that has fetched a full state still counts as fetching, so the program never starts"
+    takeover_ignores_the_answers in replication: "a new primary does not fetch the commits that another in-sync replica has reported"
     damaged_copies_count in replication: "a replica whose file was lost or damaged still counts as complete"
     missed_commits_are_not_counted in capture: "commits that were missed because the WAL restarted twice go undetected"
     silent_member_is_not_waited_for in replication: "a commit does not wait for an in-sync member that has not reported its position yet"

@@ -145,6 +145,7 @@ impl Replication {
         }
         *until = None;
         let history = &self.state.history;
+        bug!(takeover_ignores_the_answers => positions.values_mut().for_each(|id| *id = history.stand()));
         let beyond = positions.iter().filter(|(_, id)| !history.has(**id));
         if let Some((peer, id)) = beyond.max_by_key(|(_, id)| **id) {
             let peer = *peer;

@@ -8,6 +8,7 @@ quorate_machine::bugs! {
     standby_forgotten_at_shutdown in supervisor: "a node that shuts down takes its standby replicas for its own databases"
     stale_views_revoke_tickets in supervisor: "a node that has just started tells a standby zone that its ticket was revoked"
     lossless_is_ignored in supervisor: "a promotion that must be lossless proceeds with a method that can lose commits"
+    forced_promotion_skips_the_fencing in supervisor: "a forced promotion under the fail-safe policy does not wait for the old primary zone's lease to end"
     handover_skips_verification in supervisor: "a zone completes a handover without reading its replica, which may be corrupt"
     handover_ignores_the_lock in supervisor: "a zone hands over once no node reports the program, although one still holds the lock"
     abandoned_switchover_never_expires in supervisor: "a switchover that cannot complete stays pending after its command was interrupted"

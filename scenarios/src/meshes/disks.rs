@@ -157,6 +157,29 @@ pub(super) fn wiped(seed: u64) -> (Mesh, Plan<Op>) {
     (mesh, plan)
 }
 
+/// A node's last entries rot while the only other member that has them is down. Nothing but the damage
+/// tells the node that a write could fork its chain.
+pub(super) fn rotten_tail(seed: u64) -> (Mesh, Plan<Op>) {
+    let (ignorant, victim, holder) = (0, 1, 2);
+    let (mut mesh, mut plan) = mesh(3, Plan::calm(at(50)));
+    mesh.ops = 0;
+    let mut rng = Rng::stream(seed, "rotten tail", 0);
+    plan = plan
+        .fault(at(6), Fault::crash(ignorant).lasting(secs(6)))
+        .op(at(8), victim, put("k0", "before the damage"))
+        .fault(at(10), Fault::crash(holder).lasting(secs(30)))
+        .fault(at(11), Fault::crash(victim).lasting(ms(200 + rng.below(2_000))));
+    for _ in 0..=rng.below(4) {
+        let rot = Fault::BitRot { node: victim, pick: rng.next_u64() };
+        plan = plan.fault(SimTime::ms(10_500), rot);
+    }
+    for n in 0..30 {
+        let when = SimTime::ms(14_000 + 1_000 * n);
+        plan = plan.op(when, victim, put(&format!("k{}", n % 4), &n.to_string()));
+    }
+    (mesh, plan)
+}
+
 pub(super) fn bit_rot(seed: u64) -> (Mesh, Plan<Op>) {
     damaged(seed, "bit rot", |node, pick| Fault::BitRot { node, pick })
 }

@@ -128,7 +128,7 @@ class Mishaps(ServersCase):
         self.assertEqual(answers, ["first", "second"])
         servers.on(1, "systemctl stop quorate-apps; mv /var/lib/quorate /root/disk; systemctl start quorate-apps")
         self.assertIn("another node than the context knows", self.refusal("reg", "put", "a", "b"))
-        self.assertIn('"cluster":null', servers.on(1, "sleep 5; quorate --data /var/lib/quorate --json cluster status"))
+        self.assertIn("has not finished joining", servers.on(1, "sleep 5; ! quorate --data /var/lib/quorate cluster status 2>&1"))
         servers.on(1, "systemctl stop quorate-apps; rm -r /var/lib/quorate; mv /root/disk /var/lib/quorate")
         servers.on(1, "systemctl start quorate-apps")
         self.assertIn("first", self.quorate("reg", "get", "which"))

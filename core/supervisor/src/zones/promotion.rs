@@ -416,7 +416,9 @@ fn fail_over(io: &mut Io<'_>, update: &mut Update, decision: &Decision) -> Optio
     let updated = update.poll(io, |app| match &mut app.zone {
         Some(zone) if zone.owns() => Edit::Write,
         Some(zone) if zone.claim == decision.claim => {
-            if zone.is_fail_safe() {
+            let must_fence = zone.is_fail_safe();
+            bug!(forced_promotion_skips_the_fencing => let must_fence = false);
+            if must_fence {
                 zone.elect();
                 return Edit::Write;
             }

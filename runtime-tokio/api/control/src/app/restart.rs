@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use quorate_app_host::{Database, Registry, ReplaceError, StagedRestore};
+use quorate_app_host::registry::Registry;
+use quorate_app_host::{Database, ReplaceError, StagedRestore};
 use quorate_core::apps::record::App;
 use quorate_core::apps::replicas::Replicas;
 use quorate_core::apps::words::Name;

@@ -26,8 +26,8 @@ use super::restoring::Mark;
 use super::status::NodeNames;
 use super::{Apps, WAIT_MAX, missing, node_names};
 use crate::date::{now_ms, utc};
+use crate::protocol::Failure;
 use crate::protocol::app::{AppAnswer, RestoreDoc};
-use crate::protocol::{Code, Failure};
 
 /// How long nodes are given to act on a change in the registry.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(3);
