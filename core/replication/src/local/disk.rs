@@ -1,63 +1,17 @@
 //! The primitive operations on a database file and on its replica's directory.
 
+pub(super) mod state_files;
+
 use alloc::format;
 use alloc::string::String;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use super::record::{Phase, ReplicaRecord, Stored};
-use super::state_files::{read_state_files, write_state_files};
+use super::record::{
+    AppliedMark, Closed, Fingerprint, OfflineChange, Phase, ReplicaRecord, Stored,
+};
 use crate::{History, Position};
-
-/// The state of a replica's file after its last fsync.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct AppliedMark {
-    /// All records before this log position are applied. For a standby replica, the number of its
-    /// last change.
-    pub applied: u64,
-    /// The page size in bytes, or zero before the first change.
-    pub page_size: u32,
-    /// The checksum over all pages.
-    pub checksum: u64,
-}
-
-/// Identifies a file and its version without reading its pages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Fingerprint {
-    /// Inode number and creation time. A new file often reuses the inode number of a deleted one.
-    pub identity: (u64, u64),
-    /// Length and modification time.
-    pub version: (u64, u64),
-    /// The change counter and the schema cookie, which SQLite only ever increments.
-    pub counters: [u32; 2],
-}
-
-/// The state of the database file when its replica closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Closed {
-    pub(super) file: Fingerprint,
-    pub(super) checksum: u64,
-    /// Whether the application was stopped or removed, so that no other node takes over the
-    /// database.
-    pub(super) stopped: bool,
-    /// Whether this node's program was the last writer.
-    pub(super) primary: bool,
-}
-
-/// What happened to a database while its replica was closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum OfflineChange {
-    /// SQLite has committed to the database.
-    Edited {
-        /// The checksum of the state that the commits build on; `None` if the program itself never
-        /// closed the file.
-        base: Option<u64>,
-    },
-    /// The database was overwritten or replaced.
-    Replaced,
-}
+use state_files::{read_state_files, write_state_files};
 
 /// Names a state file, in which versions 0.1 and 0.2 kept a part of the [`ReplicaRecord`]. See [`State`] for the meaning of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -401,5 +355,32 @@ impl AppliedMark {
     /// Durably records that the file is a replica in this state.
     pub(super) fn store(self, disk: &mut impl Disk) -> Result<(), String> {
         ReplicaRecord::update(disk, |it| it.phase = Phase::Following(self))
+    }
+}
+
+impl ReplicaRecord {
+    /// Reads the record of a closed replica, which is [`lost`](Self::lost) unless it is intact.
+    pub(super) fn read_or_lost(disk: &impl Disk) -> Result<ReplicaRecord, String> {
+        Ok(disk.read_record()?.intact().unwrap_or_else(ReplicaRecord::lost))
+    }
+
+    /// Reads the record of an open replica. Any guess in its place would be stored by the next write.
+    pub(super) fn read(disk: &impl Disk) -> Result<ReplicaRecord, String> {
+        let damaged = || format!("the record of the replica {} is damaged", disk.path());
+        disk.read_record()?.intact().ok_or_else(damaged)
+    }
+
+    /// Changes the record of an open replica, atomically and durably.
+    pub(super) fn update(
+        disk: &mut impl Disk,
+        change: impl FnOnce(&mut ReplicaRecord),
+    ) -> Result<(), String> {
+        let mut record = ReplicaRecord::read(disk)?;
+        // Another phase would withdraw the reset, and the log would be trusted again.
+        if record.phase == Phase::Resetting {
+            return Err(format!("{} is lost, and will be reopened", disk.path()));
+        }
+        change(&mut record);
+        disk.write_record(&record)
     }
 }

@@ -8,12 +8,12 @@ use alloc::vec::Vec;
 
 use quorate_machine::{NodeId, Time};
 
-use super::disk::{AppliedMark, Disk, Probe, check_untouched, has, touched};
+use super::disk::{Disk, Probe, check_untouched, has, touched};
 use super::log::ReplicaLog;
 use super::machine::{ReplicaCommand, ReplicaMachine};
 use super::offline;
 use super::operation::{FileJob, Step, Wait};
-use super::record::{Phase, ReplicaRecord};
+use super::record::{AppliedMark, Phase, ReplicaRecord};
 use super::status::FileStatus;
 use crate::{ChangeId, Position, Record};
 use loss::{fail_on, mark_lost};

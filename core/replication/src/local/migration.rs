@@ -5,9 +5,9 @@
 use alloc::string::String;
 use core::fmt;
 
-use super::disk::{Disk, OfflineChange};
+use super::disk::Disk;
 use super::offline::{AtRest, FileFacts, at_rest, seal_of};
-use super::record::{Phase, ReplicaRecord};
+use super::record::{OfflineChange, Phase, ReplicaRecord};
 
 /// Why a database cannot be migrated. It has not been changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

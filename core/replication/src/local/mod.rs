@@ -26,15 +26,12 @@ mod operation;
 mod progress;
 mod record;
 mod standby;
-mod state_files;
 mod status;
 
 #[expect(deprecated, reason = "they were released")]
 pub use deprecated::{discard_damaged_log, discard_if_outdated, distrust_if_new, inspect, load};
-pub use disk::{
-    AppliedMark, Closed, Disk, FileError, FileErrorKind, Fingerprint, OfflineChange, Probe, Reach,
-    State, StateFile,
-};
+pub use disk::state_files::{read_state_files, write_state_files};
+pub use disk::{Disk, FileError, FileErrorKind, Probe, Reach, State, StateFile};
 pub use file::{FileMode, Host, MAX_BLOCKING_VERIFY_BYTES, Notice, Recovery, ReplicaFile};
 pub use lag::Lag;
 pub use log::ReplicaLog;
@@ -47,7 +44,9 @@ pub use offline::{
 pub use opening::{Circumstances, Loaded, LogCondition, Loss, Prepared, prepare};
 pub use operation::{FileJob, Operation, Query, Step, Wait, may_restore};
 pub use progress::{LeadOutcome, ReplicaProgress};
-pub use record::{LogStart, Phase, ReplicaRecord, Seal, Stored, Uncaptured};
+pub use record::{
+    AppliedMark, Closed, Fingerprint, LogStart, OfflineChange, Phase, ReplicaRecord, Seal, Stored,
+    Uncaptured,
+};
 pub use standby::{StandbyDisk, StandbyFile, replay_log};
-pub use state_files::{read_state_files, write_state_files};
 pub use status::{FileStatus, ReportFlags, Status};

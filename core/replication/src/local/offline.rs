@@ -18,8 +18,8 @@ use alloc::string::String;
 
 use quorate_machine::NodeId;
 
-use super::disk::{Closed, Disk, FileErrorKind, Fingerprint, OfflineChange, Probe, has, identify};
-use super::record::{Phase, ReplicaRecord, Seal};
+use super::disk::{Disk, FileErrorKind, Probe, has, identify};
+use super::record::{Closed, Fingerprint, OfflineChange, Phase, ReplicaRecord, Seal};
 use crate::Registered;
 
 /// The metadata of a closed database.

@@ -9,12 +9,12 @@ use alloc::string::String;
 
 use quorate_machine::{Machine, NodeId};
 
-use super::disk::{AppliedMark, Disk, OfflineChange, Probe, has};
+use super::disk::state_files::SURVIVE_RESET;
+use super::disk::{Disk, Probe, has};
 use super::log::ReplicaLog;
 use super::machine::ReplicaMachine;
 use super::offline::{FileFacts, change_since};
-use super::record::{LogStart, Phase, ReplicaRecord, Seal, Stored};
-use super::state_files::SURVIVE_RESET;
+use super::record::{AppliedMark, LogStart, OfflineChange, Phase, ReplicaRecord, Seal, Stored};
 use crate::{Config, InSync, Record, ReplicaState, Replication};
 
 #[cfg(test)]
@@ -82,6 +82,7 @@ pub enum Loss {
 
 /// What happens to a replica next.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "one value exists for a moment")]
 enum Opening {
     /// The file does not match its seal, and no other replica can repair it. Only an operator can help.
     Refused(Seal),

@@ -12,12 +12,10 @@
 //! | `Following` | `InUse`, `Closed` | a program gets the file, or the replica closes |
 //! | `Closed` | `Following`, `InUse` | the replica opens, and the file is unchanged, or migrated |
 
-use alloc::format;
 use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use super::disk::{AppliedMark, Closed, Disk, Fingerprint, OfflineChange};
 use crate::History;
 
 /// Everything that a replica stores besides its log and its database.
@@ -37,7 +35,7 @@ pub struct ReplicaRecord {
     pub lent: Option<Fingerprint>,
     /// How the file was changed while the replica was closed, until that is adopted or discarded.
     pub change: Option<OfflineChange>,
-    /// The [`Disk::location`] at which the file was last restored or given to a program.
+    /// The [`location`](super::Disk::location) at which the file was last restored or given to a program.
     pub location: Option<String>,
     /// The checksum of a file whose contents are in no log yet.
     pub seal: Option<Seal>,
@@ -95,6 +93,55 @@ pub struct Seal {
     /// Whether the other replicas have the database as it was before.
     #[serde(default)]
     pub is_migration: bool,
+}
+
+/// The state of a replica's file after its last fsync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct AppliedMark {
+    /// All records before this log position are applied. For a standby replica, the number of its
+    /// last change.
+    pub applied: u64,
+    /// The page size in bytes, or zero before the first change.
+    pub page_size: u32,
+    /// The checksum over all pages.
+    pub checksum: u64,
+}
+
+/// Identifies a file and its version without reading its pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Fingerprint {
+    /// Inode number and creation time. A new file often reuses the inode number of a deleted one.
+    pub identity: (u64, u64),
+    /// Length and modification time.
+    pub version: (u64, u64),
+    /// The change counter and the schema cookie, which SQLite only ever increments.
+    pub counters: [u32; 2],
+}
+
+/// The state of the database file when its replica closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Closed {
+    pub(super) file: Fingerprint,
+    pub(super) checksum: u64,
+    /// Whether the application was stopped or removed, so that no other node takes over the
+    /// database.
+    pub(super) stopped: bool,
+    /// Whether this node's program was the last writer.
+    pub(super) primary: bool,
+}
+
+/// What happened to a database while its replica was closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OfflineChange {
+    /// SQLite has committed to the database.
+    Edited {
+        /// The checksum of the state that the commits build on; `None` if the program itself never
+        /// closed the file.
+        base: Option<u64>,
+    },
+    /// The database was overwritten or replaced.
+    Replaced,
 }
 
 /// The result of reading something that has a checksum.
@@ -166,30 +213,5 @@ impl ReplicaRecord {
         self.promised = self.promised.max(promised);
         self.start = LogStart::Lost;
         self.before_loss = history;
-    }
-
-    /// Reads the record of a closed replica, which is [`lost`](Self::lost) unless it is intact.
-    pub(super) fn read_or_lost(disk: &impl Disk) -> Result<ReplicaRecord, String> {
-        Ok(disk.read_record()?.intact().unwrap_or_else(ReplicaRecord::lost))
-    }
-
-    /// Reads the record of an open replica. Any guess in its place would be stored by the next write.
-    pub(super) fn read(disk: &impl Disk) -> Result<ReplicaRecord, String> {
-        let damaged = || format!("the record of the replica {} is damaged", disk.path());
-        disk.read_record()?.intact().ok_or_else(damaged)
-    }
-
-    /// Changes the record of an open replica, atomically and durably.
-    pub(super) fn update(
-        disk: &mut impl Disk,
-        change: impl FnOnce(&mut ReplicaRecord),
-    ) -> Result<(), String> {
-        let mut record = ReplicaRecord::read(disk)?;
-        // Another phase would withdraw the reset, and the log would be trusted again.
-        if record.phase == Phase::Resetting {
-            return Err(format!("{} is lost, and will be reopened", disk.path()));
-        }
-        change(&mut record);
-        disk.write_record(&record)
     }
 }

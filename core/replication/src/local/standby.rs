@@ -4,9 +4,9 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::disk::{AppliedMark, Disk, FileErrorKind, Probe, check_untouched, has};
+use super::disk::{Disk, FileErrorKind, Probe, check_untouched, has};
 use super::file::{quarantine_if_diverged, write_pages};
-use super::record::{Phase, ReplicaRecord};
+use super::record::{AppliedMark, Phase, ReplicaRecord};
 use crate::{Position, Record};
 
 /// A [`Disk`] whose state directory is that of a standby replica. While that directory exists, no

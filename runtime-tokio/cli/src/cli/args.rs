@@ -1,17 +1,16 @@
-//! The global options, and the top-level commands with their requests and the text of their replies.
+//! The top-level commands with their requests and the text of their replies.
 //! Each family of subcommands has its own module. The doc comments on clap items are the `--help` text.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::num::NonZeroU64;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use quorate_bulk::lines;
 use quorate_bulk::lines::Form;
-use quorate_core::apps::words::Name;
 use quorate_runtime_tokio::node::values::{Row, RowValue};
 
 use super::app_commands::{AppCommand, NodeCommand};
@@ -23,6 +22,7 @@ use super::cluster::args::{ClusterCommand, Leader, Lock, RegCommand, StepDown, W
 use super::debug::DebugCommand;
 use super::dev::Dev;
 use super::events::EventCommand;
+use super::global::Global;
 use super::import::Import;
 use super::input::blob;
 use super::join_token::JoinTokenCommand;
@@ -33,7 +33,7 @@ use super::proof::ProofCommand;
 use super::remote::console::{self, Console};
 use super::remote::contexts::{self, ContextCommand};
 use super::remote::link;
-use super::remote::ssh::Destination;
+use super::remote::node_id::ask_for_id;
 use super::rollout::RolloutCommand;
 use super::servers::{self, ServerCommand, SetupArgs};
 use super::services::ServiceCommand;
@@ -63,8 +63,6 @@ Exit codes (`lock` and `leader --run` exit with their command's code):
   4  refused                          10  timed out
   5  node or quorum unreachable       11  stale fencing token";
 
-/// The help heading of the options that every command accepts.
-const GLOBAL: &str = "Global options";
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("QUORATE_BUILD"), ")");
 
 /// Replicated key-value stores, consensus and application failover in one binary.
@@ -75,36 +73,6 @@ pub(super) struct Cli {
     pub(super) global: Global,
     #[command(subcommand)]
     pub(super) command: Command,
-}
-
-#[derive(Args, Clone, Debug)]
-pub(super) struct Global {
-    /// The node's data directory [default: ~/.local/share/quorate]
-    #[arg(long, global = true, env = "QUORATE_DATA", hide_env_values = true, value_name = "DIR")]
-    #[arg(help_heading = GLOBAL)]
-    pub(super) data: Option<PathBuf>,
-    /// The cluster to use over SSH [default: QUORATE_CONTEXT, `.quorate-context`, or `quorate context use`]
-    #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
-    pub(super) context: Option<Name>,
-    /// Use the node of this server over SSH, instead of whichever of the context answers
-    #[arg(long, global = true, value_name = "DESTINATION", help_heading = GLOBAL)]
-    pub(super) server: Option<Destination>,
-    /// The store to use, in commands that work on one store [default: main]
-    // `mirror status` defines its own `--store` argument, which replaces this one.
-    #[arg(long, global = true, value_name = "NAME")]
-    #[arg(help_heading = GLOBAL)]
-    pub(super) store: Option<String>,
-    /// Print JSON: one document, or one per line for lists and streams
-    #[arg(long, global = true)]
-    #[arg(help_heading = GLOBAL)]
-    pub(super) json: bool,
-    /// Log more to stderr (repeatable); RUST_LOG overrides this
-    #[arg(short, long, global = true, action = clap::ArgAction::Count)]
-    #[arg(help_heading = GLOBAL)]
-    pub(super) verbose: u8,
-    /// Whether the command runs in `quorate shell`, where other commands' output follows its own.
-    #[arg(skip)]
-    pub(super) in_shell: bool,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -500,15 +468,15 @@ pub(super) async fn run(
             return settings::Settings::of(data, &up)?.show(out).map(success);
         }
         Command::Setup(it) => {
-            return Box::pin(servers::setup(&global, it)).await.map(success);
+            return Box::pin(servers::setup(global, it)).await.map(success);
         }
         Command::Server(it) => {
-            return Box::pin(servers::run(&global, it)).await.map(success);
+            return Box::pin(servers::run(global, it)).await.map(success);
         }
         Command::Context(it) => return contexts::run(it, out).map(success),
         Command::Console(it) => return console::run(data, it, out).await.map(success),
         Command::Id { node: None, did } if link::current().is_some() => {
-            return key::id(data, Some(key::ask_for_id(data).await?), did, out).map(success);
+            return key::id(data, Some(ask_for_id(data).await?), did, out).map(success);
         }
         Command::Id { node, did } => return key::id(data, node, did, out).map(success),
         Command::Key(it) => return key::run(data, it, out).await.map(success),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
 use quorate_control::failures::data_dir_failure;
-use quorate_control::keys::{file_failure, parse_node_id};
+use quorate_control::keys::file_failure;
 use quorate_control::protocol::key::{DecisionDoc, KeyAnswer, KeyAsk, KeyDoc, KeysDoc, RotatedDoc};
 use quorate_control::protocol::{Blob, Failure, Request};
 use quorate_control::session::act_as_owner;
@@ -160,15 +160,6 @@ fn parse_window(text: &str) -> Result<Duration, Failure> {
     match text.trim_end_matches(['m', 's', 'h', 'd']) {
         "0" => Ok(Duration::ZERO),
         _ => parse_duration(text).map_err(Failure::usage),
-    }
-}
-
-/// Returns the id of the running node.
-pub(super) async fn ask_for_id(data: &Path) -> Result<NodeId, Failure> {
-    let mut session = quorate_control::session::Session::open(data, true).await?;
-    match session.last_reply(Request::Status { quick: true }).await? {
-        Some(quorate_control::protocol::Reply::Status(status)) => parse_node_id(&status.node),
-        _ => Err(quorate_control::session::ended()),
     }
 }
 

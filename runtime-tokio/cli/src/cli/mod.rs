@@ -32,6 +32,7 @@ mod discovery;
 mod etcd;
 mod events;
 mod export;
+mod global;
 mod health;
 mod help;
 mod import;
@@ -87,7 +88,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use quorate_platform::sys::{self, IsTerminal};
 use quorate_runtime_tokio::node::stores::{self, FIRST};
 
-use args::{Cli, Command, Global, usage};
+use args::{Cli, Command, usage};
+use global::Global;
 use mirror::MirrorCommand;
 use output::{Output, note, print_failure};
 

@@ -4,9 +4,10 @@ use quorate_control::protocol::Failure;
 
 use super::app::volume::VolumeCommand;
 use super::app_commands::AppCommand;
-use super::args::{Command, Global};
+use super::args::Command;
 use super::backup::BackupCommand;
 use super::cluster::args::ClusterCommand;
+use super::global::Global;
 use super::key::KeyCommand;
 use super::mirror::MirrorCommand;
 use super::proof::ProofCommand;

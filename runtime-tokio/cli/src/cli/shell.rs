@@ -14,7 +14,8 @@ use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
 use rustyline::{Context, Editor, Helper};
 
-use super::args::{Cli, Command, Global, usage};
+use super::args::{Cli, Command, usage};
+use super::global::Global;
 use super::help;
 use super::output::{print_failure, print_line};
 use super::quoting::split;

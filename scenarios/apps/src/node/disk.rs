@@ -413,7 +413,7 @@ impl SimulatedDisk {
     fn damage_state(&mut self, pick: usize) {
         if self.directory().record.is_some() {
             let left = pick.is_multiple_of(2).then_some(Stored::Damaged);
-            return self.sync(DiskRecord::Record(self.owner, left));
+            return self.sync(DiskRecord::Record(self.owner, Box::new(left)));
         }
         let states = &self.directory().states;
         let Some(&file) = states.keys().nth(pick % states.len().max(1)) else { return };

@@ -10,9 +10,9 @@ use bytes::Bytes;
 
 use super::loss::{Recovery, fail_on, mark_lost, reset};
 use super::{FileMode, FileResult, Host, ReplicaFile, report_quarantined};
-use crate::local::disk::{Disk, FileErrorKind, OfflineChange};
+use crate::local::disk::{Disk, FileErrorKind};
 use crate::local::machine::ReplicaCommand;
-use crate::local::record::{Phase, ReplicaRecord};
+use crate::local::record::{OfflineChange, Phase, ReplicaRecord};
 use crate::{ChangeId, Command, Position};
 
 /// What the state machine knows when an adoption begins.
@@ -149,7 +149,7 @@ impl ReplicaFile {
             (_, false) => return Err(format!("{} ({})", mark_lost(host)?, error.message)),
             // No operator can want this file.
             (FileErrorKind::NotADatabase | FileErrorKind::Damaged, true) => {
-                self.resolve_edit(host)?
+                self.resolve_edit(host)?;
             }
             (_, true) => {}
         }

@@ -12,10 +12,10 @@
 use super::loss::{Recovery, mark_lost};
 use super::{FileMode, FileResult, Host, ReplicaFile};
 use crate::Record;
-use crate::local::disk::{AppliedMark, Disk, FileErrorKind, OfflineChange};
+use crate::local::disk::{Disk, FileErrorKind};
 use crate::local::machine::ReplicaCommand;
 use crate::local::offline::{FileFacts, is_another_file};
-use crate::local::record::{Phase, ReplicaRecord, Uncaptured};
+use crate::local::record::{AppliedMark, OfflineChange, Phase, ReplicaRecord, Uncaptured};
 
 /// Returns the checksum that a file in use must have passed through to count as the program's, unless it
 /// needs no such proof. `last` is the checksum after the log's last change.

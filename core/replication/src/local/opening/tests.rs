@@ -3,8 +3,7 @@
 use alloc::vec::Vec;
 
 use super::*;
-use crate::local::disk::{Closed, Fingerprint};
-use crate::local::record::Uncaptured;
+use crate::local::record::{Closed, Fingerprint, Uncaptured};
 use crate::{ChangeId, History, Position};
 
 const ME: NodeId = NodeId([1; 32]);

@@ -17,9 +17,9 @@ use quorate_control::server::PERSON;
 use quorate_platform::sys;
 
 use super::link::SOCKET_FILE;
+use super::node_id::ask_for_id;
 use super::ssh::forward;
 use super::{artifacts, images};
-use crate::cli::key::ask_for_id;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time that a node gets to answer, so that the command can try another server.

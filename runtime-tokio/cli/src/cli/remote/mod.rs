@@ -20,5 +20,6 @@ mod delta;
 pub(super) mod helper;
 pub(super) mod images;
 pub(super) mod link;
+pub(super) mod node_id;
 pub(super) mod ssh;
 mod stand_in;

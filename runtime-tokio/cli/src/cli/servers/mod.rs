@@ -17,7 +17,7 @@ use clap::{Args, Subcommand};
 use quorate_control::protocol::Failure;
 use quorate_core::apps::words::Name;
 
-use super::args::Global;
+use super::global::Global;
 use super::output::note;
 use super::remote::contexts::{Contexts, SERVERS_VARIABLE};
 use super::remote::ssh::Destination;

@@ -4,7 +4,7 @@
 //! fails leaves nothing half done.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use quorate_core::apps::words::Name;
 use quorate_core::replication::local::{self, Unfit};
@@ -46,6 +46,14 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     spawn_blocking(work).await.expect("the work neither panics nor is cancelled")
 }
 
+fn copy_durably(source: &Path, copy: &Path) -> io::Result<()> {
+    let mut file = fs::create(copy)?;
+    // The mode comes first, so that the contents are never readable for more users.
+    ownership::copy(source, copy)?;
+    io::copy(&mut fs::open(source)?, &mut file)?;
+    file.sync_all()
+}
+
 impl Migrating {
     /// Closes, copies and verifies a database.
     pub(crate) async fn begin(database: Database) -> Result<Migrating, MigrationError> {
@@ -58,10 +66,8 @@ impl Migrating {
             let copy = quarantine::with_suffix(database.path(), COPY_SUFFIX);
             let begin = || {
                 let source = database.path();
-                let copied =
-                    std::fs::copy(source, &copy).and_then(|_| ownership::copy(source, &copy));
-                let synced = copied.and_then(|()| fs::open(&copy)?.sync_all());
-                synced.map_err(|error| MigrationError::Copy(name.clone(), error))?;
+                let copied = copy_durably(source, &copy);
+                copied.map_err(|error| MigrationError::Copy(name.clone(), error))?;
                 let state = local::begin_migration(&mut database.spec.disk());
                 let state = state.map_err(|why| MigrationError::Replica(name.clone(), why))?;
                 state.map_err(|why| MigrationError::Unfit(name.clone(), why))

@@ -77,7 +77,7 @@ impl Disk for SimulatedDisk {
             return write_state_files(self, record);
         }
         self.io()?;
-        self.sync(DiskRecord::Record(self.owner, Some(Stored::Intact(record.clone()))));
+        self.sync(DiskRecord::Record(self.owner, Box::new(Some(Stored::Intact(record.clone())))));
         let migrated: Vec<StateFile> = self.directory().states.keys().copied().collect();
         migrated.into_iter().try_for_each(|file| self.remove(file))?;
         // The fsync of the directory can fail after the rename.

@@ -95,7 +95,7 @@ pub(crate) enum DiskRecord {
     Page(usize, Page),
     Quarantine(Pages),
     PruneOldest,
-    Record(Owner, Option<Stored<ReplicaRecord>>),
+    Record(Owner, Box<Option<Stored<ReplicaRecord>>>),
     /// Puts the machine's last snapshot back, and marks the directory as a copy.
     RevertDirectory(InSync),
     UnmarkCopy,
@@ -170,7 +170,7 @@ impl Storage {
             DiskRecord::Quarantine(pages) => self.quarantined.push_back(pages),
             DiskRecord::PruneOldest => self.pruned.extend(self.quarantined.pop_front()),
             DiskRecord::Record(owner, record) => {
-                directories[owner as usize].record = record;
+                directories[owner as usize].record = *record;
                 if owner == Owner::Replica {
                     self.snapshot_if_due();
                 }

@@ -65,8 +65,10 @@ impl Node {
     pub(super) fn damage(&mut self, index: usize, fault: FileFault, fx: Fx<'_>) {
         let is_running = self.process(&self.sites.singleton, self.cx.now).is_some();
         let is_covered = match fault {
-            FileFault::Migrate(_) | FileFault::DeclareMigration { .. } => true,
-            FileFault::Unmount | FileFault::Mount => true,
+            FileFault::Migrate(_)
+            | FileFault::DeclareMigration { .. }
+            | FileFault::Unmount
+            | FileFault::Mount => true,
             _ if self.hang.is_some() => false,
             FileFault::WriteByHand(_) | FileFault::Errors { .. } => true,
             // The lock holder may become the only in-sync replica at any time.

@@ -41,7 +41,7 @@ pub(super) fn node_media(seed: u64) -> (Deployment, Plan<Op>) {
 pub(super) fn node_io_errors(seed: u64) -> (Deployment, Plan<Op>) {
     let (system, mut plan) =
         draw_with(seed, &[&[3], &[3], &[3, 1], &[1, 1]], SimTime::secs(30), |it| {
-            it.medium = medium(seed)
+            it.medium = medium(seed);
         });
     let rng = &mut Rng::stream(seed, "I/O errors", 0);
     let incidents: Vec<SimTime> = plan.script.iter().map(|(at, _)| *at).collect();

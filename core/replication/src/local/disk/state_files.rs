@@ -6,11 +6,11 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::disk::{Disk, State, StateFile};
-use super::record::{LogStart, Phase, ReplicaRecord, Stored, Uncaptured};
+use super::{Disk, State, StateFile};
+use crate::local::record::{LogStart, Phase, ReplicaRecord, Stored, Uncaptured};
 
 /// The state files that [`Disk::discard_log`] keeps.
-pub(super) const SURVIVE_RESET: [StateFile; 6] = [
+pub(in crate::local) const SURVIVE_RESET: [StateFile; 6] = [
     StateFile::Reset,
     StateFile::Promised,
     StateFile::BeforeLoss,
