@@ -55,7 +55,7 @@
     name: "{{ 'quorate' if quorate_unit == 'quorate-apps' else 'quorate-apps' }}"
     enabled: false
     state: stopped
-  when: quorate_apps_file.stat.exists
+  when: quorate_has_apps_unit
 
 - name: Start the node, or restart it if the package did not
   ansible.builtin.systemd_service:
