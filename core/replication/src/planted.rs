@@ -52,7 +52,6 @@ quorate_machine::bugs! {
     changes_are_queued_twice in replication: "a change that is not acknowledged in time is sent again, although it may still be on its way"
     snapshot_drops_the_last_commit in replication: "a snapshot of the log supersedes the last commit, which a power failure then undoes in the file"
     copied_replica_is_trusted in replication: "a replica in a data directory that was restored from an old copy still counts as in sync"
-    migration_skips_verification in replication: "a declared migration builds on a damaged file, whose contents then reach every replica"
     first_state_is_lost_in_a_crash in replication: "a new replica that crashes before it has created its file loses the commits that it has acknowledged"
     unreadable_file_counts_as_missing in replication: "a replica takes a file that it cannot examine for a missing one"
 }

@@ -55,7 +55,6 @@ pub fn begin_migration(disk: &mut impl Disk) -> Result<Result<Migration, Unfit>,
     };
     let found =
         if FileFacts::of(disk)?.fingerprint.is_some() { disk.checksum_at_rest()? } else { None };
-    bug!(migration_skips_verification => let found = Some(expected));
     if found != Some(expected) {
         return Ok(Err(Unfit::Damaged));
     }

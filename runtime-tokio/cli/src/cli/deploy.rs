@@ -63,8 +63,8 @@ async fn prepare(data: &Path, path: &Path, dry_run: bool) -> Result<(Name, AppAs
     let mut definition = file::read(path)?;
     let name = definition.name.clone();
     let earlier = definition_of(data, &name).await?;
-    if has_copies(&definition) && needs_one_copy(data, earlier.as_ref()).await? {
-        note("note: the cluster has one node, so the data has one copy");
+    let is_single = has_copies(&definition) && needs_one_copy(data, earlier.as_ref()).await?;
+    if is_single {
         set_copies(&mut definition, 1);
     }
     // Packing and uploading take time, in which a later command may deploy a later version.
@@ -72,6 +72,9 @@ async fn prepare(data: &Path, path: &Path, dry_run: bool) -> Result<(Name, AppAs
     let origin = origin::of(path);
     send_image(data, &definition).await?;
     let packed = Packed::of(definition, path, HiddenData::Refuse)?;
+    if is_single {
+        note("note: the cluster has one node, so the data has one copy");
+    }
     let definition = if dry_run { packed.definition } else { packed.upload(data).await? };
     Ok((name, AppAsk::Deploy { definition: Box::new(definition), origin, expected, dry_run }))
 }
