@@ -81,7 +81,9 @@ class Mishaps(ServersCase):
         other = Path(shutil.copytree(project, servers.laptop / "other/site"))
         (other / "page").write_text("other")
         with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda it: self.quorate("deploy", "--name", it[0], cwd=it[1]), [("a", project), ("b", other)]))
+            list(
+                pool.map(lambda it: self.quorate("deploy", "--name", it[0], cwd=it[1]), [("a", project), ("b", other)])
+            )
         pages = [self.quorate("--json", "app", "exec", it, "--", "cat", "/www/page") for it in "ab"]
         self.assertEqual(pages, ["second", "other"])
 
@@ -123,12 +125,18 @@ class Mishaps(ServersCase):
         self.quorate("--context", "other", "reg", "put", "which", "second")
         with (servers.laptop / "ssh_config").open("a") as settings:
             for machine in (1, 2):
-                settings.write(f"Host inner{machine}\nHostName 127.0.0.1\nHostKeyAlias 10.77.0.1\nProxyJump root@s{machine}\n")
-        answers = [servers.attempt("quorate", "--server", f"root@inner{it}", "reg", "get", "which").stdout for it in (1, 2)]
+                settings.write(
+                    f"Host inner{machine}\nHostName 127.0.0.1\nHostKeyAlias 10.77.0.1\nProxyJump root@s{machine}\n"
+                )
+        answers = [
+            servers.attempt("quorate", "--server", f"root@inner{it}", "reg", "get", "which").stdout for it in (1, 2)
+        ]
         self.assertEqual(answers, ["first", "second"])
         servers.on(1, "systemctl stop quorate-apps; mv /var/lib/quorate /root/disk; systemctl start quorate-apps")
         self.assertIn("another node than the context knows", self.refusal("reg", "put", "a", "b"))
-        self.assertIn("has not finished joining", servers.on(1, "sleep 5; ! quorate --data /var/lib/quorate cluster status 2>&1"))
+        self.assertIn(
+            "has not finished joining", servers.on(1, "sleep 5; ! quorate --data /var/lib/quorate cluster status 2>&1")
+        )
         servers.on(1, "systemctl stop quorate-apps; rm -r /var/lib/quorate; mv /root/disk /var/lib/quorate")
         servers.on(1, "systemctl start quorate-apps")
         self.assertIn("first", self.quorate("reg", "get", "which"))

@@ -7,6 +7,7 @@ import termios
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Self
 
 TIMEOUT_S = 60
 
@@ -20,7 +21,7 @@ class Terminal:
         end = self._programs
         self.process = subprocess.Popen(["setsid", "--ctty", *words], env=env, stdin=end, stdout=end, stderr=end)
 
-    def __enter__(self) -> "Terminal":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

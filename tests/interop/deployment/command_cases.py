@@ -13,7 +13,7 @@ import unittest
 from collections.abc import Callable
 from pathlib import Path
 
-from terminal import Terminal
+from quorate_harness.terminal import Terminal
 
 BACKEND = sys.argv.pop(1)
 IS_CONTAINER = BACKEND in ("docker", "podman")

@@ -39,7 +39,8 @@ def run(binary: Path, backend: str) -> None:
         out.mkdir()
         subprocess.run(["strip", "-o", out / "quorate", binary], check=True)
         shutil.copy(HERE / "command_cases.py", out)
-        shutil.copy(HERE / "../../harness/quorate_harness/terminal.py", out)
+        (out / "quorate_harness").mkdir()
+        shutil.copy(HERE / "../../harness/quorate_harness/terminal.py", out / "quorate_harness")
         if backend == "unit":
             cases = f"/usr/bin/python3 /test/command_cases.py unit {SELECTED}"
             run_isolated(out, SERVICE.replace("/test/installed.sh /test/one.deb /test/newer.deb", cases))
