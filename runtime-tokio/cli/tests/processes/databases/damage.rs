@@ -112,14 +112,11 @@ async fn a_damaged_log_and_a_damaged_record_are_rebuilt() {
         nodes[2].kill();
         nodes[0].until_shop("the replica is behind", |shop| !all_replicas_in_sync(shop)).await;
         rot(&folder.join(name), 0, &vec![0xff; length]);
-        let earlier = nodes[2].log().len();
         nodes[2].start();
         let path = folder.join(name).display().to_string();
         let is_reported =
             |line: &str| line.contains("found a damaged file") && line.contains(&path);
-        let has_report =
-            |_: &Json| nodes[2].log().get(earlier..).is_some_and(|it| it.lines().any(is_reported));
-        nodes[0].until_shop("it is reported", has_report).await;
+        nodes[0].until_shop("it is reported", |_| nodes[2].log().lines().any(is_reported)).await;
     }
     nodes[0].until_shop("all replicas are in sync", all_replicas_in_sync).await;
     nodes[0].run(&["app", "move", "shop", &nodes[2].id]).ok();

@@ -25,8 +25,11 @@ pub(super) async fn load(context: &NodeContext, spec: &Arc<DatabaseSpec>) -> Res
         return Err(DatabaseError::Symlink(path.clone()));
     }
     let (log, log_damage) = open_log(folder, log_check::examine).await?;
-    let disk = spec.disk();
+    let mut disk = spec.disk();
+    let damage = spec.damage(context);
     let look = move || {
+        // Opening rewrites the record, which would hide the damage to one of its copies.
+        disk.check_record(&damage)?;
         let is_copy = fs::lookup(disk.folder.join(OLD_REPLICA_FILE))?.is_some();
         let recorded = disk.read_record()?.intact().and_then(|it| it.location);
         let has_moved = recorded.is_some_and(|it| Some(it) != disk.location());
