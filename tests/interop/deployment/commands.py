@@ -27,7 +27,7 @@ for place in /run /srv /dev/shm /var/lib/containers /etc/docker; do
     [ ! -d "$place" ] || mount -t tmpfs -o mode=755 none "$place"
 done
 ip link set lo up
-cp "$1"/* /srv
+cp -r "$1"/* /srv
 env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin python3 /srv/command_cases.py "$2" $3
 """
 
