@@ -11,9 +11,13 @@ mod events;
 #[doc(hidden)]
 pub mod fuzz;
 mod node;
+mod procedures;
+mod replicas;
 mod restores;
 #[doc(hidden)]
 pub mod server;
+mod storage;
+mod supervisors;
 mod witnesses;
 
 use quorate_sim::trial::Named;
@@ -22,7 +26,7 @@ pub use databases::{Act as DatabaseAct, Databases, Logs, Move as LogMove};
 pub use events::{Act as EventAct, Events};
 
 /// The scenario table of each system. To add a system, give it its own file with a similar table.
-pub static SYSTEMS: [&[Named]; 21] = [
+pub static SYSTEMS: [&[Named]; 25] = [
     &apps::activation::SCENARIOS,
     &apps::SCENARIOS,
     &apps::pairs::SCENARIOS,
@@ -38,6 +42,10 @@ pub static SYSTEMS: [&[Named]; 21] = [
     &restores::SCENARIOS,
     &fuzz::OF_DIRECTORIES,
     &node::SCENARIOS,
+    &replicas::SCENARIOS,
+    &supervisors::SCENARIOS,
+    &procedures::SCENARIOS,
+    &storage::SCENARIOS,
     &witnesses::SCENARIOS,
     &fuzz::OF_ZONES,
     &events::SCENARIOS,

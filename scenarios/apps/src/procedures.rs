@@ -1,0 +1,5 @@
+//! Restores, releases, jobs and the other procedures, interleaved and cut at any step.
+
+use quorate_sim::trial::Named;
+
+pub(crate) static SCENARIOS: [Named; 0] = [];
