@@ -45,7 +45,6 @@
 //! than moving them.
 
 use alloc::collections::{BTreeSet, VecDeque};
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -236,6 +235,24 @@ enum RegistryRequest {
     Keep(Partition, String),
     /// Records that these directories of this node are current.
     Locate(Vec<DirectoryId>),
+}
+
+/// The program has kept a partition for too long, so it must be stopped.
+#[derive(Debug)]
+pub(crate) struct LateRelease {
+    partition: u16,
+    limit_ms: u64,
+}
+
+impl core::fmt::Display for LateRelease {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        let LateRelease { partition, limit_ms } = self;
+        write!(
+            f,
+            "the program did not release partition {partition} within {limit_ms} ms: it must answer \
+             `release {partition}` with `released {partition}`"
+        )
+    }
 }
 
 /// The context that a ring's state machine runs in.
@@ -443,7 +460,7 @@ impl Ring {
         &mut self,
         here: &RingContext<'_>,
         out: &mut VecDeque<Order>,
-    ) -> Result<(), String> {
+    ) -> Result<(), LateRelease> {
         let Some(seat) = self.lock_token else { return Ok(()) };
         let ring = here.view.ring(here.name);
         self.seen.extend(ring.into_iter().flat_map(|ring| ring.seated()));
@@ -463,14 +480,7 @@ impl Ring {
             self.in_flight = Some((run, request));
             out.push_back(Order::Ask { run, seat, write });
         }
-        match late {
-            Some(partition) => Err(format!(
-                "the program did not release partition {partition} within {} ms: it must answer \
-                 `release {partition}` with `released {partition}`",
-                here.release_ms
-            )),
-            None => Ok(()),
-        }
+        late.map_or(Ok(()), |partition| Err(LateRelease { partition, limit_ms: here.release_ms }))
     }
 
     /// Notifies the program of partitions that it gains or must release. Returns the first

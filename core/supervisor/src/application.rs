@@ -9,7 +9,7 @@
 //! 6. No program starts while a restore has replaced only some of the databases.
 
 use alloc::collections::VecDeque;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -241,7 +241,7 @@ impl Application {
         let databases = databases.filter(|open| open.definition.database == definition.database);
         let databases = databases.ok_or("its databases are not open on this node yet")?;
         if step == Step::Start {
-            databases.check_attached()?;
+            databases.check_attached().map_err(|detached| detached.to_string())?;
             self.program = Some(Program::Starting(run));
             self.may_lag = definition.max_lag.is_some() || !definition.volume.is_empty();
             return Ok(false);
@@ -318,8 +318,9 @@ impl Application {
         self.poll_election(io, shared);
         self.poll_step(io, shared);
         if let (Some(Program::Running(run)), Some(databases)) = (self.program, &self.databases)
-            && let Err(why) = databases.check_attached()
+            && let Err(detached) = databases.check_attached()
         {
+            let why = detached.to_string();
             self.program = Some(Program::Broken);
             shared.to_agent.push_back(agent::Command::Broke { app: io.app.clone(), run, why });
         }

@@ -1,7 +1,6 @@
 //! An application's replicas on this node: when they are open, whether they may become primaries,
 //! and their in-sync sets in the registry.
 
-use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -43,6 +42,24 @@ pub(crate) fn are_wanted(view: &View, name: &Name, me: NodeId) -> bool {
         && (app.has_copies() || is_at_work)
         && (view.table(name).contains(&Id(me))
             || databases.any(|of| Replicas::of(view, name, of).is_in_sync(me)))
+}
+
+/// Why a program's commits can no longer be acknowledged.
+#[derive(Debug)]
+pub(crate) enum Detached {
+    Damaged,
+    TakenOver,
+    Failed,
+}
+
+impl core::fmt::Display for Detached {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str(match self {
+            Detached::Damaged => "its database is damaged on this node",
+            Detached::TakenOver => "another node has taken over its database",
+            Detached::Failed => "its database replica has failed",
+        })
+    }
 }
 
 /// The open replicas of one application.
@@ -186,17 +203,13 @@ impl Databases {
         })
     }
 
-    /// Checks that a program's commits can still be acknowledged. The error is the reason why not.
-    pub(crate) fn check_attached(&self) -> Result<(), String> {
+    /// Checks that a program's commits can still be acknowledged.
+    pub(crate) fn check_attached(&self) -> Result<(), Detached> {
         self.replicas.values().try_for_each(|replica| match &replica.status {
-            Some(status) if status.is_deposed && !status.is_trusted => {
-                Err("its database is damaged on this node".into())
-            }
-            Some(status) if status.is_deposed => {
-                Err("another node has taken over its database".into())
-            }
+            Some(status) if status.is_deposed && !status.is_trusted => Err(Detached::Damaged),
+            Some(status) if status.is_deposed => Err(Detached::TakenOver),
             Some(status) if Some(status.opening) == replica.attached_in => Ok(()),
-            _ => Err("its database replica has failed".into()),
+            _ => Err(Detached::Failed),
         })
     }
 

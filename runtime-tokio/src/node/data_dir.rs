@@ -358,7 +358,7 @@ fn open_or_rebuild(path: &Path, sources: &Sources) -> Result<Storage, DataDirErr
             return Ok(storage);
         }
         Ok(storage) => return Ok(storage),
-        Err(problem) => problem,
+        Err(damage) => damage.to_string(),
     };
     // Damage to the log says nothing about the journal. A directory that is a copy stays one.
     let is_original = match path.join(FILE_NAME).is_file() {

@@ -363,8 +363,8 @@ impl Instance {
         let done = self.ring.reconcile(&self.ring_context(here), &mut orders);
         let app = here.name;
         here.out.extend(orders.into_iter().map(|order| Event::Ring { app: app.clone(), order }));
-        if let Err(why) = done {
-            self.on_broke(self.program_run, why, here);
+        if let Err(late) = done {
+            self.on_broke(self.program_run, late.to_string(), here);
         }
         if self.ring.is_handover_done()
             && let Some(run) = self.handover_run.take()

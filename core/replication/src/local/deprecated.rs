@@ -1,16 +1,13 @@
 //! The steps in which a host opened a replica before [`prepare`] took them all at once.
 
-use alloc::format;
-use alloc::string::String;
-
 use quorate_machine::NodeId;
 
-use super::disk::{Disk, Probe, has};
+use super::disk::{Disk, DiskError, Probe, ReplicaError, has};
 use super::opening::{Circumstances, Loaded, LogCondition, Prepared, is_outdated, prepare};
 use super::record::{Phase, ReplicaRecord};
 use crate::{Config, InSync};
 
-fn give_up_log(disk: &mut impl Disk) -> Result<(), String> {
+fn give_up_log<E: DiskError>(disk: &mut impl Disk<E>) -> Result<(), E> {
     let mut record = ReplicaRecord::read_or_lost(disk)?;
     if record.phase != Phase::Resetting {
         record.reset(0, None);
@@ -24,7 +21,7 @@ fn give_up_log(disk: &mut impl Disk) -> Result<(), String> {
 ///
 /// Fails if the record cannot be read or written.
 #[deprecated(note = "use `prepare`")]
-pub fn distrust_if_new(disk: &mut impl Disk) -> Result<(), String> {
+pub fn distrust_if_new<E: DiskError>(disk: &mut impl Disk<E>) -> Result<(), E> {
     if has(disk, Probe::Log)? { Ok(()) } else { give_up_log(disk) }
 }
 
@@ -34,7 +31,7 @@ pub fn distrust_if_new(disk: &mut impl Disk) -> Result<(), String> {
 ///
 /// Fails if the record cannot be read or written.
 #[deprecated(note = "use `prepare`")]
-pub fn discard_damaged_log(disk: &mut impl Disk) -> Result<(), String> {
+pub fn discard_damaged_log<E: DiskError>(disk: &mut impl Disk<E>) -> Result<(), E> {
     give_up_log(disk)
 }
 
@@ -46,12 +43,12 @@ pub fn discard_damaged_log(disk: &mut impl Disk) -> Result<(), String> {
 ///
 /// Fails if the record cannot be read or written.
 #[deprecated(note = "use `prepare`")]
-pub fn discard_if_outdated(
-    disk: &mut impl Disk,
+pub fn discard_if_outdated<E: DiskError>(
+    disk: &mut impl Disk<E>,
     me: NodeId,
     promised: u64,
     set: Option<&InSync>,
-) -> Result<bool, String> {
+) -> Result<bool, E> {
     let mut record = ReplicaRecord::read_or_lost(disk)?;
     if !set.is_some_and(|set| is_outdated(&record, promised, me, set)) {
         return Ok(false);
@@ -67,16 +64,16 @@ pub fn discard_if_outdated(
 ///
 /// Fails if the replica's files cannot be examined or written.
 #[deprecated(note = "use `prepare`")]
-pub fn load(
-    disk: &mut impl Disk,
+pub fn load<E: DiskError>(
+    disk: &mut impl Disk<E>,
     config: Config,
     is_in_data_directory: bool,
-) -> Result<Loaded, String> {
+) -> Result<Loaded, E> {
     let mut circumstances = Circumstances::new(LogCondition::Intact(0));
     circumstances.creates_directories = is_in_data_directory;
     match prepare(disk, config, circumstances)? {
         Prepared::Ready(loaded, _) => Ok(*loaded),
-        Prepared::Refused(_) => Err(format!("{} was damaged after it was restored", disk.path())),
+        Prepared::Refused(_) => Err(ReplicaError::DamagedAfterRestore(disk.path()).into()),
     }
 }
 
@@ -87,7 +84,7 @@ pub fn load(
 /// Fails if the replica's files cannot be examined or written.
 #[deprecated(note = "use `prepare`")]
 #[expect(deprecated, reason = "it is a part of that function")]
-pub fn inspect(disk: &mut impl Disk) -> Result<(), String> {
+pub fn inspect<E: DiskError>(disk: &mut impl Disk<E>) -> Result<(), E> {
     match ReplicaRecord::read_or_lost(disk)?.phase {
         Phase::Closed(..) => load(disk, Config::default(), false).map(drop),
         _ => Ok(()),

@@ -1,8 +1,8 @@
 //! The primitive operations on a database file and on its replica's directory.
 
+mod error;
 pub(super) mod state_files;
 
-use alloc::format;
 use alloc::string::String;
 
 use bytes::Bytes;
@@ -12,6 +12,8 @@ use super::record::{
 };
 use crate::{History, Position};
 use state_files::{read_state_files, write_state_files};
+
+pub use error::{DiskError, FileError, FileErrorKind, ReplicaError};
 
 /// Names a state file, in which versions 0.1 and 0.2 kept a part of the [`ReplicaRecord`]. See [`State`] for the meaning of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -78,42 +80,6 @@ impl State {
     }
 }
 
-/// The cause of a [`FileError`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum FileErrorKind {
-    /// The file does not exist.
-    Missing,
-    /// Another process has the file open.
-    Locked,
-    /// An I/O operation failed.
-    Io,
-    /// The file is not a database.
-    NotADatabase,
-    /// The database or its WAL is corrupt or unreadable.
-    Damaged,
-    /// A page differs from what was last written to it.
-    Changed,
-    /// The WAL or its index was removed or replaced while a program had it open.
-    WalReplaced,
-    /// Any other cause.
-    Other,
-}
-
-/// An error from a [`Disk`] whose cause affects what happens next.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct FileError {
-    /// The cause.
-    pub kind: FileErrorKind,
-    /// The message for the operator.
-    pub message: String,
-}
-
-impl From<FileError> for String {
-    fn from(error: FileError) -> String {
-        error.message
-    }
-}
-
 /// A question that [`Disk::probe`] answers from the metadata of files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -143,7 +109,7 @@ impl From<StateFile> for Probe {
 impl Probe {
     /// Answers with the disk's method that cannot report an error.
     #[doc(hidden)]
-    pub fn assume(self, disk: &(impl Disk + ?Sized)) -> bool {
+    pub fn assume<E: DiskError>(self, disk: &(impl Disk<E> + ?Sized)) -> bool {
         match self {
             Probe::State(file) => disk.has(file),
             Probe::Log => disk.has_log(),
@@ -169,8 +135,11 @@ pub enum Reach {
 ///
 /// The file is closed, open as a replica (after [`open`](Self::open) or [`take`](Self::take)), or
 /// followed (after [`follow`](Self::follow)). The caller keeps track of which.
+///
+/// A disk must implement either [`probe`](Self::probe) or all the methods that [`Probe`] refers to, because
+/// their defaults call each other.
 #[expect(clippy::missing_errors_doc, reason = "each method fails if its I/O does")]
-pub trait Disk {
+pub trait Disk<E: DiskError = String> {
     /// The name of another database file: a quarantined one, or one prepared for a restore.
     type Name;
 
@@ -181,34 +150,38 @@ pub trait Disk {
     }
 
     /// Reads the replica's record. A disk that stores it in one piece falls back on [`read_state_files`].
-    fn read_record(&self) -> Result<Stored<ReplicaRecord>, String> {
+    fn read_record(&self) -> Result<Stored<ReplicaRecord>, E> {
         read_state_files(self)
     }
     /// Replaces the record durably, and makes earlier removals durable. A disk that stores it in one piece
     /// does so atomically, and then removes any state files.
-    fn write_record(&mut self, record: &ReplicaRecord) -> Result<(), String> {
+    fn write_record(&mut self, record: &ReplicaRecord) -> Result<(), E> {
         write_state_files(self, record)
     }
     /// Reads a state file. Returns `None` if it is missing. A damaged one counts as missing, or as
     /// the token zero.
-    fn read(&self, file: StateFile) -> Result<Option<State>, String>;
+    fn read(&self, file: StateFile) -> Result<Option<State>, E>;
     /// Returns whether a state file exists.
-    fn has(&self, file: StateFile) -> bool;
+    fn has(&self, file: StateFile) -> bool {
+        self.probe(file.into()) == Ok(true)
+    }
     /// Replaces a state file atomically and durably, and makes earlier removals durable. A disk that has its
     /// own [`write_record`](Self::write_record) does not need this.
-    fn write(&mut self, state: State) -> Result<(), String> {
-        Err(format!("this disk cannot store the state file {:?}", state.file()))
+    fn write(&mut self, state: State) -> Result<(), E> {
+        Err(ReplicaError::UnsupportedStateFile(state.file()).into())
     }
     /// Removes a state file, if it exists. The removal is not durable yet.
-    fn remove(&mut self, file: StateFile) -> Result<(), String>;
+    fn remove(&mut self, file: StateFile) -> Result<(), E>;
     /// Makes the removals of state files durable.
-    fn sync_directory(&mut self) -> Result<(), String>;
+    fn sync_directory(&mut self) -> Result<(), E>;
     /// Returns whether the replica has a log.
-    fn has_log(&self) -> bool;
+    fn has_log(&self) -> bool {
+        self.probe(Probe::Log) == Ok(true)
+    }
     /// Removes the log and the fetched pages, and durably creates an empty log. A disk that keeps its record
     /// in state files also removes those other than `keep`, and at the very end renames
     /// [`StateFile::Reset`] to [`StateFile::Promised`].
-    fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), String>;
+    fn discard_log(&mut self, keep: &[StateFile]) -> Result<(), E>;
 
     /// Returns the database's path, for messages.
     fn path(&self) -> String;
@@ -217,7 +190,9 @@ pub trait Disk {
         None
     }
     /// Returns whether a file exists at the database's path.
-    fn exists(&self) -> bool;
+    fn exists(&self) -> bool {
+        self.probe(Probe::Database) == Ok(true)
+    }
     /// Returns the fingerprint of the file at the database's path.
     fn fingerprint(&self) -> Result<Fingerprint, FileError>;
     /// Returns the checksum of the closed database, including its WAL, if it passed through one of
@@ -228,30 +203,34 @@ pub trait Disk {
         Ok(None)
     }
     /// Returns whether a WAL exists and is not empty.
-    fn has_wal(&self) -> bool;
+    fn has_wal(&self) -> bool {
+        self.probe(Probe::Wal) == Ok(true)
+    }
     /// Moves the WAL out of the way, and removes its index.
-    fn move_wal(&mut self) -> Result<(), String>;
+    fn move_wal(&mut self) -> Result<(), E>;
     /// Creates the sentinel: an empty WAL index, which SQLite fills or removes when it opens the
     /// database.
-    fn create_sentinel(&mut self) -> Result<(), String>;
+    fn create_sentinel(&mut self) -> Result<(), E>;
     /// Returns whether the sentinel exists and is still empty.
-    fn has_sentinel(&self) -> bool;
+    fn has_sentinel(&self) -> bool {
+        self.probe(Probe::Sentinel) == Ok(true)
+    }
     /// Returns whether the file was written after SQLite last closed it. SQLite deletes the WAL
     /// after its last write, so such a file is newer than its directory.
     fn was_written_after_close(&self) -> bool {
         false
     }
     /// Removes the sentinel.
-    fn remove_sentinel(&mut self) -> Result<(), String>;
+    fn remove_sentinel(&mut self) -> Result<(), E>;
     /// Creates the database's missing parent directories.
-    fn create_directories(&mut self) -> Result<(), String>;
+    fn create_directories(&mut self) -> Result<(), E>;
     /// Gives the database the owner and mode that it has on the primary.
     fn apply_ownership(&mut self);
     /// Gives another file the owner and mode of the database.
-    fn copy_ownership(&mut self, to: &Self::Name) -> Result<(), String>;
+    fn copy_ownership(&mut self, to: &Self::Name) -> Result<(), E>;
 
     /// Opens and locks the file as it is. Makes it empty if it is missing or `page_size` is zero.
-    fn open(&mut self, page_size: u32) -> Result<(), String>;
+    fn open(&mut self, page_size: u32) -> Result<(), E>;
     /// Opens and locks a file that a program wrote last, and checkpoints its WAL. Returns `false`
     /// if it is missing or empty.
     fn take(&mut self) -> Result<bool, FileError>;
@@ -289,17 +268,17 @@ pub trait Disk {
         false
     }
     /// Writes a change's pages to the replica, without an fsync.
-    fn apply(&mut self, body: &[u8]) -> Result<(), String>;
+    fn apply(&mut self, body: &[u8]) -> Result<(), E>;
     /// Fsyncs the replica.
-    fn fsync(&mut self) -> Result<(), String>;
+    fn fsync(&mut self) -> Result<(), E>;
 
     /// Returns the resulting checksum of some stored set of fetched pages, if there is one.
-    fn fetched(&self) -> Result<Option<u64>, String>;
+    fn fetched(&self) -> Result<Option<u64>, E>;
     /// Writes the fetched pages that lead to `checksum` to the replica, without an fsync. Returns
     /// the number of their last change.
-    fn apply_fetched(&mut self, checksum: u64) -> Result<u64, String>;
+    fn apply_fetched(&mut self, checksum: u64) -> Result<u64, E>;
     /// Removes the fetched pages that lead to `checksum`.
-    fn remove_fetched(&mut self, checksum: u64) -> Result<(), String>;
+    fn remove_fetched(&mut self, checksum: u64) -> Result<(), E>;
 
     /// Fsyncs, verifies and unlocks the replica, and starts capturing the commits after `txid`.
     fn follow(&mut self, txid: u64) -> Result<(), FileError>;
@@ -309,26 +288,26 @@ pub trait Disk {
     /// Returns the position after the last captured change.
     fn captured(&self) -> Position;
     /// Fsyncs the WAL of the followed file.
-    fn fsync_wal(&mut self) -> Result<(), String>;
+    fn fsync_wal(&mut self) -> Result<(), E>;
 
     /// Durably saves a quarantined copy of the replica.
-    fn quarantine_copy(&mut self) -> Result<Self::Name, String>;
+    fn quarantine_copy(&mut self) -> Result<Self::Name, E>;
     /// Moves the closed file into quarantine, unless it is missing or empty.
-    fn quarantine_existing(&mut self) -> Result<Option<Self::Name>, String>;
+    fn quarantine_existing(&mut self) -> Result<Option<Self::Name>, E>;
     /// Durably replaces the closed file with `new`, and quarantines the old one, if any.
-    fn replace(&mut self, new: &Self::Name) -> Result<Option<Self::Name>, String>;
+    fn replace(&mut self, new: &Self::Name) -> Result<Option<Self::Name>, E>;
     /// Deletes the oldest quarantined files beyond the limit.
     fn prune_quarantined(&mut self);
 }
 
 /// See [`Disk::probe`].
-pub(super) fn has(disk: &impl Disk, what: impl Into<Probe>) -> Result<bool, String> {
+pub(super) fn has<E: DiskError>(disk: &impl Disk<E>, what: impl Into<Probe>) -> Result<bool, E> {
     bug!(unreadable_file_counts_as_missing => return Ok(disk.probe(what.into()) == Ok(true)));
     Ok(disk.probe(what.into())?)
 }
 
 /// Returns the fingerprint of the file at the database's path, unless it is missing or damaged.
-pub(super) fn identify(disk: &impl Disk) -> Result<Option<Fingerprint>, String> {
+pub(super) fn identify<E: DiskError>(disk: &impl Disk<E>) -> Result<Option<Fingerprint>, E> {
     match disk.fingerprint() {
         Err(FileError { kind: FileErrorKind::Missing | FileErrorKind::Damaged, .. }) => Ok(None),
         found => Ok(Some(found?)),
@@ -336,49 +315,44 @@ pub(super) fn identify(disk: &impl Disk) -> Result<Option<Fingerprint>, String> 
 }
 
 /// Fails if another process has changed the open replica. Must precede each write, which would hide
-/// the other process's.
-pub(super) fn check_untouched(disk: &impl Disk) -> Result<(), String> {
-    if disk.is_untouched() { Ok(()) } else { Err(touched(disk)) }
-}
-
-/// Returns the error that reopens a replica, which reads and compares the whole file.
-pub(super) fn touched(disk: &impl Disk) -> String {
-    format!("another process has written to {}, so it will be read again", disk.path())
+/// the other process's. The replica is then reopened, which reads and compares the whole file.
+pub(super) fn check_untouched<E: DiskError>(disk: &impl Disk<E>) -> Result<(), E> {
+    if disk.is_untouched() { Ok(()) } else { Err(ReplicaError::Touched(disk.path()).into()) }
 }
 
 impl AppliedMark {
     /// Returns the open replica's current state.
-    pub(super) fn of(disk: &impl Disk, applied: u64) -> AppliedMark {
+    pub(super) fn of<E: DiskError>(disk: &impl Disk<E>, applied: u64) -> AppliedMark {
         AppliedMark { applied, page_size: disk.page_size(), checksum: disk.checksum() }
     }
 
     /// Durably records that the file is a replica in this state.
-    pub(super) fn store(self, disk: &mut impl Disk) -> Result<(), String> {
+    pub(super) fn store<E: DiskError>(self, disk: &mut impl Disk<E>) -> Result<(), E> {
         ReplicaRecord::update(disk, |it| it.phase = Phase::Following(self))
     }
 }
 
 impl ReplicaRecord {
     /// Reads the record of a closed replica, which is [`lost`](Self::lost) unless it is intact.
-    pub(super) fn read_or_lost(disk: &impl Disk) -> Result<ReplicaRecord, String> {
+    pub(super) fn read_or_lost<E: DiskError>(disk: &impl Disk<E>) -> Result<ReplicaRecord, E> {
         Ok(disk.read_record()?.intact().unwrap_or_else(ReplicaRecord::lost))
     }
 
     /// Reads the record of an open replica. Any guess in its place would be stored by the next write.
-    pub(super) fn read(disk: &impl Disk) -> Result<ReplicaRecord, String> {
-        let damaged = || format!("the record of the replica {} is damaged", disk.path());
+    pub(super) fn read<E: DiskError>(disk: &impl Disk<E>) -> Result<ReplicaRecord, E> {
+        let damaged = || ReplicaError::RecordDamaged(disk.path()).into();
         disk.read_record()?.intact().ok_or_else(damaged)
     }
 
     /// Changes the record of an open replica, atomically and durably.
-    pub(super) fn update(
-        disk: &mut impl Disk,
+    pub(super) fn update<E: DiskError>(
+        disk: &mut impl Disk<E>,
         change: impl FnOnce(&mut ReplicaRecord),
-    ) -> Result<(), String> {
+    ) -> Result<(), E> {
         let mut record = ReplicaRecord::read(disk)?;
         // Another phase would withdraw the reset, and the log would be trusted again.
         if record.phase == Phase::Resetting {
-            return Err(format!("{} is lost, and will be reopened", disk.path()));
+            return Err(ReplicaError::Resetting(disk.path()).into());
         }
         change(&mut record);
         disk.write_record(&record)

@@ -2,19 +2,18 @@
 //! attached to a program, whose commits are captured from the WAL.
 
 use alloc::collections::VecDeque;
-use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use quorate_machine::{NodeId, Time};
 
-use super::disk::{Disk, Probe, check_untouched, has, touched};
+use super::disk::{Disk, DiskError, Probe, ReplicaError, check_untouched, has};
 use super::log::ReplicaLog;
 use super::machine::{ReplicaCommand, ReplicaMachine};
 use super::offline;
 use super::operation::{FileJob, Step, Wait};
 use super::record::{AppliedMark, Phase, ReplicaRecord};
-use super::status::FileStatus;
+use super::status::{FileStatus, Recovery};
 use crate::{ChangeId, Position, Record};
 use loss::{fail_on, mark_lost};
 
@@ -25,7 +24,6 @@ mod program;
 mod scrub;
 mod transfer;
 
-pub use loss::Recovery;
 pub use scrub::MAX_BLOCKING_VERIFY_BYTES;
 
 /// Interval at which a program's WAL is polled between its fsyncs, so that SQLite can restart the
@@ -33,8 +31,6 @@ pub use scrub::MAX_BLOCKING_VERIFY_BYTES;
 const WAL_POLL_INTERVAL_US: u64 = 10_000;
 /// Interval between fsyncs of applied changes, in microseconds.
 const FSYNC_INTERVAL_US: u64 = 1_000_000;
-
-type FileResult<T = ()> = Result<T, String>;
 
 /// A notification from a [`ReplicaFile`] to its host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,9 +46,9 @@ pub enum Notice<Name> {
 }
 
 /// The environment of a [`ReplicaFile`]: its disk and its state machine.
-pub trait Host {
+pub trait Host<E: DiskError = String> {
     /// The disk's type.
-    type Disk: Disk;
+    type Disk: Disk<E>;
 
     /// Returns the disk.
     fn disk(&mut self) -> &mut Self::Disk;
@@ -66,17 +62,17 @@ pub trait Host {
     fn query<T: Send + 'static>(
         &mut self,
         query: impl FnOnce(&ReplicaMachine, &ReplicaLog) -> T + Send + 'static,
-    ) -> Result<T, String>;
+    ) -> Result<T, E>;
 
     /// Submits a command to the state machine.
     ///
     /// # Errors
     ///
     /// Fails if the state machine has stopped.
-    fn command(&mut self, command: ReplicaCommand) -> Result<(), String>;
+    fn command(&mut self, command: ReplicaCommand) -> Result<(), E>;
 
     /// Handles a notification.
-    fn notify(&mut self, notice: Notice<<Self::Disk as Disk>::Name>);
+    fn notify(&mut self, notice: Notice<<Self::Disk as Disk<E>>::Name>);
 
     /// Reports that the database is damaged or missing. Its repair has begun.
     fn on_damage(&mut self, _what: &str) {}
@@ -129,22 +125,14 @@ fn is_stamp(record: &Record) -> bool {
     matches!(record, Record::Change(change) if change.body.is_empty())
 }
 
-fn missing(disk: &impl Disk) -> String {
-    format!("{} does not exist or is empty", disk.path())
-}
-
-fn differs(disk: &impl Disk, txid: u64) -> String {
-    format!("{} has the wrong checksum after change {txid}", disk.path())
-}
-
 /// Reports a newly quarantined database, and deletes the oldest ones.
-fn report_quarantined<H: Host>(host: &mut H, name: <H::Disk as Disk>::Name) {
+fn report_quarantined<H: Host<E>, E: DiskError>(host: &mut H, name: <H::Disk as Disk<E>>::Name) {
     host.disk().prune_quarantined();
     host.notify(Notice::Quarantined(name));
 }
 
 /// Applies one record, and returns the checksum that the database must have afterwards.
-fn apply(host: &mut impl Host, record: &Record, intact: bool) -> FileResult<u64> {
+fn apply<E: DiskError>(host: &mut impl Host<E>, record: &Record, intact: bool) -> Result<u64, E> {
     if intact && let Some(name) = quarantine_if_diverged(host.disk(), record)? {
         report_quarantined(host, name);
     }
@@ -152,17 +140,20 @@ fn apply(host: &mut impl Host, record: &Record, intact: bool) -> FileResult<u64>
 }
 
 /// Quarantines a copy of the file if the record overwrites changes that no other replica has.
-pub(super) fn quarantine_if_diverged<D: Disk>(
+pub(super) fn quarantine_if_diverged<D: Disk<E>, E: DiskError>(
     disk: &mut D,
     record: &Record,
-) -> FileResult<Option<D::Name>> {
+) -> Result<Option<D::Name>, E> {
     let Record::Replaced { change, aside: true, .. } = record else { return Ok(None) };
     let differs = disk.checksum() != change.stand.position.checksum && disk.page_size() > 0;
     differs.then(|| disk.quarantine_copy()).transpose()
 }
 
 /// Writes a record's pages, and returns the checksum that the database must have afterwards.
-pub(super) fn write_pages(disk: &mut impl Disk, record: &Record) -> FileResult<u64> {
+pub(super) fn write_pages<E: DiskError>(
+    disk: &mut impl Disk<E>,
+    record: &Record,
+) -> Result<u64, E> {
     match record {
         Record::Change(change) if is_stamp(record) => Ok(change.stand.position.checksum),
         Record::Change(change) => disk.apply(&change.body).map(|()| change.stand.position.checksum),
@@ -177,7 +168,7 @@ pub(super) fn write_pages(disk: &mut impl Disk, record: &Record) -> FileResult<u
 impl ReplicaFile {
     /// Returns the state of a file that is not open yet. Call [`start`](Self::start) next.
     #[must_use]
-    pub fn new(me: NodeId, copies: usize, disk: &impl Disk) -> ReplicaFile {
+    pub fn new<E: DiskError>(me: NodeId, copies: usize, disk: &impl Disk<E>) -> ReplicaFile {
         ReplicaFile {
             me,
             copies,
@@ -209,7 +200,11 @@ impl ReplicaFile {
         &self.status
     }
 
-    fn update(&mut self, host: &mut impl Host, change: impl FnOnce(&mut FileStatus)) {
+    fn update<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+        change: impl FnOnce(&mut FileStatus),
+    ) {
         let before = self.status.clone();
         change(&mut self.status);
         if self.status != before {
@@ -217,7 +212,7 @@ impl ReplicaFile {
         }
     }
 
-    fn set_exists(&mut self, host: &mut impl Host) {
+    fn set_exists<E: DiskError>(&mut self, host: &mut impl Host<E>) {
         self.update(host, |status| {
             status.exists = true;
             status.why.clear();
@@ -226,7 +221,7 @@ impl ReplicaFile {
 
     /// Clears the record of a manual change that has been adopted or discarded, or that changed
     /// nothing.
-    fn resolve_edit(&mut self, host: &mut impl Host) -> FileResult {
+    fn resolve_edit<E: DiskError>(&mut self, host: &mut impl Host<E>) -> Result<(), E> {
         if self.status.edited {
             ReplicaRecord::update(host.disk(), |it| it.change = None)?;
             self.update(host, |status| status.edited = false);
@@ -240,12 +235,12 @@ impl ReplicaFile {
     /// # Errors
     ///
     /// Fails if the file is in use or unreadable, or is not the one that the log describes.
-    pub fn start(
+    pub fn start<E: DiskError>(
         &mut self,
-        host: &mut impl Host,
+        host: &mut impl Host<E>,
         mut mark: Option<AppliedMark>,
         redo: impl Iterator<Item = (u64, Record)>,
-    ) -> FileResult<Option<Recovery>> {
+    ) -> Result<Option<Recovery>, E> {
         let record = ReplicaRecord::read(host.disk())?;
         self.update(host, |status| status.edited = record.change.is_some());
         let mut redo = redo.peekable();
@@ -258,7 +253,7 @@ impl ReplicaFile {
         let recovery = match mark {
             Some(mark) => match self.open_replica(host, mark, redo) {
                 Err(why) if host.disk().has_found_damage() => {
-                    return Err(format!("{} ({why})", mark_lost(host)?));
+                    return Err(mark_lost(host)?.because(&why).into());
                 }
                 opened => opened?,
             },
@@ -276,25 +271,25 @@ impl ReplicaFile {
     ///
     /// Fails if the replica must be opened again.
     #[deprecated(note = "use `start`")]
-    pub fn open(
+    pub fn open<E: DiskError>(
         &mut self,
-        host: &mut impl Host,
+        host: &mut impl Host<E>,
         mark: Option<AppliedMark>,
         redo: impl Iterator<Item = (u64, Record)>,
-    ) -> FileResult {
+    ) -> Result<(), E> {
         let recovery = self.start(host, mark, redo)?;
         fail_on(recovery, host.disk())
     }
 
-    fn open_replica(
+    fn open_replica<E: DiskError>(
         &mut self,
-        host: &mut impl Host,
+        host: &mut impl Host<E>,
         mark: AppliedMark,
         redo: impl Iterator<Item = (u64, Record)>,
-    ) -> FileResult<Option<Recovery>> {
+    ) -> Result<Option<Recovery>, E> {
         // Opening a missing database would create an empty file.
         if mark.page_size > 0 && !has(host.disk(), Probe::Database)? {
-            return Err(mark_lost(host)?);
+            return Err(mark_lost(host)?.into());
         }
         host.disk().open(mark.page_size)?;
         self.applied = mark.applied;
@@ -310,7 +305,7 @@ impl ReplicaFile {
             fetched.extend(matches!(record, Record::Replaced { .. }).then_some(expected));
         }
         if expected != 0 && expected != host.disk().checksum() {
-            return Err(mark_lost(host)?);
+            return Err(mark_lost(host)?.into());
         }
         if expected != 0 {
             // Earlier versions logged a loss before they recorded it, and could crash in between.
@@ -335,12 +330,12 @@ impl ReplicaFile {
     /// # Errors
     ///
     /// Fails if the replica has failed. The operation ends with the same error.
-    pub fn run(&mut self, host: &mut impl Host, job: FileJob) -> FileResult<Step> {
+    pub fn run<E: DiskError>(&mut self, host: &mut impl Host<E>, job: FileJob) -> Result<Step, E> {
         Ok(match job {
             FileJob::Verify(token) => self.verify(host).map(|()| Step::take_over(token))?,
             FileJob::CatchUp(change_id) => match self.has_all(host, change_id) {
                 Ok(()) => Step::Restore,
-                failed => Step::Done(failed),
+                Err(error) => Step::Done(Err(error.to_string())),
             },
             FileJob::Attach(change_id) => Step::Done(Ok(self.attach(host, change_id)?)),
             FileJob::Commit => Step::Wait(Wait::Commit(self.on_wal_fsync(host)?)),
@@ -354,7 +349,12 @@ impl ReplicaFile {
     /// # Errors
     ///
     /// Fails if the file cannot be written, or has the wrong checksum afterwards.
-    pub fn record(&mut self, host: &mut impl Host, position: u64, record: &Record) -> FileResult {
+    pub fn record<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+        position: u64,
+        record: &Record,
+    ) -> Result<(), E> {
         let (Record::Change(change) | Record::Replaced { change, .. }) = record else {
             return Ok(());
         };
@@ -370,19 +370,19 @@ impl ReplicaFile {
         match core::mem::replace(&mut self.mode, FileMode::Nothing) {
             FileMode::Copy => {
                 let checked = check_untouched(host.disk());
-                bug!(own_write_hides_an_outside_one => let checked = Ok(()));
+                bug!(own_write_hides_an_outside_one => let checked = Ok::<(), E>(()));
                 checked?;
             }
             FileMode::Nothing => make_room(host, position).and_then(|_| host.disk().open(0))?,
             FileMode::Program => {
-                return Err("a change arrived while a program was using the file".into());
+                return Err(ReplicaError::ChangeWhileAttached.into());
             }
         }
         let before = host.disk().checksum();
         let sum = apply(host, record, true)?;
         self.wrote_last &= sum == before;
         if sum != host.disk().checksum() {
-            return Err(differs(host.disk(), to.txid));
+            return Err(ReplicaError::WrongChecksum(host.disk().path(), to.txid).into());
         }
         self.mode = FileMode::Copy;
         self.applied = position + 1;
@@ -398,13 +398,19 @@ impl ReplicaFile {
         Ok(())
     }
 
-    fn has_all(&mut self, host: &mut impl Host, change_id: ChangeId) -> FileResult {
+    fn has_all<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+        change_id: ChangeId,
+    ) -> Result<(), E> {
         let disk = host.disk();
         match self.mode {
             FileMode::Program => Ok(()),
-            FileMode::Nothing => Err(missing(disk)),
+            FileMode::Nothing => Err(ReplicaError::Missing(disk.path()).into()),
             FileMode::Copy if disk.checksum() == change_id.position.checksum => self.fsync(host),
-            FileMode::Copy => Err(differs(disk, change_id.position.txid)),
+            FileMode::Copy => {
+                Err(ReplicaError::WrongChecksum(disk.path(), change_id.position.txid).into())
+            }
         }
     }
 
@@ -414,7 +420,7 @@ impl ReplicaFile {
     /// # Errors
     ///
     /// Fails if the file is still in use, or cannot be written.
-    pub fn close(&mut self, host: &mut impl Host, stopped: bool) -> FileResult {
+    pub fn close<E: DiskError>(&mut self, host: &mut impl Host<E>, stopped: bool) -> Result<(), E> {
         self.detach(host)?;
         self.fsync(host)?;
         if self.mode != FileMode::Copy {
@@ -437,7 +443,7 @@ impl ReplicaFile {
     ///
     /// Fails if the replica must be opened again.
     #[deprecated(note = "use `tick`")]
-    pub fn poll(&mut self, host: &mut impl Host, now: Time) -> FileResult {
+    pub fn poll<E: DiskError>(&mut self, host: &mut impl Host<E>, now: Time) -> Result<(), E> {
         let recovery = self.tick(host, now)?;
         fail_on(recovery, host.disk())
     }
@@ -447,7 +453,11 @@ impl ReplicaFile {
     /// # Errors
     ///
     /// Fails if the file cannot be read or written, or another process has changed it.
-    pub fn tick(&mut self, host: &mut impl Host, now: Time) -> FileResult<Option<Recovery>> {
+    pub fn tick<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+        now: Time,
+    ) -> Result<Option<Recovery>, E> {
         if let Some(index) = self.unverified {
             (_, self.unverified) = self.scrub(host, index)?;
         }
@@ -482,13 +492,13 @@ impl ReplicaFile {
     /// # Errors
     ///
     /// Fails if the file cannot be written, or another process has changed it.
-    pub fn fsync(&mut self, host: &mut impl Host) -> FileResult {
+    pub fn fsync<E: DiskError>(&mut self, host: &mut impl Host<E>) -> Result<(), E> {
         if self.mode != FileMode::Copy {
             return Ok(());
         }
         let disk = host.disk();
         if self.damaged {
-            return Err(touched(disk));
+            return Err(ReplicaError::Touched(disk.path()).into());
         }
         check_untouched(disk)?;
         if core::mem::take(&mut self.dirty) {
@@ -501,7 +511,7 @@ impl ReplicaFile {
 }
 
 /// Clears the database's path for an empty replica, to which the record at `position` will be applied.
-fn make_room(host: &mut impl Host, position: u64) -> FileResult<AppliedMark> {
+fn make_room<E: DiskError>(host: &mut impl Host<E>, position: u64) -> Result<AppliedMark, E> {
     if let Some(name) = host.disk().quarantine_existing()? {
         report_quarantined(host, name);
     }

@@ -2,10 +2,9 @@
 //!
 //! The host keeps the replica closed from [`begin_migration`] until [`finish_migration`].
 
-use alloc::string::String;
 use core::fmt;
 
-use super::disk::Disk;
+use super::disk::{Disk, DiskError};
 use super::offline::{AtRest, FileFacts, at_rest, seal_of};
 use super::record::{OfflineChange, Phase, ReplicaRecord};
 
@@ -44,7 +43,9 @@ pub struct Migration(ReplicaRecord);
 ///
 /// Fails if the replica's files cannot be read or written.
 #[doc(hidden)]
-pub fn begin_migration(disk: &mut impl Disk) -> Result<Result<Migration, Unfit>, String> {
+pub fn begin_migration<E: DiskError>(
+    disk: &mut impl Disk<E>,
+) -> Result<Result<Migration, Unfit>, E> {
     let record = ReplicaRecord::read_or_lost(disk)?;
     let is_stopped = matches!(record.phase, Phase::Closed(_, it) if it.stopped);
     let expected = match at_rest(disk)? {
@@ -73,10 +74,10 @@ pub fn begin_migration(disk: &mut impl Disk) -> Result<Result<Migration, Unfit>,
 ///
 /// Fails if the replica's files cannot be read or written.
 #[doc(hidden)]
-pub fn finish_migration(
-    disk: &mut impl Disk,
+pub fn finish_migration<E: DiskError>(
+    disk: &mut impl Disk<E>,
     Migration(mut record): Migration,
-) -> Result<(), String> {
+) -> Result<(), E> {
     // A restored database has no log to continue.
     let is_migration = record.phase != Phase::Resetting;
     if let Phase::Closed(_, closed) = record.phase {
@@ -96,11 +97,11 @@ pub fn finish_migration(
 ///
 /// Fails if the replica's files cannot be read or written.
 #[doc(hidden)]
-pub fn undo_migration<D: Disk>(
+pub fn undo_migration<D: Disk<E>, E: DiskError>(
     disk: &mut D,
     Migration(mut record): Migration,
     copy: &D::Name,
-) -> Result<(), String> {
+) -> Result<(), E> {
     disk.replace(copy)?;
     disk.prune_quarantined();
     // The copy has the old contents in a new file.

@@ -31,8 +31,10 @@ mod status;
 #[expect(deprecated, reason = "they were released")]
 pub use deprecated::{discard_damaged_log, discard_if_outdated, distrust_if_new, inspect, load};
 pub use disk::state_files::{read_state_files, write_state_files};
-pub use disk::{Disk, FileError, FileErrorKind, Probe, Reach, State, StateFile};
-pub use file::{FileMode, Host, MAX_BLOCKING_VERIFY_BYTES, Notice, Recovery, ReplicaFile};
+pub use disk::{
+    Disk, DiskError, FileError, FileErrorKind, Probe, Reach, ReplicaError, State, StateFile,
+};
+pub use file::{FileMode, Host, MAX_BLOCKING_VERIFY_BYTES, Notice, ReplicaFile};
 pub use lag::Lag;
 pub use log::ReplicaLog;
 pub use machine::{MachineStatus, ReplicaCommand, ReplicaEvent, ReplicaMachine};
@@ -49,4 +51,4 @@ pub use record::{
     Uncaptured,
 };
 pub use standby::{StandbyDisk, StandbyFile, replay_log};
-pub use status::{FileStatus, ReportFlags, Status};
+pub use status::{FileStatus, Recovery, ReportFlags, Status};

@@ -14,11 +14,9 @@
 //!
 //! The verdict stays in the record until the program starts with the file, or the file is replaced.
 
-use alloc::string::String;
-
 use quorate_machine::NodeId;
 
-use super::disk::{Disk, FileErrorKind, Probe, has, identify};
+use super::disk::{Disk, DiskError, FileErrorKind, Probe, has, identify};
 use super::record::{Closed, Fingerprint, OfflineChange, Phase, ReplicaRecord, Seal};
 use crate::Registered;
 
@@ -33,7 +31,7 @@ pub(super) struct FileFacts {
 }
 
 impl FileFacts {
-    pub(super) fn of(disk: &impl Disk) -> Result<FileFacts, String> {
+    pub(super) fn of<E: DiskError>(disk: &impl Disk<E>) -> Result<FileFacts, E> {
         Ok(FileFacts {
             fingerprint: identify(disk)?,
             has_wal: has(disk, Probe::Wal)?,
@@ -97,11 +95,11 @@ pub(super) fn is_another_file(record: &ReplicaRecord, file: &FileFacts) -> bool 
 /// # Errors
 ///
 /// Fails if the database cannot be read, or a file cannot be written.
-pub fn record_closed(
-    disk: &mut impl Disk,
+pub fn record_closed<E: DiskError>(
+    disk: &mut impl Disk<E>,
     checksum: u64,
     (stopped, primary): (bool, bool),
-) -> Result<(), String> {
+) -> Result<(), E> {
     disk.create_sentinel()?;
     let closed = Closed { file: disk.fingerprint()?, checksum, stopped, primary };
     ReplicaRecord::update(disk, |it| {
@@ -115,7 +113,7 @@ pub fn record_closed(
 /// # Errors
 ///
 /// Fails if the record cannot be read or written.
-pub fn note_still_in_use(disk: &mut impl Disk) -> Result<(), String> {
+pub fn note_still_in_use<E: DiskError>(disk: &mut impl Disk<E>) -> Result<(), E> {
     let record = ReplicaRecord::read_or_lost(disk)?;
     let is_the_programs = matches!(record.phase, Phase::InUse(_)) && record.change.is_none();
     if !(is_the_programs && has(disk, Probe::Database)?) {
@@ -134,11 +132,11 @@ pub fn note_still_in_use(disk: &mut impl Disk) -> Result<(), String> {
 ///
 /// Fails if the record cannot be read or written.
 #[doc(hidden)]
-pub fn note_stop_after_failure(
-    disk: &mut impl Disk,
+pub fn note_stop_after_failure<E: DiskError>(
+    disk: &mut impl Disk<E>,
     me: NodeId,
     registered: Option<&Registered>,
-) -> Result<(), String> {
+) -> Result<(), E> {
     let was_primary = |it: &Registered| it.in_sync.as_ref().is_some_and(|set| set.primary == me);
     if registered.is_none_or(was_primary) { note_still_in_use(disk) } else { Ok(()) }
 }
@@ -146,7 +144,7 @@ pub fn note_stop_after_failure(
 /// Returns whether a closed replica's file may have an operator's change that no other replica has. One whose
 /// record cannot be read may.
 #[doc(hidden)]
-pub fn is_edited(disk: &impl Disk) -> bool {
+pub fn is_edited<E: DiskError>(disk: &impl Disk<E>) -> bool {
     ReplicaRecord::read_or_lost(disk).map_or(true, |it| it.change.is_some() || it.seal.is_some())
 }
 
@@ -156,7 +154,11 @@ pub fn is_edited(disk: &impl Disk) -> bool {
 /// # Errors
 ///
 /// Fails if a file cannot be written.
-pub fn install<D: Disk>(disk: &mut D, prepared: &D::Name, token: u64) -> Result<(), String> {
+pub fn install<D: Disk<E>, E: DiskError>(
+    disk: &mut D,
+    prepared: &D::Name,
+    token: u64,
+) -> Result<(), E> {
     let mut record = ReplicaRecord::read_or_lost(disk)?;
     record.reset(token, None);
     record.change = None;
@@ -169,7 +171,10 @@ pub fn install<D: Disk>(disk: &mut D, prepared: &D::Name, token: u64) -> Result<
     disk.write_record(&record)
 }
 
-pub(super) fn seal_of(disk: &impl Disk, is_migration: bool) -> Result<Option<Seal>, String> {
+pub(super) fn seal_of<E: DiskError>(
+    disk: &impl Disk<E>,
+    is_migration: bool,
+) -> Result<Option<Seal>, E> {
     let Some(file) = FileFacts::of(disk)?.at_rest() else { return Ok(None) };
     Ok(disk.checksum_at_rest()?.map(|checksum| Seal { file, checksum, is_migration }))
 }
@@ -202,7 +207,7 @@ pub enum AtRest {
 ///
 /// Fails if the replica's files cannot be examined.
 #[doc(hidden)]
-pub fn at_rest(disk: &impl Disk) -> Result<AtRest, String> {
+pub fn at_rest<E: DiskError>(disk: &impl Disk<E>) -> Result<AtRest, E> {
     let record = ReplicaRecord::read_or_lost(disk)?;
     let file = FileFacts::of(disk)?;
     let migrated = file.at_rest().map_or(AtRest::Unknown, AtRest::Migrated);
@@ -235,11 +240,11 @@ pub fn at_rest(disk: &impl Disk) -> Result<AtRest, String> {
 ///
 /// Fails if the replica's files cannot be examined or written.
 #[doc(hidden)]
-pub fn seal_migration(
-    disk: &mut impl Disk,
+pub fn seal_migration<E: DiskError>(
+    disk: &mut impl Disk<E>,
     file: Fingerprint,
     checksum: u64,
-) -> Result<(), String> {
+) -> Result<(), E> {
     if at_rest(disk)? != AtRest::Migrated(file) {
         return Ok(());
     }

@@ -5,12 +5,11 @@
 //! Whether the file then matches the log is for [`ReplicaFile`](super::ReplicaFile) to find out.
 
 use alloc::boxed::Box;
-use alloc::string::String;
 
 use quorate_machine::{Machine, NodeId};
 
 use super::disk::state_files::SURVIVE_RESET;
-use super::disk::{Disk, Probe, has};
+use super::disk::{Disk, DiskError, Probe, has};
 use super::log::ReplicaLog;
 use super::machine::ReplicaMachine;
 use super::offline::{FileFacts, change_since};
@@ -194,13 +193,13 @@ pub enum Prepared {
 /// # Errors
 ///
 /// Fails if the replica's files cannot be examined or written.
-pub fn prepare(
-    disk: &mut impl Disk,
+pub fn prepare<E: DiskError>(
+    disk: &mut impl Disk<E>,
     config: Config,
     circumstances: Circumstances,
-) -> Result<Prepared, String> {
+) -> Result<Prepared, E> {
     bug!(damaged_log_is_never_rebuilt => if circumstances.log == LogCondition::Damaged {
-        return Err("the log is damaged".into());
+        return Err(super::disk::ReplicaError::Unusable("the log is damaged".into()).into());
     });
     let stored = disk.read_record()?;
     let before = stored.clone().intact();
@@ -228,11 +227,11 @@ pub fn prepare(
     Ok(Prepared::Ready(Box::new(Loaded::new(record, config, has_damaged_file)), loss))
 }
 
-fn observe(
-    disk: &impl Disk,
+fn observe<E: DiskError>(
+    disk: &impl Disk<E>,
     record: Option<&ReplicaRecord>,
     circumstances: Circumstances,
-) -> Result<Observed, String> {
+) -> Result<Observed, E> {
     let mut seen =
         Observed { circumstances, has_moved: false, file: FileFacts::default(), checksum: None };
     let Some(record) = record else { return Ok(seen) };

@@ -1,35 +1,39 @@
 //! A standby replica of another zone's database. It has no log: each change is stored as fetched
 //! pages, applied, and applied again after a crash.
 
-use alloc::format;
 use alloc::string::String;
 
-use super::disk::{Disk, FileErrorKind, Probe, check_untouched, has};
+use super::disk::{Disk, DiskError, FileErrorKind, Probe, ReplicaError, check_untouched, has};
 use super::file::{quarantine_if_diverged, write_pages};
 use super::record::{AppliedMark, Phase, ReplicaRecord};
 use crate::{Position, Record};
 
 /// A [`Disk`] whose state directory is that of a standby replica. While that directory exists, no
 /// program may open the file.
+///
+/// A disk must implement [`is_standby`](Self::is_standby) or [`probe_standby`](Self::probe_standby), because
+/// their defaults call each other.
 #[expect(clippy::missing_errors_doc, reason = "each method fails if its I/O does")]
-pub trait StandbyDisk: Disk {
+pub trait StandbyDisk<E: DiskError = String>: Disk<E> {
     /// Returns whether the standby replica's directory exists.
-    fn is_standby(&self) -> bool;
+    fn is_standby(&self) -> bool {
+        matches!(self.probe_standby(), Ok(true))
+    }
     /// Like [`is_standby`](Self::is_standby), but fails if the directory cannot be examined.
-    fn probe_standby(&self) -> Result<bool, String> {
+    fn probe_standby(&self) -> Result<bool, E> {
         Ok(self.is_standby())
     }
     /// Durably creates the standby replica's directory, unless it exists.
-    fn mark_standby(&mut self) -> Result<(), String>;
+    fn mark_standby(&mut self) -> Result<(), E>;
     /// Durably removes the standby replica's directory.
-    fn unmark_standby(&mut self) -> Result<(), String>;
+    fn unmark_standby(&mut self) -> Result<(), E>;
     /// Calls `replay_log` with the disk and the log of this zone's own replica, which must be
     /// closed. Does nothing if that log is missing or damaged.
-    fn replay_own_replica(&mut self) -> Result<(), String> {
+    fn replay_own_replica(&mut self) -> Result<(), E> {
         Ok(())
     }
     /// Durably removes the directory of this zone's own replica, which must be closed.
-    fn discard_own_replica(&mut self) -> Result<(), String>;
+    fn discard_own_replica(&mut self) -> Result<(), E>;
 }
 
 /// The state of an open standby replica. After an error from any method, it must be opened again.
@@ -48,7 +52,7 @@ impl StandbyFile {
     /// # Errors
     ///
     /// Fails if the file is in use, or cannot be read or written.
-    pub fn open(disk: &mut impl StandbyDisk) -> Result<StandbyFile, String> {
+    pub fn open<E: DiskError>(disk: &mut impl StandbyDisk<E>) -> Result<StandbyFile, E> {
         // A marked file's log was replayed before, and may be partly removed.
         if !disk.probe_standby()? {
             disk.replay_own_replica()?;
@@ -90,7 +94,10 @@ impl StandbyFile {
     /// # Errors
     ///
     /// Fails if the file is in use, or cannot be read or written.
-    pub fn release(open: Option<StandbyFile>, disk: &mut impl StandbyDisk) -> Result<(), String> {
+    pub fn release<E: DiskError>(
+        open: Option<StandbyFile>,
+        disk: &mut impl StandbyDisk<E>,
+    ) -> Result<(), E> {
         let is_complete = open.is_some_and(|file| file.inspect(disk, true).is_ok());
         disk.release();
         if !disk.probe_standby()? {
@@ -119,10 +126,14 @@ impl StandbyFile {
     /// # Errors
     ///
     /// Fails if the file has changed, or cannot be read.
-    pub fn inspect(&self, disk: &mut impl Disk, reads_pages: bool) -> Result<(), String> {
+    pub fn inspect<E: DiskError>(
+        &self,
+        disk: &mut impl Disk<E>,
+        reads_pages: bool,
+    ) -> Result<(), E> {
         check_untouched(disk)?;
         if self.is_damaged {
-            return Err(format!("{} is damaged, so it will be read again", disk.path()));
+            return Err(ReplicaError::StandbyDamaged(disk.path()).into());
         }
         if reads_pages && self.changes().is_some() {
             disk.verify()?;
@@ -140,11 +151,11 @@ impl StandbyFile {
     ///
     /// Fails if the file is damaged or unreadable. It stays open until the next
     /// [`inspect`](Self::inspect) fails, and is then repaired from the primary zone.
-    pub fn scrub(
+    pub fn scrub<E: DiskError>(
         &mut self,
-        disk: &mut impl Disk,
+        disk: &mut impl Disk<E>,
         index: u64,
-    ) -> Result<(u64, Option<u64>), String> {
+    ) -> Result<(u64, Option<u64>), E> {
         let scrubbed = disk.scrub(index);
         self.is_damaged |= scrubbed.is_err();
         Ok(scrubbed?)
@@ -157,12 +168,12 @@ impl StandbyFile {
     /// # Errors
     ///
     /// Fails if the file has changed, cannot be written, or has another checksum afterwards.
-    pub fn apply<D: Disk>(
+    pub fn apply<D: Disk<E>, E: DiskError>(
         &mut self,
         disk: &mut D,
         to: Position,
         is_lost: bool,
-    ) -> Result<Option<D::Name>, String> {
+    ) -> Result<Option<D::Name>, E> {
         check_untouched(disk)?;
         bug!(standby_overwrites_own_commits => let is_lost = false);
         let quarantined = (self.is_own && is_lost).then(|| disk.quarantine_copy()).transpose()?;
@@ -176,11 +187,11 @@ impl StandbyFile {
         self.put(disk, to.checksum)?;
         match disk.checksum() == to.checksum {
             true => Ok(quarantined),
-            false => Err(format!("{} does not match the primary zone's database", disk.path())),
+            false => Err(ReplicaError::StandbyDiffers(disk.path()).into()),
         }
     }
 
-    fn put(&mut self, disk: &mut impl Disk, checksum: u64) -> Result<(), String> {
+    fn put<E: DiskError>(&mut self, disk: &mut impl Disk<E>, checksum: u64) -> Result<(), E> {
         let applied = disk.apply_fetched(checksum)?;
         disk.fsync()?;
         self.changes = applied;
@@ -199,10 +210,10 @@ impl StandbyFile {
 ///
 /// Fails if the file is in use, or if it or the log cannot be read or written.
 #[doc(hidden)]
-pub fn replay_log(
-    disk: &mut impl Disk,
-    log: impl Iterator<Item = Result<(u64, Record), String>>,
-) -> Result<(), String> {
+pub fn replay_log<E: DiskError>(
+    disk: &mut impl Disk<E>,
+    log: impl Iterator<Item = Result<(u64, Record), E>>,
+) -> Result<(), E> {
     // A file that a program wrote last has every acknowledged commit, and so has one that was closed.
     let Phase::Following(mark) = ReplicaRecord::read_or_lost(disk)?.phase else { return Ok(()) };
     let is_missing = mark.page_size > 0 && !has(disk, Probe::Database)?;
@@ -223,11 +234,11 @@ pub fn replay_log(
     if disk.has_found_damage() { Ok(()) } else { replayed }
 }
 
-fn redo(
-    disk: &mut impl Disk,
+fn redo<E: DiskError>(
+    disk: &mut impl Disk<E>,
     mark: AppliedMark,
-    pending: impl Iterator<Item = Result<(u64, Record), String>>,
-) -> Result<(), String> {
+    pending: impl Iterator<Item = Result<(u64, Record), E>>,
+) -> Result<(), E> {
     disk.open(mark.page_size)?;
     let mut expected = mark.checksum;
     for read in pending {
@@ -242,7 +253,7 @@ fn redo(
 }
 
 /// Opens a replica. Returns `false` if it was unreadable, and is quarantined.
-fn open_or_quarantine(disk: &mut impl Disk, page_size: u32) -> Result<bool, String> {
+fn open_or_quarantine<E: DiskError>(disk: &mut impl Disk<E>, page_size: u32) -> Result<bool, E> {
     match disk.open(page_size) {
         Err(_) if disk.has_found_damage() => disk.quarantine_existing().map(|_| false),
         opened => opened.map(|()| true),
@@ -251,13 +262,13 @@ fn open_or_quarantine(disk: &mut impl Disk, page_size: u32) -> Result<bool, Stri
 
 /// Opens a file that a program or an operator wrote last. Returns `false` if there is none. A file
 /// that cannot be read as a database is quarantined, so that the primary zone's can replace it.
-fn take_or_quarantine(disk: &mut impl Disk) -> Result<bool, String> {
+fn take_or_quarantine<E: DiskError>(disk: &mut impl Disk<E>) -> Result<bool, E> {
     disk.take().or_else(|error| match error.kind {
         FileErrorKind::NotADatabase | FileErrorKind::Damaged => {
             disk.quarantine_existing()?;
             disk.prune_quarantined();
             Ok(false)
         }
-        _ => Err(error.message),
+        _ => Err(error.into()),
     })
 }

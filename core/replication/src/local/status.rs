@@ -1,6 +1,7 @@
 //! What a replica reports to its supervisor and to other nodes.
 
 use alloc::string::String;
+use core::fmt;
 
 use super::progress::{LeadOutcome, ReplicaProgress};
 use crate::InSync;
@@ -90,5 +91,29 @@ impl ReportFlags {
             absent: file.read && !file.exists && file.why.is_empty(),
             failed: false,
         }
+    }
+}
+
+/// Why a replica that has not failed must be opened again. The host does so at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Recovery {
+    /// The file of a lost replica is back unchanged, so the replica resumes its history.
+    FileIsBack,
+    /// The file of a lost replica has every commit and a further one, so it does not count as damaged.
+    FileIsComplete,
+    /// A crash had interrupted the reset of the replica, which is now complete.
+    InterruptedReset,
+}
+
+impl fmt::Display for Recovery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Recovery::FileIsBack => "is back and will be reopened",
+            Recovery::FileIsComplete => "has every commit, and will be reopened",
+            Recovery::InterruptedReset => {
+                "was missing or damaged before a crash, and will be reopened"
+            }
+        })
     }
 }

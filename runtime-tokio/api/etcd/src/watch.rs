@@ -84,15 +84,22 @@ pub(crate) async fn refuse(mut call: Call, why: Status) -> Result<Reply, Status>
         watch_id: NO_WATCH,
         created: true,
         canceled: true,
-        cancel_reason: describe(&why),
+        cancel_reason: Refusal::Status(why.clone()).to_string(),
         ..WatchResponse::default()
     };
     Ok(Reply::Chunks(stream::iter([Ok(call.format.streamed(&cancelled)), Err(why)]).boxed()))
 }
 
 /// Returns an error as the reason of a cancellation.
-fn describe(error: &Status) -> String {
-    format!("rpc error: code = {:?} desc = {}", error.code(), error.message())
+/// Why a watch is not created. Clients match these texts of etcd's.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("rpc error: code = {:?} desc = {}", .0.code(), .0.message())]
+    Status(#[from] Status),
+    #[error("mvcc: watcher range is empty")]
+    EmptyRange,
+    #[error("mvcc: duplicate watch ID provided on the WatchStream")]
+    DuplicateId,
 }
 
 fn encode(
@@ -170,13 +177,13 @@ impl WatchStream {
             if self.call.access.reads(&watched).is_err() {
                 self.call.access.audit_denial(&self.call.backend, OPERATION).await;
             }
-            if let Err(cancel_reason) = self.create(&create, watched) {
+            if let Err(refusal) = self.create(&create, watched) {
                 let response =
                     self.response(NO_WATCH, self.subscription.with(|it, _| it.revision()));
                 self.queue.push_back(WatchResponse {
                     created: true,
                     canceled: true,
-                    cancel_reason,
+                    cancel_reason: refusal.to_string(),
                     ..response
                 });
             }
@@ -196,8 +203,7 @@ impl WatchStream {
         }
     }
 
-    /// Returns the reason if the watch is refused.
-    fn create(&mut self, request: &WatchCreateRequest, keys: kv::Keys) -> Result<(), String> {
+    fn create(&mut self, request: &WatchCreateRequest, keys: kv::Keys) -> Result<(), Refusal> {
         let watch = kv::Watch {
             keys,
             from: (request.start_revision != 0)
@@ -207,9 +213,9 @@ impl WatchStream {
             previous: request.prev_kv,
             reports_progress: request.progress_notify,
         };
-        self.call.access.reads(&watch.keys).map_err(|it| describe(&it))?;
+        self.call.access.reads(&watch.keys)?;
         if matches!(&watch.keys, kv::Keys::Range { start, end: Some(end) } if start >= end) {
-            return Err("mvcc: watcher range is empty".into());
+            return Err(Refusal::EmptyRange);
         }
         let follows_compacted = |from: &u64| {
             let before =
@@ -237,12 +243,8 @@ impl WatchStream {
                 self.queue.push_back(created);
                 self.on_update(kv::Update::Compacted { watch: id, oldest });
             }
-            Err(kv::WatchError::DuplicateId) => {
-                return Err("mvcc: duplicate watch ID provided on the WatchStream".into());
-            }
-            Err(_) => {
-                return Err(describe(&crate::errors::too_many_requests()));
-            }
+            Err(kv::WatchError::DuplicateId) => return Err(Refusal::DuplicateId),
+            Err(_) => return Err(crate::errors::too_many_requests().into()),
         }
         Ok(())
     }

@@ -350,7 +350,9 @@ async fn supervise(
                     Ok(WatchdogEvent::Warnings(all)) => reporter.iter().for_each(|it| it.report_warnings(&all)),
                     Ok(WatchdogEvent::Held) => status.is_held = true,
                     Ok(WatchdogEvent::Running(id)) => commands.on_started(id),
-                    Ok(WatchdogEvent::Ran(id, exit)) => commands.on_ended(id, exit),
+                    Ok(WatchdogEvent::Ran(id, exit)) => {
+                        commands.on_ended(id, exit.map_err(CommandError::NotStarted));
+                    }
                     Ok(WatchdogEvent::Ready) => status.ready = true,
                     Ok(WatchdogEvent::Containers(all)) => status.containers = Arc::new(all),
                     Ok(WatchdogEvent::Ended(how)) => status.ended = Some(how),

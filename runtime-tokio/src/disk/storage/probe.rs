@@ -117,7 +117,7 @@ impl Probe {
         };
         let file = match open(&self.folder)? {
             Ok(file) => file,
-            Err(problem) => return Ok(Verified::damaged(problem)),
+            Err(damaged) => return Ok(damaged),
         };
         let found = file.metadata().map_err(io_error)?;
         if turn.identity != Some((found.dev(), found.ino())) {
@@ -196,11 +196,12 @@ impl Probe {
 }
 
 /// Opens the file of the log in `folder`, or describes the damage that prevents it.
-fn open(folder: &Path) -> Result<Result<File, String>, StorageError> {
+fn open(folder: &Path) -> Result<Result<File, Verified>, StorageError> {
+    let damaged = |problem: String| Ok(Err(Verified::damaged(problem)));
     match File::open(folder.join(FILE_NAME)) {
         Ok(file) => Ok(Ok(file)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Err("it was deleted".into())),
-        Err(error) if is_unreadable(&error) => Ok(Err(format!("it is unreadable: {error}"))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => damaged("it was deleted".into()),
+        Err(error) if is_unreadable(&error) => damaged(format!("it is unreadable: {error}")),
         Err(error) => Err(io_error(error)),
     }
 }
@@ -213,7 +214,7 @@ pub(crate) fn verify_closed(
 ) -> Result<Verified, StorageError> {
     let file = match open(folder)? {
         Ok(file) => file,
-        Err(problem) => return Ok(Verified::damaged(problem)),
+        Err(damaged) => return Ok(damaged),
     };
     if file.try_lock_shared().is_err() {
         return Ok(Verified::default());

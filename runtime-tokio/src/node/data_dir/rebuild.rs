@@ -54,25 +54,38 @@ pub(crate) fn withdraw(dir: &Path) -> io::Result<()> {
     files::sync_dir(dir)
 }
 
+/// Why a log must be rebuilt.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LogDamage {
+    /// The problem that was passed to [`request`].
+    #[error("{0}")]
+    Marked(String),
+    #[error("it was deleted")]
+    Deleted,
+    #[error("it ends at record {next}, but had reached {reached}")]
+    Short { next: u64, reached: u64 },
+    #[error("{}", .0.problem())]
+    Unusable(StorageError),
+}
+
 /// Opens the log in `dir` with `open`, unless it is damaged: then the inner error says how.
 pub(super) fn open_intact(
     dir: &Path,
     sources: &Sources,
     open: impl FnOnce() -> Result<Storage, StorageError>,
-) -> Result<Result<Storage, String>, StorageError> {
+) -> Result<Result<Storage, LogDamage>, StorageError> {
     if let Ok(problem) = fs::read(dir.join(MARKER)) {
-        return Ok(Err(String::from_utf8_lossy(&problem).into_owned()));
+        return Ok(Err(LogDamage::Marked(String::from_utf8_lossy(&problem).into_owned())));
     }
     if dir.join(FILE_NAME).symlink_metadata().is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
     {
-        return Ok(Err("it was deleted".into()));
+        return Ok(Err(LogDamage::Deleted));
     }
     match open().and_then(|storage| storage.verify_start(VERIFIED_BYTES).map(|()| storage)) {
         Ok(storage) if storage.next_position() < sources.reached => {
-            let (next, reached) = (storage.next_position(), sources.reached);
-            Ok(Err(format!("it ends at record {next}, but had reached {reached}")))
+            Ok(Err(LogDamage::Short { next: storage.next_position(), reached: sources.reached }))
         }
-        Err(error) if error.is_unusable() => Ok(Err(error.problem())),
+        Err(error) if error.is_unusable() => Ok(Err(LogDamage::Unusable(error))),
         opened => opened.map(Ok),
     }
 }

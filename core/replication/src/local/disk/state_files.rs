@@ -3,10 +3,9 @@
 //! Reading them is how a directory of those versions is migrated. Writing them serves a [`Disk`] that was
 //! implemented for those versions, and so has no place for the record.
 
-use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{Disk, State, StateFile};
+use super::{Disk, DiskError, State, StateFile};
 use crate::local::record::{LogStart, Phase, ReplicaRecord, Stored, Uncaptured};
 
 /// The state files that [`Disk::discard_log`] keeps.
@@ -51,7 +50,9 @@ impl StateFile {
 /// # Errors
 ///
 /// Fails if one cannot be read.
-pub fn read_state_files(disk: &(impl Disk + ?Sized)) -> Result<Stored<ReplicaRecord>, String> {
+pub fn read_state_files<E: DiskError>(
+    disk: &(impl Disk<E> + ?Sized),
+) -> Result<Stored<ReplicaRecord>, E> {
     let states = StateFile::ALL.into_iter().filter_map(|file| disk.read(file).transpose());
     let states: Vec<State> = states.collect::<Result<_, _>>()?;
     if states.is_empty() {
@@ -122,10 +123,10 @@ fn states_of(record: &ReplicaRecord) -> Vec<State> {
 /// # Errors
 ///
 /// Fails if one cannot be read or written.
-pub fn write_state_files(
-    disk: &mut (impl Disk + ?Sized),
+pub fn write_state_files<E: DiskError>(
+    disk: &mut (impl Disk<E> + ?Sized),
     record: &ReplicaRecord,
-) -> Result<(), String> {
+) -> Result<(), E> {
     let states = states_of(record);
     let is_gone = |file: &StateFile| states.iter().all(|it| it.file() != *file);
     // With either history, a reset would make the replica trusted again.

@@ -3,14 +3,11 @@
 //! Contents that the log does not know become a new change, which overwrites the other replicas. So each
 //! caller must know their cause.
 
-use alloc::format;
-use alloc::string::String;
-
 use bytes::Bytes;
 
-use super::loss::{Recovery, fail_on, mark_lost, reset};
-use super::{FileMode, FileResult, Host, ReplicaFile, report_quarantined};
-use crate::local::disk::{Disk, FileErrorKind};
+use super::loss::{fail_on, mark_lost, reset};
+use super::{FileMode, Host, Recovery, ReplicaFile, report_quarantined};
+use crate::local::disk::{Disk, DiskError, FileErrorKind, ReplicaError};
 use crate::local::machine::ReplicaCommand;
 use crate::local::record::{OfflineChange, Phase, ReplicaRecord};
 use crate::{ChangeId, Command, Position};
@@ -23,17 +20,17 @@ struct Known {
 }
 
 impl Known {
-    fn query(host: &mut impl Host) -> FileResult<Known> {
+    fn query<E: DiskError>(host: &mut impl Host<E>) -> Result<Known, E> {
         host.query(|it, _| Known { last: it.copy.stand(), is_lost: it.copy.is_lost() })
     }
 }
 
 /// Marks the replica as lost if its file is corrupt. No checksum covers a manual change or commits
 /// that bypassed the gate, and adopting it would overwrite the intact pages of every other replica.
-fn check_structure(host: &mut impl Host) -> FileResult {
+fn check_structure<E: DiskError>(host: &mut impl Host<E>) -> Result<(), E> {
     bug!(corrupt_migration_is_adopted => return Ok(()));
     match host.disk().find_corruption() {
-        Some(defect) => Err(format!("{} ({defect})", mark_lost(host)?)),
+        Some(defect) => Err(mark_lost(host)?.because(&defect).into()),
         None => Ok(()),
     }
 }
@@ -47,7 +44,10 @@ fn is_back(record: &ReplicaRecord, checksum: u64) -> bool {
 
 impl ReplicaFile {
     /// Clears the record of a manual change if the file's contents are unchanged.
-    pub(super) fn resolve_if_unchanged(&mut self, host: &mut impl Host) -> FileResult {
+    pub(super) fn resolve_if_unchanged<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+    ) -> Result<(), E> {
         if self.status.edited
             && host.query(|it, _| !it.copy.is_lost() && it.copy.stand().token != 0)?
         {
@@ -57,40 +57,46 @@ impl ReplicaFile {
     }
 
     /// Takes the file over from its last writer, whatever its contents.
-    pub(super) fn adopt_file(&mut self, host: &mut impl Host) -> FileResult<Option<Recovery>> {
+    pub(super) fn adopt_file<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+    ) -> Result<Option<Recovery>, E> {
         let known = Known::query(host)?;
         self.adopt(host, known, None)
     }
 
     /// Takes the file over from a program whose commits have all been captured. Any other contents
     /// than those with the checksum `captured` are damage.
-    pub(super) fn adopt_captured(
+    pub(super) fn adopt_captured<E: DiskError>(
         &mut self,
-        host: &mut impl Host,
+        host: &mut impl Host<E>,
         captured: u64,
-    ) -> FileResult<Option<Recovery>> {
+    ) -> Result<Option<Recovery>, E> {
         bug!(damage_is_adopted_at_switchover => return self.adopt_file(host));
         let known = Known::query(host)?;
         self.adopt(host, known, Some(captured))
     }
 
     /// Adopts a file that has been created since the replica was opened without one.
-    pub(super) fn adopt_new_file(&mut self, host: &mut impl Host) -> FileResult<Option<Recovery>> {
+    pub(super) fn adopt_new_file<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+    ) -> Result<Option<Recovery>, E> {
         let known = Known::query(host)?;
         // Otherwise another replica's state has arrived, and its record is queued for the file.
         let is_empty = known.last == ChangeId::default();
         if is_empty { self.adopt(host, known, None) } else { Ok(None) }
     }
 
-    fn adopt(
+    fn adopt<E: DiskError>(
         &mut self,
-        host: &mut impl Host,
+        host: &mut impl Host<E>,
         known: Known,
         expected: Option<u64>,
-    ) -> FileResult<Option<Recovery>> {
+    ) -> Result<Option<Recovery>, E> {
         if !self.take(host, known.is_lost, expected.is_some())? {
             if known.last != ChangeId::default() {
-                return Err(mark_lost(host)?);
+                return Err(mark_lost(host)?.into());
             }
             // Another replica's state may be acknowledged from now on, before there is a file for it.
             if ReplicaRecord::read(host.disk())?.phase != Phase::Absent {
@@ -107,7 +113,7 @@ impl ReplicaFile {
             }
             self.dismiss_if_corrupt(host, &record)?;
         } else if expected.is_some_and(|expected| expected != checksum) {
-            return Err(mark_lost(host)?);
+            return Err(mark_lost(host)?.into());
         }
         if checksum != known.last.position.checksum {
             let is_unverified = self.status.edited || record.phase.uncaptured().is_unbounded;
@@ -130,7 +136,12 @@ impl ReplicaFile {
     }
 
     /// Opens and locks the file. Returns `false` if there is none, or if a lost replica cannot read it.
-    fn take(&mut self, host: &mut impl Host, is_lost: bool, is_captured: bool) -> FileResult<bool> {
+    fn take<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+        is_lost: bool,
+        is_captured: bool,
+    ) -> Result<bool, E> {
         let disk = host.disk();
         let is_deferred = is_captured && !is_lost && self.defer_verification(disk);
         let taken = if is_deferred { disk.take_captured() } else { disk.take() };
@@ -145,8 +156,8 @@ impl ReplicaFile {
             Err(error) => error,
         };
         match (error.kind, is_lost) {
-            (FileErrorKind::Locked, _) | (FileErrorKind::Io, false) => return Err(error.message),
-            (_, false) => return Err(format!("{} ({})", mark_lost(host)?, error.message)),
+            (FileErrorKind::Locked, _) | (FileErrorKind::Io, false) => return Err(error.into()),
+            (_, false) => return Err(mark_lost(host)?.because(&error).into()),
             // No operator can want this file.
             (FileErrorKind::NotADatabase | FileErrorKind::Damaged, true) => {
                 self.resolve_edit(host)?;
@@ -160,12 +171,16 @@ impl ReplicaFile {
 
     /// Ends the wait for an operator's choice if a file that seems to have been replaced is corrupt. The
     /// replica then fails, and is reopened as damaged.
-    fn dismiss_if_corrupt(&mut self, host: &mut impl Host, record: &ReplicaRecord) -> FileResult {
+    fn dismiss_if_corrupt<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+        record: &ReplicaRecord,
+    ) -> Result<(), E> {
         if record.change == Some(OfflineChange::Replaced)
             && let Some(defect) = host.disk().find_corruption()
         {
             self.resolve_edit(host)?;
-            return Err(format!("{} is damaged ({defect})", host.disk().path()));
+            return Err(ReplicaError::Corrupt(host.disk().path(), defect).into());
         }
         Ok(())
     }
@@ -177,16 +192,16 @@ impl ReplicaFile {
     ///
     /// The outer error means that the replica has failed, and the inner one that only the restore
     /// has.
-    pub fn put<H: Host>(
+    pub fn put<H: Host<E>, E: DiskError>(
         &mut self,
         host: &mut H,
-        other: &<H::Disk as Disk>::Name,
-    ) -> FileResult<FileResult> {
+        other: &<H::Disk as Disk<E>>::Name,
+    ) -> Result<Result<(), E>, E> {
         if self.mode == FileMode::Program {
             self.back_to_replica(host)?;
         }
         if self.mode != FileMode::Copy {
-            return Ok(Err(String::from("there is no database to replace yet")));
+            return Ok(Err(ReplicaError::NothingToReplace.into()));
         }
         let disk = host.disk();
         ReplicaRecord::update(disk, |it| it.phase = Phase::IN_USE)?;

@@ -2,89 +2,63 @@
 //!
 //! Either changes the state from which the log is replayed, so the replica must then be opened again.
 
-use alloc::format;
-use alloc::string::String;
-use core::fmt;
+use alloc::string::ToString;
 
-use super::{FileResult, Host, ReplicaFile};
-use crate::local::disk::{Disk, FileError, FileErrorKind, Probe, has};
+use super::{Host, Recovery, ReplicaFile};
+use crate::local::disk::{Disk, DiskError, FileError, FileErrorKind, Probe, ReplicaError, has};
 use crate::local::machine::ReplicaCommand;
 use crate::local::record::{LogStart, ReplicaRecord};
 
-/// Why a replica that has not failed must be opened again. The host does so at once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum Recovery {
-    /// The file of a lost replica is back unchanged, so the replica resumes its history.
-    FileIsBack,
-    /// The file of a lost replica has every commit and a further one, so it does not count as damaged.
-    FileIsComplete,
-    /// A crash had interrupted the reset of the replica, which is now complete.
-    InterruptedReset,
-}
-
-impl fmt::Display for Recovery {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Recovery::FileIsBack => "is back and will be reopened",
-            Recovery::FileIsComplete => "has every commit, and will be reopened",
-            Recovery::InterruptedReset => {
-                "was missing or damaged before a crash, and will be reopened"
-            }
-        })
-    }
-}
-
 /// Ends an operation that cannot outlast the reopening of its replica.
-pub(super) fn fail_on(recovery: Option<Recovery>, disk: &impl Disk) -> FileResult {
-    recovery.map_or(Ok(()), |recovery| Err(format!("{} {recovery}", disk.path())))
+pub(super) fn fail_on<E: DiskError>(
+    recovery: Option<Recovery>,
+    disk: &impl Disk<E>,
+) -> Result<(), E> {
+    recovery.map_or(Ok(()), |recovery| Err(ReplicaError::Reopening(disk.path(), recovery).into()))
 }
 
-/// Marks the replica as lost because its file has changed or disappeared, and returns the error
-/// message.
+/// Marks the replica as lost because its file has changed or disappeared, and returns the error.
 ///
 /// This node cannot become the primary until the file has been compared with another in-sync
 /// replica, if there is one. The file stays in place until then, and is then quarantined. The
 /// replica keeps rejecting old fencing tokens.
-pub(super) fn mark_lost(host: &mut impl Host) -> FileResult<String> {
+pub(super) fn mark_lost<E: DiskError>(host: &mut impl Host<E>) -> Result<ReplicaError, E> {
     reset(host, None)?;
     let path = host.disk().path();
-    let message = match has(host.disk(), Probe::Database) {
-        Ok(false) => format!("{path} does not exist"),
-        _ => format!(
-            "{path} was changed from outside or is damaged, and is compared with the other replicas"
-        ),
+    let loss = match has(host.disk(), Probe::Database) {
+        Ok(false) => ReplicaError::Vanished(path),
+        _ => ReplicaError::Changed(path),
     };
-    host.on_damage(&message);
-    Ok(message)
+    host.on_damage(&loss.to_string());
+    Ok(loss)
 }
 
 /// Passes the result of reading the file on, and marks the replica as lost if that found damage.
-pub(super) fn lose_if_damaged<T>(
-    host: &mut impl Host,
+pub(super) fn lose_if_damaged<T, E: DiskError>(
+    host: &mut impl Host<E>,
     result: Result<T, FileError>,
-) -> FileResult<T> {
+) -> Result<T, E> {
     match result {
         Err(FileError { kind: FileErrorKind::Changed | FileErrorKind::Damaged, .. }) => {
-            Err(mark_lost(host)?)
+            Err(mark_lost(host)?.into())
         }
         other => Ok(other?),
     }
 }
 
 /// Marks the replica as lost unless the records before `applied` lead to the open file.
-pub(super) fn check_log(host: &mut impl Host, applied: u64) -> FileResult {
+pub(super) fn check_log<E: DiskError>(host: &mut impl Host<E>, applied: u64) -> Result<(), E> {
     bug!(older_log_is_trusted => return Ok(()));
     let checksum = host.disk().checksum();
     match host.query(move |_, log| log.leads_to(applied, checksum))? {
         true => Ok(()),
-        false => Err(mark_lost(host)?),
+        false => Err(mark_lost(host)?.into()),
     }
 }
 
 /// Takes the replica out of service, and has its log discarded when it is next opened. It is then lost,
 /// unless the file has the `checksum` at which its last intact history ends.
-pub(super) fn reset(host: &mut impl Host, checksum: Option<u64>) -> FileResult {
+pub(super) fn reset<E: DiskError>(host: &mut impl Host<E>, checksum: Option<u64>) -> Result<(), E> {
     // The history must be final before it is saved, or the replica could acknowledge a change after it.
     host.command(ReplicaCommand::Freeze)?;
     let (promised, intact) = host.query(|it, _| {
@@ -110,7 +84,7 @@ impl ReplicaFile {
     /// # Errors
     ///
     /// Fails if the file cannot be read, or the record cannot be written.
-    pub fn discard_log(&mut self, host: &mut impl Host) -> FileResult {
+    pub fn discard_log<E: DiskError>(&mut self, host: &mut impl Host<E>) -> Result<(), E> {
         self.capture_written(host)?;
         reset(host, None)
     }

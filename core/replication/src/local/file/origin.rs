@@ -9,10 +9,10 @@
 //! A power failure may undo the program's last commit, which then was never acknowledged. That file
 //! cannot be told from a copy that is one commit old, so the commit is redone from the log.
 
-use super::loss::{Recovery, mark_lost};
-use super::{FileMode, FileResult, Host, ReplicaFile};
+use super::loss::mark_lost;
+use super::{FileMode, Host, Recovery, ReplicaFile};
 use crate::Record;
-use crate::local::disk::{Disk, FileErrorKind};
+use crate::local::disk::{Disk, DiskError, FileErrorKind};
 use crate::local::machine::ReplicaCommand;
 use crate::local::offline::{FileFacts, is_another_file};
 use crate::local::record::{AppliedMark, OfflineChange, Phase, ReplicaRecord, Uncaptured};
@@ -29,9 +29,9 @@ fn required_checksum(record: &ReplicaRecord, file: &FileFacts, last: u64) -> Opt
 }
 
 /// Returns the closed file's checksum, if it has passed through one of these states.
-fn checksum_after(disk: &impl Disk, checksums: &[u64]) -> FileResult<Option<u64>> {
+fn checksum_after<E: DiskError>(disk: &impl Disk<E>, checksums: &[u64]) -> Result<Option<u64>, E> {
     disk.goes_on_from(checksums).or_else(|error| match error.kind {
-        FileErrorKind::Locked | FileErrorKind::Io => Err(error.message),
+        FileErrorKind::Locked | FileErrorKind::Io => Err(error.into()),
         FileErrorKind::NotADatabase => Ok(None),
         // Taking the file reports the error.
         _ => Ok(checksums.first().copied()),
@@ -42,7 +42,11 @@ fn checksum_after(disk: &impl Disk, checksums: &[u64]) -> FileResult<Option<u64>
 ///
 /// Taking the file checkpoints its WAL, which destroys the evidence for that. Any further commits
 /// are therefore recorded first, in case the node crashes again before they are in the log.
-fn continues_log(disk: &mut impl Disk, uncaptured: Uncaptured, last: u64) -> FileResult<bool> {
+fn continues_log<E: DiskError>(
+    disk: &mut impl Disk<E>,
+    uncaptured: Uncaptured,
+    last: u64,
+) -> Result<bool, E> {
     let known = uncaptured.found.filter(|(from, _)| *from == last).map_or(last, |(_, to)| to);
     let Some(to) = checksum_after(disk, &[last, known])? else { return Ok(false) };
     if to != last && to != known {
@@ -53,13 +57,13 @@ fn continues_log(disk: &mut impl Disk, uncaptured: Uncaptured, last: u64) -> Fil
 }
 
 /// Records that the file differs from the log for another reason than damage.
-fn clear_damage(disk: &mut impl Disk) -> FileResult {
+fn clear_damage<E: DiskError>(disk: &mut impl Disk<E>) -> Result<(), E> {
     ReplicaRecord::update(disk, |it| it.lent = None)
 }
 
 /// Returns whether a replica that counts as damaged has a file that has passed through the last known state.
 /// That file has every commit, and one that was never captured.
-fn is_complete(host: &mut impl Host) -> FileResult<bool> {
+fn is_complete<E: DiskError>(host: &mut impl Host<E>) -> Result<bool, E> {
     if !host.query(|it, _| it.copy.is_damaged())? {
         return Ok(false);
     }
@@ -70,11 +74,11 @@ fn is_complete(host: &mut impl Host) -> FileResult<bool> {
 
 impl ReplicaFile {
     /// Opens a file that a program wrote last. `last` is the log's last change, with its position.
-    pub(super) fn open_left_by_program(
+    pub(super) fn open_left_by_program<E: DiskError>(
         &mut self,
-        host: &mut impl Host,
+        host: &mut impl Host<E>,
         last: Option<(u64, Record)>,
-    ) -> FileResult<Option<Recovery>> {
+    ) -> Result<Option<Recovery>, E> {
         if self.was_left_by_program(host)? {
             if is_complete(host)? {
                 return clear_damage(host.disk()).map(|()| Some(Recovery::FileIsComplete));
@@ -91,11 +95,11 @@ impl ReplicaFile {
         if self.copies > 1 {
             host.disk().move_wal()?;
         }
-        Err(mark_lost(host)?)
+        Err(mark_lost(host)?.into())
     }
 
     /// Returns whether the file may be the last program's, with every change in the log.
-    fn was_left_by_program(&self, host: &mut impl Host) -> FileResult<bool> {
+    fn was_left_by_program<E: DiskError>(&self, host: &mut impl Host<E>) -> Result<bool, E> {
         bug!(file_replaced_after_a_crash_is_trusted => return Ok(true));
         bug!(single_copy_trusts_any_file => if self.copies == 1 { return Ok(true) });
         let last =
@@ -111,12 +115,12 @@ impl ReplicaFile {
     }
 
     /// Applies the log's last change if that is all that the file lacks. Returns whether it did.
-    fn redo_last_commit(
+    fn redo_last_commit<E: DiskError>(
         &mut self,
-        host: &mut impl Host,
+        host: &mut impl Host<E>,
         position: u64,
         record: &Record,
-    ) -> FileResult<bool> {
+    ) -> Result<bool, E> {
         let known = host.query(|_, log| log.known.clone())?;
         let (Record::Change(change), Some(&before), 2) = (record, known.front(), known.len())
         else {

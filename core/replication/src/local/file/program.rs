@@ -1,18 +1,21 @@
 //! Hands the file to a program, captures its commits, and takes the file back.
 
-use alloc::format;
-use alloc::string::String;
+use alloc::string::ToString;
 
 use super::loss::{fail_on, lose_if_damaged, mark_lost};
-use super::{FileMode, FileResult, Host, Notice, ReplicaFile};
-use crate::local::disk::{Disk, FileError, FileErrorKind, Reach};
+use super::{FileMode, Host, Notice, ReplicaFile};
+use crate::local::disk::{Disk, DiskError, FileError, FileErrorKind, Reach, ReplicaError};
 use crate::local::machine::ReplicaCommand;
 use crate::local::record::{Phase, ReplicaRecord, Uncaptured};
 use crate::{ChangeId, Command};
 
 impl ReplicaFile {
     /// Hands the file to a program and starts capturing its commits.
-    pub(super) fn attach(&mut self, host: &mut impl Host, change_id: ChangeId) -> FileResult {
+    pub(super) fn attach<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+        change_id: ChangeId,
+    ) -> Result<(), E> {
         self.has_all(host, change_id)?;
         if self.mode == FileMode::Program {
             // The program is being restarted and the file is still attached. Its predecessor may have
@@ -48,9 +51,13 @@ impl ReplicaFile {
     }
 
     /// Passes the program's new commits to the state machine. Returns the last transaction ID.
-    fn capture_commits(&mut self, host: &mut impl Host, reach: Reach) -> FileResult<u64> {
+    fn capture_commits<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+        reach: Reach,
+    ) -> Result<u64, E> {
         if self.mode != FileMode::Program {
-            return Err("the database is not attached to a program".into());
+            return Err(ReplicaError::NotAttached.into());
         }
         loop {
             let (position, body) = match host.disk().capture(reach) {
@@ -69,7 +76,10 @@ impl ReplicaFile {
 
     /// Captures everything that the program has written. Returns the last transaction ID, or zero
     /// if the file is not attached.
-    pub(super) fn capture_written(&mut self, host: &mut impl Host) -> FileResult<u64> {
+    pub(super) fn capture_written<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+    ) -> Result<u64, E> {
         match self.mode {
             FileMode::Program => self.capture_commits(host, Reach::Written),
             FileMode::Nothing | FileMode::Copy => Ok(0),
@@ -77,7 +87,7 @@ impl ReplicaFile {
     }
 
     /// Captures the commit for which a program is blocked in an fsync. Returns its transaction ID.
-    pub(super) fn on_wal_fsync(&mut self, host: &mut impl Host) -> FileResult<u64> {
+    pub(super) fn on_wal_fsync<E: DiskError>(&mut self, host: &mut impl Host<E>) -> Result<u64, E> {
         // A program that does not fsync each commit fsyncs them later, when it closes the database.
         let before = self.read_unsynced(host)?;
         let after = self.capture_commits(host, Reach::Written)?;
@@ -89,7 +99,10 @@ impl ReplicaFile {
 
     /// Captures commits that became visible without passing the commit gate, and records that such
     /// commits exist. Returns the last transaction ID.
-    pub(super) fn read_unsynced(&mut self, host: &mut impl Host) -> FileResult<u64> {
+    pub(super) fn read_unsynced<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+    ) -> Result<u64, E> {
         let before = if self.mode == FileMode::Program { host.disk().captured().txid } else { 0 };
         let after = self.capture_commits(host, Reach::Committed)?;
         if after > before && !self.status.unsynced_commits {
@@ -108,7 +121,10 @@ impl ReplicaFile {
     /// Sets [`Uncaptured::is_unbounded`] for exactly as long as commits bypass the commit gate and no
     /// other replica keeps up with them. While it is set, damage in a crash is noticed only if it
     /// breaks the file's structure.
-    pub(super) fn track_unsynced(&mut self, host: &mut impl Host) -> FileResult {
+    pub(super) fn track_unsynced<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+    ) -> Result<(), E> {
         let earlier = core::mem::replace(&mut self.unsynced_txid, host.disk().captured().txid);
         let is_needed = self.status.unsynced_commits
             && host.query(move |it, _| it.copy.has_only_copy_of(earlier))?;
@@ -123,7 +139,7 @@ impl ReplicaFile {
     }
 
     /// Takes the file back after the program has exited, and resigns as the primary.
-    pub(super) fn detach(&mut self, host: &mut impl Host) -> FileResult {
+    pub(super) fn detach<E: DiskError>(&mut self, host: &mut impl Host<E>) -> Result<(), E> {
         let was_lent = self.mode == FileMode::Program;
         if was_lent {
             self.capture_commits(host, Reach::Committed)?;
@@ -134,7 +150,10 @@ impl ReplicaFile {
     }
 
     /// Takes the file back from a program that has exited.
-    pub(super) fn back_to_replica(&mut self, host: &mut impl Host) -> FileResult {
+    pub(super) fn back_to_replica<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+    ) -> Result<(), E> {
         self.capture_commits(host, Reach::Committed)?;
         // Recovery also applies a commit that the program did not live to publish.
         self.capture_commits(host, Reach::Written)?;
@@ -147,23 +166,21 @@ impl ReplicaFile {
     }
 }
 
-/// Returns the message for a failed capture. A file that is damaged, or whose WAL was deleted, may
+/// Returns the error for a failed capture. A file that is damaged, or whose WAL was deleted, may
 /// be missing acknowledged commits, so it must be compared with the other replicas.
-fn on_capture_error(host: &mut impl Host, FileError { kind, message }: FileError) -> String {
+fn on_capture_error<E: DiskError>(host: &mut impl Host<E>, error: FileError) -> E {
     let is_damaged = matches!(
-        kind,
+        error.kind,
         FileErrorKind::WalReplaced
             | FileErrorKind::Damaged
             | FileErrorKind::Changed
             | FileErrorKind::NotADatabase
     );
-    if is_damaged && let Err(failure) = mark_lost(host) {
-        return format!("{message}; {failure}");
-    }
     if !is_damaged {
-        return message;
+        return error.into();
     }
-    format!(
-        "{message}; if another process, such as `sqlite3`, has just committed to it, that commit is lost: repeat it"
-    )
+    match mark_lost(host) {
+        Ok(_) => ReplicaError::CaptureFailed(error).into(),
+        Err(failure) => ReplicaError::NotMarkedLost(error, failure.to_string()).into(),
+    }
 }

@@ -1,11 +1,11 @@
 //! Compares the pages of an open database with their checksums, so that damage is found while
 //! another replica is intact.
 
-use alloc::format;
+use alloc::string::ToString;
 
 use super::loss::lose_if_damaged;
-use super::{FileMode, FileResult, Host, ReplicaFile};
-use crate::local::disk::{Disk, Probe, check_untouched, has};
+use super::{FileMode, Host, ReplicaFile};
+use crate::local::disk::{Disk, DiskError, Probe, ReplicaError, check_untouched, has};
 
 /// Maximum size of a database that is verified before its program starts, in bytes. Reading a larger
 /// one would make a switchover's duration depend on its size.
@@ -15,7 +15,7 @@ pub const MAX_BLOCKING_VERIFY_BYTES: u64 = 64 << 20;
 impl ReplicaFile {
     /// Starts verifying a large file in the background, and returns whether it did. The in-sync set
     /// never shrinks below `copies`, so it still has another replica if this one proves damaged.
-    pub(super) fn defer_verification(&mut self, disk: &impl Disk) -> bool {
+    pub(super) fn defer_verification<E: DiskError>(&mut self, disk: &impl Disk<E>) -> bool {
         let is_deferred = self.copies > 1 && disk.length() > MAX_BLOCKING_VERIFY_BYTES;
         // Starting again would keep a program that restarts often from ever being verified.
         self.unverified = is_deferred.then_some(self.unverified.unwrap_or(0));
@@ -23,7 +23,7 @@ impl ReplicaFile {
     }
 
     /// Verifies a replica before a takeover.
-    pub(super) fn verify(&mut self, host: &mut impl Host) -> FileResult {
+    pub(super) fn verify<E: DiskError>(&mut self, host: &mut impl Host<E>) -> Result<(), E> {
         if self.mode != FileMode::Copy {
             return Ok(());
         }
@@ -42,7 +42,11 @@ impl ReplicaFile {
     /// # Errors
     ///
     /// Fails if the file is damaged, in which case it is repaired once the replica is reopened.
-    pub fn scrub(&mut self, host: &mut impl Host, index: u64) -> FileResult<(u64, Option<u64>)> {
+    pub fn scrub<E: DiskError>(
+        &mut self,
+        host: &mut impl Host<E>,
+        index: u64,
+    ) -> Result<(u64, Option<u64>), E> {
         bug!(pages_are_never_scrubbed => return Ok((0, None)));
         match self.mode {
             FileMode::Nothing => return Ok((0, None)),
@@ -55,18 +59,17 @@ impl ReplicaFile {
     }
 
     /// Moves a WAL away from a replica, which has none of its own. SQLite would apply it to the file.
-    pub(super) fn reject_stray_wal(&self, host: &mut impl Host) -> FileResult {
+    pub(super) fn reject_stray_wal<E: DiskError>(&self, host: &mut impl Host<E>) -> Result<(), E> {
         if self.mode != FileMode::Copy || self.status.edited || !has(host.disk(), Probe::Wal)? {
             return Ok(());
         }
         host.disk().move_wal()?;
-        let message =
-            format!("{} had a foreign `-wal` file, which was renamed", host.disk().path());
-        host.on_damage(&message);
-        Err(message)
+        let error = ReplicaError::StrayWal(host.disk().path());
+        host.on_damage(&error.to_string());
+        Err(error.into())
     }
 
-    pub(super) fn scrub_all(&mut self, host: &mut impl Host) -> FileResult {
+    pub(super) fn scrub_all<E: DiskError>(&mut self, host: &mut impl Host<E>) -> Result<(), E> {
         let mut next = Some(0);
         while let Some(index) = next {
             (_, next) = self.scrub(host, index)?;

@@ -3,16 +3,11 @@
 //! The host gathers pages without blocking the file's queue. `fill` then updates them to the file's
 //! current state, given its transaction ID. No error here means that the replica has failed.
 
-use alloc::format;
 use alloc::string::String;
 
-use super::{FileMode, FileResult, Host, ReplicaFile, missing};
+use super::{FileMode, Host, ReplicaFile};
 use crate::History;
-use crate::local::disk::{Disk, FileError, FileErrorKind};
-
-fn lost_error(disk: &impl Disk) -> String {
-    format!("{} is not the replicated database on this node", disk.path())
-}
+use crate::local::disk::{Disk, DiskError, FileError, FileErrorKind, ReplicaError};
 
 impl ReplicaFile {
     /// Checks that the file can receive another replica's pages.
@@ -20,11 +15,20 @@ impl ReplicaFile {
     /// # Errors
     ///
     /// Fails while a program has the file.
-    pub fn may_fetch(&self) -> FileResult {
+    pub fn check_detached(&self) -> Result<(), ReplicaError> {
         match self.mode {
-            FileMode::Program => Err("a program is using the database".into()),
+            FileMode::Program => Err(ReplicaError::Attached),
             FileMode::Nothing | FileMode::Copy => Ok(()),
         }
+    }
+
+    /// Like [`check_detached`](Self::check_detached), with the error as text.
+    ///
+    /// # Errors
+    ///
+    /// Fails while a program has the file.
+    pub fn may_fetch(&self) -> Result<(), String> {
+        Ok(self.check_detached()?)
     }
 
     /// Completes the pages for another replica, and returns them with the history that they lead
@@ -33,17 +37,17 @@ impl ReplicaFile {
     /// # Errors
     ///
     /// Fails if the file is not trusted, is behind the log, or cannot be read.
-    pub fn complete<H: Host, T>(
+    pub fn complete<H: Host<E>, T, E: DiskError>(
         &mut self,
         host: &mut H,
         fill: impl FnOnce(&mut H::Disk, u64) -> Result<T, FileError>,
-    ) -> FileResult<(T, History)> {
+    ) -> Result<(T, History), E> {
         self.capture_written(host)?;
         let me = self.me;
         let history =
             host.query(move |it, _| it.is_trusted(me).then(|| it.copy.own_history().clone()))?;
         let disk = host.disk();
-        let history = history.ok_or_else(|| lost_error(disk))?;
+        let history = history.ok_or_else(|| ReplicaError::Untrusted(disk.path()))?;
         let position = history.stand().position;
         let is_current = match self.mode {
             FileMode::Copy => disk.checksum() == position.checksum,
@@ -51,9 +55,9 @@ impl ReplicaFile {
             FileMode::Nothing => false,
         };
         if !is_current {
-            return Err("the database has just changed".into());
+            return Err(ReplicaError::JustChanged.into());
         }
-        Ok((self.note_damage(fill(disk, position.txid))?, history))
+        self.note_damage(fill(disk, position.txid)).map(|filled| (filled, history))
     }
 
     /// Completes the pages for a backup, with all changes that were queued earlier. `alone` is set
@@ -62,24 +66,26 @@ impl ReplicaFile {
     /// # Errors
     ///
     /// Fails if the file is missing, is not trusted, or cannot be read.
-    pub fn snapshot<H: Host, T>(
+    pub fn snapshot<H: Host<E>, T, E: DiskError>(
         &mut self,
         host: &mut H,
         alone: bool,
         fill: impl FnOnce(&mut H::Disk, u64) -> Result<T, FileError>,
-    ) -> FileResult<T> {
+    ) -> Result<T, E> {
         self.capture_written(host)?;
         if !alone && host.query(|machine, _| machine.copy.is_lost())? {
-            return Err(lost_error(host.disk()));
+            return Err(ReplicaError::Untrusted(host.disk().path()).into());
         }
         match self.mode {
-            FileMode::Nothing if self.status.why.is_empty() => Err(missing(host.disk())),
-            FileMode::Nothing => Err(self.status.why.clone()),
+            FileMode::Nothing if self.status.why.is_empty() => {
+                Err(ReplicaError::Missing(host.disk().path()).into())
+            }
+            FileMode::Nothing => Err(ReplicaError::Unusable(self.status.why.clone()).into()),
             FileMode::Copy | FileMode::Program => self.note_damage(fill(host.disk(), 1)),
         }
     }
 
-    fn note_damage<T>(&mut self, filled: Result<T, FileError>) -> FileResult<T> {
+    fn note_damage<T, E: DiskError>(&mut self, filled: Result<T, FileError>) -> Result<T, E> {
         self.damaged |= matches!(
             filled,
             Err(FileError { kind: FileErrorKind::Changed | FileErrorKind::Damaged, .. })

@@ -38,8 +38,10 @@ pub(in crate::cli) async fn connect(
     tls.iter().try_for_each(TlsFiles::check_client).map_err(usage)?;
     let members = url.members.clone();
     let target = move || {
-        let user =
-            user.as_ref().map(|(name, file)| read_password(file).map(|it| (name.clone(), it)));
+        let user = user.as_ref().map(|(name, file)| match read_password(file) {
+            Ok(password) => Ok((name.clone(), password)),
+            Err(error) => Err(format!("cannot read {}: {error}", file.display())),
+        });
         Ok(Target { members: members.clone(), tls: tls.clone(), user: user.transpose()? })
     };
     target().map_err(usage)?;
@@ -64,9 +66,8 @@ error => Failure::failed(error.to_string()),
     ))))
 }
 
-fn read_password(file: &Path) -> Result<String, String> {
-    let text = fs::read_to_string(file)
-        .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+fn read_password(file: &Path) -> io::Result<String> {
+    let text = fs::read_to_string(file)?;
     Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }
 

@@ -181,7 +181,7 @@ pub(in crate::cli) fn select(
 ) -> Result<Option<Target>, Failure> {
     let listed = variable(SERVERS_VARIABLE).filter(|_| context.is_none() && server.is_none());
     if let Some(list) = listed {
-        let all: Result<Vec<Destination>, String> =
+        let all: Result<Vec<Destination>, _> =
             list.split(',').map(|it| it.trim().parse()).collect();
         let all = all.map_err(|why| Failure::usage(format!("{SERVERS_VARIABLE}: {why}")))?;
         return Ok(Some(Target { name: list, context: Context::of(SERVER_DATA, all) }));

@@ -44,27 +44,35 @@ const MAX_QUOTED_LINES: usize = 6;
 #[serde(try_from = "String")]
 pub(in crate::cli) struct Destination(String);
 
-impl TryFrom<String> for Destination {
-    type Error = String;
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cli) enum DestinationError {
+    #[error("{0:?} is not an SSH destination such as root@a.example.com")]
+    Malformed(String),
+    #[error("`ssh` takes a port only in a URL: write ssh://{0}")]
+    PortWithoutUrl(String),
+}
 
-    fn try_from(text: String) -> Result<Destination, String> {
+impl TryFrom<String> for Destination {
+    type Error = DestinationError;
+
+    fn try_from(text: String) -> Result<Destination, DestinationError> {
         let is_allowed = |it: char| it.is_alphanumeric() || "@.-_:/[]%+".contains(it);
         if text.is_empty() || text.starts_with('-') || !text.chars().all(is_allowed) {
-            return Err(format!("{text:?} is not an SSH destination such as root@a.example.com"));
+            return Err(DestinationError::Malformed(text));
         }
         if let Some((_, port)) = text.split_once(':').filter(|_| !text.contains("://"))
             && port.parse::<u16>().is_ok()
         {
-            return Err(format!("`ssh` takes a port only in a URL: write ssh://{text}"));
+            return Err(DestinationError::PortWithoutUrl(text));
         }
         Ok(Destination(text))
     }
 }
 
 impl FromStr for Destination {
-    type Err = String;
+    type Err = DestinationError;
 
-    fn from_str(text: &str) -> Result<Destination, String> {
+    fn from_str(text: &str) -> Result<Destination, DestinationError> {
         text.to_owned().try_into()
     }
 }

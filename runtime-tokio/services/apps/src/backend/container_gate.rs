@@ -9,6 +9,7 @@ use quorate_core::apps::backend::Mount;
 use quorate_core::apps::definition::Definition;
 use serde_json::{Value as Json, json};
 
+use super::Variables;
 use super::errors::ContainerError;
 use super::wrapper::{self, SOCKET, WRAPPER};
 
@@ -43,7 +44,7 @@ pub(super) fn add(
 /// environment with the paths inside.
 pub(super) fn share_data(
     definition: &Definition,
-) -> Result<(Vec<String>, BTreeMap<String, String>), ContainerError> {
+) -> Result<(Vec<String>, Variables), ContainerError> {
     let mut mounts: Vec<String> =
         definition.mounts.iter().map(|mount| resolve_volume(mount, definition)).collect();
     let mut env = BTreeMap::new();

@@ -70,6 +70,9 @@ use crate::redaction::Redactor;
 
 pub(crate) use process::{explain_failure, refuse};
 
+/// Environment variables, by name.
+pub(crate) type Variables = std::collections::BTreeMap<String, String>;
+
 /// The statuses that a shell reports after SIGKILL and SIGTERM.
 const KILLED: u8 = 137;
 const TERMINATED: u8 = 143;
@@ -153,9 +156,9 @@ trait ExternalWorkload {
 /// Returns the command line and the environment that the watchdog starts for an application.
 pub(crate) fn command(
     definition: &Definition,
-    env: BTreeMap<String, String>,
+    env: Variables,
     folder: &Path,
-) -> (Vec<String>, BTreeMap<String, String>) {
+) -> (Vec<String>, Variables) {
     if !definition.run.is_empty() {
         return (definition.run.clone(), env);
     }
@@ -174,7 +177,7 @@ pub(crate) fn command(
 
 /// Returns the extra part of the lease, in nanoseconds, that is reserved for killing a unit or
 /// container. Killing one takes longer than killing a process.
-pub(crate) fn kill_margin_ns(env: &BTreeMap<String, String>) -> u64 {
+pub(crate) fn kill_margin_ns(env: &Variables) -> u64 {
     if uses_proxy(env) { 200_000_000 } else { 0 }
 }
 
@@ -189,7 +192,7 @@ fn stop_limit(definition: &Definition) -> Span {
 }
 
 /// Returns whether the program with this environment runs through a proxy process.
-pub(crate) fn uses_proxy(env: &BTreeMap<String, String>) -> bool {
+pub(crate) fn uses_proxy(env: &Variables) -> bool {
     env.contains_key(TASK)
 }
 
@@ -245,7 +248,7 @@ fn task() -> Option<Task> {
 
 /// Returns the command that kills the units or containers of the program with this environment and of
 /// its commands, or `None` if none can be running.
-pub(crate) fn kill_command(binary: &Path, env: &BTreeMap<String, String>) -> Option<Command> {
+pub(crate) fn kill_command(binary: &Path, env: &Variables) -> Option<Command> {
     let task: Task = serde_json::from_str(env.get(TASK)?).ok()?;
     let may_run = task.marker_path().exists() || !recorded_commands(&task.folder).is_empty();
     may_run.then(|| end_command(binary, &env[TASK]))

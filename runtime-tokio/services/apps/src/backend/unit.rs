@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::errors::UnitError;
 use super::journal::Journal;
-use super::{BackendError, ExternalWorkload, find_user, unit_gate, wrapper};
+use super::{BackendError, ExternalWorkload, Variables, find_user, unit_gate, wrapper};
 use crate::private;
 
 /// Directory of the environment files.
@@ -120,7 +120,7 @@ impl<'a> Unit<'a> {
     }
 
     /// Installs the drop-in, and returns the variables for the environment file that it loads.
-    pub(super) async fn configure(&self) -> Result<BTreeMap<String, String>, UnitError> {
+    pub(super) async fn configure(&self) -> Result<Variables, UnitError> {
         let mut drop_in = format!(
             "[Service]\nEnvironmentFile=-{}\n{}",
             self.variables().display(),
@@ -154,7 +154,7 @@ impl<'a> Unit<'a> {
         Ok(env)
     }
 
-    fn write_variables(&self, env: &BTreeMap<String, String>) -> io::Result<()> {
+    fn write_variables(&self, env: &Variables) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(VARIABLES)?;
         let mut options = fs::File::options();
         options.create(true).truncate(true).write(true).mode(0o600);
@@ -253,11 +253,7 @@ pub(super) fn settings(definition: &Definition) -> String {
 
 /// Returns the lines with which systemd copies the files of `secrets` for the unit's user, and points the
 /// variables in `env` to those copies.
-pub(super) fn load_credentials(
-    unit: &str,
-    secrets: &[SecretName],
-    env: &mut BTreeMap<String, String>,
-) -> String {
+pub(super) fn load_credentials(unit: &str, secrets: &[SecretName], env: &mut Variables) -> String {
     let mut lines = String::new();
     for name in secrets {
         if let Some(path) =
@@ -308,7 +304,7 @@ pub(super) async fn systemctl(args: &[&str]) -> Result<String, UnitError> {
 }
 
 /// Formats variables as a systemd environment file (`EnvironmentFile=` in `systemd.exec(5)`).
-fn quoted(env: &BTreeMap<String, String>) -> String {
+fn quoted(env: &Variables) -> String {
     let mut text = String::new();
     for (name, value) in env {
         text += name;

@@ -118,7 +118,7 @@ impl BackgroundTasks<'_> {
         }
         blocking(move || match files {
             Some(files) if let Some(draft) = draft => Ok(draft.install(&files)?),
-            Some(files) => Ok(create_archive(&files)?),
+            Some(files) => Ok(create_archive(&files).map_err(std::io::Error::other)?),
             None => Ok(create_empty(&path)?),
         })
         .await?;

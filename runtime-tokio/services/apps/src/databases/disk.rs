@@ -21,7 +21,7 @@ use quorate_runtime_tokio::disk::storage::{FILE_NAME, Storage};
 
 use super::damage::{DamageReporter, is_damage};
 use super::errors::{DatabaseError, Result};
-use super::{error_text, mark, ownership, quarantine, record, staged};
+use super::{mark, ownership, quarantine, record, staged};
 
 /// Maximum size of a change that is sent in a message, in bytes. For a larger one, replicas compare
 /// pages instead.
@@ -233,29 +233,30 @@ impl DatabaseDisk {
     }
 }
 
-impl Disk for DatabaseDisk {
+impl Disk<DatabaseError> for DatabaseDisk {
     type Name = PathBuf;
 
     fn probe(&self, probe: Probe) -> Result<bool, FileError> {
-        let failed = |error| FileError { kind: FileErrorKind::Io, message: error_text(error) };
+        let failed =
+            |error: io::Error| FileError { kind: FileErrorKind::Io, message: error.to_string() };
         self.look_up(probe).map_err(failed)
     }
 
-    fn read_record(&self) -> Result<Stored<ReplicaRecord>, String> {
+    fn read_record(&self) -> Result<Stored<ReplicaRecord>> {
         let older = || read_state_files(self).map_err(io::Error::other);
         match &self.record {
             Some(record) => Ok(Stored::Intact(record.clone())),
-            None => record::read(&self.folder, older).map_err(error_text),
+            None => Ok(record::read(&self.folder, older)?),
         }
     }
 
-    fn write_record(&mut self, record: &ReplicaRecord) -> Result<(), String> {
+    fn write_record(&mut self, record: &ReplicaRecord) -> Result<()> {
         // After a failure, only the file tells which record counts.
         self.record = None;
-        let contents = record::encode(record).map_err(error_text)?;
-        mark::replace(&self.folder, record::FILE, &contents).map_err(error_text)?;
+        let contents = record::encode(record)?;
+        mark::replace(&self.folder, record::FILE, &contents)?;
         if !self.is_migrated {
-            record::remove_state_files(&self.folder).map_err(error_text)?;
+            record::remove_state_files(&self.folder)?;
             self.sync_directory()?;
             self.is_migrated = true;
         }
@@ -263,37 +264,29 @@ impl Disk for DatabaseDisk {
         Ok(())
     }
 
-    fn read(&self, file: StateFile) -> Result<Option<State>, String> {
-        record::read_state_file(&self.folder, file).map_err(error_text)
+    fn read(&self, file: StateFile) -> Result<Option<State>> {
+        Ok(record::read_state_file(&self.folder, file)?)
     }
 
-    fn has(&self, file: StateFile) -> bool {
-        self.probe(file.into()) == Ok(true)
+    fn remove(&mut self, file: StateFile) -> Result<()> {
+        Ok(mark::remove(&self.folder.join(record::name(file)))?)
     }
 
-    fn remove(&mut self, file: StateFile) -> Result<(), String> {
-        mark::remove(&self.folder.join(record::name(file))).map_err(error_text)
+    fn sync_directory(&mut self) -> Result<()> {
+        Ok(fs::open(&self.folder).and_then(|folder| folder.sync_all())?)
     }
 
-    fn sync_directory(&mut self) -> Result<(), String> {
-        fs::open(&self.folder).and_then(|folder| folder.sync_all()).map_err(error_text)
-    }
-
-    fn has_log(&self) -> bool {
-        self.probe(Probe::Log) == Ok(true)
-    }
-
-    fn discard_log(&mut self, _: &[StateFile]) -> Result<(), String> {
-        for file in fs::read_dir(&self.folder).map_err(error_text)? {
-            let file = file.map_err(error_text)?;
+    fn discard_log(&mut self, _: &[StateFile]) -> Result<()> {
+        for file in fs::read_dir(&self.folder)? {
+            let file = file?;
             if [record::FILE, mark::OWNERSHIP, mark::CREATED]
                 .iter()
                 .all(|it| file.file_name() != *it)
             {
-                mark::remove(&file.path()).map_err(error_text)?;
+                mark::remove(&file.path())?;
             }
         }
-        Storage::open(&self.folder).map_err(error_text)?;
+        Storage::open(&self.folder)?;
         self.sync_directory()
     }
 
@@ -305,10 +298,6 @@ impl Disk for DatabaseDisk {
         let application = self.folder.ancestors().nth(2);
         let relative = application.and_then(|it| self.path.strip_prefix(it).ok());
         Some(relative.unwrap_or(&self.path).display().to_string())
-    }
-
-    fn exists(&self) -> bool {
-        self.probe(Probe::Database) == Ok(true)
     }
 
     fn fingerprint(&self) -> Result<Fingerprint, FileError> {
@@ -325,52 +314,40 @@ impl Disk for DatabaseDisk {
         Ok(Some(partial.total()))
     }
 
-    fn has_wal(&self) -> bool {
-        self.probe(Probe::Wal) == Ok(true)
-    }
-
-    fn move_wal(&mut self) -> Result<(), String> {
+    fn move_wal(&mut self) -> Result<()> {
         match fs::rename(self.beside("-wal"), self.beside(".log-of-before")) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error_text(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
             _ => {}
         }
         let _ = fs::remove_file(self.beside("-shm"));
         Ok(())
     }
 
-    fn create_sentinel(&mut self) -> Result<(), String> {
+    fn create_sentinel(&mut self) -> Result<()> {
         self.remove_sentinel()?;
         let sentinel = self.beside("-shm");
-        fs::create_new(&sentinel).map_err(error_text)?;
+        fs::create_new(&sentinel)?;
         // Any user who may write to the database must be able to write to this file too.
         self.copy_ownership(&sentinel)
     }
 
-    fn has_sentinel(&self) -> bool {
-        self.probe(Probe::Sentinel) == Ok(true)
+    fn remove_sentinel(&mut self) -> Result<()> {
+        Ok(mark::remove(&self.beside("-shm"))?)
     }
 
-    fn was_written_after_close(&self) -> bool {
-        self.probe(Probe::WriteAfterClose) == Ok(true)
-    }
-
-    fn remove_sentinel(&mut self) -> Result<(), String> {
-        mark::remove(&self.beside("-shm")).map_err(error_text)
-    }
-
-    fn create_directories(&mut self) -> Result<(), String> {
-        ownership::create_directories(&self.folder, &self.path).map_err(error_text)
+    fn create_directories(&mut self) -> Result<()> {
+        Ok(ownership::create_directories(&self.folder, &self.path)?)
     }
 
     fn apply_ownership(&mut self) {
         ownership::apply_remembered(&self.folder, &self.path);
     }
 
-    fn copy_ownership(&mut self, to: &PathBuf) -> Result<(), String> {
-        ownership::copy(&self.path, to).map_err(error_text)
+    fn copy_ownership(&mut self, to: &PathBuf) -> Result<()> {
+        Ok(ownership::copy(&self.path, to)?)
     }
 
-    fn open(&mut self, page_size: u32) -> Result<(), String> {
+    fn open(&mut self, page_size: u32) -> Result<()> {
         let replica = Replica::open(&self.path, page_size);
         self.replica = Some(replica.map_err(|error| self.note_damage(error))?);
         self.written = stamp(&self.path);
@@ -436,20 +413,20 @@ impl Disk for DatabaseDisk {
         self.has_found_damage
     }
 
-    fn apply(&mut self, body: &[u8]) -> Result<(), String> {
-        Ok(self.write_pages(body).map(drop)?)
+    fn apply(&mut self, body: &[u8]) -> Result<()> {
+        self.write_pages(body).map(drop)
     }
 
-    fn fsync(&mut self) -> Result<(), String> {
+    fn fsync(&mut self) -> Result<()> {
         self.is_dirty = false;
-        self.replica_mut().settle().map_err(error_text)
+        Ok(self.replica_mut().settle()?)
     }
 
-    fn fetched(&self) -> Result<Option<u64>, String> {
-        mark::any_fetched(&self.folder).map_err(error_text)
+    fn fetched(&self) -> Result<Option<u64>> {
+        Ok(mark::any_fetched(&self.folder)?)
     }
 
-    fn apply_fetched(&mut self, checksum: u64) -> Result<u64, String> {
+    fn apply_fetched(&mut self, checksum: u64) -> Result<u64> {
         let path = mark::fetched(&self.folder, checksum);
         let file = fs::open(&path).map_err(|error| {
             self.has_found_damage |=
@@ -457,12 +434,12 @@ impl Disk for DatabaseDisk {
             DatabaseError::File("open", path, error)
         })?;
         self.apply_staged()?;
-        Ok(self.write_pages(BufReader::new(file))?)
+        self.write_pages(BufReader::new(file))
     }
 
-    fn remove_fetched(&mut self, checksum: u64) -> Result<(), String> {
+    fn remove_fetched(&mut self, checksum: u64) -> Result<()> {
         let files = [mark::fetched(&self.folder, checksum), staged::path(&self.folder)];
-        files.iter().try_for_each(|file| mark::remove(file)).map_err(error_text)
+        Ok(files.iter().try_for_each(|file| mark::remove(file))?)
     }
 
     fn follow(&mut self, txid: u64) -> Result<(), FileError> {
@@ -495,25 +472,25 @@ impl Disk for DatabaseDisk {
         self.capture.as_ref().expect("the file is followed").position()
     }
 
-    fn fsync_wal(&mut self) -> Result<(), String> {
+    fn fsync_wal(&mut self) -> Result<()> {
         match fs::open(self.beside("-wal")) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            wal => wal.and_then(|wal| wal.sync_data()).map_err(error_text),
+            wal => Ok(wal.and_then(|wal| wal.sync_data())?),
         }
     }
 
-    fn quarantine_copy(&mut self) -> Result<PathBuf, String> {
+    fn quarantine_copy(&mut self) -> Result<PathBuf> {
         let name = quarantine::name(&self.path, self.checksum());
-        self.replica().set_aside(&name).map_err(error_text)?;
+        self.replica().set_aside(&name)?;
         Ok(name)
     }
 
-    fn quarantine_existing(&mut self) -> Result<Option<PathBuf>, String> {
-        quarantine::quarantine_existing(&self.path).map_err(error_text)
+    fn quarantine_existing(&mut self) -> Result<Option<PathBuf>> {
+        Ok(quarantine::quarantine_existing(&self.path)?)
     }
 
-    fn replace(&mut self, new: &PathBuf) -> Result<Option<PathBuf>, String> {
-        quarantine::replace(&self.path, new).map_err(error_text)
+    fn replace(&mut self, new: &PathBuf) -> Result<Option<PathBuf>> {
+        Ok(quarantine::replace(&self.path, new)?)
     }
 
     fn prune_quarantined(&mut self) {

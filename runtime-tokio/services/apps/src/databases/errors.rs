@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorate_core::apps::volumes::NOT_MOUNTED;
 use quorate_core::apps::words::Name;
 use quorate_core::machine::NodeId;
-use quorate_core::replication::local::FileError;
+use quorate_core::replication::local::{FileError, ReplicaError};
 use quorate_platform::fs::TryLockError;
 use quorate_runtime_tokio::disk::storage::StorageError;
 use quorate_runtime_tokio::host::handle::{HostError, Stopped};
@@ -25,9 +25,13 @@ pub(crate) type Result<T, E = DatabaseError> = std::result::Result<T, E>;
 #[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 pub enum DatabaseError {
-    /// The released file API of `core` returns text.
+    /// An operation has ended with this message, which `core` passes on to the supervisor as text.
     #[error("{0}")]
-    Core(String),
+    Operation(String),
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+    #[error(transparent)]
+    Disk(#[from] FileError),
     /// One failure that several callers get.
     #[error(transparent)]
     Shared(#[from] Arc<DatabaseError>),
@@ -95,6 +99,10 @@ pub enum DatabaseError {
     Overrun,
     #[error("the replica's log is damaged, and is rebuilt")]
     LogDiscarded,
+    #[error("record {0} is corrupt")]
+    CorruptRecord(u64),
+    #[error("an increment does not lead to its recorded checksum")]
+    WrongIncrement,
     #[error("the log has no file")]
     NoLogFile,
     #[error("cannot read {0}: check its disk")]
@@ -133,19 +141,7 @@ pub enum DatabaseError {
     Unfinished(Name, Box<DatabaseError>),
 }
 
-impl From<String> for DatabaseError {
-    fn from(text: String) -> DatabaseError {
-        DatabaseError::Core(text)
-    }
-}
-
-impl From<FileError> for DatabaseError {
-    fn from(error: FileError) -> DatabaseError {
-        DatabaseError::Core(error.message)
-    }
-}
-
-/// For the traits and inputs of `core`, and for released signatures.
+/// For the inputs of `core`, and for released signatures.
 impl From<DatabaseError> for String {
     fn from(error: DatabaseError) -> String {
         error.to_string()

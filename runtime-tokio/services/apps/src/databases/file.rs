@@ -21,9 +21,9 @@ use super::damage::DamageReporter;
 use super::disk::DatabaseDisk;
 use super::errors::{DatabaseError, Result};
 use super::host::{ReplicaEdge, body_bytes};
-use super::job::Job;
+use super::job::{Job, Reply};
 use super::mark::UNSYNCED_WARNING;
-use super::{error_text, quarantine, staged};
+use super::{quarantine, staged};
 
 /// The disk and the handles that the file thread uses.
 pub(super) struct FileThread {
@@ -82,9 +82,9 @@ impl FileThread {
             let wait = Duration::from_micros(file.poll_interval_us());
             let left = wait.saturating_sub(polled_at.elapsed());
             match first.take().map_or_else(|| jobs.recv_timeout(left), Ok) {
-                Ok(Job::Close { stopped }) => return Ok(file.close(&mut self, stopped)?),
+                Ok(Job::Close { stopped }) => return file.close(&mut self, stopped),
                 Ok(Job::Abort) | Err(RecvTimeoutError::Disconnected) => {
-                    return Ok(file.fsync(&mut self)?);
+                    return file.fsync(&mut self);
                 }
                 Ok(Job::Record { position, record, .. }) => {
                     dequeue(&record);
@@ -107,17 +107,15 @@ impl FileThread {
     /// Executes a job that has a reply. The requester may have been cancelled.
     fn answer(&mut self, file: &mut ReplicaFile, job: Job) -> Result<()> {
         match job {
-            Job::Step(job, reply) => {
-                let next = file.run(self, job);
-                let _ = reply.send(next.clone());
-                next?;
+            Job::Step(job, reply) => reply_or_fail(reply, file.run(self, job))?,
+            Job::Put(other, reply) => match file.put(self, &other) {
+                Ok(restored) => drop(reply.send(restored)),
+                Err(error) => reply_or_fail(reply, Err(error))?,
+            },
+            Job::Pages(reply) => {
+                let checked = file.check_detached().map_err(DatabaseError::from);
+                let _ = reply.send(checked.map(|()| self.disk.pages()));
             }
-            Job::Put(other, reply) => {
-                let put = file.put(self, &other);
-                let _ = reply.send(put.clone().flatten());
-                return Ok(put.map(drop)?);
-            }
-            Job::Pages(reply) => drop(reply.send(file.may_fetch().map(|()| self.disk.pages()))),
             Job::Sums(reply) => drop(reply.send(Ok(self.disk.pages()))),
             Job::Complete(gathered, reply) => {
                 let _ = reply.send(file.complete(self, |disk, txid| disk.fill(gathered, txid)));
@@ -131,13 +129,11 @@ impl FileThread {
                 if index == 0
                     && let Err(error) = self.scrub_small_files()
                 {
-                    let _ = reply.send(Err(error.into()));
+                    let _ = reply.send(Err(error));
                     return Ok(());
                 }
                 self.disk.evict(index);
-                let scrubbed = file.scrub(self, index);
-                let _ = reply.send(scrubbed.clone());
-                scrubbed?;
+                reply_or_fail(reply, file.scrub(self, index))?;
             }
             Job::DiscardLog => {
                 file.discard_log(self)?;
@@ -164,7 +160,15 @@ impl FileThread {
     }
 }
 
-impl Host for FileThread {
+/// Sends a result whose error also ends the file thread.
+fn reply_or_fail<T>(reply: Reply<T>, result: Result<T>) -> Result<()> {
+    let result = result.map_err(Arc::new);
+    let failure = result.as_ref().err().cloned();
+    let _ = reply.send(result.map_err(DatabaseError::Shared));
+    failure.map_or(Ok(()), |error| Err(error.into()))
+}
+
+impl Host<DatabaseError> for FileThread {
     type Disk = DatabaseDisk;
 
     fn disk(&mut self) -> &mut DatabaseDisk {
@@ -174,13 +178,13 @@ impl Host for FileThread {
     fn query<T: Send + 'static>(
         &mut self,
         query: impl FnOnce(&ReplicaMachine, &ReplicaLog) -> T + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T> {
         let query = self.handle.query(|machine, edge| query(machine, &edge.log));
-        self.runtime.block_on(query).map_err(error_text)
+        Ok(self.runtime.block_on(query)?)
     }
 
-    fn command(&mut self, command: ReplicaCommand) -> Result<(), String> {
-        self.runtime.block_on(self.handle.command(command)).map_err(error_text)
+    fn command(&mut self, command: ReplicaCommand) -> Result<()> {
+        Ok(self.runtime.block_on(self.handle.command(command))?)
     }
 
     fn on_damage(&mut self, what: &str) {

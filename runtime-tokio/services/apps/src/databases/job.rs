@@ -7,8 +7,9 @@ use quorate_core::replication::{History, Record};
 use quorate_database::{Gathered, Pages};
 use tokio::sync::oneshot;
 
-/// The error is the text of [`ReplicaFile`](quorate_core::replication::local::ReplicaFile).
-pub(super) type Reply<T> = oneshot::Sender<Result<T, String>>;
+use super::errors::Result;
+
+pub(super) type Reply<T> = oneshot::Sender<Result<T>>;
 
 /// A request to the file thread.
 #[derive(Debug)]

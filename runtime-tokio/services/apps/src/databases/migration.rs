@@ -13,6 +13,7 @@ use quorate_platform::fs::{self, File};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::errors::DatabaseError;
 use super::restore::{CLOSE_TIMEOUT, Paused};
 use super::{Database, mark, ownership, quarantine, serve};
 
@@ -29,9 +30,8 @@ pub(crate) enum MigrationError {
     Corrupt(Name, String),
     #[error("cannot copy `{0}`: {1}")]
     Copy(Name, io::Error),
-    /// The text is that of the replica's disk.
     #[error("`{0}`: {1}")]
-    Replica(Name, String),
+    Replica(Name, Box<DatabaseError>),
 }
 
 /// One database, between the beginning of its migration and the end.
@@ -69,7 +69,8 @@ impl Migrating {
                 let copied = copy_durably(source, &copy);
                 copied.map_err(|error| MigrationError::Copy(name.clone(), error))?;
                 let state = local::begin_migration(&mut database.spec.disk());
-                let state = state.map_err(|why| MigrationError::Replica(name.clone(), why))?;
+                let state =
+                    state.map_err(|why| MigrationError::Replica(name.clone(), Box::new(why)))?;
                 state.map_err(|why| MigrationError::Unfit(name.clone(), why))
             };
             // A copy that is left over is replaced by the next migration's.
@@ -97,7 +98,7 @@ impl Migrating {
         blocking(move || {
             let Migrating { database, state, copy, _closed } = self;
             let disk = &mut database.spec.disk();
-            let failed = |why| MigrationError::Replica(database.name().clone(), why);
+            let failed = |why| MigrationError::Replica(database.name().clone(), Box::new(why));
             if !has_succeeded {
                 return local::undo_migration(disk, state, &copy).map_err(failed);
             }
@@ -107,7 +108,7 @@ impl Migrating {
                     .and_then(|it| it.sync_all())
                 {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        return Err(failed(error.to_string()));
+                        return Err(failed(error.into()));
                     }
                     _ => {}
                 }

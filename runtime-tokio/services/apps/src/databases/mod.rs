@@ -232,7 +232,7 @@ impl PartialEq for Database {
 async fn run_job<T>(jobs: &Sender<Job>, job: impl FnOnce(Reply<T>) -> Job) -> Result<T> {
     let (sender, receiver) = oneshot::channel();
     jobs.send(job(sender)).map_err(|_| DatabaseError::ThreadFailed)?;
-    Ok(receiver.await.map_err(|_| DatabaseError::ThreadFailed)??)
+    receiver.await.map_err(|_| DatabaseError::ThreadFailed)?
 }
 
 /// Returns the path of a database file on this node.
@@ -500,7 +500,7 @@ impl Database {
                     self.apply_pending_restore(&jobs, token.await.map_err(stopped)?).await;
                     return Ok(());
                 }
-                Step::Done(result) => return Ok(result?),
+                Step::Done(result) => return result.map_err(DatabaseError::Operation),
             };
         }
     }
@@ -510,10 +510,10 @@ impl Database {
 async fn finish(wait: Wait, progress: &mut watch::Receiver<ReplicaProgress>) -> Result<()> {
     let ended = progress.wait_for(|progress| wait.poll(progress).is_some()).await;
     let result = ended.ok().and_then(|progress| wait.poll(&progress));
-    Ok(result.unwrap_or_else(|| Err(wait.interrupted()))?)
+    result.unwrap_or_else(|| Err(wait.interrupted())).map_err(DatabaseError::Operation)
 }
 
-/// For the traits of `core`, and for released signatures.
+/// For released signatures.
 pub(crate) fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }

@@ -401,5 +401,5 @@ fn install(spec: &DatabaseSpec, prepared: &Path, source: &Source, token: u64) ->
         }
         Source::Time(_) => {}
     }
-    Ok(local::install(&mut spec.disk(), &prepared.to_owned(), token)?)
+    local::install(&mut spec.disk(), &prepared.to_owned(), token)
 }

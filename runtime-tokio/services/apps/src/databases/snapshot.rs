@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::all::Context;
 use super::errors::{DatabaseError, Result};
 use super::job::Job;
-use super::{Database, OpenReplica, blocking, error_text, ownership, quarantine, run_job, serve};
+use super::{Database, OpenReplica, blocking, ownership, quarantine, run_job, serve};
 use crate::registry::Registry;
 
 /// Size of the buffers between the thread that encodes pages and the one that writes them, in
@@ -205,13 +205,7 @@ impl SnapshotFile {
     ///
     /// Fails if it is not a database.
     pub fn open(path: &Path) -> Result<SnapshotFile, String> {
-        if archive::is_archive(path).unwrap_or(false) {
-            let file = fs::open_with(File::options().append(true), path).map_err(error_text)?;
-            return Ok(SnapshotFile(Format::Volume(file)));
-        }
-        let replica = Replica::take(path).map_err(error_text)?;
-        let replica = replica.map_or_else(|| Replica::open(path, 0).map_err(error_text), Ok)?;
-        Ok(SnapshotFile(Format::Database(Box::new(replica))))
+        Ok(SnapshotFile(Format::open(path)?))
     }
 
     /// Applies a change from [`Database::change_since`].
@@ -220,14 +214,30 @@ impl SnapshotFile {
     ///
     /// Fails if the file cannot be written, or the change was not made for its contents.
     pub fn apply(&mut self, change: &[u8]) -> Result<(), String> {
-        let replica = match &mut self.0 {
+        Ok(self.0.apply(change)?)
+    }
+}
+
+impl Format {
+    fn open(path: &Path) -> Result<Format> {
+        if archive::is_archive(path).unwrap_or(false) {
+            let file = fs::open_with(File::options().append(true), path)?;
+            return Ok(Format::Volume(file));
+        }
+        let replica = Replica::take(path)?;
+        let replica = replica.map_or_else(|| Replica::open(path, 0), Ok)?;
+        Ok(Format::Database(Box::new(replica)))
+    }
+
+    fn apply(&mut self, change: &[u8]) -> Result<()> {
+        let replica = match self {
             Format::Database(replica) => replica,
-            Format::Volume(file) => return file.write_all(change).map_err(error_text),
+            Format::Volume(file) => return Ok(file.write_all(change)?),
         };
-        let header = replica.apply(change).map_err(error_text)?;
+        let header = replica.apply(change)?;
         match header.checksum == replica.checksum() {
             true => Ok(()),
-            false => Err("an increment does not lead to its recorded checksum".to_owned()),
+            false => Err(DatabaseError::WrongIncrement),
         }
     }
 }

@@ -75,8 +75,7 @@ impl Commands {
         self.0.get(&id).inspect(|progress| drop(progress.send_replace(Some(None))));
     }
 
-    pub(super) fn on_ended(&mut self, id: u64, exit: Result<Exit, String>) {
-        let exit = exit.map_err(CommandError::NotStarted);
+    pub(super) fn on_ended(&mut self, id: u64, exit: Result<Exit, CommandError>) {
         self.0.remove(&id).inspect(|progress| drop(progress.send_replace(Some(Some(exit)))));
     }
 }

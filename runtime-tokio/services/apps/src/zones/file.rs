@@ -19,7 +19,7 @@ use quorate_runtime_tokio::disk::storage::Storage;
 use quorate_runtime_tokio::net::frame::decode;
 
 use crate::databases::disk::DatabaseDisk;
-use crate::databases::error_text;
+use crate::databases::errors::{DatabaseError, Result};
 use crate::databases::log_check::examine;
 
 /// An open standby replica of one database. See the [module documentation](self).
@@ -58,41 +58,37 @@ pub(super) fn remove_folder(folder: &Path) -> io::Result<()> {
     }
 }
 
-impl StandbyDisk for DatabaseDisk {
-    fn is_standby(&self) -> bool {
-        self.probe_standby() == Ok(true)
+impl StandbyDisk<DatabaseError> for DatabaseDisk {
+    fn probe_standby(&self) -> Result<bool> {
+        Ok(fs::lookup(&self.folder)?.is_some_and(|it| it.is_dir()))
     }
 
-    fn probe_standby(&self) -> Result<bool, String> {
-        Ok(fs::lookup(&self.folder).map_err(error_text)?.is_some_and(|it| it.is_dir()))
-    }
-
-    fn mark_standby(&mut self) -> Result<(), String> {
-        fs::create_dir_all(&self.folder).map_err(error_text)?;
+    fn mark_standby(&mut self) -> Result<()> {
+        fs::create_dir_all(&self.folder)?;
         // The application's directory and its marker may be new too.
-        self.folder.ancestors().take(3).try_for_each(sync_parent).map_err(error_text)
+        Ok(self.folder.ancestors().take(3).try_for_each(sync_parent)?)
     }
 
-    fn unmark_standby(&mut self) -> Result<(), String> {
-        remove_folder(&self.folder).map_err(error_text)
+    fn unmark_standby(&mut self) -> Result<()> {
+        Ok(remove_folder(&self.folder)?)
     }
 
-    fn replay_own_replica(&mut self) -> Result<(), String> {
+    fn replay_own_replica(&mut self) -> Result<()> {
         let mut own = DatabaseDisk::new(&own_folder(self), &self.path);
-        if !matches!(examine(&own.folder).map_err(error_text)?, (LogCondition::Intact(_), _)) {
+        if !matches!(examine(&own.folder)?, (LogCondition::Intact(_), _)) {
             return Ok(());
         }
-        let storage = Storage::open(&own.folder).map_err(error_text)?;
-        let log = storage.records().map_err(error_text)?.map(|read| {
-            let (position, bytes) = read.map_err(error_text)?;
+        let storage = Storage::open(&own.folder)?;
+        let log = storage.records()?.map(|read| {
+            let (position, bytes) = read?;
             let record = bytes.ok().and_then(|bytes| decode(&bytes).ok());
-            Ok((position, record.ok_or_else(|| format!("record {position} is corrupt"))?))
+            Ok((position, record.ok_or(DatabaseError::CorruptRecord(position))?))
         });
         replay_log(&mut own, log)
     }
 
-    fn discard_own_replica(&mut self) -> Result<(), String> {
-        remove_folder(&own_folder(self)).map_err(error_text)
+    fn discard_own_replica(&mut self) -> Result<()> {
+        Ok(remove_folder(&own_folder(self))?)
     }
 }
 

@@ -209,7 +209,8 @@ impl Worker {
                 if page == 0 { open.disk.check_record(&damage).map(drop) } else { Ok(()) };
             open.disk.evict(page);
             let scrubbed = open.file.scrub(&mut open.disk, page);
-            let scrubbed = scrubbed.inspect_err(|what| damage.found(&open.disk.path, what));
+            let scrubbed =
+                scrubbed.inspect_err(|error| damage.found(&open.disk.path, &error.to_string()));
             Ok((checked.map(|()| scrubbed.unwrap_or_default()), open))
         };
         let (scrubbed, open) = blocking(scrub).await?;
@@ -300,8 +301,7 @@ impl Worker {
             check_path(&self.apps, &path_of(&self.apps, &self.app, &database.path))?;
             let mut disk = self.disk(name, database);
             if definition.is_image(name) {
-                let marker =
-                    blocking(move || Ok(disk.mark_standby().map(|()| disk.folder)?)).await?;
+                let marker = blocking(move || disk.mark_standby().map(|()| disk.folder)).await?;
                 let closed =
                     databases::Database::find(&self.node_context, Vec::new(), definition, name);
                 let closed = closed.expect("the definition has this database");
@@ -334,7 +334,7 @@ impl Worker {
             if disk.probe_standby()? {
                 until_closed(&own_folder(&disk)).await?;
             }
-            blocking(move || Ok(StandbyFile::release(file, &mut disk)?)).await?;
+            blocking(move || StandbyFile::release(file, &mut disk)).await?;
         }
         let marker = self.marker();
         blocking(move || Ok(remove_folder(&marker)?)).await

@@ -2,7 +2,7 @@
 
 use std::fs::{self, Metadata};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorate_app_host::artifact::pack_parts;
 use quorate_control::protocol::Failure;
@@ -16,6 +16,17 @@ use crate::cli::output::note;
 /// A writable directory with more than this is taken for a program's data, and not for its settings.
 const MAX_WRITABLE_BYTES: u64 = 16 << 20;
 const MAX_WRITABLE_FILES: u64 = 10_000;
+
+/// Why a writable source seems to hold data.
+#[derive(Debug, thiserror::Error)]
+enum NotSettings {
+    #[error("{0}: {1}")]
+    Unreadable(PathBuf, io::Error),
+    #[error("{0} is a socket, a pipe or a device")]
+    Special(PathBuf),
+    #[error("it has more than {} or {MAX_WRITABLE_FILES} files", format_size(MAX_WRITABLE_BYTES))]
+    TooLarge,
+}
 
 struct Selection<'a> {
     directory: &'a Path,
@@ -113,12 +124,12 @@ impl Selection<'_> {
     }
 
     /// Returns the number of files in a writable source, or why they are not settings.
-    fn measure(&self, top: &Path) -> Result<u64, String> {
+    fn measure(&self, top: &Path) -> Result<u64, NotSettings> {
         let mut left = vec![top.to_owned()];
         let mut files = 0;
         let mut bytes = 0;
         while let Some(path) = left.pop() {
-            let unreadable = |error: io::Error| format!("{}: {error}", path.display());
+            let unreadable = |error| NotSettings::Unreadable(path.clone(), error);
             let found = if path == top { fs::metadata(&path) } else { fs::symlink_metadata(&path) };
             let found = found.map_err(unreadable)?;
             if path != top && (!self.includes(&path, found.is_dir()) || path.ends_with(".git")) {
@@ -131,7 +142,7 @@ impl Selection<'_> {
                 continue;
             }
             if !found.is_file() && !found.is_symlink() {
-                return Err(format!("{} is a socket, a pipe or a device", path.display()));
+                return Err(NotSettings::Special(path));
             }
             if found.is_file() {
                 fs::File::open(&path).map_err(unreadable)?;
@@ -140,8 +151,7 @@ impl Selection<'_> {
                 u64::from(!is_placeholder(&path.file_name().unwrap_or_default().to_string_lossy()));
             bytes += found.len();
             if bytes > MAX_WRITABLE_BYTES || files > MAX_WRITABLE_FILES {
-                let size = format_size(MAX_WRITABLE_BYTES);
-                return Err(format!("it has more than {size} or {MAX_WRITABLE_FILES} files"));
+                return Err(NotSettings::TooLarge);
             }
         }
         Ok(files)

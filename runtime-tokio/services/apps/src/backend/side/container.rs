@@ -1,14 +1,13 @@
 //! The one-off container of a command. It has the program's image, mounts, user and limits, but neither
 //! its entrypoint nor its published ports.
 
-use std::collections::BTreeMap;
-
 use quorate_core::apps::definition::Definition;
 use serde_json::{Value as Json, json};
 
 use super::Sandbox;
 use super::init::INIT;
 use super::link::Link;
+use crate::backend::Variables;
 use crate::backend::container::{COMMAND_LABEL, Container};
 use crate::backend::errors::ContainerError;
 use crate::backend::{BackendError, ExternalWorkload, OneOff, attach, container_gate};
@@ -70,7 +69,7 @@ impl<'a> OneOffContainer<'a> {
 }
 
 impl Sandbox for OneOffContainer<'_> {
-    async fn prepare(&mut self) -> Result<BTreeMap<String, String>, BackendError> {
+    async fn prepare(&mut self) -> Result<Variables, BackendError> {
         self.image = match self.program_has_begun {
             true => self.container.engine_name().await?,
             false => self.container.prepare().await?,

@@ -14,7 +14,6 @@ mod link;
 mod relay;
 mod unit;
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
 use std::future::ready;
@@ -37,6 +36,7 @@ use super::{
     stack, wrapper,
 };
 use super::{KILLED, TERMINATED};
+use crate::backend::Variables;
 use crate::terminal;
 
 /// The exit status of a command whose container or unit could not be started.
@@ -70,7 +70,7 @@ enum SideError {
 /// The container or unit of one command.
 trait Sandbox {
     /// Checks that it can be started, and returns the command's variables. Cancel-safe.
-    async fn prepare(&mut self) -> Result<BTreeMap<String, String>, BackendError>;
+    async fn prepare(&mut self) -> Result<Variables, BackendError>;
     /// Starts it with `init` as its process.
     async fn start(&mut self) -> Result<Link, BackendError>;
     /// Returns the words that run this binary in it.
@@ -90,10 +90,10 @@ pub(crate) struct Prepared {
 /// Prepares a command for the program with the environment `env`, unless that is a plain process.
 /// It also gets `variables`.
 pub(crate) fn prepare(
-    env: &BTreeMap<String, String>,
+    env: &Variables,
     run: &[String],
     has_terminal: bool,
-    variables: &BTreeMap<String, String>,
+    variables: &Variables,
     program_has_begun: bool,
 ) -> io::Result<Option<Prepared>> {
     let Some(task) = env.get(TASK) else { return Ok(None) };

@@ -1,7 +1,6 @@
 //! The one-off unit of a command. Its file under `/run` copies the settings of the program's unit, such
 //! as the user, the directory, the variables and the sandbox.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,6 +13,7 @@ use quorate_core::apps::definition::Definition;
 use super::Sandbox;
 use super::init::INIT;
 use super::link::Link;
+use crate::backend::Variables;
 use crate::backend::errors::UnitError;
 use crate::backend::unit::{UNITS, Unit, load_credentials, settings, systemctl};
 use crate::backend::{BackendError, ExternalWorkload, OneOff, unit_gate, wrapper};
@@ -105,7 +105,7 @@ impl<'a> OneOffUnit<'a> {
 }
 
 impl Sandbox for OneOffUnit<'_> {
-    async fn prepare(&mut self) -> Result<BTreeMap<String, String>, BackendError> {
+    async fn prepare(&mut self) -> Result<Variables, BackendError> {
         let program = Unit::new(self.program, self.definition);
         if !self.program_has_begun {
             program.check().await?;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use hyper::Method;
@@ -90,8 +91,8 @@ impl Watcher {
         loop {
             news.mark_unchanged();
             let pause = match self.look().await {
-                Ok(Ok(pause)) => pause,
-                Ok(Err(why)) => return why,
+                Ok(ControlFlow::Continue(pause)) => pause,
+                Ok(ControlFlow::Break(why)) => return why,
                 // Podman fails a request about a container that is being removed.
                 Err(_) if get(&self.stack.engine, "/version").await.is_ok() => RETRY_INTERVAL,
                 // Containers outlive an engine that has `live-restore`.
@@ -120,7 +121,7 @@ impl Watcher {
     }
 
     /// Returns the time until the next look, or why the stack must be started again.
-    async fn look(&mut self) -> Result<std::result::Result<Duration, String>> {
+    async fn look(&mut self) -> Result<ControlFlow<String, Duration>> {
         // Compose stops a container to replace it, so nothing is restarted while it runs.
         let lock = self.stack.try_lock()?;
         let mut snapshot =
@@ -133,7 +134,7 @@ impl Watcher {
         for (_, lost) in self.known.iter().filter(|(id, _)| !exists(id)) {
             // `docker container prune` removes those that have ended for good.
             let Some(last) = &lost.ended else {
-                return Ok(Err(format!(
+                return Ok(ControlFlow::Break(format!(
                     "the container of `{}` was removed from the engine",
                     lost.service
                 )));
@@ -168,7 +169,7 @@ impl Watcher {
             notify(&format!("{SNAPSHOT}{}", serde_json::json!(snapshot)));
             self.reported = Some(snapshot);
         }
-        Ok(Ok(pause))
+        Ok(ControlFlow::Continue(pause))
     }
 
     /// Follows the output and the health of each new run.

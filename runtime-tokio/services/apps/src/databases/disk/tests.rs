@@ -54,8 +54,8 @@ fn a_database_that_cannot_be_examined_is_not_replaced() {
     std::os::unix::fs::symlink("main.db", &path).unwrap();
     fs::write(&new, [5; 199]).unwrap();
     let disk = &mut DatabaseDisk::new(folder.path(), &path);
-    assert!(disk.quarantine_existing().unwrap_err().contains("cannot examine"));
-    assert!(disk.replace(&new).unwrap_err().contains("cannot examine"));
+    assert!(disk.quarantine_existing().unwrap_err().to_string().contains("cannot examine"));
+    assert!(disk.replace(&new).unwrap_err().to_string().contains("cannot examine"));
     assert!(path.is_symlink());
 }
 
