@@ -16,6 +16,8 @@ pub use quorate_mesh::{
 };
 pub use quorate_mirror as mirror;
 pub use quorate_node as node;
+#[doc(hidden)]
+pub use quorate_procedures as procedures;
 pub use quorate_quorum as quorum;
 pub use quorate_replication as replication;
 #[doc(hidden)]

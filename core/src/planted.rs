@@ -18,6 +18,7 @@ pub fn all() -> impl Iterator<Item = &'static Bug> {
         quorate_etcd_backend::planted::ALL,
         quorate_repository::planted::ALL,
         quorate_volume::planted::ALL,
+        quorate_procedures::planted::ALL,
     ];
     packages.into_iter().flatten()
 }

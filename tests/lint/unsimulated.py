@@ -66,7 +66,7 @@ class Source:
                 body = code.index("{", at)
                 impl_end = close(code, body)
                 owner = type_name(code[at + 1 : body])
-            elif token == "fn" and (code[at - 1] == "pub" or code[at - 2 : at] == ["pub", "const"]):
+            elif token == "fn" and (code[at - 1] == "pub" or code[at - 2 : at] in (["pub", "const"], ["pub", "async"])):
                 parameters = code.index("(", at)
                 is_method = "self" in code[parameters : parameters + 6]
                 yield Function(self.file, owner if at < impl_end else "", code[at + 1], is_method)

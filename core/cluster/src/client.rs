@@ -16,12 +16,14 @@
 //! ```
 
 mod candidate;
+mod connection;
 mod port;
 mod session;
 #[cfg(test)]
 mod tests;
 
 pub use candidate::{Campaign, Candidate, Stage};
+pub use connection::{ClusterError, Connection};
 pub use port::{Call, Port, Response, TIMEOUT_MS};
 pub use session::Session;
 

@@ -21,9 +21,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use quorate_cluster::client::ClusterError;
+use quorate_cluster::client::Connection;
 use quorate_cluster::cluster::Command;
 use quorate_cluster::registry::Reply;
-use quorate_machine::NodeId;
+use quorate_machine::{NodeId, WallTime};
 use quorate_node::Node as Machine;
 use quorate_store::membership::State;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -85,21 +87,26 @@ pub struct Cluster {
     external: Option<Arc<External>>,
 }
 
-/// Why a cluster request failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ClusterError {
-    /// The cluster returned an error.
-    #[error(transparent)]
-    Refused(#[from] Error),
-    /// The awaited condition did not occur within the timeout.
-    #[error("timed out waiting for the cluster")]
-    TimedOut,
-    /// The leader's response does not match the request.
-    #[error("the leader's response does not match the request")]
-    BadReply,
-    /// The node has stopped.
-    #[error("the node has stopped; the request may or may not have been executed")]
-    Stopped,
+impl Connection for Cluster {
+    fn me(&self) -> NodeId {
+        self.me
+    }
+
+    fn wall(&self) -> WallTime {
+        crate::host::wall()
+    }
+
+    async fn sleep(&self, ms: u64) {
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+    }
+
+    async fn request(&self, request: Request) -> Result<Reply, ClusterError> {
+        Cluster::request(self, request).await
+    }
+
+    async fn levels(&self) -> Result<Levels, ClusterError> {
+        Cluster::levels(self).await
+    }
 }
 
 impl From<Stopped> for ClusterError {

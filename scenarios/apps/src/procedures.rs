@@ -1,5 +1,44 @@
 //! Restores, releases, jobs and the other procedures, interleaved and cut at any step.
 
-use quorate_sim::trial::Named;
+mod certificates;
+mod jobs;
+mod new_node;
+mod records;
+mod releases;
+mod restores;
+mod secrets;
+mod site;
+mod world;
 
-pub(crate) static SCENARIOS: [Named; 0] = [];
+use quorate_sim::trial::Named;
+use quorate_sim::{Plan, scenarios};
+
+use crate::fuzz::{Case, Functions, repeated};
+
+pub(crate) static SCENARIOS: [Named; 5] = scenarios! { "procedures", Functions;
+    procedure_restores "databases are restored while nodes crash, fail over and lose the lock, and requests fail" *restores::MARKS;
+    procedure_releases "a release command runs, fails and is interrupted, on a singleton or a pool" ["released", "failed"];
+    procedure_jobs "the instances of a pool share a job, while they crash and their requests fail" ["ran"];
+    procedure_ingress "nodes order a certificate and pass a secret on, while they crash and their requests fail" ["issued"];
+    procedure_records "applications are linked to zones, taken over and removed, and a new node's restore is interrupted" [];
+};
+
+fn procedure_restores(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, restores::check, 4)
+}
+
+fn procedure_releases(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, releases::check, 10)
+}
+
+fn procedure_jobs(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, jobs::check, 2)
+}
+
+fn procedure_ingress(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, |rng, mark| certificates::check(rng, mark).and_then(|()| secrets::check(rng)), 1)
+}
+
+fn procedure_records(seed: u64) -> (Functions, Plan<Case>) {
+    repeated(seed, |rng, _| records::check(rng).and_then(|()| new_node::check(rng)), 20)
+}

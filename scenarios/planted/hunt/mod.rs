@@ -45,6 +45,7 @@ fn main_system(bug: &Bug) -> &'static str {
         "lan" => "lan",
         "repository" => "repository",
         "volume" => "volume",
+        "procedures" => "procedures",
         "bootstrap" => "bootstrap",
         "overlay" | "providers" => "crowd",
         "streams" => "streams",

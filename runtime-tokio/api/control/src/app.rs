@@ -14,7 +14,6 @@ mod moves;
 mod nodes;
 pub(crate) mod overview;
 mod replicas;
-mod restart;
 mod restore;
 pub(crate) mod restoring;
 mod ring;
@@ -23,6 +22,7 @@ mod services;
 mod stacks;
 mod status;
 mod stops;
+mod swapping;
 mod usage;
 mod volumes;
 
@@ -33,6 +33,8 @@ use quorate_core::apps::placement::{Reason, awaits, explain};
 use quorate_core::apps::record::{App, View};
 use quorate_core::apps::words::Name;
 use quorate_core::machine::{NodeId, WallTime};
+use quorate_core::procedures::lifecycle::{self, Action};
+use quorate_core::procedures::{Error, Refusal, ShortIds};
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::{Instant, sleep};
 
@@ -42,7 +44,7 @@ use super::names;
 use super::nodes::{resolve, resolve_target};
 use super::protocol::app::{AppAnswer, AppAsk, NodeChange};
 use super::protocol::{Code, Failure, Reply};
-use super::refusals::{failure, only_witness};
+use super::refusals::{failure, procedure_failure, refusal};
 use crate::boxed::boxed;
 pub(super) use health::examine;
 use status::{NodeNames, local_app_status, unreadable_app_status};
@@ -119,27 +121,10 @@ pub(super) async fn answer(
         AppAsk::SetSecret { name, value } => apps.set_secret(&name, &value).await,
         AppAsk::RemoveSecret { name } => apps.remove_secret(&name).await,
         AppAsk::Move { name, node } => apps.request_move(&name, &node).await,
-        AppAsk::Restart { name } => {
-            apps.check_not_restoring(&name).await?;
-            let restarted = |app: &mut App, revision| {
-                app.build = revision;
-                std::mem::take(&mut app.stopped)
-                    .then_some("the application was stopped and is now starting")
-            };
-            apps.change(&name, "restarts", restarted).await
-        }
-        AppAsk::Stop { name } => apps.stop(&name).await,
+        AppAsk::Restart { name } => apps.perform(&name, Action::Restart).await,
+        AppAsk::Stop { name } => apps.perform(&name, Action::Stop).await,
         AppAsk::ForceStop { name, node } => apps.force_stops(name, node).await,
-        AppAsk::Start { name } => {
-            apps.check_not_restoring(&name).await?;
-            let started = |app: &mut App, _| {
-                let was_stopped = std::mem::take(&mut app.stopped);
-                (!was_stopped).then_some(
-                    "the application was not stopped: use `quorate app restart` to restart it",
-                )
-            };
-            apps.change(&name, "starts", started).await
-        }
+        AppAsk::Start { name } => apps.perform(&name, Action::Start).await,
         AppAsk::Remove { name } => apps.remove(&name).await,
         AppAsk::Restore { name, database, at_ms, from, yes } => {
             apps.restore(&name, database.as_ref(), restore::source(at_ms, from)?, yes).await
@@ -177,32 +162,6 @@ struct Apps<'a> {
     replies: &'a Replies,
 }
 
-/// Replaces an application's record by compare-and-swap. `next` also gets the registry's revision.
-async fn write_app(
-    registry: &Registry,
-    me: NodeId,
-    name: &Name,
-    mut next: impl FnMut(Option<App>, u64) -> Result<App, Failure>,
-) -> Result<(), Failure> {
-    let failed = |error: ClusterError| failure(me, name.as_str(), None, &error);
-    for last in (0..MAX_ATTEMPTS).rev() {
-        let (existing, previous, revision) = registry.app(name).await.map_err(failed)?;
-        if existing.is_none() && previous > 0 {
-            return Err(too_new(name));
-        }
-        match registry.put_app(&next(existing, revision)?, previous).await {
-            Ok(()) => return Ok(()),
-            Err(error) => {
-                let failure = failed(error);
-                if failure.code != Code::Stale || last == 0 {
-                    return Err(failure);
-                }
-            }
-        }
-    }
-    unreachable!("the last attempt always returns")
-}
-
 impl Apps<'_> {
     async fn send(&self, answer: AppAnswer) -> Result<(), Failure> {
         send(self.replies, Reply::App(answer)).await
@@ -212,15 +171,13 @@ impl Apps<'_> {
         failure(self.hosted.node.id(), subject, None, error)
     }
 
+    fn procedure_failed(&self, name: &Name, error: Error<Failure>) -> Failure {
+        procedure_failure(self.hosted.node.id(), name, error, &ShortIds)
+    }
+
     async fn check_not_restoring(&self, name: &Name) -> Result<(), Failure> {
-        match restoring::is_marked(self.registry.cluster(), name).await {
-            Ok(false) => Ok(()),
-            Ok(true) => {
-                let why = restoring::explanation(name.as_str());
-                Err(Failure::refused(format!("cannot start `{name}`: {why}")))
-            }
-            Err(error) => Err(self.failed(name.as_str(), &error)),
-        }
+        let checked = lifecycle::check_not_restoring(&self.registry, name).await;
+        checked.map_err(|error| self.procedure_failed(name, error))
     }
 
     async fn view(&self) -> Result<View, Failure> {
@@ -247,23 +204,28 @@ impl Apps<'_> {
         self.send(AppAnswer::Done { name: name.to_string(), done: done.to_owned(), note }).await
     }
 
-    /// Applies `change` to an existing application. `change` may return a note for the user.
-    async fn change(
-        &self,
-        name: &Name,
-        done: &str,
-        change: impl Fn(&mut App, u64) -> Option<&'static str>,
-    ) -> Result<(), Failure> {
-        let mut note = None;
-        self.write(name, |existing, revision| {
-            let mut app = existing.ok_or_else(|| missing(name))?;
-            if app.zone.as_ref().is_some_and(|zone| zone.is_witness()) {
-                return Err(only_witness(name));
-            }
-            note = change(&mut app, revision);
-            Ok(app)
-        })
-        .await?;
+    async fn perform(&self, name: &Name, action: Action) -> Result<(), Failure> {
+        let performed = lifecycle::perform(&self.registry, name, action).await;
+        let was_stopped = performed.map_err(|error| self.procedure_failed(name, error))?;
+        let (done, note) = match action {
+            Action::Start => (
+                "starts",
+                (!was_stopped).then_some(
+                    "the application was not stopped: use `quorate app restart` to restart it",
+                ),
+            ),
+            Action::Restart => (
+                "restarts",
+                was_stopped.then_some("the application was stopped and is now starting"),
+            ),
+            Action::Move(_) => (
+                "moves",
+                was_stopped.then_some(
+                    "the application is stopped; it will run on that node when it is started",
+                ),
+            ),
+            Action::Stop => ("stops", was_stopped.then_some("the application was already stopped")),
+        };
         self.done(name, done, note.map(ToOwned::to_owned)).await
     }
 
@@ -271,9 +233,11 @@ impl Apps<'_> {
     async fn write(
         &self,
         name: &Name,
-        next: impl FnMut(Option<App>, u64) -> Result<App, Failure>,
+        mut next: impl FnMut(Option<App>, u64) -> Result<App, Failure>,
     ) -> Result<(), Failure> {
-        write_app(&self.registry, self.hosted.node.id(), name, next).await
+        let next = |existing, revision| next(existing, revision).map_err(Error::Host);
+        let written = self.registry.replace_app(name, next).await;
+        written.map(drop).map_err(|error| self.procedure_failed(name, error))
     }
 
     async fn remove(&self, name: &Name) -> Result<(), Failure> {
@@ -283,7 +247,6 @@ impl Apps<'_> {
         if !self.registry.remove_app(name).await.map_err(failed)? && !runs(&self.view().await?) {
             return Err(missing(name));
         }
-        restoring::unmark(self.registry.cluster(), name).await.map_err(failed)?;
         self.prune_artifacts(name).await;
         self.done(name, if self.wait_while(runs).await? { "ending" } else { "removed" }, None).await
     }
@@ -378,36 +341,12 @@ impl Apps<'_> {
         }
         Ok(())
     }
-
-    async fn stop(&self, name: &Name) -> Result<(), Failure> {
-        let read = self.registry.app(name).await;
-        let (app, ..) = read.map_err(|error| self.failed(name.as_str(), &error))?;
-        if app.and_then(|app| app.zone).is_some_and(|zone| !zone.owns()) {
-            let message = format!(
-                "`{name}` runs in another zone: stop it there, or stop replicating it to this \
-                 zone with `quorate app remove {name}`"
-            );
-            return Err(Failure::refused(message));
-        }
-        let stopped = |app: &mut App, _| {
-            std::mem::replace(&mut app.stopped, true)
-                .then_some("the application was already stopped")
-        };
-        self.change(name, "stops", stopped).await
-    }
 }
 
 fn too_new(name: &Name) -> Failure {
-    let message = format!(
-        "`{name}` was defined by a newer version of Quorate: upgrade this node, or use an upgraded node"
-    );
-    Failure::refused(message)
+    refusal(name, &Refusal::TooNew, &ShortIds)
 }
 
 pub(crate) fn missing(name: &Name) -> Failure {
-    let message = format!(
-        "there is no application `{name}`: `quorate app list` shows all applications, and \
-         `quorate app apply FILE` defines one"
-    );
-    Failure::not_found(message)
+    refusal(name, &Refusal::Missing, &ShortIds)
 }

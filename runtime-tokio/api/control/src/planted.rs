@@ -4,9 +4,6 @@
 quorate_core::machine::bugs! {
     backup_omits_secondary_blobs in backups: "a backup has the blobs of the main store only"
     doctor_overlooks_stores in doctor: "`doctor` checks only the main store"
-    restore_leaves_the_files in backups: "`app restore --at` restores the databases, but not the replicated directories"
-    exact_restore_follows_the_files in backups: "`app restore --before-release` takes the databases back to the last recorded state of the files"
-    restore_outlives_a_move in backups: "a prepared restore is applied although the application has run on another node since"
     restore_forgets_the_level in backups: "a restored cluster starts at feature level 1"
     restore_forgets_the_limits in backups: "a restored registry has the default limits"
     restored_revisions_are_long in backups: "a restored cluster's revisions have more digits than Lua keeps"

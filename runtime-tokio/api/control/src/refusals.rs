@@ -3,6 +3,7 @@
 use quorate_core::apps::words::Name;
 use quorate_core::cluster::LOST_AFTER_MS;
 use quorate_core::machine::NodeId;
+use quorate_core::procedures::{self, Naming, RefusalKind, ShortIds};
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error, Reach, Refusal};
 
 use super::protocol::cluster::FenceDoc;
@@ -13,10 +14,36 @@ pub(super) const SEE_STATUS: &str = "; see `quorate cluster status`";
 
 /// Refuses a command that needs a replica of the application, in a zone that is only its witness.
 pub(super) fn only_witness(name: &Name) -> Failure {
-    let message = format!(
-        "this zone is only the witness for `{name}` and has no replica of it: run the command in another zone"
-    );
-    Failure::refused(message)
+    refusal(name, &procedures::Refusal::OnlyWitness, &ShortIds)
+}
+
+/// Converts a procedure's refusal to change the application `name`.
+pub(crate) fn refusal(name: &Name, why: &procedures::Refusal, naming: &impl Naming) -> Failure {
+    let message = why.describe(name, naming);
+    match why.kind() {
+        RefusalKind::Usage => Failure::usage(message),
+        RefusalKind::NotFound => Failure::not_found(message),
+        RefusalKind::State => Failure::refused(message),
+    }
+}
+
+/// Converts the error of a procedure on the application `name`.
+pub(crate) fn procedure_failure(
+    me: NodeId,
+    name: &Name,
+    error: procedures::Error<Failure>,
+    naming: &impl Naming,
+) -> Failure {
+    match error {
+        procedures::Error::Registry(error) => failure(me, name.as_str(), None, &error),
+        procedures::Error::Refused(why) => refusal(name, &why, naming),
+        procedures::Error::Host(failure) => failure,
+        procedures::Error::Unfinished(error) => {
+            let failure = procedure_failure(me, name, *error, naming);
+            let message = format!("{failure}. `{name}` does not start until a restore completes");
+            Failure { message, ..failure }
+        }
+    }
 }
 
 /// Converts a cluster error into a failure. `subject` is the key or lock name that the request

@@ -6,10 +6,12 @@ use std::time::Duration;
 use quorate_app_host::registry::Registry;
 use quorate_app_host::zones::ZoneTicket;
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::record::{App, View};
-use quorate_core::apps::words::{Mode, Name};
+use quorate_core::apps::record::View;
+use quorate_core::apps::words::Name;
+use quorate_core::apps::zone::ZoneId;
 use quorate_core::apps::zone::witness::Terms;
-use quorate_core::apps::zone::{Zone, ZoneId};
+use quorate_core::procedures::zones::{self, Invitation};
+use quorate_core::procedures::{self, Refusal, ShortIds};
 use quorate_runtime_tokio::host::secret;
 use quorate_runtime_tokio::node::cluster::{ClusterError, Error};
 use tokio::time::{Instant, sleep};
@@ -17,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::hosted::{Hosted, Replies, send};
 use super::protocol::zone::{ZoneAnswer, ZoneAsk};
 use super::protocol::{Code, Failure, Reply};
-use super::refusals::{failure, only_witness};
+use super::refusals::{failure, only_witness, procedure_failure, refusal};
 use status::document;
 pub(super) use status::examine;
 
@@ -26,8 +28,6 @@ mod status;
 
 /// Timeout of each cluster request.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of attempts at a registry update that conflicts with concurrent writes.
-const MAX_ATTEMPTS: usize = 5;
 /// Time allowed for the primary zone to adopt a witness, in addition to two lease renewals.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between polls of the registry while waiting for another zone or node.
@@ -77,39 +77,17 @@ impl Zones<'_> {
         Ok(ZoneId(id.0))
     }
 
-    /// Updates an application with a read-modify-write, retrying on a concurrent write.
-    async fn change(
-        &self,
-        name: &Name,
-        change: impl Fn(&mut App) -> Result<(), Failure>,
-    ) -> Result<App, Failure> {
-        for last in (0..MAX_ATTEMPTS).rev() {
-            let read = self.registry.app(name).await.map_err(|error| self.failed(name, &error))?;
-            let (Some(mut app), previous, _) = read else { return Err(missing(name)) };
-            change(&mut app)?;
-            match self.registry.put_app(&app, previous).await {
-                Ok(()) => return Ok(app),
-                Err(error) if last == 0 => return Err(self.failed(name, &error)),
-                Err(_) => {}
-            }
+    fn procedure_failed(&self, name: &Name, error: procedures::Error<Failure>) -> Failure {
+        match error {
+            procedures::Error::Refused(Refusal::Missing) => missing(name),
+            error => procedure_failure(self.hosted.node.id(), name, error, &ShortIds),
         }
-        unreachable!("the last attempt always returns")
     }
 
     async fn invite(&self, name: &Name) -> Result<(), Failure> {
         let own = self.own(name).await?;
-        let made = hex(&secret());
-        let app = self
-            .change(name, |app| {
-                is_followable(&app.definition)?;
-                if app.zone.as_ref().is_some_and(Zone::is_witness) {
-                    return Err(only_witness(name));
-                }
-                app.zone.get_or_insert_with(|| Zone::new(own, made.clone()));
-                Ok(())
-            })
-            .await?;
-        let zone = app.zone.expect("the zone record was just created");
+        let invited = zones::invite(&self.registry, name, own, &hex(&secret())).await;
+        let secret = invited.map_err(|error| self.procedure_failed(name, error))?;
         // In a newly created cluster, this node may not have announced itself yet.
         let until = Instant::now() + TIMEOUT;
         let gates = loop {
@@ -124,7 +102,7 @@ impl Zones<'_> {
                 "no node of this cluster runs applications: start one with `quorate up --apps`",
             ));
         }
-        let pass = ZoneTicket { app: name.clone(), secret: zone.secret, zone: own, gates };
+        let pass = ZoneTicket { app: name.clone(), secret, zone: own, gates };
         self.send(ZoneAnswer::Ticket { ticket: pass.to_string() }).await
     }
 
@@ -181,93 +159,30 @@ impl Zones<'_> {
         let name = pass.app.clone();
         let own = self.own(&name).await?;
         if own == pass.zone {
-            return Err(Failure::refused(
-                "this ticket was issued by this cluster: use it on another cluster",
-            ));
+            return Err(refusal(&name, &Refusal::OwnTicket, &ShortIds));
         }
         let unreached = |why| {
             let message = format!("the cluster that issued the ticket is not responding: {why}");
             Failure::unreachable(message)
         };
         let met = self.apps()?.meet(&pass).await.map_err(unreached)?;
-        let theirs = met.definition();
-        let definition = definition.map(|own| *own).or_else(|| theirs.clone());
-        let definition = definition.ok_or_else(|| {
-            Failure::refused(
-                "the other zone's definition was written by a newer version of Quorate: upgrade \
-                 this node, or supply your own definition",
-            )
-        })?;
-        definition.check().map_err(|wrong| Failure::usage(wrong.to_string()))?;
-        is_followable(&definition)?;
-        if let (Some(settings), Some(_)) = (&definition.zones, witnesses) {
-            settings.check_witness().map_err(|wrong| Failure::refused(wrong.to_string()))?;
-        }
-        if definition.name != name {
-            let message = format!(
-                "the definition is for `{}`, but the ticket is for `{name}`",
-                definition.name
-            );
-            return Err(Failure::usage(message));
-        }
-        if theirs.as_ref().is_some_and(|theirs| theirs.files != definition.files) {
-            let message = "the definition's `files` differ from those in the other zone: their paths must match";
-            return Err(Failure::usage(message));
-        }
-        if theirs.as_ref().is_some_and(|theirs| !theirs.volume.keys().eq(definition.volume.keys()))
-        {
-            let message = "the definition's volumes differ from those in the other zone: their names must match";
-            return Err(Failure::usage(message));
-        }
-        if theirs.is_some_and(|theirs| !theirs.database.keys().eq(definition.database.keys())) {
-            let message = "the definition's databases differ from those in the other zone: their names must match";
-            return Err(Failure::usage(message));
-        }
-        let failed = |error: ClusterError| self.failed(&name, &error);
-        let (existing, previous, revision) = self.registry.app(&name).await.map_err(failed)?;
-        if existing.is_some() || previous > 0 {
-            let message = format!(
-                "this cluster already has an application `{name}`, either its own or from another \
-                 ticket: run `quorate app remove {name}` first"
-            );
-            return Err(Failure::refused(message));
-        }
-        let supported = definition.check_readable(&self.view(&name).await?, &[]);
-        supported.map_err(|wrong| Failure::refused(wrong.to_string()))?;
-        let mut zone = Zone::new(own, pass.secret);
-        (zone.claim, zone.began) = (met.said.claim, met.said.began);
-        // The ticket has the cluster's ID, which `cluster recover` changes. The zone keeps its own.
-        zone.gates.insert(met.said.zone, pass.gates);
-        if let Some(terms) = witnesses {
-            zone = zone.witnessing(terms);
-        }
-        let app =
-            App { definition, build: revision, stopped: false, moved: None, zone: Some(zone) };
-        self.registry.put_app(&app, previous).await.map_err(failed)?;
+        let invitation = Invitation {
+            name: name.clone(),
+            secret: pass.secret,
+            gates: pass.gates,
+            definition: met.definition(),
+            announcement: met.said,
+        };
+        let definition = definition.map(|it| *it);
+        let followed = zones::follow(&self.registry, own, invitation, definition, witnesses).await;
+        followed.map_err(|error| self.procedure_failed(&name, error))?;
         Ok(name)
     }
 
     async fn part(&self, name: &Name) -> Result<(), Failure> {
-        let part = |app: &mut App| match &app.zone {
-            None => Err(no_other_zones(name)),
-            // Unlinking now would start the program here while it may also run in the other zone.
-            Some(zone) if zone.gives.is_some() => Err(Failure::refused(format!(
-                "`{name}` is being handed over to another zone, which may have started it: wait \
-                 for the handover to finish, or take it back first with `quorate zone promote \
-                 {name}`"
-            ))),
-            Some(zone) if zone.owns() => {
-                app.zone = None;
-                Ok(())
-            }
-            Some(_) => {
-                let message = format!(
-                    "this is not the primary zone of `{name}`: run `quorate app remove {name}` to stop replicating it"
-                );
-                Err(Failure::refused(message))
-            }
-        };
-        self.change(name, part).await?;
+        zones::part(&self.registry, name)
+            .await
+            .map_err(|error| self.procedure_failed(name, error))?;
         self.done(name, "parted").await
     }
 
@@ -299,21 +214,6 @@ impl Zones<'_> {
     }
 }
 
-/// Checks that an application can be replicated across zones. Only singletons can.
-fn is_followable(definition: &Definition) -> Result<(), Failure> {
-    if definition.artifact.is_some() {
-        return Err(Failure::refused(
-            "an `artifact` is not copied to other zones: install the program on the nodes",
-        ));
-    }
-    if definition.mode == Mode::Singleton {
-        return Ok(());
-    }
-    let message =
-        "only a singleton can be replicated across zones: each zone runs its own pools and rings";
-    Err(Failure::refused(message))
-}
-
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -335,8 +235,5 @@ fn unlinked_remedy(name: &Name) -> String {
 }
 
 fn no_other_zones(name: &Name) -> Failure {
-    let message = format!(
-        "`{name}` is not replicated to any other zone: add a standby zone with `quorate zone invite {name}`"
-    );
-    Failure::refused(message)
+    refusal(name, &Refusal::NoOtherZones, &ShortIds)
 }

@@ -1,22 +1,21 @@
-//! Runs an application's [jobs](quorate_core::apps::jobs) and its
-//! [release command](quorate_core::apps::release).
+//! The host of an application's [jobs](quorate_core::procedures::jobs) and of its
+//! [release command](quorate_core::procedures::release).
 
 use std::io;
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use quorate_core::apps::deploy::rejected_release;
-use quorate_core::apps::duty::may_run_job;
-use quorate_core::apps::jobs::{History, Job, Outcome, Run};
-use quorate_core::apps::record::View;
-use quorate_core::apps::record::deployment::{job_key, release_key};
-use quorate_core::apps::release::{OUTPUT_NAME, RELEASE_TIMEOUT_MS, Releases};
+use quorate_core::apps::definition::Definition;
+use quorate_core::apps::jobs::{Job, Outcome};
+use quorate_core::apps::release::{OUTPUT_NAME, RELEASE_TIMEOUT_MS};
 use quorate_core::apps::words::Name;
-use quorate_core::machine::bug;
+use quorate_core::procedures::jobs::{Worker, schedule};
+#[doc(hidden)]
+pub use quorate_core::procedures::release::release_version;
+use quorate_core::procedures::release::{Failure, HeldProgram, Release};
 use quorate_core::replication::local::Lag;
 use quorate_runtime_tokio::Node;
-use quorate_runtime_tokio::host::wall;
 use quorate_runtime_tokio::node::cluster::ClusterError;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,8 +31,6 @@ use crate::program::Program;
 use crate::program::commands::CommandError;
 use crate::registry::Registry;
 
-/// Delay before the registry is tried again.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The lease under which one of several instances runs the release command.
 const RELEASE_LOCK_TTL: Duration = Duration::from_secs(20);
 /// The part of that lease which is left when the command is stopped, because no renewal has succeeded.
@@ -79,72 +76,26 @@ pub(crate) struct Scheduler {
 impl Scheduler {
     /// Runs each occurrence, until it is dropped.
     pub(crate) async fn run(self) {
-        let registry = Registry::new(self.node.cluster());
-        let key = job_key(&self.app, &self.name);
-        let Scheduler { app, name, .. } = &self;
-        bug!(job_runs_at_every_start => {
-            let job = self.job.borrow().clone();
-            self.execute(&job).await;
-        });
-        loop {
-            let job = self.job.borrow().clone();
-            match self.claim(&registry, &key, &job).await {
-                Ok(Some(due_ms)) => {
-                    let (outcome, code) = self.execute(&job).await;
-                    info!(%app, job = %name, ?outcome, code, "a job has run");
-                    let now_ms = wall().0;
-                    let finish =
-                        |history: &mut History| history.finish(due_ms, outcome, code, now_ms);
-                    while let Err(error) = registry.update(&key, finish).await {
-                        warn!(%app, job = %name, %error, "cannot record the end of a job yet");
-                        sleep(RETRY_DELAY).await;
-                    }
-                }
-                Ok(None) => sleep(Duration::from_millis(60_000 - wall().0 % 60_000)).await,
-                Err(error) => {
-                    warn!(%app, job = %name, %error, "cannot schedule a job yet");
-                    sleep(RETRY_DELAY).await;
-                }
-            }
-        }
+        match schedule(&Registry::new(self.node.cluster()), &self, &self.app, &self.name).await {}
+    }
+}
+
+impl Worker for Scheduler {
+    fn job(&self) -> Job {
+        self.job.borrow().clone()
     }
 
-    /// Returns the time of the occurrence that this node has claimed, if one is due.
-    async fn claim(
-        &self,
-        registry: &Registry,
-        key: &str,
-        job: &Job,
-    ) -> Result<Option<u64>, ClusterError> {
-        let zone = match zone_of(job) {
-            Ok(zone) => zone,
-            Err(error) => {
-                warn!(app = %self.app, job = %self.name, %error, "a job cannot run on this node");
-                return Ok(None);
-            }
-        };
-        let me = self.node.id();
-        let view = registry.view_of(&self.app).await?;
-        let now_ms = wall().0;
-        let offset = |minute: i64| {
+    fn offsets(&self, job: &Job) -> Option<impl Fn(i64) -> i64> {
+        let Scheduler { app, name, .. } = self;
+        let unknown = |error: &_| warn!(%app, job = %name, %error, "a job cannot run on this node");
+        let zone = zone_of(job).inspect_err(unknown).ok()?;
+        Some(move |minute: i64| {
             zone.find_local_time_type(minute * 60).map_or(0, |it| i64::from(it.ut_offset()) / 60)
-        };
-        let claim = |history: &mut History| {
-            // The reply to an earlier attempt may have been lost.
-            let is_own = |run: &&Run| {
-                run.node.0 == me && run.started_ms == now_ms && run.outcome == Outcome::Running
-            };
-            if history.runs.last().filter(is_own).is_none()
-                && may_run_job(&view, &self.app, me, history)
-            {
-                history.claim(job, me, now_ms, &offset);
-            }
-            history.runs.last().filter(is_own).map(|run| run.due_ms)
-        };
-        match registry.update(key, claim).await {
-            Err(_) => registry.update(key, claim).await,
-            claimed => claimed,
-        }
+        })
+    }
+
+    fn on_error(&self, error: &ClusterError) {
+        warn!(app = %self.app, job = %self.name, %error, "cannot update a job's history yet");
     }
 
     async fn execute(&self, job: &Job) -> (Outcome, Option<i32>) {
@@ -158,7 +109,7 @@ impl Scheduler {
             }
             ended.ok().transpose()
         };
-        match run.await {
+        let (outcome, code) = match run.await {
             Ok(Some(Exit::Code(0))) => (Outcome::Succeeded, Some(0)),
             Ok(Some(Exit::Code(code))) => (Outcome::Failed, Some(code)),
             Ok(Some(Exit::Signal(_))) => (Outcome::Failed, None),
@@ -168,7 +119,9 @@ impl Scheduler {
                 warn!(app = %self.app, job = %self.name, %error, "a job has failed");
                 (Outcome::Failed, None)
             }
-        }
+        };
+        info!(app = %self.app, job = %self.name, ?outcome, code, "a job has run");
+        (outcome, code)
     }
 }
 
@@ -184,8 +137,6 @@ pub(crate) enum ReleaseError {
     FailedEarlier(Name),
     #[error("its release command did not finish: {0}")]
     Command(#[from] CommandError),
-    #[error("its release command was not run, because the data from before it cannot be kept: {0}")]
-    History(DatabaseError),
     #[error("it was not started, because the data from before this deploy cannot be kept: {0}")]
     RestorePoint(DatabaseError),
     #[error("the commits of its release command were not replicated: {0}")]
@@ -196,149 +147,88 @@ pub(crate) enum ReleaseError {
     Registry(#[from] ClusterError),
 }
 
-/// Returns the name under which the release of `definition` is recorded.
-#[doc(hidden)]
-#[must_use]
-pub fn release_version(definition: &quorate_core::apps::definition::Definition) -> String {
-    blake3::hash(&definition.release_identity()).to_string()
+/// A program that is held before its start, and what its release command needs.
+pub(crate) struct Held<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) program: &'a Program,
+    pub(crate) definition: &'a Definition,
+    /// The release command for this node.
+    pub(crate) run: Vec<String>,
+    pub(crate) databases: &'a [Database],
 }
 
-/// Runs the release command `run` of a program that is held, unless it has succeeded for this `version`.
-pub(crate) async fn release(
-    node: &Node,
-    program: &Program,
-    app: &Name,
-    version: &str,
-    run: Vec<String>,
-    databases: &[Database],
-) -> Result<(), ReleaseError> {
-    let key = release_key(app);
-    if is_released(node, app, version).await? {
-        return Ok(());
-    }
-    let migrate = migrate(node, program, app, version, run, databases);
-    // With replicated data, only the holder of the application's lock gets here.
-    if !databases.is_empty() {
-        return migrate.await;
-    }
-    let wait = Duration::from_millis(RELEASE_TIMEOUT_MS);
-    let guard = node.cluster().lock(key, RELEASE_LOCK_TTL, wait).await?;
-    // A paused node cannot stop the command, so the watchdog enforces the lock's lease too.
-    let renew = async {
-        loop {
-            // The boot clock is read first, so any delay only makes the deadline earlier.
-            let boot = boot_ns();
-            let left = guard.valid_until().saturating_duration_since(Instant::now());
-            let left_ns = left.saturating_sub(RELEASE_KILL_TIME).as_nanos();
-            program.hold_until(boot + u64::try_from(left_ns).unwrap_or(0)).await;
-            sleep(RELEASE_RENEWAL_INTERVAL).await;
+impl Held<'_> {
+    /// Runs the release command if it is due. The `deploy` with this number gets a restore point in either case.
+    pub(crate) async fn release(&self, deploy: Option<u64>) -> Result<(), ReleaseError> {
+        let registry = Registry::new(self.node.cluster());
+        let app = self.definition.name.clone();
+        match Release::of(&registry, self.definition).run(self, deploy).await? {
+            None => Ok(()),
+            Some(Failure::Now(exit)) => Err(ReleaseError::Failed(app, exit)),
+            Some(Failure::Earlier) => Err(ReleaseError::FailedEarlier(app)),
         }
-    };
-    // Dropping the command stops it.
-    let result = tokio::select! {
-        biased;
-        () = guard.ending(RELEASE_STOP_TIME) => return Err(ReleaseError::LockLost),
-        never = renew => never,
-        result = migrate => result,
-    };
-    if let Err(error) = guard.release().await {
-        warn!(%app, %error, "cannot release the lock of the release command, which expires by itself");
     }
-    result
 }
 
-/// Records the restore point from before the deploy `number`, which has no release command to run.
-pub(crate) async fn mark_deploy(
-    node: &Node,
-    app: &Name,
-    number: u64,
-    databases: &[Database],
-) -> Result<(), ReleaseError> {
-    for database in databases {
-        database.record_restore_point().await.map_err(ReleaseError::RestorePoint)?;
-    }
-    let now_ms = wall().0;
-    let mark = |all: &mut Releases| all.mark(&format!("deploy {number}"), node.id(), now_ms);
-    Ok(Registry::new(node.cluster()).update(&release_key(app), mark).await?)
-}
+impl HeldProgram for Held<'_> {
+    type Error = ReleaseError;
+    type Exit = Exit;
 
-pub(crate) async fn is_released(
-    node: &Node,
-    app: &Name,
-    version: &str,
-) -> Result<bool, ClusterError> {
-    let registry = Registry::new(node.cluster());
-    let rejected_ms = rejected_ms(&registry.view_of(app).await?, app, version);
-    let is_done = |all: &mut Releases| {
-        // The record stays until the next attempt begins, which notes its time as abandoned.
-        let mut valid = all.clone();
-        valid.forget_rejected(version, rejected_ms);
-        valid.is_done(version)
-    };
-    registry.update(&release_key(app), is_done).await
-}
+    fn has_pending_restore(&self) -> bool {
+        self.databases.iter().any(Database::has_pending_restore)
+    }
 
-fn rejected_ms(view: &View, app: &Name, version: &str) -> Option<u64> {
-    let (definition, at_ms) = rejected_release(view, app)?;
-    (release_version(definition) == version).then_some(at_ms)
-}
-
-/// Runs a release command, while no other node does.
-async fn migrate(
-    node: &Node,
-    program: &Program,
-    app: &Name,
-    version: &str,
-    run: Vec<String>,
-    databases: &[Database],
-) -> Result<(), ReleaseError> {
-    let registry = Registry::new(node.cluster());
-    let key = release_key(app);
-    // Another instance may have run it meanwhile.
-    if is_released(node, app, version).await? {
-        return Ok(());
-    }
-    let current_build = async || registry.app(app).await.map(|it| it.0.map_or(0, |app| app.build));
-    let build = current_build().await?;
-    if registry.update(&key, |all: &mut Releases| all.has_failed(version, build)).await? {
-        return Err(ReleaseError::FailedEarlier(app.clone()));
-    }
-    for database in databases {
-        database.record_restore_point().await.map_err(ReleaseError::History)?;
-    }
-    let view = registry.view().await?;
-    let now_ms = wall().0;
-    let begin = |all: &mut Releases| {
-        if let Some(update) = view.update(app).filter(|it| it.is_new_version()) {
-            all.on_new_version(update.build, &release_version(&update.previous));
+    async fn record_restore_point(&self) -> Result<(), ReleaseError> {
+        for database in self.databases {
+            database.record_restore_point().await.map_err(ReleaseError::RestorePoint)?;
         }
-        all.forget_rejected(version, rejected_ms(&view, app, version));
-        all.begin(version, node.id(), now_ms)
-    };
-    registry.update(&key, begin).await?;
-    let command = SideCommand { run, streams: Streams::Recorded(OUTPUT_NAME.to_owned()) };
-    match program.run(command).await?.ended().await? {
-        Exit::Code(0) => {
-            // With `max_lag`, the replicas may not have its last commits yet.
-            for database in databases.iter().filter(|it| !it.is_volume()) {
+        Ok(())
+    }
+
+    async fn run_release(&self) -> Result<(Exit, i32), ReleaseError> {
+        let streams = Streams::Recorded(OUTPUT_NAME.to_owned());
+        let command = self.program.run(SideCommand { run: self.run.clone(), streams }).await?;
+        Ok(command.ended().await.map(|exit| (exit, exit.status()))?)
+    }
+
+    async fn replicate(&self) -> Result<(), ReleaseError> {
+        for database in self.databases {
+            if !database.is_volume() {
                 database.commit(&Mutex::new(Lag::new(0))).await.map_err(ReleaseError::Replicas)?;
             }
-            let now_ms = wall().0;
-            // A restore waits for this command, and then replaces the data that it has migrated.
-            let is_replaced = databases.iter().any(Database::has_pending_restore);
-            let finish = |all: &mut Releases| match all.latest_ms().filter(|_| is_replaced) {
-                Some(started_ms) => all.undo_since(started_ms, build),
-                None => all.finish_at(version, now_ms),
-            };
-            Ok(registry.update(&key, finish).await?)
         }
-        exit => {
-            bug!(failed_release_is_repeated => return Err(ReleaseError::Failed(app.clone(), exit)));
-            let code = exit.status();
-            // A restart that was requested meanwhile is no answer to this failure.
-            let build = current_build().await?;
-            registry.update(&key, |all: &mut Releases| all.fail(version, build, code)).await?;
-            Err(ReleaseError::Failed(app.clone(), exit))
+        Ok(())
+    }
+
+    async fn while_locked<T>(
+        &self,
+        name: String,
+        work: impl Future<Output = Result<T, ReleaseError>>,
+    ) -> Result<T, ReleaseError> {
+        let wait = Duration::from_millis(RELEASE_TIMEOUT_MS);
+        let guard = self.node.cluster().lock(name, RELEASE_LOCK_TTL, wait).await?;
+        // A paused node cannot stop the command, so the watchdog enforces the lock's lease too.
+        let renew = async {
+            loop {
+                // The boot clock is read first, so any delay only makes the deadline earlier.
+                let boot = boot_ns();
+                let left = guard.valid_until().saturating_duration_since(Instant::now());
+                let left_ns = left.saturating_sub(RELEASE_KILL_TIME).as_nanos();
+                self.program.hold_until(boot + u64::try_from(left_ns).unwrap_or(0)).await;
+                sleep(RELEASE_RENEWAL_INTERVAL).await;
+            }
+        };
+        // Dropping the command stops it.
+        let result = tokio::select! {
+            biased;
+            () = guard.ending(RELEASE_STOP_TIME) => return Err(ReleaseError::LockLost),
+            never = renew => never,
+            result = work => result,
+        };
+        if let Err(error) = guard.release().await {
+            let app = &self.definition.name;
+            warn!(%app, %error, "cannot release the lock of the release command, which expires by itself");
         }
+        result
     }
 }

@@ -84,7 +84,6 @@ mod provision;
 #[doc(hidden)]
 pub mod quoted;
 mod redaction;
-pub mod registry;
 #[doc(hidden)]
 pub mod relay;
 mod ring;
@@ -102,6 +101,14 @@ pub mod timeline;
 mod tokens;
 pub mod usage;
 pub mod zones;
+
+pub mod registry {
+    //! Registry operations for the commands that manage applications.
+
+    /// Access to the application and node records in a cluster's registry.
+    pub type Registry =
+        quorate_core::procedures::Registry<quorate_runtime_tokio::node::cluster::Cluster>;
+}
 
 #[doc(hidden)]
 pub use backend::stack::commands::RESTART as RESTART_SERVICE;

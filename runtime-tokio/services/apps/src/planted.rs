@@ -4,7 +4,5 @@
 quorate_core::machine::bugs! {
     token_outlives_its_program in confinement: "a confined program's token stays valid after the program has stopped"
     stop_without_draining in ingress: "a program is stopped while it answers requests"
-    failed_release_is_repeated in deploys: "a release command that has failed runs again without an operator"
-    job_runs_at_every_start in deploys: "a job runs whenever its program starts, without a claim"
     zone_gap_is_not_reported in events: "subscribers are not told that events from another zone were lost"
 }

@@ -347,7 +347,7 @@ impl Steps {
             .then(|| stack::report_services(program.clone(), app.clone(), run, self.tell.clone()));
         let node = self.node.clone();
         let provisions = self.provisions.clone();
-        let version = crate::jobs::release_version(definition);
+        let released = Definition::clone(definition);
         // A stack runs from copies in its volume.
         let artifact =
             self.provisions.directory(definition).filter(|_| !cfg!(madsim) && !has_services);
@@ -363,9 +363,14 @@ impl Steps {
                 let databases = migrated;
                 if !release.is_empty() {
                     program.held().await.map_err(|error| error.to_string())?;
-                    let released =
-                        jobs::release(&node, &program, &name, &version, release, &databases);
-                    released.await.map_err(|error| error.to_string())?;
+                    let held = jobs::Held {
+                        node: &node,
+                        program: &program,
+                        definition: &released,
+                        run: release,
+                        databases: &databases,
+                    };
+                    held.release(None).await.map_err(|error| error.to_string())?;
                     program.begin().await;
                 }
                 program.started().await.map_err(|error| error.to_string())

@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use quorate_app_host::{Import, Original};
 use quorate_core::apps::definition::Definition;
-use quorate_core::apps::deploy::{Kind, awaits_first_version};
-use quorate_core::apps::record::{App, Moved, View};
+use quorate_core::apps::deploy::Kind;
+use quorate_core::apps::record::{App, View};
 use quorate_core::apps::stack::VOLUME;
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::words::Name;
+use quorate_core::procedures::ShortIds;
+use quorate_core::procedures::take_over::{check_take_over, keep_near_files, unproven_stack};
 use quorate_runtime_tokio::task;
 use quorate_stack::{Place, Project, describe_place};
 use tracing::warn;
@@ -17,6 +19,7 @@ use tracing::warn;
 use super::Apps;
 use super::restore::lock_timeout;
 use crate::protocol::Failure;
+use crate::refusals::refusal;
 
 /// Starts the original project again if the command goes away while its data is being copied.
 struct Interruption(Option<Arc<Original>>);
@@ -69,16 +72,9 @@ impl Apps<'_> {
         let name = &definition.name;
         let view = self.view().await?;
         let image = definition.volume_image().expect("a stack has a volume");
-        // A stack that was removed or restored has data too.
-        let has_data =
-            view.synced(name, image).is_some() || view.app(name).is_some_and(|it| !it.stopped);
         let is_retry = self.has_failed_take_over(&view, name).await;
-        if has_data && !is_retry {
-            return Err(Failure::refused(format!(
-                "`{name}` already has data of its own, which `--take-over` would replace: deploy without that \
-                 option, or choose another `--name`"
-            )));
-        }
+        check_take_over(&view, definition, is_retry)
+            .map_err(|why| refusal(name, &why, &ShortIds))?;
         let app = App {
             definition: definition.clone(),
             build: 0,
@@ -94,7 +90,7 @@ impl Apps<'_> {
         self.stage(definition, Kind::Deploy).await?;
         self.write(name, |_, build| Ok(App { build, ..app.clone() })).await?;
         let view = self.view().await?;
-        self.may_take_over(&view, &super::node_names(self.hosted).await?, &app, image)?;
+        self.check_sole_replica(&view, name, image).await?;
         let places = definition.stack.iter().flat_map(|it| &it.data);
         let is_missing =
             |place: &&String| original.data.keys().all(|it| !Path::new(place).starts_with(it));
@@ -115,7 +111,7 @@ impl Apps<'_> {
         let restarting =
             while_stopped(original, replica.import_volume(import, lock_timeout(&view, &app)))
                 .await?;
-        self.start_from_here(&view, &app, None).await?;
+        self.start_from_here(&app).await?;
         let advice = match restarting.is_empty() {
             true => "`docker compose up -d --force-recreate` returns to them",
             false => {
@@ -130,47 +126,26 @@ impl Apps<'_> {
 
     /// Returns whether a stack is from a take-over that was interrupted, or whose deploy has failed.
     pub(super) async fn has_failed_take_over(&self, view: &View, name: &Name) -> bool {
-        let is_unproven = view.deploys(name).all(|it| it.kind == Kind::Deploy && !it.was_ready);
-        let app = view.app(name).filter(|it| it.stopped && is_unproven);
-        let Some(stack) = app.and_then(|it| it.definition.stack.as_ref()) else { return false };
+        let Some(stack) = unproven_stack(view, name) else { return false };
         self.open_project(stack).await.is_ok_and(|it| it.is_taken_over)
     }
 
-    /// Makes a stack begin on this node, if a path that is newly replicated has files here. Only the node that
-    /// runs it can copy them.
+    /// See [`keep_near_files`].
     pub(super) async fn keep_near_paths(
         &self,
         view: &View,
         definition: &Definition,
         project: &Project,
     ) -> Result<(), Failure> {
-        let name = &definition.name;
-        let me = self.hosted.node.id();
-        let app = view.app(name).filter(|_| !awaits_first_version(view, name));
-        let is_known = |place| {
-            app.and_then(|it| it.definition.stack.as_ref())
-                .is_some_and(|it| it.data.contains(place))
-        };
-        let has_files = |path: &String| fs::read_dir(path).is_ok_and(|mut it| it.next().is_some());
-        let found = project.places.iter().find_map(|(place, kind)| match kind {
-            Place::Host(path) if !is_known(place) && has_files(path) => Some(path),
-            _ => None,
-        });
-        let Some(path) = found else { return Ok(()) };
-        if app.is_none() {
-            let definition = definition.clone();
-            let app = App { definition, build: 0, stopped: true, moved: None, zone: None };
-            let here =
-                |_, at| Ok(App { build: at, moved: Some(Moved { to: Id(me), at }), ..app.clone() });
-            return self.write(name, here).await.map(drop);
+        let mut occupied = Vec::new();
+        for (place, kind) in &project.places {
+            if let Place::Host(path) = kind
+                && fs::read_dir(path).is_ok_and(|mut it| it.next().is_some())
+            {
+                occupied.push((place.as_str(), path.as_str()));
+            }
         }
-        if view.reports(name).any(|(node, it)| node != me && it.is_at_work()) {
-            return Err(Failure::refused(format!(
-                "this node has files in {path}, but `{name}` runs on another, whose {path} it would get: run \
-                 `quorate app move {name} {}` first, or deploy on that node",
-                me.short()
-            )));
-        }
-        Ok(())
+        let kept = keep_near_files(&self.registry, view, definition, &occupied).await;
+        kept.map_err(|error| self.procedure_failed(&definition.name, error))
     }
 }

@@ -4,6 +4,7 @@ use quorate_core::apps::placement::explain;
 use quorate_core::apps::placement::rebalance::{Transfer, rebalance};
 use quorate_core::apps::record::{App, Key, Moved, Report, View};
 use quorate_core::apps::words::{Id, Name};
+use quorate_core::procedures::lifecycle::Action;
 
 use super::health::Members;
 use super::{Apps, missing, ring};
@@ -69,12 +70,6 @@ impl Apps<'_> {
         if let Some(reason) = judged.iter().flat_map(|it| &it.reasons).find(|it| it.bars) {
             return refuse(&format!("is not eligible to run the application: {}", reason.text));
         }
-        let moved = |app: &mut App, at| {
-            app.moved = Some(Moved { to: Id(node), at });
-            app.stopped.then_some(
-                "the application is stopped; it will run on that node when it is started",
-            )
-        };
-        self.change(name, "moves", moved).await
+        self.perform(name, Action::Move(node)).await
     }
 }

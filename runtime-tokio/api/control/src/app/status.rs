@@ -12,6 +12,7 @@ use quorate_core::apps::volumes::NOT_MOUNTED;
 use quorate_core::apps::words::{Id, Mode, Name};
 use quorate_core::apps::zone::Zone;
 use quorate_core::machine::NodeId;
+use quorate_core::procedures::Naming;
 
 use super::{replicas, ring};
 use crate::protocol::app::{AppDoc, InstanceDoc, LossDoc};
@@ -19,6 +20,16 @@ use crate::protocol::app::{AppDoc, InstanceDoc, LossDoc};
 /// Display names of nodes, by node id, for use in messages.
 #[derive(Debug, Default)]
 pub(super) struct NodeNames(pub(super) BTreeMap<String, String>);
+
+impl Naming for NodeNames {
+    fn node(&self, node: NodeId) -> String {
+        NodeNames::node(self, node)
+    }
+
+    fn time(&self, at_ms: u64) -> String {
+        crate::date::utc(at_ms)
+    }
+}
 
 impl NodeNames {
     /// Returns the node's alias, or its short id if it has no alias.

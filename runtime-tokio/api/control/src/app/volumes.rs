@@ -7,7 +7,7 @@ use quorate_core::apps::record::{App, View};
 use quorate_core::apps::replicas::Replicas;
 use quorate_core::apps::words::Name;
 
-use super::restore::{document, lock_timeout};
+use super::restore::{lock_timeout, restore_point};
 use super::{Apps, missing, node_names};
 use crate::date::utc;
 use crate::protocol::{Code, Failure};
@@ -85,11 +85,11 @@ impl Apps<'_> {
         if from.is_none() {
             self.check_has_own_files(&view, app, &volume).await?;
         }
-        self.may_take_over(&view, &node_names(self.hosted).await?, app, image)?;
+        self.check_sole_replica(&view, name, image).await?;
         let mut import = Import::new(app.definition.clone(), volume, from);
         import.overwrite = overwrite;
         replica.import_volume(import, lock_timeout(&view, app)).await.map_err(Failure::refused)?;
-        let note = self.start_from_here(&view, app, None).await?;
+        let note = self.start_from_here(app).await?;
         self.done(name, "imported", note).await
     }
 
@@ -158,7 +158,7 @@ impl Apps<'_> {
         }
         if let Some(at_ms) = at_ms {
             // Called for its error, which explains why the history does not cover this time.
-            document(name, &replica, &Source::Time(at_ms), &[]).await?;
+            restore_point(name, &replica, &Source::Time(at_ms), &[]).await?;
         }
         let relative = inside(app, &volume, &path.unwrap_or_default())?;
         let mut export = Export::new(volume, to);

@@ -15,13 +15,14 @@ use quorate_core::apps::record::{self, App, View};
 use quorate_core::apps::restore::consent::{Afterwards, Refusal, admit_app};
 use quorate_core::apps::secrets::SecretName;
 use quorate_core::apps::words::Name;
+use quorate_core::procedures::ShortIds;
+use quorate_core::procedures::restore::saved_app::{self, SavedDatabases};
 use quorate_platform::fs::{self, Entry};
 use quorate_runtime_tokio::node::cluster::Read;
 use tokio::sync::mpsc;
 
 use super::registry::SavedRegistry;
 use super::support::{Source, at, blocking, cluster_failure, failure, refused};
-use crate::app::restoring::Mark;
 use crate::backup_state::TEMPORARY;
 use crate::boxed::boxed;
 use crate::failures::node_failure;
@@ -29,6 +30,7 @@ use crate::hosted::{Hosted, REPLY_QUEUE};
 use crate::protocol::app::AppAsk;
 use crate::protocol::backup::RestoreOptions;
 use crate::protocol::{Code, Failure};
+use crate::refusals::procedure_failure;
 
 /// Timeout of each request to the cluster, in milliseconds.
 const TIMEOUT_MS: u64 = 10_000;
@@ -135,7 +137,6 @@ pub(super) async fn exists(hosted: &Hosted, name: &Name) -> Result<bool, Failure
 }
 
 /// Restores one application's definition and databases into the running cluster. Returns what is left to do.
-#[expect(clippy::too_many_lines, reason = "long names and messages wrap")]
 pub(super) async fn restore(
     hosted: &Hosted,
     source: &Source<'_>,
@@ -172,51 +173,27 @@ pub(super) async fn restore(
     });
     let directory = tempfile::Builder::new().prefix(TEMPORARY).tempdir_in(&hosted.data);
     let directory = directory.map_err(at(&hosted.data))?;
-    let mut files = Vec::new();
+    let mut paths = Vec::new();
     for database in &all {
-        let (file, path) =
-            (directory.path().join(database.name.as_str()), database.path(hosted, &saved)?);
+        let path = database.path(hosted, &saved)?;
         // The file may belong to another cluster on this machine.
         let is_absolute = saved.definition.database[&database.name].path.starts_with('/');
         if is_absolute && before.is_none() && view.synced(name, &database.name).is_none() {
             check_vacant(&path)?;
         }
-        database.write(source, &file).await?;
+        database.write(source, &directory.path().join(database.name.as_str())).await?;
         let created = path.ancestors().take_while(|above| !above.exists()).count();
-        files.push((file, path, created));
+        paths.push((path, created));
     }
-    let restore = |database: &SavedDatabase<'_>, file: &Path, yes| AppAsk::Restore {
-        name: name.clone(),
-        database: Some(database.name.clone()),
-        at_ms: None,
-        from: Some(file.to_string_lossy().into_owned()),
-        yes,
-    };
-    if before.is_some() {
-        perform(hosted, AppAsk::Stop { name: name.clone() }).await?;
-    }
-    let mark = Mark::set(registry.cluster(), name).await.map_err(failed)?;
-    define(hosted, &registry, &saved, true).await?;
-    for (database, (file, ..)) in all.iter().zip(&files) {
-        if let Err(refusal) = perform(hosted, restore(database, file, false)).await {
-            match &before {
-                Some(before) => define(hosted, &registry, before, before.stopped).await?,
-                None => drop(registry.remove_app(name).await.map_err(failed)?),
-            }
-            mark.abandon().await.map_err(failed)?;
-            return Err(refusal);
-        }
-    }
-    for (database, (file, path, created)) in all.iter().zip(&files) {
-        perform(hosted, restore(database, file, true)).await.map_err(|failure| {
-            let message = format!("{failure}. `{name}` stays stopped: run the restore again");
-            Failure { message, ..failure }
-        })?;
-        if let Some(directories) = created.checked_sub(1) {
+    let files = SavedFiles { hosted, app: name, directory: directory.path() };
+    let replaced = saved_app::replace(&registry, &files, &saved, before.as_ref()).await;
+    // A second attempt would find the directories in place, and leave their owners alone.
+    for (database, (path, created)) in all.iter().zip(&paths) {
+        if let Some(directories) = created.checked_sub(1).filter(|_| path.exists()) {
             todo.extend(database.set_owners(path, directories));
         }
     }
-    mark.finish().await.map_err(failed)?;
+    replaced.map_err(|error| procedure_failure(hosted.node.id(), name, error, &ShortIds))?;
     match afterwards {
         Afterwards::Start => perform(hosted, AppAsk::Start { name: name.clone() }).await?,
         Afterwards::AwaitZones => todo.push(zones_advice(name)),
@@ -365,20 +342,26 @@ async fn are_members(hosted: &Hosted, nodes: &[String]) -> Result<bool, Failure>
     Ok(nodes.iter().all(|node| members.iter().any(|member| member.node.to_string() == *node)))
 }
 
-/// Writes the definition of `app`, preserving the zone configuration of the current record.
-async fn define(
-    hosted: &Hosted,
-    registry: &Registry,
-    app: &App,
-    stopped: bool,
-) -> Result<(), Failure> {
-    let failed = |error| cluster_failure(hosted, &error);
-    let (current, previous, build) = registry.app(&app.definition.name).await.map_err(failed)?;
-    let (definition, zone) = (app.definition.clone(), current.and_then(|current| current.zone));
-    registry
-        .put_app(&App { definition, build, stopped, moved: None, zone }, previous)
-        .await
-        .map_err(failed)
+/// The backup's databases, each in a file of its name.
+struct SavedFiles<'a> {
+    hosted: &'a Hosted,
+    app: &'a Name,
+    directory: &'a Path,
+}
+
+impl SavedDatabases for SavedFiles<'_> {
+    type Error = Failure;
+
+    async fn restore(&self, database: &Name, is_confirmed: bool) -> Result<(), Failure> {
+        let request = AppAsk::Restore {
+            name: self.app.clone(),
+            database: Some(database.clone()),
+            at_ms: None,
+            from: Some(self.directory.join(database.as_str()).to_string_lossy().into_owned()),
+            yes: is_confirmed,
+        };
+        perform(self.hosted, request).await
+    }
 }
 
 /// Executes an application request and discards its replies.

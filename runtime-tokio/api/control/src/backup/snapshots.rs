@@ -9,6 +9,7 @@ use quorate_backup::{Contents, Listing, Location, Origin, Passphrase, Repository
 use quorate_core::apps::record::{Key, View};
 use quorate_core::apps::snapshots::{Pruning, Snapshots, Stored};
 use quorate_core::apps::words::Name;
+use quorate_core::procedures::mark::is_marked;
 use quorate_core::repository::expired;
 use quorate_runtime_tokio::node::cluster::Read;
 
@@ -223,7 +224,7 @@ async fn contents(
     replies: &Replies,
 ) -> Result<Option<Checksums>, Failure> {
     let (cluster, failed) = (hosted.node.cluster(), |error| cluster_failure(hosted, &error));
-    if restoring::is_marked(&cluster, name).await.map_err(failed)? {
+    if is_marked(&cluster, name, Read::Linearizable).await.map_err(failed)? {
         return Err(refused(restoring::explanation(name.as_str())));
     }
     let founding = hosted.node.quick_status().await.map_err(node_failure)?.founding;

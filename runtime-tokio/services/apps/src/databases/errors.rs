@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quorate_core::apps::volumes::NOT_MOUNTED;
 use quorate_core::apps::words::Name;
-use quorate_core::machine::NodeId;
+use quorate_core::procedures::{Refusal, ShortIds};
 use quorate_core::replication::local::FileError;
 use quorate_platform::fs::TryLockError;
 use quorate_runtime_tokio::disk::storage::StorageError;
@@ -118,13 +118,8 @@ pub enum DatabaseError {
          application has started meanwhile, run the command again on its node"
     )]
     NoLock { app: Name, name: Name, error: Box<ClusterError> },
-    #[error("this node has lost the application's lock")]
-    LockLost,
-    #[error(
-        "this node does not have the current database `{other}`, which `{app}` also needs: run \
-         the command on node {}", .node.short()
-    )]
-    OtherDatabase { app: Name, other: Name, node: NodeId },
+    #[error("{}", .1.describe(.0, &ShortIds))]
+    Refused(Name, Refusal),
     #[error("`{0}` is unchanged: {1}")]
     Unchanged(Name, Box<DatabaseError>),
     #[error("the volumes are unchanged: {0}")]

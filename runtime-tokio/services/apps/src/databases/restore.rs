@@ -1,12 +1,4 @@
-//! Restores a program's database, either to a point in time or from a file.
-//!
-//! **While the program runs on this node**, the new database is prepared next to the current one.
-//! The program is restarted, and the two files are swapped while it is down. The
-//! other replicas receive the swap like any other change.
-//!
-//! **While the program is not running anywhere**, a restore works even if no replica is left. This
-//! node takes the application's lock, closes its replica, installs the file, and makes itself the
-//! only member of the in-sync set. The other replicas quarantine their files and copy the new one.
+//! The primitive steps of a [restore](quorate_core::procedures::restore) on one replica.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -14,14 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::apps::files::ARCHIVE;
-use quorate_core::apps::record::{Key, Synced, encode};
-use quorate_core::apps::replicas::better_node_for_restore;
-use quorate_core::apps::words::{Id, Name};
+use quorate_core::apps::record::Key;
+use quorate_core::apps::words::Name;
+use quorate_core::procedures;
+use quorate_core::procedures::restore::offline::{self, LockedReplica};
+use quorate_core::registry::Fence;
 use quorate_core::replication::local;
 use quorate_database::{Error, Folder, To, copy_backup};
 use quorate_platform::fs::{self, Permissions};
 use quorate_platform::sys::Sender;
-use quorate_runtime_tokio::node::cluster::WriteOptions;
 use quorate_runtime_tokio::node::leadership::{Campaign, Guard};
 use quorate_runtime_tokio::task;
 use tokio::sync::oneshot;
@@ -201,75 +194,35 @@ impl Database {
         result.await?
     }
 
-    /// Fails if the restore would separate this database from the application's others. The caller
-    /// holds the lock, so that no restore on another node can change the answer.
-    async fn check_other_databases(&self) -> Result<()> {
-        let (node, app) = (&self.node_context.node, &self.spec.app);
-        let view = Registry::new(node.cluster()).view().await?;
-        match better_node_for_restore(&view, app, &self.spec.name, node.id()) {
-            Some((other, node)) => {
-                Err(DatabaseError::OtherDatabase { app: app.clone(), other: other.clone(), node })
-            }
-            None => Ok(()),
-        }
-    }
-
-    fn unchanged(&self, why: impl Into<DatabaseError>) -> DatabaseError {
-        match self.is_volume() {
-            true => DatabaseError::VolumesUnchanged(Box::new(why.into())),
-            false => DatabaseError::Unchanged(self.spec.name.clone(), Box::new(why.into())),
-        }
-    }
-
-    fn unfinished(&self, why: impl Into<DatabaseError>) -> DatabaseError {
-        DatabaseError::Unfinished(self.spec.name.clone(), Box::new(why.into()))
-    }
-
     async fn take_over(&self, change: Change, guard: &Guard) -> Result<()> {
-        self.check_other_databases().await.map_err(|why| self.unchanged(why))?;
-        match change {
+        let registry = Registry::new(self.node_context.node.cluster());
+        let DatabaseSpec { app, name, .. } = &*self.spec;
+        let replaced = match change {
             Change::Restore(source) if !self.is_volume() => {
-                self.take_over_database(source, guard).await
+                let mut locked = Locked { database: self, guard, source, closed: None };
+                offline::replace(&registry, app, name, &mut locked).await
             }
-            change => {
-                let borrowed = self.borrow_volume().await.map_err(|why| self.unchanged(why))?;
-                let replaced = borrowed.volume.replace_offline(change, guard).await;
-                replaced.map_err(|why| self.unchanged(why))?;
-                self.become_only_replica(guard).await
+            change => match self.borrow_volume().await {
+                Ok(borrowed) => borrowed.volume.replace_offline(&registry, change, guard).await,
+                Err(error) => Err(procedures::Error::Host(error.into())),
+            },
+        };
+        replaced.map_err(|error| match error {
+            procedures::Error::Unfinished(why) => {
+                DatabaseError::Unfinished(name.clone(), Box::new(self.cause(*why)))
             }
-        }
+            why if self.is_volume() => DatabaseError::VolumesUnchanged(Box::new(self.cause(why))),
+            why => DatabaseError::Unchanged(name.clone(), Box::new(self.cause(why))),
+        })
     }
 
-    async fn take_over_database(&self, source: Source, guard: &Guard) -> Result<()> {
-        let spec = Arc::clone(&self.spec);
-        let token = guard.token();
-        let unchanged = |why: DatabaseError| self.unchanged(why);
-        let _paused = Paused::new(self);
-        let closed = timeout(CLOSE_TIMEOUT, serve::lock(&spec.folder)).await;
-        let closed = closed.map_err(|_| unchanged(DatabaseError::InUse))?;
-        let _closed = closed.map_err(|error| unchanged(error.into()))?;
-        let from = source.clone();
-        let damage = spec.history_damage(&self.node_context);
-        let prepared = blocking(move || Ok(prepare(&spec, &from, OFFLINE_SUFFIX, &damage)?));
-        let prepared = prepared.await.map_err(unchanged)?;
-        if guard.check().is_err() {
-            remove(&prepared);
-            return Err(unchanged(DatabaseError::LockLost));
+    fn cause(&self, error: procedures::Error<DatabaseError>) -> DatabaseError {
+        match error {
+            procedures::Error::Host(error) => error,
+            procedures::Error::Registry(error) => error.into(),
+            procedures::Error::Refused(why) => DatabaseError::Refused(self.spec.app.clone(), why),
+            procedures::Error::Unfinished(why) => self.cause(*why),
         }
-        // Install the file first. Until the registry is updated, this replica counts as lost and
-        // the others are untouched.
-        let spec = Arc::clone(&self.spec);
-        let install = move || install(&spec, &prepared, &source, token);
-        blocking(install).await.map_err(|why| self.unfinished(why))?;
-        self.become_only_replica(guard).await
-    }
-
-    async fn become_only_replica(&self, guard: &Guard) -> Result<()> {
-        let (cluster, me) = (self.node_context.node.cluster(), Id(self.node_context.node.id()));
-        let synced = Synced { token: guard.token(), primary: me, members: [me].into() };
-        let options = WriteOptions { fence: Some(guard.fence()), ..WriteOptions::default() };
-        let written = cluster.put(self.spec.key(), encode(&synced), options).await;
-        written.map(drop).map_err(|error| self.unfinished(error))
     }
 
     /// Returns whether a restore is being prepared, or waits for the program's next start.
@@ -307,6 +260,44 @@ impl Database {
             let _ = done.send(put.map_err(ReplaceError::from));
         });
         let _ = putting.await;
+    }
+}
+
+/// A database whose application's lock this node holds.
+struct Locked<'a> {
+    database: &'a Database,
+    guard: &'a Guard,
+    source: Source,
+    /// Keeps the replica closed until the in-sync set is written.
+    closed: Option<(fs::File, Paused)>,
+}
+
+impl LockedReplica for Locked<'_> {
+    type Error = DatabaseError;
+    type Prepared = PathBuf;
+
+    fn held_lock(&self) -> Option<Fence> {
+        self.guard.check().ok().map(|()| self.guard.fence())
+    }
+
+    async fn prepare(&mut self) -> Result<PathBuf> {
+        let spec = Arc::clone(&self.database.spec);
+        let paused = Paused::new(self.database);
+        let closed = timeout(CLOSE_TIMEOUT, serve::lock(&spec.folder)).await;
+        self.closed = Some((closed.map_err(|_| DatabaseError::InUse)??, paused));
+        let source = self.source.clone();
+        let damage = spec.history_damage(&self.database.node_context);
+        blocking(move || Ok(prepare(&spec, &source, OFFLINE_SUFFIX, &damage)?)).await
+    }
+
+    fn discard(&mut self, prepared: PathBuf) {
+        remove(&prepared);
+    }
+
+    async fn install(&mut self, prepared: PathBuf, token: u64) -> Result<()> {
+        let spec = Arc::clone(&self.database.spec);
+        let source = self.source.clone();
+        blocking(move || install(&spec, &prepared, &source, token)).await
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) const BACKUP: &str = "backup";
 /// Time that the replica of an application that has just stopped gets to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Result<T> = std::result::Result<T, VolumeError>;
+type Result<T, E = VolumeError> = std::result::Result<T, E>;
 
 /// Returns the function that describes a failure to do `action` to `path`.
 fn failed(

@@ -189,16 +189,8 @@ impl Start {
     /// Runs the release command if it is due. A deploy gets a restore point in either case.
     async fn release(&self) -> Result<(), ReleaseError> {
         let Start { node, program, definition, databases, .. } = self;
-        let app = &definition.name;
-        let version = jobs::release_version(definition);
-        if !definition.release.is_empty() && !jobs::is_released(node, app, &version).await? {
-            let run = [RELEASE.to_owned()].into_iter().chain(definition.release.clone()).collect();
-            return jobs::release(node, program, app, &version, run, databases).await;
-        }
-        match self.deploy {
-            Some(number) => jobs::mark_deploy(node, app, number, databases).await,
-            None => Ok(()),
-        }
+        let run = [RELEASE.to_owned()].into_iter().chain(definition.release.clone()).collect();
+        jobs::Held { node, program, definition, run, databases }.release(self.deploy).await
     }
 }
 

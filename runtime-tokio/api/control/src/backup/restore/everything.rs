@@ -1,10 +1,8 @@
 //! Restores a whole backup on an empty node, which becomes the first member of a new mesh and
-//! cluster.
-//!
-//! Creating the cluster is the last step and is atomic. All earlier steps are idempotent, so an
-//! interrupted restore is completed by running it again.
+//! cluster. [`new_node`] has the order of the steps.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use crate::backup::app::missing_secret;
 use bytes::Bytes;
@@ -16,6 +14,7 @@ use quorate_core::apps::secrets::SecretName;
 use quorate_core::apps::words::Id;
 use quorate_core::cluster::{InitialState, short_first_revision};
 use quorate_core::machine::{WallTime, bug};
+use quorate_core::procedures::restore::new_node::{self, Cluster, DatabasePath, Step};
 use quorate_core::registry::Level;
 use quorate_core::registry::kv::{Command, Quota};
 use quorate_etcd_admin::incomplete::{Incomplete, Mark};
@@ -66,56 +65,60 @@ pub(super) async fn restore(
     let mut nodes = Nodes::read(hosted, source).await?;
     let level = saved.as_ref().and_then(|saved| saved.level);
     let quota = saved.as_ref().and_then(|saved| saved.quota);
-    let founding = match saved {
+    let mut founding = None;
+    let cluster = match saved {
         Some(saved) if resumed.is_some() && is_cluster_created(hosted, saved.revision).await? => {
-            raise_level(hosted, level).await?;
-            set_limits(hosted, quota).await?;
-            finish(hosted).await?;
-            return Ok(vec!["the restore had already finished: see `quorate app status`".into()]);
+            todo.push("the restore had already finished: see `quorate app status`".into());
+            Cluster::Created
         }
         Some(saved) => {
-            Some(ClusterPlan::plan(hosted, source, saved, &mut nodes, options, &mut todo).await?)
+            founding = Some(
+                ClusterPlan::plan(hosted, source, saved, &mut nodes, options, &mut todo).await?,
+            );
+            Cluster::Missing
         }
-        None => None,
+        None => Cluster::NotSaved,
     };
     let mut files = Vec::new();
     for plan in
         founding.iter().flat_map(|founding| &founding.apps).filter(|plan| plan.seeds_databases)
     {
         for database in app::databases(source, &plan.app).unwrap_or_default() {
-            let path = database.path(hosted, &plan.app)?;
-            // When resuming, an existing file is the restore's own only if it had claimed the path.
-            if !resumed.as_ref().is_some_and(|marker| marker.has_claimed(&path)) {
-                app::check_vacant(&path)?;
-            }
-            files.push((database, path));
+            files.push((database.path(hosted, &plan.app)?, database));
         }
     }
+    let examine = |(path, _): &(PathBuf, _)| DatabasePath {
+        occupant: app::check_vacant(path).err(),
+        is_claimed: resumed.as_ref().is_some_and(|marker| marker.has_claimed(path)),
+    };
+    let steps = new_node::steps(cluster, files.iter().map(examine).collect())?;
     let origin = source.manifest.origin.clone();
     let mut marker = resumed.unwrap_or(Marker { origin, stores: BTreeSet::new(), files: None });
-    let paths = files.iter().map(|(_, path)| path.display().to_string());
-    marker.files.get_or_insert_default().extend(paths);
-    marker.write(&hosted.data)?;
-    // The mesh's other members do not see the file.
-    store::begin(source, FIRST, &store::open(hosted, FIRST, None).await?).await?;
-    stores(hosted, source, &mut nodes, &mut marker, &mut todo).await?;
-    nodes.write(hosted, &mut todo).await?;
-    for (database, path) in files {
-        todo.extend(database.write(source, &path).await?);
+    marker
+        .files
+        .get_or_insert_default()
+        .extend(files.iter().map(|(it, _)| it.display().to_string()));
+    for step in steps {
+        match step {
+            Step::MarkNode => marker.write(&hosted.data)?,
+            Step::MarkStore => {
+                store::begin(source, FIRST, &store::open(hosted, FIRST, None).await?).await?;
+            }
+            Step::FillStores => {
+                stores(hosted, source, &mut nodes, &mut marker, &mut todo).await?;
+                std::mem::take(&mut nodes).write(hosted, &mut todo).await?;
+            }
+            Step::WriteDatabase(at) => todo.extend(files[at].1.write(source, &files[at].0).await?),
+            Step::CreateCluster => founding.take().expect("it is planned").create(hosted).await?,
+            Step::ConfigureCluster => {
+                raise_level(hosted, level).await?;
+                set_limits(hosted, quota).await?;
+            }
+            Step::UnmarkStore => half_restored::unmark(hosted).await?,
+            Step::UnmarkNode => Marker::remove(&hosted.data)?,
+        }
     }
-    if let Some(ClusterPlan { revision, items, .. }) = founding {
-        let founded = hosted.node.cluster().restore(items, revision).await;
-        founded.map_err(|error| refused(format!("the cluster could not be created: {error}")))?;
-        raise_level(hosted, level).await?;
-        set_limits(hosted, quota).await?;
-    }
-    finish(hosted).await?;
     Ok(todo)
-}
-
-async fn finish(hosted: &Hosted) -> Result<(), Failure> {
-    half_restored::unmark(hosted).await?;
-    Marker::remove(&hosted.data)
 }
 
 /// Raises the new cluster's feature level to that of the backup.
@@ -245,6 +248,13 @@ impl Nodes {
 }
 
 impl ClusterPlan {
+    async fn create(self, hosted: &Hosted) -> Result<(), Failure> {
+        let founded = hosted.node.cluster().restore(self.items, self.revision).await;
+        founded
+            .map(drop)
+            .map_err(|error| refused(format!("the cluster could not be created: {error}")))
+    }
+
     async fn plan(
         hosted: &Hosted,
         source: &Source<'_>,

@@ -10,6 +10,9 @@ use std::time::Duration;
 use quorate_core::apps::definition::Definition;
 use quorate_core::apps::first_start::{self, Creation, SETTLE_MS};
 use quorate_core::apps::words::Name;
+use quorate_core::procedures;
+use quorate_core::procedures::restore::offline::{self, LockedReplica};
+use quorate_core::registry::Fence;
 use quorate_core::replication::Registered;
 use quorate_platform::fs::{self, File};
 use quorate_runtime_tokio::node::leadership::Guard;
@@ -24,6 +27,7 @@ use tracing::{info, warn};
 use super::hidden::has_files;
 use super::{Borrowed, OpenVolume, Result, VolumeError, blocking, detached, failed, helper, mount};
 use crate::databases::Database;
+use crate::databases::errors::DatabaseError;
 use crate::databases::pending_restore::{self, Prepared, ReplaceError, Staged, remove};
 use crate::databases::snapshot::{Baseline, State};
 use crate::registry::Registry;
@@ -40,7 +44,7 @@ pub(super) struct NotCreated {
 }
 
 /// What replaces the contents while no program runs.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::databases) enum Change {
     Restore(pending_restore::Source),
     Import(Box<Import>),
@@ -93,6 +97,40 @@ impl From<VolumeError> for ReplaceError {
             VolumeError::NoState => ReplaceError::NoState,
             error => ReplaceError::Replica(error.to_string()),
         }
+    }
+}
+
+/// The volumes of an application whose lock this node holds.
+struct Locked<'a> {
+    volume: &'a OpenVolume,
+    guard: &'a Guard,
+    change: Change,
+}
+
+impl LockedReplica for Locked<'_> {
+    type Error = DatabaseError;
+    type Prepared = Prepared;
+
+    fn held_lock(&self) -> Option<Fence> {
+        self.guard.check().ok().map(|()| self.guard.fence())
+    }
+
+    async fn prepare(&mut self) -> Result<Prepared, DatabaseError> {
+        let Locked { volume, change, .. } = self;
+        Ok(match change.clone() {
+            Change::Restore(source) => volume.prepare(source).await?,
+            Change::Import(import) => {
+                volume.prepare_import(*import).await.inspect_err(|_| remove(&volume.seed()))?
+            }
+        })
+    }
+
+    fn discard(&mut self, _: Prepared) {
+        remove(&self.volume.seed());
+    }
+
+    async fn install(&mut self, prepared: Prepared, token: u64) -> Result<(), DatabaseError> {
+        Ok(self.volume.replace(&prepared, Install::AsOnlyCopy(token)).await?)
     }
 }
 
@@ -192,21 +230,13 @@ impl OpenVolume {
     /// Replaces the contents while this node has the application's lock, but runs no program.
     pub(in crate::databases) async fn replace_offline(
         &self,
+        registry: &Registry,
         change: Change,
         guard: &Guard,
-    ) -> Result<()> {
+    ) -> Result<(), procedures::Error<DatabaseError>> {
         let _loading = self.loading.lock().await;
-        let prepared = match change {
-            Change::Restore(source) => self.prepare(source).await?,
-            Change::Import(import) => {
-                self.prepare_import(*import).await.inspect_err(|_| remove(&self.seed()))?
-            }
-        };
-        if guard.check().is_err() {
-            remove(&self.seed());
-            return Err(VolumeError::TakenOver);
-        }
-        self.replace(&prepared, Install::AsOnlyCopy(guard.token())).await
+        let mut locked = Locked { volume: self, guard, change };
+        offline::replace(registry, &self.spec.app, &self.spec.name, &mut locked).await
     }
 
     async fn prepare_import(&self, import: Import) -> Result<Prepared> {

@@ -1,43 +1,48 @@
-//! Registry operations for the commands that manage applications.
+//! The records of applications and nodes in the registry.
 
-use quorate_core::apps::agent::Entry;
-use quorate_core::apps::deploy::Change;
-use quorate_core::apps::partition_data::Location;
-use quorate_core::apps::record::deployment::release_key;
-use quorate_core::apps::record::stop;
-use quorate_core::apps::record::update::Update;
-use quorate_core::apps::record::{APPS, App, Card, Key, NODES, View, encode};
-use quorate_core::apps::ring::Partition;
-use quorate_core::apps::ring::registry::{Owner, RingKey, Seat};
-use quorate_core::apps::words::Name;
-use quorate_core::machine::NodeId;
-use quorate_core::registry::{Command, MAX_OPS, Reply};
-use quorate_core::supervisor::registry::{write_app, write_change, write_update};
-use quorate_runtime_tokio::node::cluster::{
-    Cluster, ClusterError, Error, Item, List, Op, Read, Refusal, Request, Txn, WriteOptions,
-};
+use alloc::format;
+use alloc::vec::Vec;
+
+use quorate_apps::agent::Entry;
+use quorate_apps::deploy::Change;
+use quorate_apps::partition_data::Location;
+use quorate_apps::record::deployment::{release_key, restoring_key};
+use quorate_apps::record::stop;
+use quorate_apps::record::update::Update;
+use quorate_apps::record::{APPS, App, Card, Key, NODES, View, encode};
+use quorate_apps::ring::Partition;
+use quorate_apps::ring::registry::{Owner, RingKey, Seat};
+use quorate_apps::words::Name;
+use quorate_cluster::client::{ClusterError, Connection};
+use quorate_cluster::cluster::{self, Read, Request};
+use quorate_cluster::registry::{self, Command, Item, Reply};
+use quorate_machine::NodeId;
+use quorate_supervisor::registry::{write_app, write_change, write_update};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::keys::{Condition, Keys, conflict};
+use crate::{Error, Refusal};
 
 /// Maximum number of attempts at an update that conflicts with concurrent writes.
 const MAX_ATTEMPTS: u32 = 5;
 
 /// Access to the application and node records in a cluster's registry.
 #[derive(Clone, Debug)]
-pub struct Registry {
-    cluster: Cluster,
+pub struct Registry<C> {
+    cluster: C,
 }
 
-impl Registry {
+impl<C: Connection> Registry<C> {
     /// Creates a handle to the registry of `cluster`.
     #[must_use]
-    pub fn new(cluster: Cluster) -> Registry {
+    pub fn new(cluster: C) -> Registry<C> {
         Registry { cluster }
     }
 
     /// Returns the cluster, with this handle's timeout.
     #[must_use]
-    pub fn cluster(&self) -> &Cluster {
+    pub fn cluster(&self) -> &C {
         &self.cluster
     }
 
@@ -52,24 +57,18 @@ impl Registry {
     }
 
     /// Like `load`, for the keys that start with one of `prefixes`.
-    pub(crate) async fn load_from(
+    #[doc(hidden)]
+    pub async fn load_from(
         &self,
         prefixes: &[&str],
         read: Read,
     ) -> Result<(u64, Vec<Entry>), ClusterError> {
-        let (mut first, mut all) = (None, Vec::new());
+        let mut first = None;
+        let mut all = Vec::new();
         for prefix in prefixes {
-            let mut list = List { prefix: (*prefix).to_owned().into(), ..List::default() };
-            loop {
-                let page = self.cluster.list(list.clone(), read).await?;
-                first.get_or_insert(page.revision);
-                list.after = page.items.last().map(|item| item.key.clone());
-                let entry = |(key, value): (&[u8], &[u8])| (key.to_vec(), Some(value.to_vec()));
-                all.extend(page.items.iter().map(|item| entry((&item.key, &item.value))));
-                if !page.more || list.after.is_none() {
-                    break;
-                }
-            }
+            let (revision, items) = self.cluster.list_keys(prefix, read).await?;
+            first.get_or_insert(revision);
+            all.extend(items.iter().map(|item| (item.key.to_vec(), Some(item.value.to_vec()))));
         }
         Ok((first.unwrap_or(0) + 1, all))
     }
@@ -137,7 +136,7 @@ impl Registry {
     /// Returns the cluster's error if the read fails.
     pub async fn app(&self, name: &Name) -> Result<(Option<App>, u64, u64), ClusterError> {
         let key = Key::App(name.clone()).text();
-        let (revision, item) = self.cluster.get(key.clone(), Read::Linearizable).await?;
+        let (revision, item) = self.cluster.get_key(&key, Read::Linearizable).await?;
         let Some(item) = item else { return Ok((None, 0, revision)) };
         let mut view = View::default();
         view.take(key.as_bytes(), Some(&item.value));
@@ -151,7 +150,7 @@ impl Registry {
     /// Returns the cluster's error if the read fails.
     pub async fn heard_app(&self, name: &Name) -> Result<Option<App>, ClusterError> {
         let key = Key::App(name.clone()).text();
-        let (_, item) = self.cluster.get(key.clone(), Read::Local).await?;
+        let (_, item) = self.cluster.get_key(&key, Read::Local).await?;
         let mut view = View::default();
         view.take(key.as_bytes(), item.as_ref().map(|item| &item.value[..]));
         Ok(view.app(name).cloned())
@@ -206,7 +205,7 @@ impl Registry {
     ) -> Result<T, ClusterError> {
         let mut attempts = 0;
         loop {
-            let (_, item) = self.cluster.get(key.to_owned(), Read::Linearizable).await?;
+            let (_, item) = self.cluster.get_key(key, Read::Linearizable).await?;
             let decoded = item.as_ref().map(|item| serde_json::from_slice(&item.value)).transpose();
             let before: R = decoded.map_err(|_| ClusterError::BadReply)?.unwrap_or_default();
             let mut record = before.clone();
@@ -214,12 +213,10 @@ impl Registry {
             if record == before {
                 return Ok(result);
             }
-            let previous = Some(item.map_or(0, |item| item.mod_revision));
-            let options = WriteOptions { previous, ..WriteOptions::default() };
+            let unchanged = Condition::Revision(item.map_or(0, |item| item.mod_revision));
             attempts += 1;
-            match self.cluster.put(key.to_owned(), encode(&record), options).await {
-                Err(ClusterError::Refused(Error::Refused(Refusal::StaleRevision { .. })))
-                    if attempts < MAX_ATTEMPTS => {}
+            match self.cluster.put_key(key, encode(&record), unchanged).await {
+                Err(error) if conflict(&error).is_some() && attempts < MAX_ATTEMPTS => {}
                 written => return written.map(|_| result),
             }
         }
@@ -228,7 +225,10 @@ impl Registry {
     async fn compare_and_swap(&self, txn: Command, previous: u64) -> Result<(), ClusterError> {
         match self.cluster.request(Request::Change(txn)).await? {
             Reply::Txn { held: true, .. } => Ok(()),
-            _ => Err(Error::Refused(Refusal::StaleRevision { current: previous }).into()),
+            _ => {
+                let stale = registry::Refusal::StaleRevision { current: previous };
+                Err(cluster::Error::Refused(stale).into())
+            }
         }
     }
 
@@ -239,8 +239,31 @@ impl Registry {
     /// Fails if the application has changed since `previous`, or the cluster returns an error.
     pub async fn put_app(&self, app: &App, previous: u64) -> Result<(), ClusterError> {
         let key = Key::App(app.definition.name.clone()).text();
-        let options = WriteOptions { previous: Some(previous), ..WriteOptions::default() };
-        self.cluster.put(key, encode(app), options).await.map(drop)
+        self.cluster.put_key(&key, encode(app), Condition::Revision(previous)).await.map(drop)
+    }
+
+    /// Replaces an application's record with a compare-and-swap, and returns the new one. `next` gets
+    /// the current record and the registry's revision, and is called again after a concurrent write.
+    #[doc(hidden)]
+    pub async fn replace_app<E>(
+        &self,
+        name: &Name,
+        mut next: impl FnMut(Option<App>, u64) -> Result<App, Error<E>>,
+    ) -> Result<App, Error<E>> {
+        let mut attempts = 0;
+        loop {
+            let (existing, previous, revision) = self.app(name).await?;
+            // Writing back a record that this version cannot decode would lose it.
+            if existing.is_none() && previous > 0 {
+                return Err(Refusal::TooNew.into());
+            }
+            let app = next(existing, revision)?;
+            attempts += 1;
+            match self.put_app(&app, previous).await {
+                Err(error) if conflict(&error).is_some() && attempts < MAX_ATTEMPTS => {}
+                written => return Ok(written.map(|()| app)?),
+            }
+        }
     }
 
     /// Removes an application. Returns whether it existed.
@@ -250,20 +273,21 @@ impl Registry {
     /// Returns the cluster's error if a request fails.
     pub async fn remove_app(&self, name: &Name) -> Result<bool, ClusterError> {
         let key = Key::App(name.clone()).text();
-        let existed = self.cluster.delete(key, WriteOptions::default()).await?.existed;
-        self.cluster.delete(Key::Update(name.clone()).text(), WriteOptions::default()).await?;
+        let existed = self.cluster.delete_key(&key, Condition::Always).await?;
+        self.cluster.delete_key(&Key::Update(name.clone()).text(), Condition::Always).await?;
         self.delete_partition_keys(name, RingKey::Word(0)).await?;
         // The next application of this name may start with other data.
-        self.cluster.delete(release_key(name), WriteOptions::default()).await?;
+        self.cluster.delete_key(&release_key(name), Condition::Always).await?;
         for kind in ["deploy", "job", "certificate"] {
-            self.delete_all(format!("{APPS}{name}/{kind}/")).await?;
+            self.cluster.delete_keys(&format!("{APPS}{name}/{kind}/")).await?;
         }
         // An unfinished stop needs its record, which keeps a successor of the same name from overlapping.
         let view = self.view().await?;
         for (node, _) in view.stops(name).filter(|(_, it)| it.is_over) {
-            self.cluster.delete(stop::key(name, node), WriteOptions::default()).await?;
+            self.cluster.delete_key(&stop::key(name, node), Condition::Always).await?;
         }
         self.delete_partition_keys(name, RingKey::Data(0)).await?;
+        self.cluster.delete_key(&restoring_key(name), Condition::Always).await?;
         Ok(existed)
     }
 
@@ -280,15 +304,15 @@ impl Registry {
     ) -> Result<(Option<(Owner, u64)>, Seat), ClusterError> {
         let get = async |slot| {
             let key = Key::Ring(name.clone(), slot).text();
-            Ok::<_, ClusterError>(self.cluster.get(key, Read::Linearizable).await?.1)
+            Ok::<_, ClusterError>(self.cluster.get_key(&key, Read::Linearizable).await?.1)
         };
         let item = get(RingKey::Owner(partition)).await?;
         let read =
             |item: Item| Some((serde_json::from_slice(&item.value).ok()?, item.mod_revision));
         let Some((owner, token)) = item.and_then(read) else { return Ok((None, Seat::default())) };
         let owner: Owner = owner;
-        let (seat, location) =
-            tokio::try_join!(get(RingKey::Seat(owner.node.0)), get(RingKey::Data(partition)))?;
+        let seat = get(RingKey::Seat(owner.node.0)).await?;
+        let location = get(RingKey::Data(partition)).await?;
         let location =
             location.and_then(|item| serde_json::from_slice::<Location>(&item.value).ok());
         // The program does not have the partition until its directory has arrived.
@@ -302,18 +326,7 @@ impl Registry {
     /// Deletes the key `first` of a ring's partition 0, and that of every other partition.
     async fn delete_partition_keys(&self, name: &Name, first: RingKey) -> Result<(), ClusterError> {
         let prefix = Key::Ring(name.clone(), first).text();
-        self.delete_all(prefix.trim_end_matches('0').to_owned()).await
-    }
-
-    async fn delete_all(&self, prefix: String) -> Result<(), ClusterError> {
-        let list = List { prefix: prefix.into(), keys_only: true, ..List::default() };
-        let page = self.cluster.list(list, Read::Linearizable).await?;
-        let delete = |item: &Item| Op::Delete { key: item.key.clone() };
-        let all: Vec<Op> = page.items.iter().map(delete).collect();
-        for then in all.chunks(MAX_OPS) {
-            self.cluster.txn(Txn { then: then.to_vec(), ..Txn::default() }).await?;
-        }
-        Ok(())
+        self.cluster.delete_keys(prefix.trim_end_matches('0')).await
     }
 
     /// Applies `change` to a node's record with a compare-and-swap, and returns the new record.
@@ -327,16 +340,16 @@ impl Registry {
         change: impl FnOnce(&mut Card),
     ) -> Result<Card, ClusterError> {
         let key = Key::Card(node).text();
-        let (_, item) = self.cluster.get(key.clone(), Read::Linearizable).await?;
-        let (mut view, mut previous) = (View::default(), 0);
+        let (_, item) = self.cluster.get_key(&key, Read::Linearizable).await?;
+        let mut view = View::default();
+        let mut previous = 0;
         if let Some(item) = item {
             view.take(key.as_bytes(), Some(&item.value));
             previous = item.mod_revision;
         }
         let mut card = view.card(node).cloned().unwrap_or_default();
         change(&mut card);
-        let options = WriteOptions { previous: Some(previous), ..WriteOptions::default() };
-        self.cluster.put(key, encode(&card), options).await?;
+        self.cluster.put_key(&key, encode(&card), Condition::Revision(previous)).await?;
         Ok(card)
     }
 }

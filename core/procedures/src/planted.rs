@@ -1,0 +1,15 @@
+//! The planted bugs of this package, which the simulator must find. See
+//! [`quorate_machine::planted`].
+
+quorate_machine::bugs! {
+    restore_outlives_a_move in procedures: "a prepared restore is applied although the application has run on another node since"
+    restore_leaves_the_files in procedures: "`app restore --at` restores the databases, but not the replicated directories"
+    mark_is_removed_before_replication in procedures: "a restore ends while a replica has only some of the restored databases"
+    earlier_mark_is_abandoned in procedures: "a restore that changes nothing removes the mark of an interrupted one"
+    offline_restore_is_not_fenced in procedures: "a restore that has lost the lock still makes its node the only in-sync replica"
+    failed_release_is_repeated in procedures: "a release command that has failed runs again without an operator"
+    release_is_recorded_before_replication in procedures: "a release counts as done while only the primary has its commits"
+    job_runs_at_every_start in procedures: "a job runs whenever its program starts, without a claim"
+    order_is_not_claimed in procedures: "several nodes order one certificate at once"
+    sharing_overwrites_a_new_value in procedures: "a node that passes a secret on brings its previous value back"
+}

@@ -1,0 +1,174 @@
+//! Runs an application's [release command](quorate_apps::release) before its program starts.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use quorate_apps::definition::Definition;
+use quorate_apps::deploy::rejected_release;
+use quorate_apps::record::View;
+use quorate_apps::record::deployment::release_key;
+use quorate_apps::release::Releases;
+use quorate_apps::words::Name;
+use quorate_cluster::client::{ClusterError, Connection};
+
+use crate::Registry;
+
+/// A program that is held before its start, with its replicas.
+pub trait HeldProgram {
+    /// Why a step has failed.
+    type Error: From<ClusterError>;
+    /// How a command has ended.
+    type Exit;
+
+    /// Returns whether a restore waits to replace the data before the program starts.
+    fn has_pending_restore(&self) -> bool;
+    /// Adds the data's exact state to this node's history.
+    async fn record_restore_point(&self) -> Result<(), Self::Error>;
+    /// Runs the release command to its end. Also returns its exit code, as a shell reports it.
+    async fn run_release(&self) -> Result<(Self::Exit, i32), Self::Error>;
+    /// Waits until the in-sync replicas have every commit.
+    async fn replicate(&self) -> Result<(), Self::Error>;
+    /// Runs `work` under the lock `name`, and stops it and its command before the lease ends.
+    async fn while_locked<T>(
+        &self,
+        name: String,
+        work: impl Future<Output = Result<T, Self::Error>>,
+    ) -> Result<T, Self::Error>;
+}
+
+/// Why a program must not start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure<Exit> {
+    /// The command has just ended in this way.
+    Now(Exit),
+    /// It has failed before, and no operator has asked for another attempt.
+    Earlier,
+}
+
+/// Returns the name under which the release of `definition` is recorded.
+#[must_use]
+pub fn release_version(definition: &Definition) -> String {
+    blake3::hash(&definition.release_identity()).to_string()
+}
+
+/// The release of one version of an application.
+#[derive(Debug)]
+pub struct Release<'a, C> {
+    registry: &'a Registry<C>,
+    definition: &'a Definition,
+    app: &'a Name,
+    key: String,
+    version: String,
+}
+
+impl<'a, C: Connection> Release<'a, C> {
+    /// Returns the release of `definition`.
+    pub fn of(registry: &'a Registry<C>, definition: &'a Definition) -> Release<'a, C> {
+        let app = &definition.name;
+        let version = release_version(definition);
+        Release { registry, definition, app, key: release_key(app), version }
+    }
+
+    /// Returns whether its command has succeeded, and the data still has the result.
+    async fn is_done(&self) -> Result<bool, ClusterError> {
+        let rejected_ms = self.rejected_ms(&self.registry.view_of(self.app).await?);
+        let is_done = |all: &mut Releases| {
+            // The record stays until the next attempt begins, which notes its time as abandoned.
+            let mut valid = all.clone();
+            valid.forget_rejected(&self.version, rejected_ms);
+            valid.is_done(&self.version)
+        };
+        self.registry.update(&self.key, is_done).await
+    }
+
+    /// Runs the command if there is one, unless it has succeeded. The `deploy` with this number gets a restore
+    /// point in either case. The program may start if no failure is returned.
+    pub async fn run<P: HeldProgram>(
+        &self,
+        program: &P,
+        deploy: Option<u64>,
+    ) -> Result<Option<Failure<P::Exit>>, P::Error> {
+        if self.definition.release.is_empty() || self.is_done().await? {
+            if let Some(number) = deploy {
+                self.mark_deploy(program, number).await?;
+            }
+            return Ok(None);
+        }
+        // With replicated data, only the holder of the application's lock gets here.
+        if !self.definition.database.is_empty() {
+            return self.run_alone(program).await;
+        }
+        program.while_locked(self.key.clone(), self.run_alone(program)).await
+    }
+
+    /// Records the restore point from before the deploy `number`, which has no command to run.
+    async fn mark_deploy<P: HeldProgram>(&self, program: &P, number: u64) -> Result<(), P::Error> {
+        program.record_restore_point().await?;
+        let cluster = self.registry.cluster();
+        let now_ms = cluster.wall().0;
+        let mark = |all: &mut Releases| all.mark(&format!("deploy {number}"), cluster.me(), now_ms);
+        Ok(self.registry.update(&self.key, mark).await?)
+    }
+
+    async fn run_alone<P: HeldProgram>(
+        &self,
+        program: &P,
+    ) -> Result<Option<Failure<P::Exit>>, P::Error> {
+        let Release { registry, key, version, .. } = self;
+        // Another instance may have run it meanwhile.
+        if self.is_done().await? {
+            return Ok(None);
+        }
+        let build = self.current_build().await?;
+        if registry.update(key, |all: &mut Releases| all.has_failed(version, build)).await? {
+            return Ok(Some(Failure::Earlier));
+        }
+        // The time that is recorded next must find this state in the history.
+        program.record_restore_point().await?;
+        self.begin().await?;
+        let (exit, code) = program.run_release().await?;
+        if code != 0 {
+            bug!(failed_release_is_repeated => return Ok(Some(Failure::Now(exit))));
+            // A restart that was requested meanwhile is no answer to this failure.
+            let build = self.current_build().await?;
+            registry.update(key, |all: &mut Releases| all.fail(version, build, code)).await?;
+            return Ok(Some(Failure::Now(exit)));
+        }
+        // With `max_lag`, a failover could otherwise lose commits of a command that never runs again.
+        if !bug!(release_is_recorded_before_replication) {
+            program.replicate().await?;
+        }
+        let now_ms = registry.cluster().wall().0;
+        // A restore waits for this command, and then replaces the data that it has migrated.
+        let is_replaced = program.has_pending_restore();
+        let finish = |all: &mut Releases| match all.latest_ms().filter(|_| is_replaced) {
+            Some(started_ms) => all.undo_since(started_ms, build),
+            None => all.finish_at(version, now_ms),
+        };
+        registry.update(key, finish).await?;
+        Ok(None)
+    }
+
+    async fn begin(&self) -> Result<(), ClusterError> {
+        let view = self.registry.view().await?;
+        let cluster = self.registry.cluster();
+        let now_ms = cluster.wall().0;
+        let begin = |all: &mut Releases| {
+            if let Some(update) = view.update(self.app).filter(|it| it.is_new_version()) {
+                all.on_new_version(update.build, &release_version(&update.previous));
+            }
+            all.forget_rejected(&self.version, self.rejected_ms(&view));
+            all.begin(&self.version, cluster.me(), now_ms);
+        };
+        self.registry.update(&self.key, begin).await
+    }
+
+    async fn current_build(&self) -> Result<u64, ClusterError> {
+        Ok(self.registry.app(self.app).await?.0.map_or(0, |app| app.build))
+    }
+
+    fn rejected_ms(&self, view: &View) -> Option<u64> {
+        let (definition, at_ms) = rejected_release(view, self.app)?;
+        (release_version(definition) == self.version).then_some(at_ms)
+    }
+}

@@ -1,0 +1,67 @@
+//! Nodes pass a secret on to new nodes, while an operator changes its value.
+
+use quorate_core::cluster::Read;
+use quorate_core::identity::Identity;
+use quorate_core::procedures::secrets::{key, load, share};
+use quorate_core::registry::Command;
+use quorate_secrets::{Sealed, Value};
+use quorate_sim::Rng;
+
+use super::world::{Tasks, World};
+
+const NAME: &str = "PASSWORD";
+
+pub(super) fn check(rng: &mut Rng) -> Result<(), String> {
+    let world = &World::new(rng);
+    let nodes = &[1, 2, 3].map(|seed| Identity::from_seed([seed; 32]));
+    let set = |value: u8| {
+        let sealed = Sealed::new(NAME, &Value::from(vec![value]), [value; 32], &nodes[0], 0);
+        let mut sealed = sealed.expect("the key supports encryption");
+        // The operator's node may not have heard of the others yet.
+        if let Some(known) = world
+            .run(load(world.registry(0).cluster(), Read::Local))
+            .ok()
+            .filter(|_| world.one_in(2))
+        {
+            sealed = known.share_new(sealed, &nodes[0], &[]);
+        }
+        let value = sealed.encode().into();
+        let put =
+            Command::Put { key: key(NAME).into(), value, lease: None, previous: None, fence: None };
+        world.apply(put).expect("an unconditional write succeeds");
+    };
+    let read =
+        |at: usize| Sealed::decode(&world.get(key(NAME))?)?.open(NAME, &nodes[at]).map(Vec::from);
+    let pass_on = async |at: usize| {
+        let registry = world.registry(at);
+        if let Ok(known) = load(registry.cluster(), Read::Local).await {
+            let is_listed = known.nodes().contains(&nodes[0].id());
+            world.ensure(is_listed, "a secret lists the node that has set it");
+            // The next round repeats a failed one.
+            drop(share(registry.cluster(), &known, &nodes[at], true, &[]).await);
+        }
+    };
+    let mut value = 1;
+    set(value);
+    let mut tasks = Tasks::default();
+    for _ in 0..80 {
+        tasks.step(world);
+        let at = world.below(nodes.len());
+        if world.one_in(12) {
+            world
+                .ensure(read(0) == Some(vec![value]), "passing a secret on keeps its latest value");
+            value += 1;
+            set(value);
+        } else if !tasks.runs_on(at) {
+            tasks.spawn(at, pass_on(at));
+        }
+    }
+    drop(tasks);
+    world.failure_period.set(0);
+    [1, 2, 0].into_iter().for_each(|at| world.run(pass_on(at)));
+    world.ensure(
+        (0..nodes.len()).all(|at| read(at) == Some(vec![value])),
+        "every node gets the latest value",
+    );
+    world.result()
+}
